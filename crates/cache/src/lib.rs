@@ -8,8 +8,8 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-pub mod decode;
 pub mod dry_run;
+mod events;
 pub mod facts;
 pub mod foreign_writes;
 pub mod identity;

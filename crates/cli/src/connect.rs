@@ -1,7 +1,7 @@
 //! Connects to the cluster with the user's kubeconfig and turns API errors into actionable messages.
 
 use anyhow::{Context, Result, anyhow};
-use holdfast_cache::decode::Decoded;
+use holdfast_api::decode::Decoded;
 use holdfast_core::deletion::RepositoryKey;
 use k8s_openapi::api::authorization::v1::{
     ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec,

@@ -13,7 +13,6 @@ pub mod identity;
 pub mod lock;
 pub mod maintenance;
 pub mod pins;
-pub mod quota;
 pub mod reasons;
 pub mod replication;
 pub mod restore;

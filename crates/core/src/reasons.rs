@@ -1,10 +1,10 @@
-//! Condition reasons of repositories, policies, schedules, Snapshots and BackupStores, with their
-//! explanations.
+//! Condition reasons of repositories, policies, schedules and Snapshots, with their explanations.
 //!
 //! A variant's name is the reason string in conditions, events and metrics, and a heading in
 //! `docs/reference`.
 
 /// Defines an enum of reasons, each with an explanation for the docs.
+#[macro_export]
 macro_rules! reasons {
     ($(#[$doc:meta])* $name:ident { $($variant:ident: $meaning:literal,)* }) => {
         $(#[$doc])*
@@ -238,19 +238,5 @@ reasons! {
             Helm values image.operator and image.mover have the same version.",
         MoverLeftNoResult: "The backup pod exited without a result, for example because it ran out of memory or lost its \
          node; see the condition message. Any data that it wrote remains in the repository.",
-    }
-}
-
-reasons! {
-    /// Condition reason of a BackupStore.
-    StoreReason {
-        Listed: "The last listing of the BackupStore's bucket completed and its results are recorded.",
-        ReleaseWaits: "The last bucket listing completed, but it would free a large amount of quota, which \
-            needs an administrator's approval.",
-        Suspended: "`spec.suspend` is set, so the BackupStore's bucket is not listed.",
-        BadSpec: "The BackupStore's spec is invalid; the condition message has the error.",
-        SecretUnusable: "The Secret with the credentials or certificates is missing, cannot be read or lacks a required key.",
-        ListingFailed: "Listing the BackupStore's bucket failed, and the partial results were discarded. \
-            The operator retries.",
     }
 }

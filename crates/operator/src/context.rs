@@ -1,23 +1,20 @@
 //! The state shared by all backup controllers: API client, cache, settings and work queues.
 
 use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
-
-use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{Cache, Dirty};
 use crate::metrics::BackupMetrics;
 use crate::repository::lock::Locks;
-pub use crate::runtime::Error;
-use crate::runtime::clock::Clock;
-use crate::runtime::events::{Events, Subject, reference};
-use crate::runtime::foreign::Foreign;
-use crate::runtime::leader::{self, Leadership};
-use crate::runtime::queue::Queue;
-use crate::runtime::results::Results;
-use crate::runtime::review::{KubeReviewer, Reviews};
-use crate::runtime::snapshot_quota::SnapshotQuota;
-use crate::runtime::write::{Namespaced, Writer};
 use crate::settings::Settings;
-use k8s_openapi::api::core::v1::ObjectReference;
+use holdfast_quota::snapshot_quota::SnapshotQuota;
+pub use holdfast_runtime::Error;
+use holdfast_runtime::clock::Clock;
+use holdfast_runtime::events::Events;
+use holdfast_runtime::foreign::Foreign;
+use holdfast_runtime::leader::{self, Leadership};
+use holdfast_runtime::queue::Queue;
+use holdfast_runtime::results::Results;
+use holdfast_runtime::review::{KubeReviewer, Reviews};
+use holdfast_runtime::write::{Namespaced, Writer};
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, RwLock};
@@ -98,18 +95,6 @@ impl Context {
     #[must_use]
     pub fn api<K: Namespaced>(&self, namespace: &str) -> kube::Api<K> {
         kube::Api::namespaced(self.client.clone(), namespace)
-    }
-}
-
-impl Subject for SnapshotView {
-    fn reference(&self) -> ObjectReference {
-        reference("Snapshot", &self.metadata)
-    }
-}
-
-impl Subject for RepositoryView {
-    fn reference(&self) -> ObjectReference {
-        reference(self.key.kind(), &self.metadata)
     }
 }
 

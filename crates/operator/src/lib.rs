@@ -1,9 +1,8 @@
-//! The Holdfast Kubernetes operator: controllers for backups and restores, and an independent backup storage
-//! quota.
+//! The Holdfast Kubernetes operator: controllers for backups and restores. The binary also runs the independent
+//! backup storage quota of [`holdfast_quota`].
 //!
 //! Each reconciler observes the [`cache`], decides with `holdfast_core`, and then acts. Imports go one way:
-//! [`controllers`], [`jobs`], [`repository`], [`runtime`]. [`quota`] uses only [`runtime`] (`docs/design.md`
-//! section 7).
+//! [`controllers`], [`jobs`], [`repository`], [`holdfast_runtime`] (`docs/design.md` section 7).
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub use holdfast_cache as cache;
@@ -11,7 +10,5 @@ pub mod context;
 pub mod controllers;
 pub mod jobs;
 pub mod metrics;
-pub mod quota;
 pub mod repository;
-pub mod runtime;
 pub mod settings;

@@ -5,16 +5,16 @@ use anyhow::Context as _;
 use clap::Parser;
 use holdfast_operator::context::{Context, Endpoint};
 use holdfast_operator::controllers;
-use holdfast_operator::quota::admission::{self, AdmissionWebhook};
-use holdfast_operator::quota::settings::QuotaSettings;
-use holdfast_operator::quota::{self, QuotaContext};
-use holdfast_operator::runtime::certs::{self, Certs, KubeCerts, SERVICE};
-use holdfast_operator::runtime::endpoints::{self, Replica};
-use holdfast_operator::runtime::foreign;
-use holdfast_operator::runtime::leader::{self, Leadership};
-use holdfast_operator::runtime::lease_store::KubeLease;
-use holdfast_operator::runtime::{server, shutdown, utf8};
 use holdfast_operator::settings::{LogFormat, Settings};
+use holdfast_quota::QuotaContext;
+use holdfast_quota::admission::{self, AdmissionWebhook};
+use holdfast_quota::settings::QuotaSettings;
+use holdfast_runtime::certs::{self, Certs, KubeCerts, SERVICE};
+use holdfast_runtime::endpoints::{self, Replica};
+use holdfast_runtime::foreign;
+use holdfast_runtime::leader::{self, Leadership};
+use holdfast_runtime::lease_store::KubeLease;
+use holdfast_runtime::{server, shutdown, utf8};
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use kube::core::PartialObjectMeta;
 use kube::{Api, Client};
@@ -73,7 +73,7 @@ async fn main() -> anyhow::Result<()> {
     let quota_ctx = ctx.settings.quota.is_on().then(|| {
         QuotaContext::new(
             client.clone(),
-            QuotaSettings::of(&ctx.settings),
+            QuotaSettings::from(&ctx.settings),
             ctx.clock.clone(),
             ctx.leadership.clone(),
             ctx.events.clone(),
@@ -87,7 +87,7 @@ async fn main() -> anyhow::Result<()> {
     serve(&ctx, admission.as_ref(), &end)?;
     let (mut watches, mut workers) = start_backup(&ctx, quota_ctx.clone(), &end);
     if let Some(quota_ctx) = &quota_ctx {
-        let mut quota_workers = quota::start(quota_ctx, &end);
+        let mut quota_workers = holdfast_quota::start(quota_ctx, &end);
         workers.spawn(async move { while quota_workers.join_next().await.is_some() {} });
     }
     let broken = tokio::select! {

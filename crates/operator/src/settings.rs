@@ -2,7 +2,9 @@
 //! precedence.
 
 use clap::{Parser, ValueEnum};
+use holdfast_quota::settings::{IMPORT_THRESHOLD, QuotaArgs, QuotaSettings};
 use std::net::IpAddr;
+use std::time::Duration;
 
 /// The Holdfast operator.
 #[derive(Debug, Clone, Parser)]
@@ -81,13 +83,34 @@ pub struct Settings {
     pub log_format: LogFormat,
     /// Backup storage quota.
     #[command(flatten)]
-    pub quota: crate::quota::settings::QuotaArgs,
+    pub quota: QuotaArgs,
     /// Listen addresses.
     #[command(flatten)]
-    pub server: crate::runtime::server::ServerArgs,
+    pub server: holdfast_runtime::server::ServerArgs,
     /// Leader election.
     #[command(flatten)]
-    pub leader: crate::runtime::leader::LeaderArgs,
+    pub leader: holdfast_runtime::leader::LeaderArgs,
+}
+
+impl From<&Settings> for QuotaSettings {
+    fn from(settings: &Settings) -> Self {
+        let own = [holdfast_api::names::STRATEGY_GROUP.to_owned()];
+        let more = settings.quota.strategy_groups.iter();
+        Self {
+            namespace: settings.namespace.clone(),
+            pod_name: settings.pod_name.clone(),
+            concurrency: settings.reconcile_concurrency.max(1),
+            streaming_lists: settings.streaming_lists,
+            strategy_groups: more
+                .filter(|group| !group.is_empty())
+                .cloned()
+                .chain(own)
+                .collect(),
+            debounce: Duration::from_secs(1),
+            import_threshold: IMPORT_THRESHOLD,
+            floor: jiff::SignedDuration::from_hours(24 * i64::from(settings.quota.floor_days)),
+        }
+    }
 }
 
 /// Format of the log.

@@ -3,15 +3,15 @@
 //! Skipped unless `HOLDFAST_E2E_KUBECONFIG` is set.
 
 use holdfast_api::names;
-use holdfast_operator::runtime::certs::{self, Certs, KubeCerts};
-use holdfast_operator::runtime::clock::Clock;
-use holdfast_operator::runtime::endpoints::{self, Replica};
-use holdfast_operator::runtime::events::{Events, Published};
-use holdfast_operator::runtime::foreign::{self, Foreign, Presence};
-use holdfast_operator::runtime::leader::{self, Leadership, Role};
-use holdfast_operator::runtime::lease::Settings;
-use holdfast_operator::runtime::lease_store::KubeLease;
-use holdfast_operator::runtime::review::{KubeReviewer, Reviewer, Verdict};
+use holdfast_runtime::certs::{self, Certs, KubeCerts};
+use holdfast_runtime::clock::Clock;
+use holdfast_runtime::endpoints::{self, Replica};
+use holdfast_runtime::events::{Events, Published};
+use holdfast_runtime::foreign::{self, Foreign, Presence};
+use holdfast_runtime::leader::{self, Leadership, Role};
+use holdfast_runtime::lease::Settings;
+use holdfast_runtime::lease_store::KubeLease;
+use holdfast_runtime::review::{KubeReviewer, Reviewer, Verdict};
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, ServiceAccount};

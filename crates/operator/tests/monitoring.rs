@@ -1,14 +1,15 @@
 //! Checks that dashboards, alerts and docs use valid PromQL and only metrics that the operator exports.
 
-use holdfast_api::ledger::{BackupStoreStatus, convert};
-use holdfast_core::quota::publish::{Published, WarningReason, WriteReason};
+use holdfast_api::ledger::BackupStoreStatus;
 use holdfast_operator::metrics::{
     BackupMetrics, BackupResult, BatchOutcome, DeletionOutcome, MaintenanceMode, MaintenanceResult,
     MemberOutcome, ProbeOutcome,
 };
-use holdfast_operator::quota::inventory::reason::StoreReason;
-use holdfast_operator::quota::metrics::Limits;
-use holdfast_operator::runtime::metrics::{ErrorClass, Kind};
+use holdfast_quota::inventory::reason::StoreReason;
+use holdfast_quota::metrics::Limits;
+use holdfast_quota_core::convert;
+use holdfast_quota_core::publish::{Published, WarningReason, WriteReason};
+use holdfast_runtime::metrics::{ErrorClass, Kind};
 use promql_parser::parser::{self, Expr, VectorSelector};
 use promql_parser::util::{ExprVisitor, walk_expr};
 use serde_json::{Value, json};
@@ -27,7 +28,7 @@ fn checkout() -> PathBuf {
 /// Records every metric once. New metrics must be added here before dashboards can use them.
 fn scrape() -> String {
     let metrics = BackupMetrics::new(Default::default());
-    let exported = holdfast_operator::quota::Exporter::new(metrics.runtime.clone());
+    let exported = holdfast_quota::Exporter::new(metrics.runtime.clone());
     metrics
         .runtime
         .reconciled(Kind::Snapshot, Duration::ZERO, Some(ErrorClass::Transient));
@@ -81,7 +82,7 @@ fn scrape() -> String {
     quota.stranded("gone", Some(1));
     quota.waiting_snapshots("a", 1);
     quota.missing(1);
-    quota.removed(holdfast_core::quota::RemoveReason::NeverTakenUp);
+    quota.removed(holdfast_quota_core::RemoveReason::NeverTakenUp);
     quota.written(WriteReason::Changed);
     quota.denied("a", "b", Some(true));
     quota.misconfigured("a", "b", WarningReason::UnknownKey, 1);

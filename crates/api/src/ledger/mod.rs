@@ -5,8 +5,6 @@
 //! to them.
 
 mod artifact;
-pub mod convert;
-pub mod scope;
 mod store;
 
 pub use artifact::{
@@ -14,6 +12,7 @@ pub use artifact::{
     ArtifactStatus, ArtifactStrategy, ArtifactTimes, CapabilitiesFrom, RecordedBackup, SizeSource,
 };
 pub use store::{
-    ApprovedRelease, BackupStore, BackupStoreSpec, BackupStoreStatus, CompleteListing, ListingProgress,
-    PendingRelease, StoreCaBundle, StoreCredentials, StoreLayout, UnaccountedBytes, UnaccountedElsewhere,
+    ApprovedRelease, BackupStore, BackupStoreSpec, BackupStoreStatus, CompleteListing, LayoutPreset,
+    ListingProgress, PendingRelease, StoreCaBundle, StoreCredentials, StoreLayout, UnaccountedBytes,
+    UnaccountedElsewhere,
 };

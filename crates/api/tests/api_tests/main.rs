@@ -2,5 +2,4 @@
 #![allow(clippy::unwrap_used)]
 
 mod cozystack;
-mod ledger;
 mod validation;

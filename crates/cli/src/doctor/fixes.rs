@@ -631,9 +631,10 @@ impl Problem<'_> {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_core::reasons::{PolicyReason, RepositoryReason, ScheduleState, StoreReason};
+    use holdfast_core::reasons::{PolicyReason, RepositoryReason, ScheduleState};
     use holdfast_core::schedule::ScheduleWait;
     use holdfast_core::{maintenance, restore};
+    use holdfast_quota_core::reasons::StoreReason;
 
     use super::*;
     use crate::doctor::Severity;

@@ -5,11 +5,12 @@
 //! meantime, no quota is freed and a new approval is needed.
 
 use anyhow::Result;
-use holdfast_api::ledger::scope::scope;
-use holdfast_api::ledger::{Artifact, BackupStore, PendingRelease, convert};
+use holdfast_api::ledger::{Artifact, BackupStore, PendingRelease};
 use holdfast_api::names;
-use holdfast_core::quota::Ledger;
-use holdfast_core::quota::inventory::pending_release;
+use holdfast_quota_core::Ledger;
+use holdfast_quota_core::convert;
+use holdfast_quota_core::inventory::pending_release;
+use holdfast_quota_core::scope::scope;
 use jiff::Timestamp;
 use kube::Api;
 use kube::api::{Patch, PatchParams};

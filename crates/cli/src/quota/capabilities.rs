@@ -4,7 +4,7 @@
 use anyhow::Result;
 use comfy_table::{Table, presets};
 use holdfast_api::names;
-use holdfast_core::quota::capability::{Capabilities, built_in, effective};
+use holdfast_quota_core::capability::{Capabilities, built_in, effective};
 use kube::api::Api;
 use kube::core::{DynamicObject, PartialObjectMeta};
 use kube::discovery::{ApiResource, Scope};

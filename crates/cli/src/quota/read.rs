@@ -5,11 +5,12 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use holdfast_api::ledger::{Artifact, BackupStore, convert};
+use holdfast_api::ledger::{Artifact, BackupStore};
 use holdfast_api::names;
-use holdfast_core::quota::admission::Quota;
-use holdfast_core::quota::tenancy::TENANT_QUOTA;
-use holdfast_core::quota::{Dimensions, Ledger};
+use holdfast_quota_core::admission::Quota;
+use holdfast_quota_core::convert;
+use holdfast_quota_core::tenancy::TENANT_QUOTA;
+use holdfast_quota_core::{Dimensions, Ledger};
 use k8s_openapi::api::core::v1::{Namespace, ResourceQuota};
 use kube::Api;
 use kube::core::PartialObjectMeta;

@@ -3,7 +3,7 @@
 //! Deleting data frees quota only if Holdfast can observe the deletion. Otherwise the advice includes a write-off.
 
 use holdfast_api::names::STRATEGY_GROUP;
-use holdfast_core::quota::{Deletion, Reason, Record, SizeSource, State};
+use holdfast_quota_core::{Deletion, Reason, Record, SizeSource, State};
 use serde::Serialize;
 
 /// Maximum number of artifact names per suggestion.

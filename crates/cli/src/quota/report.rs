@@ -1,17 +1,17 @@
 //! Builds the per-namespace report of backup storage usage and limits for `kubectl holdfast quota`.
 //!
-//! Totals use the same code as the operator (`holdfast_core::quota`), so the two always agree.
+//! Totals use the same code as the operator (`holdfast_quota_core`), so the two always agree.
 
 use std::collections::BTreeSet;
 
 use holdfast_api::ledger::BackupStore;
-use holdfast_api::ledger::scope::scope;
-use holdfast_core::quota::admission::{Quota, lowest_limit};
-use holdfast_core::quota::inventory::pending_release;
-use holdfast_core::quota::publish::{Published, uninherited_limits, warnings};
-use holdfast_core::quota::tenancy::{self, nearest_existing_ancestor};
-use holdfast_core::quota::unaccounted::{StoreReport, Unaccounted};
-use holdfast_core::quota::{Dimension, Ledger, Record, Usage, amount};
+use holdfast_quota_core::admission::{Quota, lowest_limit};
+use holdfast_quota_core::inventory::pending_release;
+use holdfast_quota_core::publish::{Published, uninherited_limits, warnings};
+use holdfast_quota_core::scope::scope;
+use holdfast_quota_core::tenancy::{self, nearest_existing_ancestor};
+use holdfast_quota_core::unaccounted::{StoreReport, Unaccounted};
+use holdfast_quota_core::{Dimension, Ledger, Record, Usage, amount};
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::Value;

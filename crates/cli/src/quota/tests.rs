@@ -4,11 +4,12 @@ use super::reclaimable::{Remedy, suggestions};
 use super::report::{UsageSource, report};
 use super::{approve, permissions, render, write_off};
 use crate::style::Style;
-use holdfast_api::ledger::{Artifact, BackupStore, PendingRelease, convert};
+use holdfast_api::ledger::{Artifact, BackupStore, PendingRelease};
 use holdfast_api::names;
-use holdfast_core::quota::inventory::{ListingAccumulator, evaluate};
-use holdfast_core::quota::transitions::{self, BackupRemoval, Evidence, WriteOff};
-use holdfast_core::quota::{Change, Ledger, Record, Size, State, capability};
+use holdfast_quota_core::convert;
+use holdfast_quota_core::inventory::{ListingAccumulator, evaluate};
+use holdfast_quota_core::transitions::{self, BackupRemoval, Evidence, WriteOff};
+use holdfast_quota_core::{Change, Ledger, Record, Size, State, capability};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use serde_json::{Value, json};
@@ -466,7 +467,7 @@ fn apply(ledger: &mut Ledger, changes: impl FnOnce(&Ledger) -> Vec<Change>) {
 
 /// Lists a bucket that holds the object `key` and the large artifact `tenant-a/other`.
 fn list_bucket(ledger: &mut Ledger, key: &str, now: Timestamp) {
-    let scope = holdfast_api::ledger::scope::scope(&cluster().stores.unwrap()[0]).unwrap();
+    let scope = holdfast_quota_core::scope::scope(&cluster().stores.unwrap()[0]).unwrap();
     let mut listing = ListingAccumulator::begin(ledger, scope, now);
     listing.object("tenant-a/other", MIB, now);
     listing.object(key, 1, now);

@@ -5,10 +5,11 @@
 
 use anyhow::{Result, anyhow};
 use holdfast_api::diff::merge_patch;
-use holdfast_api::ledger::{Artifact, ArtifactStatus, convert};
+use holdfast_api::ledger::{Artifact, ArtifactStatus};
 use holdfast_api::names;
-use holdfast_core::quota::transitions::{WriteOff, write_off};
-use holdfast_core::quota::{Change, Ledger, Record, State};
+use holdfast_quota_core::convert;
+use holdfast_quota_core::transitions::{WriteOff, write_off};
+use holdfast_quota_core::{Change, Ledger, Record, State};
 use jiff::{SignedDuration, Timestamp};
 use kube::Api;
 use kube::api::{Patch, PatchParams};

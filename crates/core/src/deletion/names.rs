@@ -71,7 +71,8 @@ fn short_hash<'a>(parts: impl Iterator<Item = &'a str>, bytes: usize) -> String 
 }
 
 /// Converts `name` to a DNS label of at most `max_len` characters.
-pub(crate) fn label_part(name: &str, max_len: usize) -> String {
+#[must_use]
+pub fn label_part(name: &str, max_len: usize) -> String {
     let clean: String = name
         .chars()
         .map(|c| {

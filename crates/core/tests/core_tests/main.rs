@@ -15,7 +15,6 @@ mod history;
 mod identity;
 mod maintenance;
 mod maintenance_managed;
-mod quota;
 mod replication;
 mod restore;
 mod retention;

@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, bail};
 use holdfast_api::names;
-use holdfast_core::quota::State;
+use holdfast_quota_core::State;
 use serde_json::{Value, json};
 
 use super::of_kind;

@@ -3,13 +3,13 @@
 
 use std::path::PathBuf;
 
-use holdfast_core::quota::admission::RejectReason;
-use holdfast_core::quota::capability::KNOWN_DRIVERS;
-use holdfast_core::quota::inventory::HeldReason;
-use holdfast_core::quota::ledger::Start;
-use holdfast_core::quota::publish::WarningReason;
-use holdfast_core::quota::{Reason, RemoveReason};
-use holdfast_core::reasons::StoreReason;
+use holdfast_quota_core::admission::RejectReason;
+use holdfast_quota_core::capability::KNOWN_DRIVERS;
+use holdfast_quota_core::inventory::HeldReason;
+use holdfast_quota_core::ledger::Start;
+use holdfast_quota_core::publish::WarningReason;
+use holdfast_quota_core::reasons::StoreReason;
+use holdfast_quota_core::{Reason, RemoveReason};
 
 use super::reasons::section;
 use super::{Generated, MARKDOWN_HEAD, cell};

@@ -5,12 +5,12 @@
 
 use super::{BlockReason, Mover, StartError, blocked, job_name, managed_metadata, short_hash};
 use crate::context::{Context, Error};
-use crate::runtime::read::find;
-use crate::runtime::write::WriteError;
 use holdfast_api::mover::{CacheMode, MoverCache};
 use holdfast_api::names;
-use holdfast_core::quota::amount;
 use holdfast_protocol::work::CacheSizes;
+use holdfast_quota_core::amount;
+use holdfast_runtime::read::find;
+use holdfast_runtime::write::WriteError;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
 

@@ -8,9 +8,9 @@
 use super::Mover;
 use super::output;
 use crate::cache::views::JobView;
-use crate::runtime::read;
 use holdfast_api::mover::{ColocationMode, MoverAffinity, MoverDefaults};
 use holdfast_api::names;
+use holdfast_runtime::read;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec, Toleration};
 use kube::Client;
 use kube::api::{Api, ListParams};

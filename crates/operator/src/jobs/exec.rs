@@ -5,9 +5,9 @@
 
 use crate::cache::keys::ObjectKey;
 use crate::context::Context;
-use crate::runtime::leader::Leadership;
 use futures::future::BoxFuture;
 use holdfast_api::hooks::WorkloadExec;
+use holdfast_runtime::leader::Leadership;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::{Api, AttachParams};

@@ -9,7 +9,7 @@ use super::prerequisites::Credentials;
 use super::{BlockReason, Mover, Owner, StartError, blocked, managed_metadata};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::runtime::write::WriteError;
+use holdfast_runtime::write::WriteError;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::Patch;
 use serde_json::json;

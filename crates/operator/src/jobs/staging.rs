@@ -5,11 +5,11 @@
 
 use super::{Owner, StartError, blocked, managed_metadata};
 use crate::context::{Context, Error};
-use crate::runtime::read::{find, list};
-use crate::runtime::write::ignore_gone;
 use holdfast_api::names;
 use holdfast_api::policy::{CopyMethod, Staging};
 use holdfast_core::reasons::BackupReason as Reason;
+use holdfast_runtime::read::{find, list};
+use holdfast_runtime::write::ignore_gone;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;

@@ -1,7 +1,7 @@
 //! Enums for the label values of the backup controllers' Prometheus metrics.
 
 use crate::cache::keys::RepositoryKey;
-use crate::runtime::metrics::label;
+use holdfast_runtime::label;
 
 label! {
     /// What happened to a deleted Snapshot's data.

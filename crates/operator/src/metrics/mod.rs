@@ -6,7 +6,7 @@
 mod labels;
 
 use crate::cache::keys::RepositoryKey;
-use crate::runtime::metrics::{Metrics, declare};
+use holdfast_runtime::metrics::{Metrics, declare};
 pub use labels::{
     BackupResult, BatchOutcome, DeletionOutcome, MaintenanceMode, MaintenanceResult, MemberOutcome,
     ProbeOutcome, RepositoryKind,

@@ -1,5 +1,5 @@
 use super::*;
-use crate::runtime::metrics::{ErrorClass, Kind};
+use holdfast_runtime::metrics::{ErrorClass, Kind};
 use std::time::Duration;
 
 #[test]

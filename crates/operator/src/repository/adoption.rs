@@ -8,11 +8,12 @@ use super::status::CONFLICT_ATTEMPTS;
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::runtime::write::WriteError;
-use crate::runtime::{diff, read};
 use holdfast_api::SnapshotPolicy;
+use holdfast_api::diff;
 use holdfast_api::policy::SnapshotPolicyStatus;
 use holdfast_api::shared::AdoptionMode;
+use holdfast_runtime::read;
+use holdfast_runtime::write::WriteError;
 use jiff::{SignedDuration, Timestamp};
 
 /// Longer than any scan needs to create its objects.

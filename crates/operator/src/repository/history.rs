@@ -6,10 +6,10 @@
 use crate::cache::retention::history::{Histories, History, key};
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
-use crate::runtime::read;
-use crate::runtime::write::WriteError;
 use holdfast_api::names;
 use holdfast_core::retention::mass::WINDOW;
+use holdfast_runtime::read;
+use holdfast_runtime::write::WriteError;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;

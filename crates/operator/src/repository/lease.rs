@@ -8,10 +8,10 @@
 use crate::cache::keys::ObjectKey;
 use crate::cache::naming::{name_repository, parse_repository};
 use crate::context::{Context, Error};
-use crate::runtime::leader::Role;
 use holdfast_api::names;
 use holdfast_core::deletion::QueueLatch;
 use holdfast_core::deletion::names::queue_lease_name;
+use holdfast_runtime::leader::Role;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;

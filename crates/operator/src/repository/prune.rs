@@ -4,8 +4,8 @@
 
 use crate::cache::views::SnapshotView;
 use crate::context::Context;
-use crate::runtime::write::WriteError;
 use holdfast_api::names::{PRUNED_AT, PRUNED_BY, PRUNED_KEPT};
+use holdfast_runtime::write::WriteError;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 

@@ -3,11 +3,11 @@
 
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
-use crate::runtime::condition_set::ConditionSet;
-use crate::runtime::diff;
 use holdfast_api::conditions::{self, PINNED, VANISHED};
+use holdfast_api::diff;
 use holdfast_api::snapshot::{DisplayValues, PinStatus};
 use holdfast_core::pins::{PinReason, Seen};
+use holdfast_runtime::condition_set::ConditionSet;
 use jiff::Timestamp;
 
 /// Patches the status if `change` modifies it, and returns a conflict if `view` is stale.

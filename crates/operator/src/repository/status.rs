@@ -3,9 +3,9 @@
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::runtime::diff;
-use crate::runtime::read::find;
+use holdfast_api::diff;
 use holdfast_api::repository::RepositoryStatus;
+use holdfast_runtime::read::find;
 use kube::api::Api;
 use std::sync::Arc;
 

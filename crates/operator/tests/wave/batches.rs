@@ -5,7 +5,7 @@ use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::views::JobView;
 use holdfast_operator::jobs::output::{self, NoResult, Output};
-use holdfast_operator::runtime::queue::Next;
+use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::time::Duration;

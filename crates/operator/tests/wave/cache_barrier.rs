@@ -1,7 +1,7 @@
 //! Tests that a delete Job is based on current Snapshots although the operator does not list them.
 
 use crate::fixture::{Fixture, repository_path, snapshot_path};
-use holdfast_operator::runtime::queue::Next;
+use holdfast_runtime::queue::Next;
 use serde_json::{Value, json};
 use std::time::Duration;
 

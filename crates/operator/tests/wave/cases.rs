@@ -3,8 +3,8 @@
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use crate::server::{Handling, Server};
 use axum::http::{Method, StatusCode};
-use holdfast_operator::runtime::clock::Clock;
-use holdfast_operator::runtime::queue::Next;
+use holdfast_runtime::clock::Clock;
+use holdfast_runtime::queue::Next;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -5,7 +5,7 @@ use crate::tenant_faults::set_manager;
 use axum::http::Method;
 use holdfast_operator::controllers;
 use holdfast_operator::controllers::deletion::gc::collect_garbage;
-use holdfast_operator::runtime::foreign::Foreign;
+use holdfast_runtime::foreign::Foreign;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 use std::sync::Arc;

@@ -6,8 +6,8 @@ use holdfast_api::names;
 use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
 use holdfast_operator::controllers::deletion::gc::collect_garbage;
 use holdfast_operator::controllers::{policy, repository};
-use holdfast_operator::runtime::clock::Clock;
-use holdfast_operator::runtime::queue::Next;
+use holdfast_runtime::clock::Clock;
+use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 

@@ -11,7 +11,7 @@ use crate::sweep::process::{Fault, Process, Trace};
 use crate::sweep::scenarios;
 use crate::sweep::setup::{Setup, delete, mark_pruned, repository_path, snapshot_path};
 use axum::http::Method;
-use holdfast_operator::runtime::clock::Clock;
+use holdfast_runtime::clock::Clock;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

@@ -7,13 +7,13 @@ use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::cache::views::RepositoryView;
 use holdfast_operator::controllers::repository::catalog::apply_listing;
 use holdfast_operator::controllers::restore;
-use holdfast_operator::quota::admission::QuotaSource;
-use holdfast_operator::quota::settings::QuotaSettings;
-use holdfast_operator::quota::{self, QuotaContext};
 use holdfast_operator::repository::scan::ScanRequest;
 use holdfast_operator::repository::usage;
-use holdfast_operator::runtime::snapshot_quota::SnapshotQuota;
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_quota::QuotaContext;
+use holdfast_quota::admission::QuotaSource;
+use holdfast_quota::settings::QuotaSettings;
+use holdfast_quota::snapshot_quota::SnapshotQuota;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -73,7 +73,7 @@ impl Cluster {
         let ctx = &fixture.ctx;
         let settings = QuotaSettings {
             streaming_lists: false,
-            ..QuotaSettings::of(&ctx.settings)
+            ..QuotaSettings::from(&ctx.settings)
         };
         let quota = QuotaContext::new(
             ctx.client.clone(),
@@ -85,7 +85,7 @@ impl Cluster {
         );
         usage::connect(ctx, quota.clone());
         Self {
-            _tasks: quota::start(&quota, &CancellationToken::new()),
+            _tasks: holdfast_quota::start(&quota, &CancellationToken::new()),
             fixture,
             quota,
             keep,

@@ -5,10 +5,10 @@ use crate::fixture::Fixture;
 use crate::quota::install_crd;
 use axum::http::{Method, StatusCode};
 use holdfast_api::names;
-use holdfast_core::quota::admission::LedgerState;
-use holdfast_operator::quota::admission::QuotaSource;
-use holdfast_operator::quota::settings::QuotaSettings;
-use holdfast_operator::quota::{self, QuotaContext};
+use holdfast_quota::QuotaContext;
+use holdfast_quota::admission::QuotaSource;
+use holdfast_quota::settings::QuotaSettings;
+use holdfast_quota_core::admission::LedgerState;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ impl Operator {
         let settings = QuotaSettings {
             streaming_lists: false,
             import_threshold,
-            ..QuotaSettings::of(&ctx.settings)
+            ..QuotaSettings::from(&ctx.settings)
         };
         let quota = QuotaContext::new(
             ctx.client.clone(),
@@ -37,7 +37,7 @@ impl Operator {
             Arc::default(),
         );
         Self {
-            _tasks: quota::start(&quota, &CancellationToken::new()),
+            _tasks: holdfast_quota::start(&quota, &CancellationToken::new()),
             quota,
         }
     }

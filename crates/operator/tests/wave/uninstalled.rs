@@ -2,7 +2,7 @@
 
 use crate::server::{Handling, Server};
 use axum::http::StatusCode;
-use holdfast_operator::runtime::clock::Clock;
+use holdfast_runtime::clock::Clock;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,9 +7,9 @@ use crate::projection::projection_fixture;
 use holdfast_api::names;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::verification;
-use holdfast_operator::runtime::queue::Next;
 use holdfast_protocol::outcome::{OperationResult, Verification};
 use holdfast_protocol::work::Operation;
+use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 

@@ -1,8 +1,8 @@
 //! Checks the dependency rules between the operator's modules.
 //!
-//! - Imports go one way: `controllers`, `jobs`, `repository`, `runtime`. No controller imports another.
-//! - The quota code and the backup code share only `runtime` and `settings`.
-//! - Only `runtime` builds write requests, so that every write passes its leadership check.
+//! - Imports go one way: `controllers`, `jobs`, `repository`. No controller imports another.
+//! - The backup code uses only `snapshot_quota` from `holdfast-quota`, which does not depend on the backup cache.
+//! - Only `holdfast-runtime` builds write requests, so that every write passes its leadership check.
 //! - The kubectl plugin does not depend on the operator crate.
 
 use std::fs;
@@ -14,7 +14,6 @@ use super::purity::{no_such_dependency, sources};
 
 /// The backup layers, lowest first. Each may import those before it.
 const LAYERS: &[&str] = &[
-    "runtime",
     "cache",
     "metrics",
     "settings",
@@ -31,28 +30,29 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("context", "jobs::exec::HookRunner"),
     ("context", "jobs::limits::WaitList"),
     ("settings", "quota::settings"),
-    // Shared with the kubectl plugin, and independent of the cached objects.
-    ("runtime", "cache::decode"),
 ];
 const WRITE_TYPES: &[&str] = &["PostParams", "PatchParams", "DeleteParams"];
 
 /// Fails with a list of all violations.
 pub fn layers_are_respected(workspace: &Path) -> Result<()> {
     check_operator(workspace)?;
+    no_such_dependency(workspace, "holdfast-quota", &["holdfast-cache"])?;
     no_such_dependency(workspace, "kubectl-holdfast", &["holdfast-operator"])
 }
 
 fn check_operator(workspace: &Path) -> Result<()> {
-    let root = workspace.join("crates/operator/src");
-    let (mut files, mut found) = (Vec::new(), Vec::new());
-    sources(&root, &mut files)?;
-    for file in files {
-        let name = file.strip_prefix(&root)?.to_string_lossy();
-        found.extend(violations(&name, &fs::read_to_string(&file)?));
+    let mut found = Vec::new();
+    for (directory, prefix) in [("crates/operator/src", ""), ("crates/quota/src", "quota/")] {
+        let (root, mut files) = (workspace.join(directory), Vec::new());
+        sources(&root, &mut files)?;
+        for file in files {
+            let name = format!("{prefix}{}", file.strip_prefix(&root)?.display());
+            found.extend(violations(&name, &fs::read_to_string(&file)?));
+        }
     }
     ensure!(
         found.is_empty(),
-        "move shared code to a lower layer, and write through runtime::write::Writer:\n{}",
+        "move shared code to a lower layer, and write through holdfast_runtime::write::Writer:\n{}",
         found.join("\n")
     );
     Ok(())
@@ -67,7 +67,7 @@ fn violations(file: &str, source: &str) -> Vec<String> {
     let code = lines.collect::<Vec<_>>().join("\n");
     let forbidden = |path: &String| {
         let writes = path.split("::").any(|name| WRITE_TYPES.contains(&name));
-        (writes && module[0] != "runtime") || resolve(&module, path).is_some_and(|to| !allowed(&module, &to))
+        writes || resolve(&module, path).is_some_and(|to| !allowed(&module, &to))
     };
     let found = paths(&code).into_iter().filter(forbidden);
     found.map(|path| format!("{file} uses {path}")).collect()
@@ -98,6 +98,7 @@ fn resolve<'a>(module: &[&'a str], path: &'a str) -> Option<Vec<&'a str>> {
     let mut resolved = match first {
         "crate" => Vec::new(),
         "holdfast_cache" => vec!["cache"],
+        "holdfast_quota" => vec!["quota"],
         "super" => module.split_last()?.1.to_vec(),
         _ => return None,
     };
@@ -116,11 +117,10 @@ fn allowed(from: &[&str], to: &[&str]) -> bool {
     let excepted = |(module, path): &(&str, &str)| from == [*module] && to.join("::").starts_with(path);
     match (from, to) {
         _ if EXCEPTIONS.iter().any(excepted) => true,
-        (["lib" | "main"], _) => true,
+        (["lib" | "main"] | ["quota", ..], _) | (_, ["quota", "snapshot_quota", ..]) => true,
         (["controllers", own, ..], ["controllers", rest @ ..]) => {
             WIRING.contains(own) || rest.first() == Some(own)
         }
-        (["quota", ..], [target, ..]) => ["quota", "runtime", "settings"].contains(target),
         ([own, ..], [target, ..]) => rank(target).is_some() && rank(target) <= rank(own),
         _ => false,
     }
@@ -138,17 +138,15 @@ mod tests {
     #[test]
     fn violations_are_found() {
         for (file, source) in [
-            ("runtime/a.rs", "use crate::quota::A;"),
-            ("runtime/a.rs", "use holdfast_cache::Cache;"),
             ("repository/a.rs", "fn f() { crate::jobs::start() }"),
-            ("jobs/a.rs", "use crate::{runtime::{a, b},\n controllers::pin};"),
-            ("jobs/a.rs", "use crate::quota;"),
-            ("quota/a.rs", "use crate::context::Error;"),
+            ("jobs/a.rs", "use crate::{cache::{a, b},\n controllers::pin};"),
+            ("jobs/a.rs", "use holdfast_quota::ledger;"),
+            ("quota/a.rs", "use kube::api::PostParams;"),
             ("controllers/pin/mod.rs", "use super::policy;"),
             ("controllers/pin/a.rs", "use super::super::policy::f;"),
             ("controllers/pin/a.rs", "use crate::controllers;"),
             ("controllers/pin/a.rs", "use kube::api::{Api, PatchParams};"),
-            ("unlisted.rs", "use crate::runtime;"),
+            ("unlisted.rs", "use holdfast_cache::Cache;"),
         ] {
             assert_eq!(violations(file, source).len(), 1, "{file}: {source}");
         }
@@ -159,14 +157,11 @@ mod tests {
         for (file, source) in [
             (
                 "controllers/pin/a.rs",
-                "use super::b; use crate::{jobs, runtime::*};",
+                "use super::b; use crate::{jobs, cache::*};",
             ),
             ("controllers/worker.rs", "use super::{pin, policy};"),
-            ("quota/a.rs", "pub(crate) use crate::runtime::Error;"),
-            (
-                "runtime/a.rs",
-                "/// See [`crate::jobs`].\nuse kube::api::PostParams;",
-            ),
+            ("jobs/a.rs", "use holdfast_quota::snapshot_quota::A;"),
+            ("repository/a.rs", "/// See [`crate::jobs`]."),
         ] {
             assert_eq!(violations(file, source), Vec::<String>::new());
         }

@@ -38,9 +38,10 @@ pub fn core_is_pure(workspace: &Path) -> Result<()> {
     no_such_dependency(workspace, "holdfast-core", NOT_IN_CORE)
 }
 
-/// Fails if `holdfast-api` depends on a client or runtime.
+/// Fails if `holdfast-api` or `holdfast-quota-core` depends on a client or runtime.
 pub fn api_has_no_client(workspace: &Path) -> Result<()> {
-    no_such_dependency(workspace, "holdfast-api", NOT_IN_API)
+    no_such_dependency(workspace, "holdfast-api", NOT_IN_API)?;
+    no_such_dependency(workspace, "holdfast-quota-core", NOT_IN_API)
 }
 
 /// Fails if xtask depends on a crate that would delay every command.

@@ -13,8 +13,8 @@ use crate::cluster;
 /// Test binary and module prefix. The suites run in this order, one at a time: `quota_keys` restarts the
 /// controller manager, and `quota` runs cluster-wide controllers.
 const SUITES: [(&str, &str); 4] = [
-    ("holdfast-operator::quota_keys", ""),
-    ("holdfast-operator::quota", ""),
+    ("holdfast-quota::quota_keys", ""),
+    ("holdfast-quota::quota", ""),
     ("kubectl-holdfast::quota", ""),
     ("holdfast-operator::wave", "conformance::"),
 ];

@@ -4,7 +4,7 @@ use super::cluster::{Cluster, wait_for};
 use crate::bench::etcd::{self, Etcd};
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::{Artifact, Backup, names};
-use holdfast_core::quota::{StrategyKind, identity};
+use holdfast_quota_core::{StrategyKind, identity};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use kube::api::{Api, DeleteParams, GetParams, ListParams, PostParams};
 use kube::{Resource, ResourceExt as _};

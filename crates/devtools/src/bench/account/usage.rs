@@ -69,7 +69,7 @@ impl Usage {
     pub fn shows(&self, namespace: &str, size: i64) -> bool {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let published = all.get(namespace).and_then(|published| published.size.as_deref());
-        published.is_some_and(|published| holdfast_core::quota::amount::same(published, &size.to_string()))
+        published.is_some_and(|published| holdfast_quota_core::amount::same(published, &size.to_string()))
     }
 
     /// Waits until every namespace shows all its Backups.

@@ -15,9 +15,9 @@ use crate::cache::queue::Observed;
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::repository::lease;
-use crate::runtime::read;
 use holdfast_api::names;
 use holdfast_core::deletion::exclusive::MAX_BATCH_WAIT;
+use holdfast_runtime::read;
 use jiff::Timestamp;
 use kube::api::{Api, ListParams};
 

@@ -15,9 +15,9 @@ use crate::repository::backups::Backups;
 use crate::repository::batch_log::BatchLog;
 use crate::repository::lease::DeletionLease;
 use crate::repository::{acknowledgement, lock};
-use crate::runtime::read;
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, names};
 use holdfast_core::deletion::ack;
+use holdfast_runtime::read;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
 use kube::api::Api;
@@ -224,7 +224,7 @@ async fn confirm_absent(ctx: &Context, pending: &[Pending]) -> Result<CacheMisse
 }
 
 /// Reads only metadata, so that an object with an undecodable spec still counts.
-async fn exists<K: crate::runtime::write::Object>(
+async fn exists<K: holdfast_runtime::write::Object>(
     api: Api<PartialObjectMeta<K>>,
     name: &str,
 ) -> Result<bool, Error> {

@@ -10,12 +10,12 @@ use crate::cache::retention;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::repository::snapshot_status::{mark_vanished, pin_is_older_than, pin_result_lost_at};
-use crate::runtime::tasks::run_all;
 use holdfast_api::names;
 use holdfast_core::deletion::{DeleteReason, PrunedBy};
 use holdfast_core::retention::justify::{Justified, KeptState, justify};
 use holdfast_protocol::WORK_LIMIT;
 use holdfast_protocol::work::short_id;
+use holdfast_runtime::tasks::run_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -6,13 +6,13 @@ use super::{record, report};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::{self, Mover, Owner, job_name};
-use crate::runtime::queue::Next;
 use holdfast_api::maintenance::{MaintenanceSpec, ManualRun, TakeoverPolicy};
 use holdfast_api::{Maintenance, names};
 use holdfast_core::deletion::names::repository_label;
 use holdfast_core::maintenance::lease::{cluster_owner, kopiur_owner};
 use holdfast_core::maintenance::{Choice, Effort, Plan, Reason};
 use holdfast_protocol::work::{self, Operation, Ownership};
+use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 

@@ -2,11 +2,11 @@
 
 use super::observe::{Observed, run_status};
 use crate::context::{Context, Error};
-use crate::runtime::condition_set::{ConditionSet, State};
-use crate::runtime::diff;
+use holdfast_api::diff;
 use holdfast_api::maintenance::{MaintenanceStatus, TakeoverPolicy};
 use holdfast_api::{conditions, names};
 use holdfast_core::maintenance::{Effort, Reason, ReasonClass};
+use holdfast_runtime::condition_set::{ConditionSet, State};
 use jiff::Timestamp;
 
 /// Patches the status if it changes and returns whether it did. Returns a conflict if the object is stale.

@@ -14,12 +14,12 @@ use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::jobs::{Blocked, MoverJob, Owner, backup};
 use crate::repository::snapshot_status::{observed_pin, pin_status, set_pinned, update, update_conditions};
-use crate::runtime::queue::Next;
 use holdfast_api::conditions::{self, PINNED};
 use holdfast_api::names;
 use holdfast_api::snapshot::PinStatus;
 use holdfast_core::backoff;
 use holdfast_core::pins::{Facts, Hold, PinReason, Step, decide};
+use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
 
 const POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(10);

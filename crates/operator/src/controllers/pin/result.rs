@@ -7,10 +7,10 @@ use crate::jobs::projection::ProjectedSecret;
 use crate::jobs::{self, MoverJob, Output, Owner, UNEXPECTED_RESULT};
 use crate::repository::scan;
 use crate::repository::snapshot_status::{listed_again, pin_status, record_pin, set_pinned, update};
-use crate::runtime::queue::Next;
 use holdfast_core::backoff;
 use holdfast_core::pins::{PinReason, Seen};
 use holdfast_protocol::outcome::OperationResult;
+use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
 use kube::api::PropagationPolicy;
 

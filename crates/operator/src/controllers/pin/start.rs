@@ -6,10 +6,10 @@ use crate::context::{Context, Error};
 use crate::jobs::{self, Mover, Owner, StartError, backup, blocked, job_name, short_hash};
 use crate::repository::access;
 use crate::repository::snapshot_status::{pin_status, update};
-use crate::runtime::read::find;
 use holdfast_api::names;
 use holdfast_api::repository::RepositoryPhase;
 use holdfast_protocol::work::{Operation, PinItem};
+use holdfast_runtime::read::find;
 use std::sync::Arc;
 
 /// Short, because a delete Job may be waiting.

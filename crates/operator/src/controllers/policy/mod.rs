@@ -12,9 +12,9 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::retention::{decide, observe};
 use crate::context::{Context, Error};
 use crate::repository::history::Stored;
-use crate::runtime::queue::Next;
 use holdfast_api::conditions::{MASS_PRUNE_HELD, is_true};
 use holdfast_api::names::POLICY_FINALIZER;
+use holdfast_runtime::queue::Next;
 use kube::ResourceExt;
 use std::time::Duration;
 

@@ -3,8 +3,8 @@
 use crate::cache::identity::Resolved;
 use crate::cache::retention::{Decision, Facts, TargetFacts, is_adopting};
 use crate::context::{Context, Error};
-use crate::runtime::diff;
 use holdfast_api::conditions::{self, IDENTITY_CHANGE_HELD, Kstatus, MASS_PRUNE_HELD, SOURCE_SHRANK};
+use holdfast_api::diff;
 use holdfast_api::policy::{PolicyResolved, ResolvedIdentity, SnapshotPolicyStatus};
 use holdfast_core::reasons::PolicyReason;
 use jiff::Timestamp;

@@ -7,10 +7,10 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::jobs::{self, MoverJob, StartError, blocked};
-use crate::runtime::read::find;
 use holdfast_api::{RepositoryReplication, names};
 use holdfast_core::replication::Step;
 use holdfast_protocol::replication::DeleteExtra;
+use holdfast_runtime::read::find;
 use kube::ResourceExt;
 use kube::api::PropagationPolicy;
 

@@ -3,12 +3,12 @@
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::{Blocked, MoverJob, UNEXPECTED_RESULT};
-use crate::runtime::condition_set::{ConditionSet, State};
-use crate::runtime::diff;
+use holdfast_api::diff;
 use holdfast_api::replication::{ReplicationRun, ReplicationStatus};
 use holdfast_api::{RepositoryReplication, names};
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::replication::Replicated;
+use holdfast_runtime::condition_set::{ConditionSet, State};
 use jiff::Timestamp;
 
 const REPLICATED: &str = "Replicated";

@@ -2,9 +2,9 @@
 
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
-use crate::runtime::condition_set::ConditionSet;
 use holdfast_api::conditions::{self, INDEX_BLOB_HEALTH};
 use holdfast_api::repository::{Health, RepositoryStatus};
+use holdfast_runtime::condition_set::ConditionSet;
 use jiff::Timestamp;
 
 const DEFAULT_THRESHOLD: u32 = 1_000;

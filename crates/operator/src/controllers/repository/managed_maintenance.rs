@@ -8,8 +8,7 @@ use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::{Owner, job_name, managed_metadata};
 use crate::repository::access;
-use crate::runtime::diff;
-use crate::runtime::write::WriteError;
+use holdfast_api::diff;
 use holdfast_api::maintenance::{
     CronSpec, FULL_CRON, Maintenance, MaintenanceSchedule, MaintenanceSpec, Ownership, QUICK_CRON,
     RepositoryMaintenance,
@@ -18,6 +17,7 @@ use holdfast_api::repository::{Engine, ScheduleDefaults};
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{conditions, names};
 use holdfast_core::maintenance::managed::{self, Facts, ManagedAction, ManagedState, Reason};
+use holdfast_runtime::write::WriteError;
 use kube::api::PropagationPolicy;
 use serde_json::json;
 

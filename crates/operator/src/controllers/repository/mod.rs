@@ -19,8 +19,8 @@ mod tests;
 
 use crate::cache::keys::RepositoryKey;
 use crate::context::{Context, Error};
-use crate::runtime::queue::Next;
 use holdfast_core::maintenance::managed;
+use holdfast_runtime::queue::Next;
 use std::time::Duration;
 
 /// Reconciles one Repository or ClusterRepository.

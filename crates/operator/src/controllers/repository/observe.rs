@@ -5,9 +5,9 @@ use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::{self, Blocked, MoverJob, Owner, short_hash};
 use crate::repository::access::allows;
-use crate::runtime::read::find;
 use holdfast_api::names;
 use holdfast_api::repository::{Engine, RepositorySpec};
+use holdfast_runtime::read::find;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use std::sync::Arc;
 

@@ -4,10 +4,10 @@ use super::decide::{Reason, phase};
 use super::observe::Facts;
 use crate::context::{Context, Error};
 use crate::repository::status;
-use crate::runtime::condition_set::{ConditionSet, State};
 use holdfast_api::conditions::{self, BOOTSTRAPPED, MAINTENANCE_CONFIGURED, SHARED_REPOSITORY};
 use holdfast_api::repository::{RepositoryPhase, RepositoryStatus};
 use holdfast_protocol::outcome::{Expiring, SOURCE_LIMIT};
+use holdfast_runtime::condition_set::{ConditionSet, State};
 use jiff::Timestamp;
 
 /// Updates the status, and emits a Warning event when the repository becomes degraded or failed.

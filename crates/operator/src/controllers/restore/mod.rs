@@ -21,7 +21,7 @@ mod tests;
 
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
-use crate::runtime::queue::Next;
+use holdfast_runtime::queue::Next;
 
 /// Reconciles one Restore.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {

@@ -3,8 +3,8 @@
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::runtime::read::find;
 use holdfast_api::{Restore, names};
+use holdfast_runtime::read::find;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -64,7 +64,7 @@ pub async fn get(ctx: &Context, namespace: &str, name: &str) -> Result<Option<Pv
 pub async fn requesting(ctx: &Context, restore: &Restore) -> Result<Vec<Pvc>, Error> {
     let ObjectKey { namespace, name } = ObjectKey::of(restore);
     let api: Api<PersistentVolumeClaim> = Api::namespaced(ctx.client.clone(), &namespace);
-    let all = crate::runtime::read::list(&api, &ListParams::default()).await?;
+    let all = holdfast_runtime::read::list(&api, &ListParams::default()).await?;
     let mut requesting: Vec<Pvc> = all
         .into_iter()
         .filter(|pvc| pvc.metadata.deletion_timestamp.is_none() && names_restore(pvc, &name))

@@ -4,11 +4,11 @@ use super::observe::Facts;
 use super::{job, source};
 use crate::context::{Context, Error};
 use crate::jobs::privileged;
-use crate::runtime::condition_set::{ConditionSet, State};
-use crate::runtime::diff;
 use holdfast_api::conditions::{MOVER_PERMITTED, RESTORE_REFERENT_AVAILABLE};
+use holdfast_api::diff;
 use holdfast_api::restore::{RestorePhase, RestoreStatus};
 use holdfast_core::restore::{Reason, ReasonClass};
+use holdfast_runtime::condition_set::{ConditionSet, State};
 use jiff::Timestamp;
 
 /// Reasons that mean a referenced object is unavailable.

@@ -7,7 +7,6 @@ use crate::cache::targets::{self, Target};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{Cache, ResolvedTo};
 use crate::context::{Context, Error};
-use crate::runtime::read::find;
 use holdfast_api::restore::{FromPolicy, Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, LocalRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
@@ -15,6 +14,7 @@ use holdfast_api::{Restore, SnapshotPolicy, names};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::restore::{Reason, may_restore};
 use holdfast_protocol::restore::{IdentityScope, SnapshotQuery};
+use holdfast_runtime::read::find;
 use jiff::Timestamp;
 use kube::api::Api;
 

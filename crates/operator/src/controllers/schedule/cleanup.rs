@@ -6,11 +6,11 @@
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{ScheduleView, SnapshotView};
 use crate::context::{Context, Error};
-use crate::runtime::queue::Next;
-use crate::runtime::read;
-use crate::runtime::write::ignore_gone;
 use holdfast_api::names::SCHEDULE_FINALIZER;
 use holdfast_api::shared::CascadePolicy;
+use holdfast_runtime::queue::Next;
+use holdfast_runtime::read;
+use holdfast_runtime::write::ignore_gone;
 use kube::ResourceExt;
 use kube::api::ListParams;
 use serde_json::json;
@@ -40,7 +40,8 @@ pub async fn finalize(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let mut done = true;
     for child in snapshots {
         if child.owner_references().iter().any(|owner| owner.uid == uid) {
-            done &= set_cascade(ctx, &child.into_object()?, cascade).await?;
+            let child = child.into_object().map_err(kube::Error::SerdeError)?;
+            done &= set_cascade(ctx, &child, cascade).await?;
         }
     }
     if !done {

@@ -15,9 +15,9 @@ mod report;
 
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
-use crate::runtime::queue::Next;
 use holdfast_api::names::SCHEDULE_FINALIZER;
 use holdfast_core::schedule::decide;
+use holdfast_runtime::queue::Next;
 use kube::ResourceExt;
 use std::time::Duration;
 

@@ -7,8 +7,8 @@ use super::observe::Observed;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::repository::prune;
-use crate::runtime::write::WriteError;
 use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_runtime::write::WriteError;
 use kube::runtime::events::EventType;
 use std::sync::Arc;
 

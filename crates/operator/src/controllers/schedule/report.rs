@@ -5,14 +5,14 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::naming::child_name;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
-use crate::runtime::diff;
-use crate::runtime::queue::Next;
 use holdfast_api::conditions;
+use holdfast_api::diff;
 use holdfast_api::schedule::{Slot, SnapshotScheduleStatus};
 use holdfast_api::shared::LocalRef;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::reasons::ScheduleState;
 use holdfast_core::schedule::{SchedulePlan, ScheduleWait, status::ready_condition};
+use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 

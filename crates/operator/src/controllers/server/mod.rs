@@ -11,9 +11,9 @@ use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::StartError;
 use crate::repository::status;
-use crate::runtime::queue::Next;
 use holdfast_api::names;
 use holdfast_core::server::{Facts, decide};
+use holdfast_runtime::queue::Next;
 
 type Checked<T> = Result<T, StartError<&'static str>>;
 

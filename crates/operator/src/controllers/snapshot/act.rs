@@ -11,8 +11,6 @@ use crate::jobs::projection::Projection;
 use crate::jobs::{self, Blocked, Mover, MoverJob, Owner, Source, StartError, backup, job_name, privileged};
 use crate::repository::backups;
 use crate::repository::snapshot_status::{update, update_conditions};
-use crate::runtime::condition_set::{ConditionSet, State};
-use crate::runtime::queue::Next;
 use holdfast_api::conditions::{
     self, CREDENTIALS_AVAILABLE, MOVER_PERMITTED, SOURCE_PVC_AVAILABLE, SOURCE_STAGED, STATUS_LOST,
 };
@@ -23,6 +21,8 @@ use holdfast_api::source_options::{Compression, ErrorHandling, Files, Upload};
 use holdfast_api::{names, source_options};
 use holdfast_core::reasons::BackupReason as Reason;
 use holdfast_protocol::work::{BackupItem, BackupOptions, Operation};
+use holdfast_runtime::condition_set::{ConditionSet, State};
+use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
 use kube::api::PropagationPolicy;
 use std::time::Duration;

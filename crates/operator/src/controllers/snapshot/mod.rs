@@ -15,7 +15,7 @@ mod tests;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::jobs::StartError;
-use crate::runtime::queue::Next;
+use holdfast_runtime::queue::Next;
 use std::sync::Arc;
 
 /// Reconciles the backup of one Snapshot. Returns `None` if there is nothing left to do.

@@ -116,7 +116,7 @@ fn schedule_will_complete(ctx: &Context, view: &SnapshotView) -> bool {
 
 async fn inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
     let ObjectKey { namespace, name } = view.key();
-    let snapshot = crate::runtime::read::find(&ctx.api::<Snapshot>(&namespace), &name).await?;
+    let snapshot = holdfast_runtime::read::find(&ctx.api::<Snapshot>(&namespace), &name).await?;
     let snapshot = snapshot.ok_or(Error::Conflict)?;
     // The finalizer of a terminating Snapshot can be removed at any moment, so its backup must not start.
     if snapshot.metadata.uid != view.metadata.uid || snapshot.metadata.deletion_timestamp.is_some() {

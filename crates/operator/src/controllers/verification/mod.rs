@@ -13,11 +13,11 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::targets::{self, Target};
 use crate::context::{Context, Error};
 use crate::jobs::{MoverJob, Owner, StartError};
-use crate::runtime::queue::Next;
 use holdfast_api::policy::SnapshotPolicyStatus;
 use holdfast_api::verification::VerificationRun;
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::verification::decide;
+use holdfast_runtime::queue::Next;
 use std::sync::Arc;
 
 type Checked<T> = Result<T, StartError<&'static str>>;

@@ -5,14 +5,14 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::targets;
 use crate::context::{Context, Error};
 use crate::jobs::{Blocked, MoverJob, UNEXPECTED_RESULT};
-use crate::runtime::condition_set::ConditionSet;
-use crate::runtime::diff;
 use holdfast_api::conditions::VERIFIED;
+use holdfast_api::diff;
 use holdfast_api::policy::SnapshotPolicyStatus;
 use holdfast_api::verification::VerificationRun;
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::verification::{Passed, check_success};
 use holdfast_protocol::outcome::{OperationResult, Verification};
+use holdfast_runtime::condition_set::ConditionSet;
 use std::sync::Arc;
 
 const DAMAGED: &str = "SnapshotsDamaged";

@@ -11,7 +11,6 @@ use crate::cache::views::{JobView, SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::metrics::BackupResult;
 use crate::repository::{access, snapshot_status};
-use crate::runtime::condition_set::{ConditionSet, State};
 use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{Interrupted, RecordedSnapshot, RunFailure, SnapshotPhase, Stats, Timing};
 use holdfast_api::{conditions, names};
@@ -20,6 +19,7 @@ use holdfast_core::reasons::BackupReason;
 use holdfast_core::retention::ended;
 use holdfast_core::units;
 use holdfast_protocol::outcome::{FailureClass, OperationResult, TakenSnapshot};
+use holdfast_runtime::condition_set::{ConditionSet, State};
 use jiff::Timestamp;
 
 /// Failure classes that are caused by the repository and therefore retried.

@@ -6,9 +6,9 @@
 use super::entry::{Entries, Entry, Expiry, SnapshotSet, data_key, expiry};
 use crate::cache::naming::short_hash;
 use crate::context::{Context, Error};
-use crate::runtime::tasks::run_all;
-use crate::runtime::write::WriteError;
 use holdfast_api::names;
+use holdfast_runtime::tasks::run_all;
+use holdfast_runtime::write::WriteError;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{ListParams, Patch};

@@ -11,7 +11,7 @@ mod script;
 use crate::server::Server;
 use axum::body::{Body, to_bytes};
 use axum::http::Request;
-use holdfast_operator::runtime::clock::Clock;
+use holdfast_runtime::clock::Clock;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Api, Patch, PatchParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};

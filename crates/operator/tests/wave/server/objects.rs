@@ -10,7 +10,7 @@ use super::update::{
     changed, desired, drop_key, kind, parse_path, remove_empty_fields, restore_read_only_fields, text,
 };
 use axum::http::StatusCode;
-use holdfast_operator::runtime::clock::Clock;
+use holdfast_runtime::clock::Clock;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

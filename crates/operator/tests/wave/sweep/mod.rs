@@ -18,7 +18,7 @@ pub mod setup;
 
 use crate::server::Server;
 use cluster::Cluster;
-use holdfast_operator::runtime::clock::Clock;
+use holdfast_runtime::clock::Clock;
 use jiff::{SignedDuration, Timestamp};
 use process::{Fault, Process, Request, Trace};
 use scenarios::Scenario;

@@ -14,9 +14,9 @@ use crate::repository::adoption::{self, Outcome};
 use crate::repository::journal::Journal;
 use crate::repository::scan::ScanSummary;
 use crate::repository::status;
-use crate::runtime::tasks::{CONCURRENCY, wait_until};
 use futures::{FutureExt, StreamExt, stream};
 use holdfast_api::repository::ScanProgress;
+use holdfast_runtime::tasks::{CONCURRENCY, wait_until};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -148,7 +148,7 @@ pub fn ready_patch(
     };
     ready.set(&mut status.conditions, reason, message, generation, now);
     let mut patch =
-        crate::runtime::diff::merge_patch(&SnapshotStatusView::default(), &status).unwrap_or_default();
+        holdfast_api::diff::merge_patch(&SnapshotStatusView::default(), &status).unwrap_or_default();
     patch["observedGeneration"] = json!(generation);
     // The listing has no statistics other than the size.
     let size = listed

@@ -12,10 +12,10 @@ use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::repository::adoption;
 use crate::repository::journal::stricter;
-use crate::runtime::write::{Namespaced, WriteError, ignore_gone};
 use holdfast_api::shared::{DeletionPolicy, Origin};
 use holdfast_api::{Snapshot, names};
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_runtime::write::{Namespaced, WriteError, ignore_gone};
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
 use serde_json::json;
@@ -76,7 +76,7 @@ pub async fn adopt(
         Some(object) => tighten(ctx, object, Some(adoptee.deletion_policy), adoptee.pinned).await?,
         None => match ctx.writer.create(&api, &adopted::object(view, adoptee)).await {
             Err(WriteError::Conflict) => {
-                return check_existing(crate::runtime::read::find(&api, &key.name).await?, adoptee);
+                return check_existing(holdfast_runtime::read::find(&api, &key.name).await?, adoptee);
             }
             created => created?.metadata,
         },

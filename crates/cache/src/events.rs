@@ -1,0 +1,17 @@
+//! Lets the operator publish Kubernetes events on cached objects.
+
+use crate::views::{RepositoryView, SnapshotView};
+use holdfast_api::events::{Subject, reference};
+use k8s_openapi::api::core::v1::ObjectReference;
+
+impl Subject for SnapshotView {
+    fn reference(&self) -> ObjectReference {
+        reference("Snapshot", &self.metadata)
+    }
+}
+
+impl Subject for RepositoryView {
+    fn reference(&self) -> ObjectReference {
+        reference(self.key.kind(), &self.metadata)
+    }
+}

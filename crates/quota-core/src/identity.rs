@@ -1,0 +1,163 @@
+//! Identifies the stored data (the artifact) that a Backup references, so that shared data is charged once.
+//!
+//! Two Backups share an artifact only if namespace, strategy kind, bucket and key all match. A Backup without
+//! a key is its own artifact. Record names are stable across releases. Tenants must not be allowed to write
+//! Backups (`docs/design.md` 4.1).
+
+use holdfast_core::deletion::names::label_part;
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+
+/// A kind of strategy.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct StrategyKind {
+    /// API group.
+    pub group: String,
+    /// Kind.
+    pub kind: String,
+}
+
+/// The storage location of an artifact.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Location {
+    /// Scheme and bucket or server, e.g. `s3://shared-archive`.
+    pub place: String,
+    /// Path within the bucket or server, without leading or trailing slashes.
+    pub key: String,
+}
+
+/// How an artifact is identified.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum ArtifactId {
+    /// By its storage location.
+    At(Location),
+    /// By the UID of the Backup or BackupJob that produced it.
+    BackupUid(String),
+}
+
+/// The unique key of a ledger record.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Identity {
+    /// The namespace that is charged.
+    pub namespace: String,
+    /// The driver that wrote the data.
+    pub strategy: StrategyKind,
+    /// The stored data.
+    pub artifact_id: ArtifactId,
+}
+
+impl Identity {
+    /// Name of the record: `<kind>-<16 hex of SHA-256 of the identity>` (`docs/design.md` section 7).
+    #[must_use]
+    pub fn record_name(&self) -> String {
+        let (tag, place, key) = match &self.artifact_id {
+            ArtifactId::At(location) => ("at", location.place.as_str(), location.key.as_str()),
+            ArtifactId::BackupUid(uid) => ("backup", "", uid.as_str()),
+        };
+        let mut hasher = Sha256::new();
+        for part in [
+            self.namespace.as_str(),
+            self.strategy.group.as_str(),
+            self.strategy.kind.as_str(),
+            tag,
+            place,
+            key,
+        ] {
+            // Terminate each part so that different splits hash differently.
+            hasher.update(part.as_bytes());
+            hasher.update([0]);
+        }
+        let hash: String = hasher
+            .finalize()
+            .iter()
+            .take(8)
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
+        format!("{}-{hash}", label_part(&self.strategy.kind, 40))
+    }
+
+    /// The storage location, if known.
+    #[must_use]
+    pub fn location(&self) -> Option<&Location> {
+        match &self.artifact_id {
+            ArtifactId::At(location) => Some(location),
+            ArtifactId::BackupUid(_) => None,
+        }
+    }
+}
+
+/// Derives a Backup's storage location from its artifact URI, falling back to `spec.driverMetadata`.
+///
+/// Returns `None` if the driver records no location (Altinity, Job, MariaDB on a PVC).
+#[must_use]
+pub fn locate(uri: Option<&str>, driver_metadata: &BTreeMap<String, String>) -> Option<Location> {
+    if let Some(location) = uri.and_then(parse_uri) {
+        return Some(location);
+    }
+    let metadata = |key: &str| {
+        driver_metadata
+            .get(key)
+            .map(String::as_str)
+            .filter(|v| !v.is_empty())
+    };
+    // CNPG and Velero synthesize their URIs from these keys; the other drivers store a URI directly.
+    if let (Some(server), Some(backup)) = (metadata("cnpg.io/server-name"), metadata("cnpg.io/backup-name")) {
+        return parse_uri(&format!("cnpg://{server}/{backup}"));
+    }
+    if let (Some(namespace), Some(backup)) = (
+        metadata("velero.io/backup-namespace"),
+        metadata("velero.io/backup-name"),
+    ) {
+        return parse_uri(&format!("velero://{namespace}/{backup}"));
+    }
+    [
+        "k8s.mariadb.com/storage-uri",
+        "psmdb.percona.com/destination",
+        "apps.foundationdb.org/storage-uri",
+    ]
+    .into_iter()
+    .find_map(|key| metadata(key).and_then(parse_uri))
+}
+
+/// Parses `scheme://place/key`. Any other non-empty string is a key at an unknown location.
+fn parse_uri(uri: &str) -> Option<Location> {
+    let uri = uri.trim();
+    let (place, key) = match uri.split_once("://") {
+        Some((scheme, rest)) => {
+            let (server, key) = rest.split_once('/').unwrap_or((rest, ""));
+            // Credentials may change and are not part of the location.
+            let server = server.rsplit_once('@').map_or(server, |(_, server)| server);
+            (format!("{}://{server}", scheme.to_ascii_lowercase()), key)
+        }
+        None => (String::new(), uri),
+    };
+    let key = key.trim_matches('/');
+    // A bare bucket is not an artifact: it would match every object.
+    (!key.is_empty()).then(|| Location {
+        place: if place.is_empty() {
+            "unknown://".to_owned()
+        } else {
+            place
+        },
+        key: key.to_owned(),
+    })
+}
+
+/// The identity of the artifact that a Backup references.
+#[must_use]
+pub fn of_backup(
+    namespace: &str,
+    strategy: &StrategyKind,
+    uid: &str,
+    uri: Option<&str>,
+    driver_metadata: &BTreeMap<String, String>,
+) -> Identity {
+    Identity {
+        namespace: namespace.to_owned(),
+        strategy: strategy.clone(),
+        artifact_id: match locate(uri, driver_metadata) {
+            Some(location) => ArtifactId::At(location),
+            None => ArtifactId::BackupUid(uid.to_owned()),
+        },
+    }
+}

@@ -1,0 +1,280 @@
+//! Describes the part of an S3 bucket that a BackupStore lists, and maps object keys to their owners.
+
+use super::ReleaseThreshold;
+use crate::{Location, Record, SizeSource, State};
+use std::collections::BTreeSet;
+
+/// Holds the metadata of each Velero backup in Cozystack's shared bucket.
+const VELERO_BACKUPS: &str = "velero/backups/";
+
+/// The drivers that Cozystack's default strategies point at its shared bucket.
+const COZYSTACK_DRIVERS: [&str; 9] = [
+    "Altinity",
+    "CNPG",
+    "Etcd",
+    "FoundationDB",
+    "Kafka",
+    "MariaDB",
+    "Rabbitmq",
+    "Redis",
+    "Velero",
+];
+
+/// A path template that maps object keys, relative to the prefix, to namespaces.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Layout {
+    segments: Vec<Segment>,
+    namespace: Option<String>,
+    cozystack: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Segment {
+    Literal(String),
+    Namespace,
+    Application,
+    Any,
+}
+
+/// Why a layout is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LayoutError {
+    /// The path does not end with `{artifact...}`.
+    #[error("spec.layout.path must end with {{artifact...}}, which matches the rest of the object key")]
+    MissingArtifact,
+    /// A segment is empty or an unknown placeholder.
+    #[error(
+        "spec.layout.path has the invalid segment {0:?}: use literal text, {{namespace}}, \
+         {{application}} or {{any}}, separated by '/'"
+    )]
+    BadSegment(String),
+    /// The namespace is named twice, or not at all.
+    #[error(
+        "spec.layout must specify the namespace exactly once: use either {{namespace}} in path or the \
+     namespace field"
+    )]
+    Namespace,
+}
+
+impl Layout {
+    /// Parses `spec.layout` of a BackupStore. Fails in the same cases as the CRD's validation.
+    pub fn parse(path: &str, namespace: Option<&str>) -> Result<Self, LayoutError> {
+        let before = path
+            .strip_suffix("{artifact...}")
+            .ok_or(LayoutError::MissingArtifact)?;
+        let mut segments = Vec::new();
+        for text in before.split_terminator('/') {
+            segments.push(match text {
+                "{namespace}" => Segment::Namespace,
+                "{application}" => Segment::Application,
+                "{any}" => Segment::Any,
+                literal if !literal.is_empty() && !literal.contains(['{', '}']) => {
+                    Segment::Literal(literal.to_owned())
+                }
+                _ => return Err(LayoutError::BadSegment(text.to_owned())),
+            });
+        }
+        if !before.is_empty() && !before.ends_with('/') {
+            return Err(LayoutError::BadSegment(before.to_owned()));
+        }
+        let named = segments.iter().filter(|s| **s == Segment::Namespace).count();
+        if named + usize::from(namespace.is_some()) != 1 {
+            return Err(LayoutError::Namespace);
+        }
+        Ok(Self {
+            segments,
+            namespace: namespace.map(str::to_owned),
+            cozystack: false,
+        })
+    }
+
+    /// Adds the directories that Velero and FoundationDB use in Cozystack's shared bucket.
+    #[must_use]
+    pub fn with_cozystack_preset(self) -> Self {
+        Self {
+            cozystack: true,
+            ..self
+        }
+    }
+
+    /// The namespace of a key relative to the prefix, or `None` if the key does not match.
+    #[must_use]
+    pub fn namespace_of<'a>(&'a self, key: &'a str) -> Option<&'a str> {
+        self.owner(key).map(|owner| owner.namespace)
+    }
+
+    pub(super) fn owner<'a>(&'a self, key: &'a str) -> Option<Owner<'a>> {
+        if self.cozystack && matches!(key.split_once('/'), Some(("velero" | "data" | "backups", _))) {
+            let repository = key
+                .strip_prefix("velero/kopia/")
+                .or_else(|| key.strip_prefix("velero/restic/"))?;
+            let (namespace, rest) = repository.split_once('/')?;
+            return Some(Owner {
+                namespace,
+                application: "",
+                rest,
+            });
+        }
+        let mut owner = Owner {
+            namespace: self.namespace.as_deref().unwrap_or_default(),
+            application: "",
+            rest: key,
+        };
+        for segment in &self.segments {
+            let (part, after) = owner.rest.split_once('/')?;
+            match segment {
+                Segment::Literal(literal) if literal != part => return None,
+                Segment::Literal(_) | Segment::Any => {}
+                Segment::Namespace => owner.namespace = part,
+                Segment::Application => owner.application = part,
+            }
+            owner.rest = after;
+        }
+        (!owner.rest.is_empty()).then_some(owner)
+    }
+}
+
+/// The owner of an object according to its key.
+pub(super) struct Owner<'a> {
+    pub namespace: &'a str,
+    /// Empty if the key names no application.
+    pub application: &'a str,
+    /// The part of the key below the owner's directory.
+    pub rest: &'a str,
+}
+
+/// The part of a bucket that a listing covers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Scope {
+    /// Name of the BackupStore.
+    pub store: String,
+    /// Scheme and bucket, such as `s3://shared-archive`.
+    pub place: String,
+    /// Common prefix of the listed keys.
+    pub prefix: String,
+    /// How keys map to namespaces.
+    pub layout: Layout,
+    /// Strategy kinds in scope; empty means all.
+    pub strategy_kinds: BTreeSet<String>,
+    /// The namespaces that can be charged for their directories. Data under other names is unaccounted.
+    pub namespaces: BTreeSet<String>,
+    /// The largest release per namespace that needs no approval.
+    pub threshold: ReleaseThreshold,
+}
+
+impl Scope {
+    /// Whether this record's data, if it exists, appears in the listing.
+    #[must_use]
+    pub fn covers(&self, record: &Record) -> bool {
+        if record.is_prefix() {
+            return record.location().is_some_and(|at| self.contains(at));
+        }
+        let matched_by_time = record.size.source == SizeSource::Prefix
+            && record
+                .listing
+                .as_ref()
+                .is_some_and(|entry| entry.store == self.store);
+        self.includes_kind(record) && (matched_by_time || !self.keys(record).is_empty())
+    }
+
+    pub(super) fn includes_kind(&self, record: &Record) -> bool {
+        let kinds = &self.strategy_kinds;
+        record
+            .subject
+            .strategy()
+            .is_some_and(|strategy| kinds.is_empty() || kinds.contains(&strategy.kind))
+    }
+
+    /// Whether the store's spec states that the record's driver writes to this bucket.
+    pub(super) fn declares_driver(&self, record: &Record) -> bool {
+        let is_declared = |kind: &str| {
+            if self.strategy_kinds.is_empty() {
+                self.layout.cozystack && COZYSTACK_DRIVERS.contains(&kind)
+            } else {
+                self.strategy_kinds.contains(kind)
+            }
+        };
+        self.layout
+            .namespace
+            .as_deref()
+            .is_none_or(|only| only == record.namespace())
+            && record
+                .subject
+                .strategy()
+                .is_some_and(|strategy| is_declared(&strategy.kind))
+    }
+
+    pub(super) fn contains(&self, at: &Location) -> bool {
+        at.place == self.place && at.key.starts_with(&self.prefix)
+    }
+
+    /// The keys that Cozystack derives from the name of a BackupJob, for a run that produced no Backup.
+    fn run_keys(&self, record: &Record) -> Option<Vec<String>> {
+        let job = &record.job.as_ref()?.name;
+        if !self.layout.cozystack || record.state == State::Released {
+            return None;
+        }
+        match record.subject.identity()?.strategy.kind.as_str() {
+            "FoundationDB" => Some(self.foundationdb_keys(job)),
+            "Velero" => {
+                // The API server keeps 58 characters of a `generateName`.
+                let base = format!("{}.{job}-", record.namespace());
+                Some(vec![format!("{}{VELERO_BACKUPS}{base:.58}*", self.prefix)])
+            }
+            _ => None,
+        }
+    }
+
+    fn foundationdb_keys(&self, name: &str) -> Vec<String> {
+        ["data", "backups"]
+            .map(|directory| format!("{}{directory}/{name}", self.prefix))
+            .into()
+    }
+
+    /// The directory of a Velero backup with `*` for the random suffix of its name, or `None` for other paths.
+    pub(super) fn velero_pattern(&self, path: &str) -> Option<String> {
+        let name = path.strip_prefix(&self.prefix)?.strip_prefix(VELERO_BACKUPS)?;
+        let base = name.get(..name.len().checked_sub(5)?)?;
+        Some(format!("{}{VELERO_BACKUPS}{base}*", self.prefix))
+    }
+
+    /// Whether the store charges a namespace for its Velero repository and also lists Velero's metadata, which
+    /// shows the backups that the repository holds. A bucket with a single owner does not qualify, because the
+    /// tenant could forge the metadata.
+    fn charges_velero_repository(&self, namespace: &str) -> bool {
+        let blob = format!("velero/kopia/{namespace}/blob");
+        let owner = blob
+            .strip_prefix(&self.prefix)
+            .and_then(|key| self.layout.namespace_of(key));
+        owner == Some(namespace)
+            && self.layout.namespace.is_none()
+            && VELERO_BACKUPS.starts_with(&self.prefix)
+    }
+
+    /// The objects or directories in this scope that belong to a backup or run.
+    pub(super) fn keys(&self, record: &Record) -> Vec<String> {
+        let Some(at) = record.location() else {
+            return self.run_keys(record).unwrap_or_default();
+        };
+        if self.contains(at) {
+            return vec![at.key.clone()];
+        }
+        let (prefix, preset) = (&self.prefix, self.layout.cozystack);
+        match at.place.split_once("://") {
+            Some(("velero", _)) if preset => vec![format!("{prefix}{VELERO_BACKUPS}{}", at.key)],
+            Some(("velero", _)) if self.charges_velero_repository(record.namespace()) => {
+                vec![format!("{VELERO_BACKUPS}{}", at.key)]
+            }
+            // FoundationDB: `blobstore://BUCKET/NAME` or `blobstore://HOST/NAME?bucket=BUCKET`.
+            Some(("blobstore", host)) if preset => {
+                let (name, query) = at.key.split_once('?').unwrap_or((&at.key, ""));
+                let bucket = query.split('&').find_map(|pair| pair.strip_prefix("bucket="));
+                if self.place.strip_prefix("s3://") != Some(bucket.unwrap_or(host)) {
+                    return Vec::new();
+                }
+                self.foundationdb_keys(name)
+            }
+            Some(_) | None => Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Derives from a BackupStore's spec which bucket, key prefix and backup strategies its S3 listings cover.
+
+use crate::inventory::{Layout, LayoutError, ReleaseThreshold, Scope};
+use holdfast_api::ledger::{BackupStore, LayoutPreset};
+use std::collections::BTreeSet;
+
+/// The value of an Artifact's `spec.place` for data in `bucket`.
+#[must_use]
+pub fn place(bucket: &str) -> String {
+    format!("s3://{bucket}")
+}
+
+/// Returns the scope of the store's listings. The caller fills in the chargeable namespaces.
+///
+/// # Errors
+/// If `spec.layout` is invalid.
+pub fn scope(store: &BackupStore) -> Result<Scope, LayoutError> {
+    let layout = &store.spec.layout;
+    let parsed = Layout::parse(&layout.path, layout.namespace.as_deref())?;
+    let threshold = store.spec.release_threshold.unwrap_or_default();
+    let default = ReleaseThreshold::default();
+    Ok(Scope {
+        store: store.metadata.name.clone().unwrap_or_default(),
+        place: place(&store.spec.bucket),
+        prefix: store.spec.prefix.clone(),
+        layout: match layout.preset {
+            Some(LayoutPreset::Cozystack) => parsed.with_cozystack_preset(),
+            None => parsed,
+        },
+        namespaces: BTreeSet::new(),
+        threshold: ReleaseThreshold {
+            records: threshold.artifacts.unwrap_or(default.records),
+            percent: threshold.percent.unwrap_or(default.percent),
+        },
+        strategy_kinds: layout.strategy_kinds.iter().cloned().collect(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn preset_and_threshold_reach_the_scope() {
+        let spec = json!({
+            "bucket": "shared", "endpoint": "https://s3.example.org", "credentials": { "name": "keys" },
+            "layout": { "preset": "Cozystack" }, "releaseThreshold": { "artifacts": 3 },
+        });
+        let store = BackupStore::new("shared", serde_json::from_value(spec).unwrap());
+        assert_eq!(store.spec.credential_keys(|_| false), ("accessKey", "secretKey"));
+        assert_eq!(store.spec.credential_keys(|_| true).0, "AWS_ACCESS_KEY_ID");
+        let scope = scope(&store).unwrap();
+        assert_eq!(
+            scope.layout.namespace_of("velero/kopia/tenant-a/p0"),
+            Some("tenant-a")
+        );
+        assert_eq!(scope.layout.namespace_of("tenant-a/db/wal"), Some("tenant-a"));
+        assert_eq!((scope.threshold.records, scope.threshold.percent), (3, 50));
+    }
+
+    #[test]
+    fn scope_covers_bucket_below_prefix() {
+        let mut store: BackupStore = serde_json::from_value(json!({
+            "apiVersion": "ledger.backups.cozystack.io/v1alpha1", "kind": "BackupStore",
+            "metadata": { "name": "shared" },
+            "spec": {
+                "bucket": "shared-archive", "prefix": "tenants/", "endpoint": "https://s3.example.org",
+                "credentials": { "name": "keys" },
+                "layout": { "path": "{namespace}/{artifact...}", "strategyKinds": ["Etcd"] },
+            },
+        }))
+        .expect("a BackupStore");
+        let covered = scope(&store).expect("a valid layout");
+        assert_eq!(covered.place, "s3://shared-archive");
+        assert_eq!(covered.prefix, "tenants/");
+        assert_eq!(covered.layout.namespace_of("tenant-a/x.db"), Some("tenant-a"));
+        assert!(covered.strategy_kinds.contains("Etcd"));
+        store.spec.layout.path = "{namespace}".to_owned();
+        assert_eq!(scope(&store), Err(LayoutError::MissingArtifact));
+    }
+}

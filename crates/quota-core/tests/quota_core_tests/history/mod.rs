@@ -1,0 +1,144 @@
+//! Property tests of quota accounting over random event sequences, with operator crashes between any two
+//! writes.
+//!
+//! After each step they check invariants 7 to 9 of `docs/design.md` section 8: usage drops only with
+//! evidence, equals a recount, and admission respects the limits. The simulation tracks the true state
+//! independently of the code under test.
+
+mod actions;
+mod simulation;
+mod steps;
+
+use holdfast_quota_core::Reason;
+use holdfast_quota_core::transitions::BackupFact;
+use proptest::prelude::*;
+use simulation::Simulation;
+use std::collections::BTreeSet;
+use steps::{Step, step};
+
+/// Coverage counters, which guard against vacuous runs.
+#[derive(Debug, Default)]
+struct Coverage {
+    admitted: usize,
+    proofs: usize,
+    reasons: BTreeSet<Reason>,
+}
+
+fn run_history(steps: Vec<Step>, coverage: &mut Coverage) {
+    let mut simulation = Simulation::default();
+    for step in steps {
+        simulation.step(step);
+        simulation.check();
+    }
+    // After one full resync the ledger is stable, regardless of crashes.
+    simulation.crashes_after = None;
+    simulation.resync();
+    simulation.check();
+    simulation.check_indexes();
+    let before = simulation.written.clone();
+    simulation.resync();
+    assert_eq!(simulation.written, before, "a second resync changes nothing");
+    for backup in simulation.backups.values() {
+        assert!(
+            simulation.ledger.of_backup(&backup.uid).next().is_some() || is_uncharged(&simulation, backup),
+            "{backup:?} is not recorded"
+        );
+    }
+    coverage.admitted += simulation.admitted;
+    coverage.proofs += simulation.proofs;
+    coverage.reasons.append(&mut simulation.reasons);
+}
+
+/// Whether the Backup's artifact has been released or written off.
+fn is_uncharged(simulation: &Simulation, backup: &BackupFact) -> bool {
+    simulation
+        .ledger
+        .get(&backup.identity().record_name())
+        .is_some_and(|record| !record.state.is_charged())
+}
+
+/// One of four parallel shards.
+fn run_shard() {
+    let cases = 15_000;
+    let coverage = std::cell::RefCell::new(Coverage::default());
+    let mut runner = proptest::test_runner::TestRunner::new(ProptestConfig {
+        cases,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    });
+    runner
+        .run(&prop::collection::vec(step(), 1..80), |steps| {
+            run_history(steps, &mut coverage.borrow_mut());
+            Ok(())
+        })
+        .unwrap();
+    let coverage = coverage.into_inner();
+    assert!(coverage.admitted > 2 * cases as usize, "{coverage:?}");
+    assert!(coverage.proofs > cases as usize / 50, "{coverage:?}");
+    let mut all: BTreeSet<Reason> = Reason::ALL.iter().copied().collect();
+    all.remove(&Reason::NewerVersion);
+    all.remove(&Reason::MeasuredPrefix);
+    // The histories in `snapshots` reach these.
+    all.retain(|reason| !super::snapshots::REASONS.contains(reason));
+    assert_eq!(coverage.reasons, all, "the histories must reach every reason");
+}
+
+#[test]
+fn invariants_7_8_9_hold_in_random_histories_part_1() {
+    run_shard();
+}
+
+#[test]
+fn invariants_7_8_9_hold_in_random_histories_part_2() {
+    run_shard();
+}
+
+#[test]
+fn invariants_7_8_9_hold_in_random_histories_part_3() {
+    run_shard();
+}
+
+#[test]
+fn invariants_7_8_9_hold_in_random_histories_part_4() {
+    run_shard();
+}
+
+/// Regression: with a driver that reuses one key, a run whose BackupJob and Backup deletions were both missed
+/// times out while its application already has a charged record.
+#[test]
+fn unobserved_run_on_shared_key_is_covered_by_existing_record() {
+    let create = |app, kind| Step::Create {
+        namespace: 0,
+        kind,
+        app,
+        dry_run: false,
+    };
+    let finish = |job, delivered| Step::Finish {
+        job,
+        key: 0,
+        size: 31,
+        delivered,
+    };
+    let mut steps = vec![
+        // Establish a known size, so that concurrent runs are admitted.
+        create(1, 0),
+        finish(0, true),
+        create(0, 1),
+        create(0, 1),
+        Step::Begin(0),
+        Step::DeleteJob {
+            job: 0,
+            delivered: false,
+        },
+        finish(1, true),
+        finish(0, false),
+        Step::DeleteBackup {
+            backup: 1,
+            delivered: false,
+            kept: true,
+        },
+        Step::Wait(98_143),
+    ];
+    steps.extend((0..simulation::HARD_COUNT).map(|_| create(0, 0)));
+    run_history(steps, &mut Coverage::default());
+}

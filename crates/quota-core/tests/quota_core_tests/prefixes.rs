@@ -1,0 +1,752 @@
+//! Tests that bucket listings charge every byte in a tenant's directories once, and free quota when drivers prune.
+
+use crate::support::*;
+use holdfast_quota_core::admission::{Decision, LedgerState, NameExists, Operation, Quota, Request, decide};
+use holdfast_quota_core::driver::{self, DriverFacts, DriverObject};
+use holdfast_quota_core::inventory::*;
+use holdfast_quota_core::runs::{
+    JobStart, Phase, RunEnd, RunFact, job_deleted, locate, overdue, run_finished, run_seen,
+};
+use holdfast_quota_core::transitions::{BackupFact, Evidence, WriteOff, purge, write_off};
+use holdfast_quota_core::{Application, Ledger, floor};
+use jiff::SignedDuration;
+use proptest::prelude::*;
+use std::collections::{BTreeMap, BTreeSet};
+
+const DAY: i64 = 86_400;
+const OTHER: &str = "tenant-acme-dev";
+const DRIVERS: [&str; 8] = [
+    "Altinity",
+    "CNPG",
+    "Etcd",
+    "FoundationDB",
+    "Job",
+    "MariaDB",
+    "MongoDB",
+    "Velero",
+];
+
+/// Cozystack's shared bucket and the ledger that accounts for it.
+struct Store {
+    ledger: Ledger,
+    /// Size and modification time by key.
+    objects: BTreeMap<String, (i64, i64)>,
+    scope: Scope,
+    now: i64,
+}
+
+fn application(kind: &str) -> Application {
+    Application {
+        kind: if kind == "Altinity" { "ClickHouse" } else { kind }.into(),
+        ..app(&kind.to_lowercase())
+    }
+}
+
+fn request(namespace: &str, kind: &str) -> Request {
+    Request {
+        namespace: namespace.into(),
+        uid: "new".into(),
+        application: application(kind),
+        class: String::new(),
+        name_exists: NameExists::Unobserved,
+        operation: Operation::Create,
+        dry_run: false,
+    }
+}
+
+impl Store {
+    fn new() -> Self {
+        let layout = Layout::parse("{namespace}/{application}/{artifact...}", None).unwrap();
+        let scope = Scope {
+            store: "shared".into(),
+            place: "s3://b".into(),
+            prefix: String::new(),
+            layout: layout.with_cozystack_preset(),
+            strategy_kinds: BTreeSet::new(),
+            namespaces: [NS, OTHER, "velero"].map(str::to_owned).into(),
+            threshold: ReleaseThreshold::default(),
+        };
+        Self {
+            ledger: Ledger::default(),
+            objects: BTreeMap::new(),
+            scope,
+            now: 0,
+        }
+    }
+
+    fn put(&mut self, key: &str, bytes: i64) {
+        self.objects.insert(key.to_owned(), (bytes, self.now));
+    }
+
+    /// Writes 8 MiB in the driver's key layout and returns the Backup, which is not recorded yet.
+    fn upload(&mut self, namespace: &str, kind: &str) -> BackupFact {
+        self.now += 1;
+        let name = format!("{namespace}.{}", self.now);
+        let dir = format!("{namespace}/{}", kind.to_lowercase());
+        let s3 = Some(format!("s3://b/{dir}/{name}"));
+        let (uri, keys) = match kind {
+            "Altinity" => (None, vec![format!("{namespace}/clickhouse-altinity/{name}/part")]),
+            "CNPG" => (
+                Some(format!("cnpg://server/{name}")),
+                vec![
+                    format!("{dir}/server/base/{name}/data.tar"),
+                    format!("{dir}/server/wals/{name}"),
+                ],
+            ),
+            "Etcd" => (s3, vec![format!("{dir}/{name}")]),
+            "FoundationDB" => (
+                Some(format!("blobstore://key@s3:443/{name}?bucket=b&region=r")),
+                vec![format!("data/{name}/logs/0"), format!("backups/{name}")],
+            ),
+            "MariaDB" => (s3, vec![format!("{dir}/backup.{name}.sql")]),
+            "MongoDB" => (
+                s3,
+                vec![format!("{dir}/{name}/rs0/dump"), format!("{dir}/{name}.pbm.json")],
+            ),
+            "Velero" => (
+                Some(format!("velero://cozy-velero/{name}-x7k2p")),
+                vec![
+                    format!("velero/backups/{name}-x7k2p/backup.tar.gz"),
+                    format!("velero/kopia/{namespace}/{name}"),
+                ],
+            ),
+            _ => (None, vec![format!("{dir}/{name}.tar")]),
+        };
+        for key in &keys {
+            self.put(key, 8 * MI / keys.len() as i64);
+        }
+        BackupFact {
+            namespace: namespace.into(),
+            created_at: t(self.now),
+            strategy: strategy(kind),
+            effective: effective(kind),
+            application: application(kind),
+            uri,
+            size_bytes: ["Etcd", "Velero"].contains(&kind).then_some(8 * MI),
+            ..backup(&name, 0)
+        }
+    }
+
+    fn back_up(&mut self, namespace: &str, kind: &str) -> BackupFact {
+        let fact = self.upload(namespace, kind);
+        observe(&mut self.ledger, &fact, self.now);
+        fact
+    }
+
+    fn see_run(&mut self, name: &str, kind: &str, phase: Phase) {
+        let mut fact = RunFact {
+            phase,
+            application: application(kind),
+            started_at: Some(t(self.now)),
+            ..run(name, kind)
+        };
+        fact.job.created_at = Some(t(self.now));
+        let changes = run_seen(COZYSTACK_GROUP, &self.ledger, &fact, t(self.now));
+        apply(&mut self.ledger, changes);
+    }
+
+    /// A run in `NS` that uploads its data but produces no Backup.
+    fn abandon(&mut self, kind: &str, end: RunEnd) {
+        let name = self.upload(NS, kind).name;
+        // Cozystack prepends the namespace to the name of a Velero backup.
+        let job = if kind == "Velero" {
+            self.now.to_string()
+        } else {
+            name
+        };
+        self.see_run(&job, kind, Phase::Running);
+        self.finish(&job, end);
+    }
+
+    fn finish(&mut self, job: &str, end: RunEnd) {
+        let changes = run_finished(&self.ledger, &format!("job-{job}"), end, t(self.now));
+        apply(&mut self.ledger, changes);
+    }
+
+    fn scan(&mut self) -> CompletedListing {
+        self.now += 2;
+        let mut listing = ListingAccumulator::begin(&self.ledger, self.scope.clone(), t(self.now - 1));
+        for (key, (bytes, modified)) in &self.objects {
+            if key.starts_with(&self.scope.prefix) {
+                listing.object(key, *bytes, t(*modified));
+            }
+        }
+        listing.finish(t(self.now))
+    }
+
+    fn list(&mut self) -> Option<HeldRelease> {
+        let complete = self.scan();
+        let outcome = evaluate(&self.ledger, &complete, t(self.now));
+        apply(&mut self.ledger, outcome.changes);
+        outcome.held
+    }
+
+    fn list_twice(&mut self) -> Option<HeldRelease> {
+        self.list();
+        self.list()
+    }
+
+    /// The namespace's bytes in the bucket, computed independently of the layout.
+    fn stored(&self, namespace: &str) -> i64 {
+        self.objects
+            .iter()
+            .filter(|(key, _)| key.split(['/', '.']).any(|part| part == namespace))
+            .map(|(_, (bytes, _))| bytes)
+            .sum()
+    }
+}
+
+#[test]
+fn every_driver_is_charged_its_stored_bytes_until_they_are_deleted() {
+    for kind in DRIVERS {
+        let mut store = Store::new();
+        let fact = store.back_up(NS, kind);
+        store.back_up(OTHER, kind);
+        store.list();
+        assert_eq!(usage(&store.ledger), (8 * MI, 0, 1), "{kind}");
+        assert_eq!(store.ledger.usage(NS).unreported(), 0, "{kind}");
+        delete(&mut store.ledger, &fact, store.now);
+        store.list_twice();
+        assert_eq!(usage(&store.ledger), (0, 8 * MI, 1), "{kind}");
+        store.objects.retain(|key, _| key.contains(OTHER));
+        let held = store.list_twice().expect(kind);
+        assert_eq!(usage(&store.ledger), (0, 8 * MI, 1), "{kind}");
+        let changes = approve(&store.ledger, &store.scope, &held.token, t(store.now)).expect(kind);
+        apply(&mut store.ledger, changes);
+        assert_eq!(usage(&store.ledger), (0, 0, 0), "{kind}");
+        assert_eq!(store.ledger.usage(OTHER).used_size(), 8 * MI, "{kind}");
+    }
+}
+
+#[test]
+fn bytes_without_a_single_known_owner_are_reported_but_not_charged() {
+    let mut store = Store::new();
+    let fact = store.back_up(NS, "FoundationDB");
+    let twin = BackupFact {
+        uid: "twin".into(),
+        namespace: OTHER.into(),
+        ..fact
+    };
+    observe(&mut store.ledger, &twin, store.now);
+    store.put("tenant-acme2/db/x", 5);
+    store.put("velero/restores/r/log", 7);
+    store.list();
+    let unaccounted = store.scan().unaccounted;
+    assert_eq!(
+        (unaccounted[""].bytes, unaccounted["tenant-acme2"].bytes),
+        (8 * MI + 7, 5)
+    );
+    assert_eq!((usage(&store.ledger), store.ledger.len()), ((0, 0, 1), 2));
+}
+
+#[test]
+fn reported_size_is_not_counted_twice() {
+    let mut store = Store::new();
+    store.see_run("r", "Etcd", Phase::Running);
+    let fact = store.upload(NS, "Etcd");
+    store.list();
+    observe(&mut store.ledger, &fact, store.now);
+    assert_eq!(
+        usage(&store.ledger),
+        (8 * MI, 0, 1),
+        "listed before its Backup existed"
+    );
+
+    let mut store = Store::new();
+    let fact = BackupFact {
+        size_bytes: Some(8 * MI),
+        ..store.upload(NS, "MariaDB")
+    };
+    for _ in 0..2 {
+        observe(&mut store.ledger, &fact, store.now);
+        assert_eq!(usage(&store.ledger), (8 * MI, 0, 1));
+        store.list();
+    }
+}
+
+#[test]
+fn overlapping_stores_charge_once() {
+    for paths in [
+        ["{namespace}/", "{namespace}/{any}/"],
+        ["{namespace}/{any}/", "{namespace}/"],
+    ] {
+        let mut store = Store::new();
+        store.back_up(NS, "CNPG");
+        for path in paths {
+            store.scope.store = path.into();
+            store.scope.layout = Layout::parse(&format!("{path}{{artifact...}}"), None).unwrap();
+            store.list_twice();
+            assert_eq!(usage(&store.ledger), (8 * MI, 0, 1), "{path}");
+        }
+    }
+}
+
+#[test]
+fn backup_that_predates_the_ledger_stays_counted_after_its_object_is_deleted() {
+    let mut store = Store::new();
+    let fact = store.upload(NS, "CNPG");
+    store.now += 9 * DAY;
+    observe(&mut store.ledger, &fact, store.now);
+    store.list();
+    delete(&mut store.ledger, &fact, store.now);
+    store.list_twice();
+    assert_eq!(usage(&store.ledger), (0, 8 * MI, 1));
+}
+
+#[test]
+fn written_off_directory_is_charged_again_when_it_grows() {
+    let mut store = Store::new();
+    store.put("tenant-acme/db/one", 5);
+    store.list();
+    let name = store.ledger.records().next().unwrap().name.clone();
+    let WriteOff::Done(change) = write_off(&store.ledger, &name, "jane", t(store.now)) else {
+        panic!()
+    };
+    store.ledger.apply(&change);
+    store.list();
+    assert_eq!(usage(&store.ledger), (0, 0, 0));
+    store.put("tenant-acme/db/two", 1);
+    store.list();
+    assert_eq!(usage(&store.ledger), (0, 6, 0));
+}
+
+#[test]
+fn failed_run_holds_count_only_where_its_storage_is_not_listed() {
+    let mut store = Store::new();
+    for kind in ["MariaDB", "TapeLibrary"] {
+        store.see_run(kind, kind, Phase::Running);
+        store.see_run(kind, kind, Phase::Failed);
+    }
+    store.upload(NS, "MariaDB");
+    assert_eq!(usage(&store.ledger), (0, 0, 2));
+    store.list();
+    assert_eq!(usage(&store.ledger), (0, 8 * MI, 1));
+}
+
+#[test]
+fn release_threshold_is_per_namespace_configurable_and_ignores_retention() {
+    let mut store = Store::new();
+    for _ in 0..12 {
+        store.back_up(NS, "Etcd");
+        store.back_up(OTHER, "Etcd");
+    }
+    let newest = store.now;
+    store.list();
+    store.objects.retain(|_, (_, modified)| *modified == newest);
+    assert_eq!(store.list_twice().unwrap().names.len(), 12);
+    assert_eq!(store.ledger.usage(OTHER).used_count(), 1);
+    store.back_up(NS, "Etcd");
+    assert!(store.list().is_some(), "a new backup does not end the hold");
+    store.scope.threshold = ReleaseThreshold {
+        records: 12,
+        percent: 100,
+    };
+    assert_eq!(store.list(), None);
+    assert_eq!(usage(&store.ledger), (8 * MI, 0, 1));
+}
+
+#[test]
+fn velero_expiry_frees_quota_only_after_successful_deletion_of_unlisted_data() {
+    let mut store = Store::new();
+    let fact = store.back_up(NS, "Velero");
+    let frees = |store: &Store, request, driver_object| {
+        driver::pruned(
+            &record_of(&store.ledger, &fact),
+            DriverFacts {
+                request,
+                driver_object,
+            },
+            t(99 * DAY),
+        )
+        .is_some()
+    };
+    let gone = DriverObject::Gone(t(5));
+    assert!(frees(&store, driver::Request::Succeeded, gone));
+    assert!(!frees(&store, driver::Request::Succeeded, DriverObject::Exists));
+    for request in [
+        driver::Request::None,
+        driver::Request::Pending,
+        driver::Request::Failed,
+    ] {
+        assert!(!frees(&store, request, gone));
+    }
+    store.list();
+    assert!(!frees(&store, driver::Request::Succeeded, gone));
+}
+
+#[test]
+fn confirmed_velero_deletion_of_listed_data_waits_for_listings() {
+    let mut store = Store::new();
+    let fact = store.back_up(NS, "Velero");
+    store.back_up(NS, "Velero");
+    store.list();
+    let name = delete(&mut store.ledger, &fact, store.now).name;
+    for evidence in [Evidence::Succeeded, Evidence::DriverRecordGone] {
+        assert_eq!(purge(&store.ledger, &name, evidence, t(store.now)), None);
+    }
+    store.objects.retain(|key, _| !key.contains(&fact.name));
+    assert_eq!(store.list_twice(), None);
+    assert_eq!(usage(&store.ledger), (8 * MI, 0, 1));
+}
+
+#[test]
+fn abandoned_velero_run_is_charged_its_uploads_until_it_expires_or_is_listed() {
+    for (end, listed_count) in [(RunEnd::Completed, 1), (RunEnd::Failed, 0)] {
+        let mut store = Store::new();
+        store.see_run("r", "Velero", Phase::Running);
+        let fact = store.upload(NS, "Velero");
+        let at = fact.identity().location().unwrap().clone();
+        // The operator crashes after the first write, and decides again.
+        for written in [1, 2] {
+            let changes = run_finished(&store.ledger, "job-r", end, t(store.now));
+            let mut changes = locate(&store.ledger, changes, &at, Some(GI));
+            changes.truncate(written);
+            apply(&mut store.ledger, changes);
+        }
+        assert_eq!(
+            (usage(&store.ledger), store.ledger.len()),
+            ((0, GI, 1), 1),
+            "{end:?}"
+        );
+
+        let expired = DriverFacts {
+            request: driver::Request::Succeeded,
+            driver_object: DriverObject::Gone(t(DAY)),
+        };
+        let mut unlisted = store.ledger.clone();
+        unlisted.apply(&driver::pruned(&record_of(&store.ledger, &fact), expired, t(DAY)).unwrap());
+        assert_eq!(usage(&unlisted), (0, 0, 0), "{end:?}");
+
+        store.list();
+        assert_eq!(usage(&store.ledger), (0, 8 * MI, listed_count), "{end:?}");
+    }
+}
+
+#[test]
+fn floor_is_due_one_period_after_last_run_for_drivers_that_need_a_run_to_prune() {
+    let mut store = Store::new();
+    let due = |store: &Store, kind, days: i64, at| {
+        floor::is_due(
+            &store.ledger,
+            &request(NS, kind),
+            &strategy(kind),
+            SignedDuration::from_hours(24 * days),
+            t(at),
+        )
+    };
+    assert!(!due(&store, "MariaDB", 7, 8 * DAY), "no backups yet");
+    for kind in DRIVERS {
+        store.back_up(NS, kind);
+        assert_eq!(
+            due(&store, kind, 7, 8 * DAY),
+            ["CNPG", "MariaDB"].contains(&kind),
+            "{kind}"
+        );
+        assert!(!due(&store, kind, 7, 7 * DAY) && !due(&store, kind, 0, 8 * DAY));
+    }
+    let other_driver = floor::is_due(
+        &store.ledger,
+        &request(NS, "MariaDB"),
+        &strategy("Job"),
+        SignedDuration::from_hours(1),
+        t(8 * DAY),
+    );
+    assert!(!other_driver);
+    store.now = 8 * DAY;
+    store.see_run("r", "MariaDB", Phase::Running);
+    store.see_run("r", "MariaDB", Phase::Failed);
+    assert!(!due(&store, "MariaDB", 7, 15 * DAY - 1) && due(&store, "MariaDB", 7, 15 * DAY));
+}
+
+#[test]
+fn failure_during_downtime_is_charged_once_unless_it_predates_the_ledger() {
+    let mut store = Store::new();
+    store.see_run("before", "MariaDB", Phase::Failed);
+    store.back_up(NS, "Etcd");
+    store.now += 1;
+    for _ in 0..2 {
+        store.see_run("missed", "MariaDB", Phase::Failed);
+        assert_eq!(usage(&store.ledger), (8 * MI, 0, 2));
+    }
+}
+
+#[test]
+fn name_of_released_backup_can_be_reused_by_another_namespace() {
+    let mut store = Store::new();
+    store.scope.threshold.percent = 100;
+    let fact = store.back_up(NS, "FoundationDB");
+    store.list();
+    let objects = std::mem::take(&mut store.objects);
+    store.put("unrelated", 1);
+    store.list_twice();
+    store.objects = objects;
+    let reused = BackupFact {
+        uid: "reused".into(),
+        namespace: OTHER.into(),
+        ..fact
+    };
+    observe(&mut store.ledger, &reused, store.now);
+    store.list();
+    assert_eq!(usage(&store.ledger), (0, 0, 0));
+    assert_eq!(store.ledger.usage(OTHER).used_size(), 8 * MI);
+}
+
+#[test]
+fn run_without_backup_is_charged_its_bytes_with_every_driver() {
+    for kind in DRIVERS {
+        for (end, count) in [(RunEnd::Failed, 1), (RunEnd::Completed, 2)] {
+            let mut store = Store::new();
+            store.abandon(kind, end);
+            store.now += DAY;
+            store.back_up(NS, kind);
+            assert_eq!(usage(&store.ledger).2, 2, "{kind} {end:?}");
+            store.list_twice();
+            let used = store.ledger.usage(NS);
+            assert_eq!(
+                (used.used_size(), used.used_count()),
+                (16 * MI, count),
+                "{kind} {end:?}"
+            );
+            store.objects.retain(|_, (_, modified)| *modified > DAY);
+            assert_eq!(store.list_twice(), None, "{kind} {end:?}");
+            assert_eq!(usage(&store.ledger), (8 * MI, 0, 1), "{kind} {end:?}");
+            store.abandon(kind, RunEnd::Failed);
+            assert_eq!(
+                usage(&store.ledger).2,
+                2,
+                "{kind}: an earlier backup does not cover a new run"
+            );
+        }
+    }
+}
+
+#[test]
+fn run_without_backup_or_data_stops_counting_once_its_storage_is_listed() {
+    let mut store = Store::new();
+    for kind in ["CNPG", "FoundationDB", "Velero", "TapeLibrary"] {
+        store.see_run(kind, kind, Phase::Running);
+        store.finish(kind, RunEnd::Completed);
+    }
+    assert_eq!(usage(&store.ledger), (0, 0, 4));
+    store.list();
+    assert_eq!(usage(&store.ledger), (0, 0, 1));
+}
+
+#[test]
+fn deleted_job_that_uploaded_data_still_counts_after_its_deadline() {
+    for kind in ["Altinity", "Job", "MariaDB"] {
+        let mut store = Store::new();
+        store.see_run("r", kind, Phase::Running);
+        let deleted = job_deleted(COZYSTACK_GROUP, &store.ledger, "job-r", JobStart::At(t(0)), t(0));
+        store.ledger.apply(&deleted.unwrap());
+        store.upload(NS, kind);
+        store.now = DAY;
+        let record = store.ledger.get("job-r").unwrap();
+        let changes = overdue(COZYSTACK_GROUP, &store.ledger, record, t(DAY));
+        apply(&mut store.ledger, changes);
+        store.list_twice();
+        assert_eq!(usage(&store.ledger), (0, 8 * MI, 1), "{kind}");
+    }
+}
+
+#[test]
+fn failed_job_named_after_a_backup_neither_hides_nor_doubles_its_bytes() {
+    for namespace in [NS, OTHER] {
+        let mut store = Store::new();
+        let name = store.back_up(namespace, "FoundationDB").name;
+        store.now += 1;
+        store.see_run(&name, "FoundationDB", Phase::Running);
+        store.finish(&name, RunEnd::Failed);
+        store.list();
+        for namespace in [NS, OTHER] {
+            assert_eq!(store.ledger.usage(namespace).used_size(), store.stored(namespace));
+        }
+    }
+}
+
+#[test]
+fn backups_pruned_before_installation_are_released_if_their_successors_are_listed() {
+    for (kind, kept, counted) in [
+        ("CNPG", 3, 3),
+        ("MariaDB", 3, 3),
+        ("Velero", 3, 3),
+        ("CNPG", 0, 20),
+        ("MongoDB", 3, 20),
+    ] {
+        let mut store = Store::new();
+        for day in 0..20 {
+            store.now = day * DAY;
+            let fact = BackupFact {
+                size_bytes: None,
+                ..store.upload(NS, kind)
+            };
+            observe(&mut store.ledger, &fact, 20 * DAY);
+        }
+        store.now = 20 * DAY;
+        store
+            .objects
+            .retain(|_, (_, modified)| *modified / DAY >= 20 - kept);
+        store.list();
+        assert_eq!(usage(&store.ledger).2, 20, "{kind}");
+        assert_eq!(store.list(), None, "{kind}");
+        assert_eq!(usage(&store.ledger), (kept * 8 * MI, 0, counted), "{kind}");
+    }
+}
+
+#[test]
+fn velero_upload_size_counts_exactly_until_a_listing_charges_the_repository() {
+    let mut store = Store::new();
+    store.see_run("slow", "Velero", Phase::Running);
+    let fact = store.back_up(NS, "Velero");
+    store.list();
+    assert_eq!(
+        usage(&store.ledger),
+        (8 * MI, 0, 1),
+        "a running backup defers the repository"
+    );
+    store.finish("slow", RunEnd::Failed);
+    store.list();
+    assert_eq!(usage(&store.ledger), (8 * MI, 0, 1));
+    observe(
+        &mut store.ledger,
+        &BackupFact {
+            size_bytes: Some(GI),
+            ..fact
+        },
+        store.now,
+    );
+    assert_eq!(usage(&store.ledger), (8 * MI, 0, 1), "a late report adds nothing");
+}
+
+#[test]
+fn velero_upload_size_is_replaced_without_the_preset_only_if_the_repository_is_charged() {
+    for (prefix, path, replaced) in [
+        ("", "velero/kopia/{namespace}/{artifact...}", true),
+        ("velero/", "{any}/{namespace}/{artifact...}", true),
+        ("", "{namespace}/{application}/{artifact...}", false),
+    ] {
+        let mut store = Store::new();
+        store.scope.prefix = prefix.into();
+        store.scope.layout = Layout::parse(path, None).unwrap();
+        let fact = store.back_up(NS, "Velero");
+        store.list_twice();
+        assert_eq!(usage(&store.ledger), (8 * MI, 0, 1), "{path}");
+        assert_eq!(
+            record_of(&store.ledger, &fact).listing.is_some(),
+            replaced,
+            "{path}"
+        );
+    }
+}
+
+/// Daily backups with 30-day driver retention under a count limit of 60. No Backup object is ever deleted.
+fn simulate_retention(tenants: usize, days: i64) {
+    let quotas = [Quota {
+        hard: [(DIMENSIONS.count.to_owned(), "60".to_owned())].into(),
+        ..Quota::default()
+    }];
+    let namespaces: BTreeSet<String> = (0..tenants).map(|n| format!("tenant-t{n}")).collect();
+    for kind in ["CNPG", "MariaDB", "Velero"] {
+        let mut store = Store::new();
+        store.scope.namespaces = namespaces.clone();
+        // An object that retention never deletes must not keep later backups counted.
+        store.put("tenant-t0/cnpg/server/wals/00000002.history", 1);
+        for day in 0..days {
+            store.now = day * DAY;
+            for namespace in &namespaces {
+                let state = LedgerState::Current(store.ledger.usage(namespace));
+                let decision = decide(DIMENSIONS, &request(namespace, kind), &quotas, &state, &[]);
+                assert!(
+                    matches!(decision, Decision::Admit(_)),
+                    "{kind}, day {day}: {decision:?}"
+                );
+                store.back_up(namespace, kind);
+            }
+            store
+                .objects
+                .retain(|key, (_, modified)| *modified / DAY > day - 30 || key.ends_with(".history"));
+            assert_eq!(store.list(), None, "{kind}, day {day}");
+        }
+        store.list();
+        for namespace in &namespaces {
+            assert_eq!(
+                store.ledger.usage(namespace).used_size(),
+                store.stored(namespace),
+                "{kind}"
+            );
+        }
+        assert_eq!(store.ledger.usage("tenant-t1").used_count(), 30, "{kind}");
+    }
+}
+
+#[test]
+fn daily_retention_needs_no_administrator_and_rejects_no_run() {
+    // The default size just exceeds the release threshold and the count limit.
+    let full = std::env::var("HOLDFAST_SWEEP").is_ok_and(|size| size == "whole");
+    let (tenants, days) = if full { (100, 365) } else { (11, 65) };
+    simulate_retention(tenants, days);
+}
+
+fn check_history(steps: Vec<(u8, usize)>) {
+    let mut store = Store::new();
+    let mut backups: Vec<BackupFact> = Vec::new();
+    let size = |store: &Store, namespace| store.ledger.usage(namespace).used_size();
+    for (step, n) in steps {
+        let (namespace, kind) = ([NS, OTHER][n % 2], DRIVERS[n / 2 % 8]);
+        let before = size(&store, namespace);
+        match step {
+            0 | 1 => backups.push(store.back_up(namespace, kind)),
+            2 => store.put(&format!("{namespace}/cnpg/wals/{}", n % 3), n as i64),
+            3 if !backups.is_empty() => {
+                let fact = backups.remove(n % backups.len());
+                delete(&mut store.ledger, &fact, store.now);
+            }
+            // Only data that a listing has seen can be released.
+            4 => {
+                store.list();
+                if let Some(key) = store.objects.keys().nth(n % 8).cloned() {
+                    store.objects.remove(&key);
+                }
+            }
+            // The operator crashes partway through the writes, and restarts.
+            5 => {
+                let complete = store.scan();
+                let mut changes = evaluate(&store.ledger, &complete, t(store.now)).changes;
+                changes.truncate(n % 4);
+                apply(&mut store.ledger, changes);
+                assert_eq!(store.ledger, Ledger::of(store.ledger.records().cloned()));
+            }
+            6 => {
+                store.list();
+                assert!(size(&store, namespace) >= store.stored(namespace));
+            }
+            7 => store.abandon(kind, [RunEnd::Failed, RunEnd::Completed][n % 2]),
+            _ => store.now += DAY,
+        }
+        assert!(
+            (4..=6).contains(&step) || size(&store, namespace) >= before,
+            "only a listing lowers usage"
+        );
+        let usage = store.ledger.usage(namespace);
+        assert_eq!(usage, store.ledger.recount(namespace));
+        assert_eq!(usage.used_size(), usage.attributed() + usage.retained());
+    }
+    if let Some(held) = store.list_twice() {
+        let changes = approve(&store.ledger, &store.scope, &held.token, t(store.now)).unwrap();
+        apply(&mut store.ledger, changes);
+    }
+    for namespace in [NS, OTHER] {
+        assert_eq!(size(&store, namespace), store.stored(namespace));
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 1000, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn charged_size_converges_to_stored_bytes_in_random_histories(
+        steps in prop::collection::vec((0_u8..9, 0_usize..64), 1..40)
+    ) {
+        check_history(steps);
+    }
+}

@@ -1,0 +1,546 @@
+//! Tests how Holdfast's own Snapshots are charged, including random histories with crashes between any two writes.
+//! The simulation tracks the repository's contents independently of the ledger.
+
+use super::support::{DIMENSIONS, NS, apply, t};
+use holdfast_quota_core::admission::{Decision, LedgerState, Quota};
+use holdfast_quota_core::inventory::{self, Layout, ListingAccumulator, ReleaseThreshold, Scope};
+use holdfast_quota_core::snapshots::{
+    self, Listed, Listing, Run, Runs, SnapshotFact, Stage, Stored, Tenant, location,
+};
+use holdfast_quota_core::transitions::{self, WriteOff};
+use holdfast_quota_core::{Change, Ledger, Location, Reason, State};
+use proptest::prelude::*;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The reasons that only Snapshots produce.
+pub const REASONS: [Reason; 3] = [
+    Reason::SnapshotSeen,
+    Reason::SnapshotRetained,
+    Reason::ChargedElsewhere,
+];
+const LIMIT: usize = 4;
+const STORAGE: &str = "s3://b/tenant-acme/files/";
+
+#[derive(Default)]
+struct World {
+    ledger: Ledger,
+    runs: Runs,
+    objects: Vec<SnapshotFact>,
+    /// The objects at the last sync, unless the operator has restarted since.
+    synced: Option<Vec<SnapshotFact>>,
+    /// True sizes of the stored snapshots.
+    repository: BTreeMap<Location, i64>,
+    /// Admitted runs by UID, with the snapshot that each replaces.
+    running: Vec<(String, Option<Location>)>,
+    confirmed: BTreeSet<Location>,
+    scan: Option<Listing>,
+    crash_after: Option<usize>,
+    now: i64,
+    reasons: BTreeSet<Reason>,
+}
+
+fn stored(at: Location, bytes: i64) -> Stored {
+    Stored {
+        at,
+        bytes: Some(bytes),
+        storage: Some(STORAGE.into()),
+    }
+}
+
+fn tenant(snapshots: &[SnapshotFact]) -> Tenant<'_> {
+    Tenant {
+        namespace: NS,
+        limited: true,
+        snapshots,
+        only: None,
+    }
+}
+
+fn pick<T>(all: impl IntoIterator<Item = T>, n: usize) -> Option<T> {
+    let mut all: Vec<T> = all.into_iter().collect();
+    n.checked_rem(all.len()).map(|index| all.swap_remove(index))
+}
+
+impl World {
+    fn with_snapshots(count: usize) -> Self {
+        let mut world = Self::default();
+        for _ in 0..count {
+            assert!(world.start(None));
+            world.finish(0, Some(100), 100);
+        }
+        world.sync();
+        world.now += 600;
+        world
+    }
+
+    fn unique(&mut self) -> String {
+        self.now += 1;
+        self.now.to_string()
+    }
+
+    fn create(&mut self, stage: Stage) -> SnapshotFact {
+        let uid = self.unique();
+        let fact = SnapshotFact {
+            name: uid.clone(),
+            uid,
+            version: "1".into(),
+            created_at: Some(t(self.now)),
+            policy: "files".into(),
+            stage,
+        };
+        self.objects.push(fact.clone());
+        fact
+    }
+
+    fn set_stage(&mut self, uid: &str, stage: Stage) {
+        let version = self.unique();
+        let object = self.objects.iter_mut().find(|o| o.uid == uid).unwrap();
+        (object.version, object.stage) = (version, stage);
+    }
+
+    fn owned(&self) -> impl Iterator<Item = (String, Location)> {
+        self.objects.iter().filter_map(|object| {
+            let Stage::Owns(stored) = &object.stage else {
+                return None;
+            };
+            self.repository
+                .contains_key(&stored.at)
+                .then(|| (object.uid.clone(), stored.at.clone()))
+        })
+    }
+
+    /// Asks to start a backup. The cache does not show it as running until the next restart.
+    fn start(&mut self, replaces: Option<Location>) -> bool {
+        let snapshot = self.create(Stage::NoData);
+        let quotas = [Quota {
+            hard: [(DIMENSIONS.count.into(), LIMIT.to_string())].into(),
+            ..Quota::default()
+        }];
+        let (uid, state) = (snapshot.uid.clone(), LedgerState::Current(self.ledger.usage(NS)));
+        let run = Run {
+            snapshot,
+            replaces: replaces.iter().cloned().collect(),
+        };
+        let incremental = self.admit_from_changes(&quotas, run.clone());
+        let decision = self.runs.admit(
+            &self.ledger,
+            tenant(&self.objects),
+            (DIMENSIONS, &quotas),
+            state,
+            run,
+            t(self.now),
+        );
+        if let Some(incremental) = incremental {
+            assert_eq!(incremental, decision);
+        }
+        let admitted = matches!(decision, Decision::Admit(_));
+        if admitted {
+            self.running.push((uid, replaces));
+            self.check_limit();
+        } else {
+            self.objects.pop();
+        }
+        admitted
+    }
+
+    /// Decides from only the Snapshots that are running or have changed since the last sync.
+    fn admit_from_changes(&self, quotas: &[Quota], run: Run) -> Option<Decision> {
+        let synced = self.synced.as_ref()?;
+        let changed = synced
+            .iter()
+            .chain(&self.objects)
+            .filter(|o| synced.contains(o) != self.objects.contains(o));
+        let names: BTreeSet<String> = changed
+            .map(|o| &o.name)
+            .chain(self.runs.names())
+            .cloned()
+            .collect();
+        let mut objects = self.objects.clone();
+        objects.retain(|o| names.contains(&o.name));
+        let tenant = Tenant {
+            only: Some(&names),
+            ..tenant(&objects)
+        };
+        let state = LedgerState::Current(self.ledger.usage(NS));
+        Some(self.runs.clone().admit(
+            &self.ledger,
+            tenant,
+            (DIMENSIONS, quotas),
+            state,
+            run,
+            t(self.now),
+        ))
+    }
+
+    /// If every run succeeds and prunes, the data that the operator knows about fits the limit.
+    fn check_limit(&self) {
+        let mut known: BTreeSet<Location> = self.owned().map(|(_, at)| at).collect();
+        known.extend(self.charges().into_keys());
+        known.retain(|at| self.repository.contains_key(at) && !self.is_written_off(at));
+        known.retain(|at| {
+            self.running
+                .iter()
+                .all(|(_, replaced)| replaced.as_ref() != Some(at))
+        });
+        assert!(
+            known.len() + self.running.len() <= LIMIT,
+            "{known:?} {:?}",
+            self.running
+        );
+    }
+
+    /// Stores a snapshot. `reported` is `None` if the result is lost.
+    fn finish(&mut self, n: usize, reported: Option<i64>, bytes: i64) {
+        let Some(index) = n.checked_rem(self.running.len()) else {
+            return;
+        };
+        let ((uid, _), at) = (self.running.remove(index), location("r", &self.unique()));
+        self.repository.insert(at.clone(), bytes);
+        self.set_stage(
+            &uid,
+            reported.map_or(Stage::NoData, |bytes| Stage::Owns(stored(at, bytes))),
+        );
+    }
+
+    fn restart(&mut self) {
+        let rebuilt = Ledger::of(self.ledger.records().cloned());
+        assert_eq!(rebuilt, self.ledger);
+        (self.runs, self.synced, self.confirmed, self.crash_after) = Default::default();
+        for (uid, _) in self.running.clone() {
+            self.set_stage(&uid, Stage::Running);
+        }
+    }
+
+    fn persist(&mut self, changes: Vec<Change>) {
+        for change in changes {
+            if self.crash_after == Some(0) {
+                return self.restart();
+            }
+            self.crash_after = self.crash_after.map(|n| n - 1);
+            self.ledger.apply(&change);
+            let record = self.ledger.get(change.name()).unwrap();
+            let is_stored = self.repository.contains_key(record.location().unwrap());
+            assert!(
+                record.state != State::Released || !is_stored,
+                "freed stored data: {record:?}"
+            );
+            assert_eq!(self.ledger.usage(NS), self.ledger.recount(NS));
+            self.reasons.insert(record.reason);
+        }
+    }
+
+    fn sync(&mut self) {
+        let before = self.charges();
+        self.synced = Some(self.objects.clone());
+        self.persist(snapshots::sync(&self.ledger, tenant(&self.objects), t(self.now)));
+        let confirmed = std::mem::take(&mut self.confirmed);
+        self.persist(snapshots::deleted(&self.ledger, &confirmed, t(self.now)));
+        self.runs.refresh(&self.objects);
+        for (at, bytes) in self.charges() {
+            assert!(
+                before.get(&at).is_none_or(|old| *old == bytes),
+                "only a scan changes a size"
+            );
+        }
+    }
+
+    fn listing(&self) -> Listing {
+        let listed = |bytes: &i64| Listed {
+            bytes: Some(*bytes),
+            namespace: Some(NS.into()),
+            policy: "files".into(),
+        };
+        Listing {
+            repository: "r".into(),
+            storage: Some(STORAGE.into()),
+            only_namespace: None,
+            started_at: t(self.now),
+            snapshots: self
+                .repository
+                .iter()
+                .map(|(at, bytes)| (at.clone(), listed(bytes)))
+                .collect(),
+        }
+    }
+
+    fn charges(&self) -> BTreeMap<Location, i64> {
+        let charged = self.ledger.records().filter(|r| r.state.is_charged());
+        charged
+            .map(|r| (r.location().unwrap().clone(), r.size.bytes.unwrap()))
+            .collect()
+    }
+
+    fn is_written_off(&self, at: &Location) -> bool {
+        self.ledger
+            .records()
+            .any(|r| r.location() == Some(at) && r.state == State::WrittenOff)
+    }
+
+    fn step(&mut self, step: Step, n: usize, bytes: i64) {
+        let (owned, any) = (pick(self.owned(), n), pick(self.repository.clone(), n));
+        self.now += 1;
+        match (step, owned, any) {
+            (Step::Start, owned, _) => _ = self.start(owned.filter(|_| bytes % 2 == 0).map(|(_, at)| at)),
+            (Step::Finish, ..) => self.finish(n, [Some(bytes), Some(bytes), Some(0), None][n % 4], bytes),
+            (Step::Delete, Some((uid, at)), _) => {
+                self.objects.retain(|o| o.uid != uid);
+                self.repository.remove(&at);
+                self.confirmed.insert(at);
+            }
+            (Step::Retain, Some((uid, _)), _) => self.objects.retain(|o| o.uid != uid),
+            (Step::Pin, Some((uid, old)), _) => {
+                let (at, bytes) = (
+                    location("r", &self.unique()),
+                    self.repository.remove(&old).unwrap(),
+                );
+                self.repository.insert(at.clone(), bytes);
+                self.set_stage(&uid, Stage::Owns(stored(at, bytes)));
+            }
+            (Step::Discover, _, Some((at, bytes))) => _ = self.create(Stage::Discovered(stored(at, bytes))),
+            (Step::Adopt, _, Some((at, bytes))) => _ = self.create(Stage::Owns(stored(at, bytes))),
+            (Step::DeleteExternally, _, Some((at, _))) => _ = self.repository.remove(&at),
+            (Step::WriteOff, ..) => {
+                let name = pick(self.ledger.records(), n).map_or("", |r| r.name.as_str());
+                if let WriteOff::Done(change) =
+                    transitions::write_off(&self.ledger, name, "admin", t(self.now))
+                {
+                    self.persist(vec![change]);
+                }
+            }
+            (Step::Scan, ..) => match self.scan.take() {
+                Some(listing) => self.persist(snapshots::listed(&self.ledger, &listing, t(self.now))),
+                None => self.scan = Some(self.listing()),
+            },
+            (Step::Sync, ..) => self.sync(),
+            (Step::Crash, ..) => self.crash_after = Some(n % 3),
+            (_, _, _) => self.now += bytes,
+        }
+    }
+
+    /// Whatever happened before, one sync and one scan make the charges equal the repository's contents.
+    fn check_convergence(&mut self) {
+        self.restart();
+        self.sync();
+        self.now += 600;
+        let (listing, now) = (self.listing(), t(self.now));
+        self.persist(snapshots::listed(&self.ledger, &listing, now));
+        let mut expected = self.repository.clone();
+        expected.retain(|at, _| !self.is_written_off(at));
+        assert_eq!(self.charges(), expected);
+        let usage = self.ledger.usage(NS);
+        assert_eq!(
+            (usage.used_count(), usage.used_size()),
+            (expected.len() as i64, expected.values().sum::<i64>())
+        );
+        assert_eq!(snapshots::sync(&self.ledger, tenant(&self.objects), now), []);
+        assert_eq!(snapshots::listed(&self.ledger, &listing, now), []);
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    Start,
+    Finish,
+    Delete,
+    Retain,
+    Pin,
+    Discover,
+    Adopt,
+    DeleteExternally,
+    WriteOff,
+    Scan,
+    Sync,
+    Crash,
+    Wait,
+}
+
+#[test]
+fn charges_follow_the_repository_in_random_histories() {
+    use Step::*;
+    let mut steps = [Start, Finish, Sync].repeat(3);
+    steps.extend([
+        Delete,
+        Retain,
+        Pin,
+        Discover,
+        Adopt,
+        DeleteExternally,
+        WriteOff,
+        Scan,
+        Scan,
+        Crash,
+        Wait,
+    ]);
+    let histories = prop::collection::vec((prop::sample::select(steps), 0..60_usize, 1..1000_i64), 1..100);
+    let config = ProptestConfig {
+        cases: 3_000,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    };
+    let reached = std::cell::RefCell::new(BTreeSet::new());
+    proptest::test_runner::TestRunner::new(config)
+        .run(&histories, |history| {
+            let mut world = World::default();
+            history
+                .into_iter()
+                .for_each(|(step, n, bytes)| world.step(step, n, bytes));
+            reached.borrow_mut().append(&mut world.reasons);
+            world.check_convergence();
+            Ok(())
+        })
+        .unwrap();
+    let expected: BTreeSet<Reason> = REASONS
+        .into_iter()
+        .chain([Reason::ReadBack, Reason::WrittenOff])
+        .collect();
+    assert_eq!(reached.into_inner(), expected);
+}
+
+#[test]
+fn each_pruned_snapshot_makes_room_for_one_run() {
+    let mut world = World::with_snapshots(LIMIT);
+    let at: Vec<Location> = world.repository.keys().cloned().collect();
+    assert!(!world.start(None));
+    assert!(world.start(Some(at[0].clone())));
+    assert!(!world.start(Some(at[0].clone())));
+    assert!(
+        world.start(Some(at[1].clone())),
+        "two policies that fit run concurrently"
+    );
+    world.create(Stage::Owns(stored(at[2].clone(), 100)));
+    assert!(
+        !world.start(Some(at[2].clone())),
+        "a second object keeps the data"
+    );
+}
+
+#[test]
+fn pinning_keeps_the_measured_size_and_the_count() {
+    let mut world = World::with_snapshots(1);
+    let (uid, pinned) = (world.objects[0].uid.clone(), location("r", "pinned"));
+    world.repository = [(pinned.clone(), 100)].into();
+    world.set_stage(&uid, Stage::Owns(stored(pinned, 1)));
+    world.sync();
+    assert_eq!(world.charges(), world.repository);
+}
+
+#[test]
+fn snapshot_is_charged_to_one_namespace() {
+    let World {
+        mut ledger, objects, ..
+    } = World::with_snapshots(1);
+    let other = Tenant {
+        namespace: "other",
+        ..tenant(&objects)
+    };
+    assert_eq!(snapshots::sync(&ledger, other, t(9)), []);
+    // Both namespaces decided before either had written.
+    apply(&mut ledger, snapshots::sync(&Ledger::default(), other, t(9)));
+    for tenant in [other, tenant(&objects)] {
+        let changes = snapshots::sync(&ledger, tenant, t(10));
+        apply(&mut ledger, changes);
+    }
+    assert_eq!(ledger.usage(NS).plus(ledger.usage("other")).used_count(), 1);
+}
+
+#[test]
+fn only_a_later_listing_of_the_same_storage_frees_quota() {
+    let world = World::with_snapshots(1);
+    let empty = || Listing {
+        snapshots: BTreeMap::new(),
+        ..world.listing()
+    };
+    let changes = |listing| snapshots::listed(&world.ledger, &listing, t(world.now)).len();
+    assert_eq!(changes(empty()), 1);
+    assert_eq!(
+        changes(Listing {
+            repository: "another".into(),
+            ..empty()
+        }),
+        0
+    );
+    assert_eq!(
+        changes(Listing {
+            storage: Some("s3://replica/".into()),
+            ..empty()
+        }),
+        0
+    );
+    assert_eq!(
+        changes(Listing {
+            only_namespace: Some("other".into()),
+            ..empty()
+        }),
+        0
+    );
+    assert_eq!(
+        changes(Listing {
+            started_at: t(60),
+            ..empty()
+        }),
+        0
+    );
+}
+
+#[test]
+fn reappeared_snapshot_is_charged_again() {
+    let mut world = World::with_snapshots(1);
+    let stale = world.listing();
+    world.step(Step::Delete, 0, 0);
+    world.sync();
+    assert_eq!(snapshots::listed(&world.ledger, &stale, t(9_000)), []);
+    world.persist(snapshots::listed(
+        &world.ledger,
+        &Listing {
+            started_at: t(8_000),
+            ..stale
+        },
+        t(9_000),
+    ));
+    assert_eq!(world.ledger.usage(NS).retained(), 100);
+}
+
+#[test]
+fn snapshot_does_not_pass_as_a_cozystack_backup() {
+    let World { ledger, objects, .. } = World::with_snapshots(1);
+    assert!(!ledger.has_backup_for(NS, &objects[0].name, None));
+    assert!(transitions::missing_backups(&ledger, |_| false).is_empty());
+}
+
+#[test]
+fn bucket_listing_skips_repository_files_but_not_their_neighbours() {
+    let mut ledger = World::with_snapshots(1).ledger;
+    let scope = Scope {
+        store: "shared".into(),
+        place: "s3://b".into(),
+        prefix: String::new(),
+        layout: Layout::parse("{namespace}/{application}/{artifact...}", None).unwrap(),
+        strategy_kinds: BTreeSet::new(),
+        namespaces: [NS.to_owned()].into(),
+        threshold: ReleaseThreshold::default(),
+    };
+    for now in [t(1_000), t(2_000), t(3_000)] {
+        let mut listing = ListingAccumulator::begin(&ledger, scope.clone(), now);
+        for (path, bytes) in [
+            ("files/kopia.repository", 1000),
+            ("files/pHASH-s01", 1000),
+            ("files/config", 1000),
+            ("files/data/ab/HASHHASH", 1000),
+            ("files/snapshots/HASHHASH", 1000),
+            ("files/dump.sql", 1),
+            ("other/pHASH-s01", 2),
+        ] {
+            listing.object(
+                &format!("{NS}/{}", path.replace("HASH", &"ab".repeat(16))),
+                bytes,
+                t(0),
+            );
+        }
+        let changes = inventory::evaluate(&ledger, &listing.finish(now), now).changes;
+        apply(&mut ledger, changes);
+        assert_eq!(
+            (ledger.usage(NS).used_size(), ledger.usage(NS).used_count()),
+            (103, 1)
+        );
+    }
+}

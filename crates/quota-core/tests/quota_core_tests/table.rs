@@ -1,0 +1,179 @@
+//! Tests every state of a quota record against every event, and that usage drops only with evidence or a
+//! write-off.
+
+use crate::support::*;
+use holdfast_quota_core::Ledger;
+use holdfast_quota_core::record::{Reason, Record, State};
+use holdfast_quota_core::transitions::*;
+use holdfast_quota_core::{DeclaredBy, Deletion, EffectiveCapabilities};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Event {
+    BackupSeen,
+    AnotherBackupSeen,
+    LastBackupGone(BackupRemoval),
+    Evidence(Evidence),
+    WriteOff,
+    NamespaceRecreated,
+    WeekPassed,
+}
+
+const EVENTS: &[Event] = &[
+    Event::BackupSeen,
+    Event::AnotherBackupSeen,
+    Event::LastBackupGone(BackupRemoval::Deleted),
+    Event::LastBackupGone(BackupRemoval::Kept),
+    Event::LastBackupGone(BackupRemoval::Moved),
+    Event::Evidence(Evidence::Succeeded),
+    Event::Evidence(Evidence::DriverRecordGone),
+    Event::Evidence(Evidence::ReadBack),
+    Event::Evidence(Evidence::Failed),
+    Event::WriteOff,
+    Event::NamespaceRecreated,
+    Event::WeekPassed,
+];
+
+/// A record in the given state, optionally referenced by a Backup.
+fn record(state: State, reason: Reason, deletion: Deletion, referred: bool) -> (Record, BackupFact) {
+    let mut fact = backup("a", GI);
+    fact.effective = EffectiveCapabilities {
+        capabilities: deleting(deletion).capabilities,
+        from: DeclaredBy::BuiltIn,
+    };
+    let mut record = observe(&mut Ledger::default(), &fact, 0);
+    record.state = state;
+    record.reason = reason;
+    record.times.released_at = Some(t(5));
+    record.times.deleted_at = Some(t(4));
+    if !referred {
+        record.backups.clear();
+    }
+    (record, fact)
+}
+
+fn after(record: &Record, fact: &BackupFact, event: Event) -> Option<Record> {
+    let mut ledger = Ledger::of([record.clone()]);
+    let changes = match event {
+        Event::BackupSeen => backup_seen(&ledger, fact, t(10)),
+        Event::AnotherBackupSeen => {
+            let mut other = fact.clone();
+            other.uid = "uid-other".into();
+            other.created_at = t(9);
+            backup_seen(&ledger, &other, t(10))
+        }
+        Event::LastBackupGone(BackupRemoval::Moved) => {
+            let mut moved = fact.clone();
+            moved.uri = Some("s3://elsewhere/x".into());
+            let changes = backup_seen(&ledger, &moved, t(10));
+            changes
+                .into_iter()
+                .filter(|change| change.name() == record.name)
+                .collect()
+        }
+        Event::LastBackupGone(removal) => backup_deleted(&ledger, &fact.uid, removal, t(10)),
+        Event::Evidence(evidence) => purge(&ledger, &record.name, evidence, t(10))
+            .into_iter()
+            .collect(),
+        Event::WriteOff => match write_off(&ledger, &record.name, "jane", t(10)) {
+            WriteOff::Done(change) => vec![change],
+            WriteOff::Already(_) | WriteOff::Rejected(_) => Vec::new(),
+        },
+        Event::NamespaceRecreated => namespace_seen(&ledger, NS, "ns-2"),
+        Event::WeekPassed => overdue(COZYSTACK_GROUP, &ledger, record, t(8 * 86_400)),
+    };
+    for change in &changes {
+        ledger.apply(change);
+    }
+    ledger.get(&record.name).cloned()
+}
+
+/// An independent specification of the expected state.
+fn expected(state: State, reason: Reason, deletion: Deletion, referred: bool, event: Event) -> Option<State> {
+    use State::*;
+    let requested = state == PendingPurge
+        || (state == Retained && [Reason::PurgeFailed, Reason::PurgeUnproven].contains(&reason));
+    Some(match event {
+        _ if state == Unknown => Unknown,
+        Event::BackupSeen if [Released, WrittenOff].contains(&state) && referred => state,
+        Event::BackupSeen | Event::AnotherBackupSeen => Attributed,
+        Event::LastBackupGone(removal) if state == Attributed && referred => match (removal, deletion) {
+            (BackupRemoval::Deleted, Deletion::Confirmed | Deletion::Requested) => PendingPurge,
+            _ => Retained,
+        },
+        Event::Evidence(Evidence::ReadBack) if requested => Released,
+        Event::Evidence(Evidence::Succeeded | Evidence::DriverRecordGone)
+            if requested && deletion == Deletion::Requested =>
+        {
+            Released
+        }
+        Event::Evidence(Evidence::Failed) if requested => Retained,
+        Event::WriteOff if [PendingPurge, Retained].contains(&state) => WrittenOff,
+        Event::WeekPassed if state == PendingPurge => Retained,
+        Event::WeekPassed if state == Released && !referred => return None,
+        Event::LastBackupGone(_)
+        | Event::Evidence(_)
+        | Event::WriteOff
+        | Event::NamespaceRecreated
+        | Event::WeekPassed => state,
+    })
+}
+
+#[test]
+fn all_transitions_match_design_and_lower_usage_only_with_evidence() {
+    let states = [
+        (State::Attributed, Reason::BackupSeen),
+        (State::PendingPurge, Reason::DeletionRequested),
+        (State::PendingPurge, Reason::AwaitingReadBack),
+        (State::Retained, Reason::NotPurged),
+        (State::Retained, Reason::PurgeFailed),
+        (State::Retained, Reason::PurgeUnproven),
+        (State::Retained, Reason::KeptOnPurpose),
+        (State::Released, Reason::ReadBack),
+        (State::Released, Reason::NoLongerListed),
+        (State::WrittenOff, Reason::WrittenOff),
+        (State::Unknown, Reason::NewerVersion),
+    ];
+    let mut rows = 0;
+    for (state, reason) in states {
+        for deletion in Deletion::ALL {
+            for referred in [true, false] {
+                for event in EVENTS {
+                    let (before, fact) = record(state, reason, *deletion, referred);
+                    let now = after(&before, &fact, *event);
+                    let row = format!("{state:?}/{reason:?} {deletion:?} referred={referred} {event:?}");
+                    let wanted = expected(state, reason, *deletion, referred, *event);
+                    assert_eq!(now.as_ref().map(|record| record.state), wanted, "{row}");
+                    let charged = |record: Option<&Record>| {
+                        record
+                            .filter(|record| record.state.is_charged())
+                            .map_or(0, |record| record.size.bytes.unwrap())
+                    };
+                    if charged(now.as_ref()) < charged(Some(&before)) {
+                        let proof = matches!(event, Event::Evidence(_) | Event::WriteOff);
+                        assert!(proof, "{row}: lowered without proof");
+                    }
+                    if let Some(now) = now {
+                        // Repeat the event.
+                        let again = after(&now, &fact, *event).map(|record| record.state);
+                        let settled =
+                            expected(now.state, now.reason, *deletion, !now.backups.is_empty(), *event);
+                        assert_eq!(again, settled, "{row}, twice");
+                    }
+                    rows += 1;
+                }
+            }
+        }
+    }
+    assert_eq!(rows, states.len() * Deletion::ALL.len() * 2 * EVENTS.len());
+}
+
+#[test]
+fn every_reason_has_unique_name_and_message() {
+    let mut names = std::collections::BTreeSet::new();
+    for reason in Reason::ALL {
+        assert!(names.insert(reason.as_str()));
+        assert!(reason.as_str().bytes().all(|b| b.is_ascii_alphanumeric()));
+        assert!(reason.message().len() > 10);
+        assert_eq!(Reason::parse(reason.as_str()), Some(*reason));
+    }
+}

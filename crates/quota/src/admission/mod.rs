@@ -1,0 +1,260 @@
+//! The validating admission webhook that rejects BackupJobs when a namespace's backup quota is exhausted.
+//!
+//! Only the leader answers. Each request is decided by [`decide`] and its quota reserved under one lock, so
+//! concurrent requests cannot exceed a limit. The reservation lasts until the job is recorded as an Artifact.
+//! Dry runs reserve nothing. Restores, Backups and deletions are never checked (`docs/design.md` 4.4).
+//!
+//! The HTTPS server must close its connections when leadership is lost, so that requests reach the new
+//! leader.
+
+mod ca_bundle;
+mod drain;
+mod handler;
+mod lookup;
+mod plans;
+mod source;
+mod takeover;
+
+pub use ca_bundle::publish as publish_bundle;
+pub use handler::PATH;
+pub use lookup::{JobLookup, KubeJobLookup, LookupError};
+pub use plans::{PlanNotifier, RejectedJob, run as notify_plans};
+pub use takeover::{ListedJob, run as take_over};
+
+use super::DIMENSIONS;
+use holdfast_quota_core::admission::{
+    Decision, InFlight, LedgerState, NameExists, Operation, Quota, Request, decide,
+};
+use holdfast_quota_core::floor;
+use holdfast_quota_core::reservations::{Reservation, Reservations};
+use holdfast_runtime::leader::Leadership;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A consistent view of a namespace's limits and usage.
+#[derive(Debug, Clone)]
+pub struct NamespaceState {
+    /// The namespace's ResourceQuotas.
+    pub quotas: Vec<Quota>,
+    /// The usage, if it is current.
+    pub ledger_state: LedgerState,
+    /// Recorded and reserved runs in progress.
+    pub in_flight: Vec<InFlight>,
+}
+
+/// The webhook's access to the ledger and the cache.
+pub trait QuotaSource: Send + Sync + 'static {
+    /// Reads usage and running backups atomically. With separate reads, a run that finishes in between would
+    /// be counted in neither.
+    fn namespace_state(&self, namespace: &str, reservations: &Reservations) -> NamespaceState;
+
+    /// Whether the application may run once above its quota; see [`floor`].
+    fn is_floor_due(&self, request: &Request) -> bool;
+
+    /// Whether a BackupJob with this name is cached. Confirm with an uncached read.
+    fn has_job_named(&self, namespace: &str, name: &str) -> bool;
+
+    /// How far a BackupJob has been processed.
+    fn job(&self, uid: &str) -> JobSeen;
+
+    /// Time since the BackupJob watch last received data; `None` if it never has.
+    fn job_watch_idle_for(&self) -> Option<Duration>;
+}
+
+/// How far a BackupJob has been processed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JobSeen {
+    /// The ledger accounts for the job, so its reservation can be dropped.
+    Recorded,
+    /// The job is cached but not recorded yet.
+    Seen,
+    /// The job has not been observed.
+    Unseen,
+}
+
+/// The webhook's metrics.
+pub trait AdmissionMetrics: Send + Sync + 'static {
+    /// Records a decision's reason and latency.
+    fn record_decision(&self, reason: &'static str, took: Duration);
+    /// Sets the current number of reservations.
+    fn reserved(&self, reservations: usize);
+}
+
+impl AdmissionMetrics for super::Exporter {
+    fn record_decision(&self, reason: &'static str, took: Duration) {
+        self.quota.record_decision(reason, took);
+    }
+
+    fn reserved(&self, reservations: usize) {
+        self.quota.reserved(reservations);
+    }
+}
+
+/// The state of the admission webhook.
+pub struct AdmissionWebhook {
+    source: Arc<dyn QuotaSource>,
+    names: Arc<dyn JobLookup>,
+    leadership: Leadership,
+    count: Arc<dyn AdmissionMetrics>,
+    plans: PlanNotifier,
+    /// Reservation times are measured from `started`.
+    reservations: Mutex<Reservations>,
+    started: Instant,
+    closed: AtomicBool,
+    /// The last leadership term in which existing BackupJobs were listed and counted.
+    taken_over: AtomicU64,
+}
+
+impl AdmissionWebhook {
+    /// Creates a webhook with no reservations.
+    #[must_use]
+    pub fn new(
+        source: Arc<dyn QuotaSource>,
+        names: Arc<dyn JobLookup>,
+        leadership: Leadership,
+        count: Arc<dyn AdmissionMetrics>,
+        plans: PlanNotifier,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            source,
+            names,
+            leadership,
+            count,
+            plans,
+            reservations: Mutex::default(),
+            started: Instant::now(),
+            closed: AtomicBool::new(false),
+            taken_over: AtomicU64::new(0),
+        })
+    }
+
+    /// Whether this replica is the leader and is not shutting down.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        !self.closed.load(Ordering::Acquire) && self.leadership.is_leader()
+    }
+
+    /// Decides a request and reserves quota if it is admitted. Fails without deciding if a required name
+    /// lookup fails.
+    pub async fn admit(&self, mut request: Request, name: &str) -> Result<Decision, LookupError> {
+        if let Some(decision) = self.try_admit_cached(&request, name) {
+            return Ok(decision);
+        }
+        if request.operation == Operation::Create && self.names.exists(&request.namespace, name).await? {
+            request.name_exists = NameExists::Yes;
+        }
+        // Decide again, because usage may have changed during the lookup.
+        Ok(self.decide_and_reserve(&request))
+    }
+
+    /// Admits from the cache alone. Returns `None` if the decision requires a name lookup.
+    fn try_admit_cached(&self, request: &Request, name: &str) -> Option<Decision> {
+        let mut reservations = self.reservations();
+        self.settle_namespace(&mut reservations, &request.namespace);
+        let decision = self.decision(request, &reservations);
+        match decision {
+            Decision::Admit(_) if !self.source.has_job_named(&request.namespace, name) => {
+                self.reserve(&mut reservations, request, &decision);
+                Some(decision)
+            }
+            Decision::Admit(_) | Decision::Reject { .. } | Decision::AlreadyExists => None,
+        }
+    }
+
+    fn decide_and_reserve(&self, request: &Request) -> Decision {
+        let mut reservations = self.reservations();
+        self.settle_namespace(&mut reservations, &request.namespace);
+        let decision = self.decision(request, &reservations);
+        self.reserve(&mut reservations, request, &decision);
+        decision
+    }
+
+    /// Drops the given reservations if the ledger accounts for their jobs, so that no run counts twice.
+    fn settle(&self, reservations: &mut Reservations, uids: Vec<String>) {
+        for uid in uids {
+            if self.source.job(&uid) == JobSeen::Recorded {
+                reservations.settle(&uid);
+            }
+        }
+    }
+
+    fn settle_namespace(&self, reservations: &mut Reservations, namespace: &str) {
+        let uids = reservations
+            .of_namespace(namespace)
+            .map(|reservation| reservation.uid.clone())
+            .collect();
+        self.settle(reservations, uids);
+    }
+
+    fn decision(&self, request: &Request, reservations: &Reservations) -> Decision {
+        let namespace_state = self.source.namespace_state(&request.namespace, reservations);
+        let ledger_state = self.effective_state(namespace_state.ledger_state);
+        let decision = decide(
+            DIMENSIONS,
+            request,
+            &namespace_state.quotas,
+            &ledger_state,
+            &namespace_state.in_flight,
+        );
+        floor::apply(decision, request, &namespace_state.in_flight, || {
+            self.source.is_floor_due(request)
+        })
+    }
+
+    fn reserve(&self, reservations: &mut Reservations, request: &Request, decision: &Decision) {
+        if decision.reserves(request) {
+            reservations.reserve(Reservation {
+                uid: request.uid.clone(),
+                namespace: request.namespace.clone(),
+                application: request.application.clone(),
+                at: self.now(),
+            });
+            self.count.reserved(reservations.len());
+        }
+    }
+
+    /// Whether the request would be admitted now. Reserves nothing.
+    #[must_use]
+    pub fn would_admit(&self, request: &Request) -> bool {
+        let reservations = self.reservations();
+        match self.decision(request, &reservations) {
+            Decision::Admit(_) | Decision::AlreadyExists => true,
+            Decision::Reject { .. } => false,
+        }
+    }
+
+    /// Expires the reservations of jobs that were never created. A job that exists but is not recorded yet
+    /// keeps its reservation.
+    pub fn expire(&self) {
+        let now = self.now();
+        let idle_for = self.source.job_watch_idle_for();
+        let last_activity = idle_for.map(|idle_for| now.saturating_sub(idle_for));
+        let mut reservations = self.reservations();
+        for old in reservations.expire(now, last_activity) {
+            match self.source.job(&old.uid) {
+                JobSeen::Seen => reservations.reserve(Reservation { at: now, ..old }),
+                JobSeen::Recorded => {}
+                JobSeen::Unseen => tracing::info!(
+                    namespace = old.namespace,
+                    job = old.uid,
+                    "releasing the quota reserved for a BackupJob that was never created; a later \
+                     admission check probably rejected it"
+                ),
+            }
+        }
+        self.count.reserved(reservations.len());
+    }
+
+    fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    fn reservations(&self) -> MutexGuard<'_, Reservations> {
+        self.reservations.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,278 @@
+//! Emits an event on a Cozystack Plan when the quota rejects its scheduled BackupJob, and triggers a retry
+//! once quota is available.
+//!
+//! The Plan controller names jobs `<plan>-<scheduled time in Unix minutes>` and retries each scheduled time
+//! (a tick) for 300 seconds. Its backoff can delay or drop the run, so Holdfast annotates the Plan to trigger
+//! a reconcile.
+//!
+//! Event names are deterministic, which gives one event per tick across retries and leaders. Dry runs and
+//! jobs not named after a recent tick are ignored, so tenants cannot flood events or memory.
+
+use super::AdmissionWebhook;
+use holdfast_api::backups::Plan;
+use holdfast_api::names;
+use holdfast_quota_core::admission::Request;
+use holdfast_runtime::events::{Events, Published};
+use holdfast_runtime::write::{WriteError, Writer};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::ObjectReference;
+use kube::api::Patch;
+use kube::{Api, Client, ResourceExt as _};
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+/// How long the Plan controller retries a tick.
+const RETRY_WINDOW: SignedDuration = SignedDuration::from_secs(300);
+/// How long a tick is tracked to suppress duplicate events.
+const TICK_TTL: SignedDuration = SignedDuration::from_mins(20);
+/// The tolerated clock skew of the Plan controller.
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(2);
+/// Bounds the ticks tracked per namespace, because tenants create Plans.
+const MAX_TICKS_PER_NAMESPACE: usize = 100;
+/// The polling interval for available quota.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Channel capacity. Excess rejections are only logged.
+const CHANNEL_CAPACITY: usize = 1_024;
+
+/// A rejected scheduled BackupJob.
+#[derive(Debug, Clone)]
+pub struct RejectedJob {
+    /// Name of its Plan.
+    pub plan: String,
+    /// Name of the BackupJob.
+    pub job: String,
+    /// The reason string for metrics and events.
+    pub reason: &'static str,
+    /// The message shown to the user.
+    pub message: String,
+    /// The rejected request.
+    pub request: Request,
+}
+
+/// A cheaply cloned handle for reporting rejections.
+#[derive(Clone)]
+pub struct PlanNotifier(mpsc::Sender<RejectedJob>);
+
+impl PlanNotifier {
+    /// Creates the handle and its receiver.
+    #[must_use]
+    pub fn new() -> (Self, mpsc::Receiver<RejectedJob>) {
+        let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
+        (Self(sender), receiver)
+    }
+
+    /// Queues a rejection without blocking.
+    pub fn report(&self, rejected: RejectedJob) {
+        let _ = self.0.try_send(rejected);
+    }
+}
+
+/// A scheduled run that was rejected.
+struct Tick {
+    rejected: RejectedJob,
+    /// When the Plan controller stops retrying.
+    until: Timestamp,
+    reported_at: Timestamp,
+    touched: bool,
+}
+
+/// Processes rejections until cancelled. Plans are annotated only if `touch` is set.
+pub async fn run(
+    admission: Arc<AdmissionWebhook>,
+    mut rejections: mpsc::Receiver<RejectedJob>,
+    client: Client,
+    events: Events,
+    touch: bool,
+    end: CancellationToken,
+) {
+    let mut tracker = TickTracker {
+        ticks: BTreeMap::new(),
+        client: client.clone(),
+        events,
+        touch,
+    };
+    let writer = Writer::new(client.clone(), admission.leadership.clone());
+    let mut poll = tokio::time::interval(POLL_INTERVAL);
+    poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            () = end.cancelled() => return,
+            rejected = rejections.recv() => match rejected {
+                Some(rejected) => tracker.on_rejection(rejected, Timestamp::now()).await,
+                None => return,
+            },
+            _ = poll.tick() => {
+                let now = Timestamp::now();
+                tracker.ticks.retain(|_, tick| now.duration_since(tick.reported_at) < TICK_TTL);
+                if touch && admission.is_open() {
+                    for tick in tracker.ticks.values_mut().filter(|tick| wants_touch(tick, now)) {
+                        if admission.would_admit(&tick.rejected.request) {
+                            tick.touched = touch_plan(&client, &writer, &tick.rejected, now).await;
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn wants_touch(tick: &Tick, now: Timestamp) -> bool {
+    !tick.touched && now < tick.until
+}
+
+/// Tracks rejected ticks by namespace and job name.
+struct TickTracker {
+    ticks: BTreeMap<(String, String), Tick>,
+    client: Client,
+    events: Events,
+    touch: bool,
+}
+
+impl TickTracker {
+    async fn on_rejection(&mut self, rejected: RejectedJob, now: Timestamp) {
+        let key = (rejected.request.namespace.clone(), rejected.job.clone());
+        if let Some(tick) = self.ticks.get_mut(&key) {
+            // Another job may have used the freed quota, so allow another retry.
+            tick.touched = false;
+            tick.rejected = rejected;
+            return;
+        }
+        let Some(at) = scheduled_time(&rejected.plan, &rejected.job).filter(|at| is_recent(*at, now)) else {
+            return;
+        };
+        let until = at.checked_add(RETRY_WINDOW).unwrap_or(at);
+        let of_namespace = self.ticks.keys().filter(|(namespace, _)| *namespace == key.0);
+        if of_namespace.count() >= MAX_TICKS_PER_NAMESPACE {
+            tracing::debug!(
+                namespace = key.0,
+                job = key.1,
+                "skipping the Plan event: too many rejected BackupJobs in this namespace"
+            );
+            return;
+        }
+        if !report(&self.client, &self.events, &rejected, self.touch && now < until).await {
+            return;
+        }
+        let tick = Tick {
+            rejected,
+            until,
+            reported_at: now,
+            touched: false,
+        };
+        self.ticks.insert(key, tick);
+    }
+}
+
+/// Whether the Plan controller could plausibly be submitting this tick now.
+fn is_recent(tick: Timestamp, now: Timestamp) -> bool {
+    let age = now.duration_since(tick);
+    age < TICK_TTL && -age <= MAX_CLOCK_SKEW
+}
+
+/// Parses the scheduled time from a job name.
+fn scheduled_time(plan: &str, job: &str) -> Option<Timestamp> {
+    let minutes = job.strip_prefix(plan)?.strip_prefix('-')?;
+    if !minutes.bytes().all(|digit| digit.is_ascii_digit()) {
+        return None;
+    }
+    let minutes: i64 = minutes.parse().ok()?;
+    Timestamp::from_second(minutes.checked_mul(60)?).ok()
+}
+
+/// The deterministic event name for one run of a Plan.
+fn event_name(plan: &str, uid: &str, job: &str) -> String {
+    let mut digest = Sha256::new();
+    for part in [uid, "/", job] {
+        digest.update(part);
+    }
+    let tag: String = digest
+        .finalize()
+        .iter()
+        .take(8)
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    let plan: String = plan.chars().take(200).collect();
+    format!("{}.{tag}", plan.trim_end_matches(['-', '.']))
+}
+
+/// Emits the event and returns whether the Plan was found. `touched` selects the retry hint.
+async fn report(client: &Client, events: &Events, rejected: &RejectedJob, touched: bool) -> bool {
+    let namespace = &rejected.request.namespace;
+    let plans: Api<Plan> = Api::namespaced(client.clone(), namespace);
+    let plan = match holdfast_runtime::read::find(&plans, &rejected.plan).await {
+        Ok(Some(plan)) => plan,
+        Ok(None) => return false,
+        Err(error) => {
+            tracing::warn!(%error, namespace, plan = rejected.plan, "cannot read the Plan to report its rejected BackupJob");
+            return false;
+        }
+    };
+    let regarding = ObjectReference {
+        api_version: Some(format!("{}/v1alpha1", names::BACKUPS_GROUP)),
+        kind: Some("Plan".to_owned()),
+        name: Some(plan.name_any()),
+        namespace: Some(namespace.clone()),
+        uid: plan.uid(),
+        resource_version: plan.resource_version(),
+        field_path: None,
+    };
+    let name = event_name(&rejected.plan, &plan.uid().unwrap_or_default(), &rejected.job);
+    let note = note(&rejected.job, &rejected.message, touched);
+    match events
+        .publish_once(&name, &regarding, rejected.reason, &note, "CreateBackupJob")
+        .await
+    {
+        Published::Yes | Published::NamespaceTerminating | Published::No => {}
+    }
+    true
+}
+
+/// The event message. Mentions an early retry only if one will be triggered.
+fn note(job: &str, message: &str, touched: bool) -> String {
+    let retry_hint = if touched {
+        "The backup is retried at the next scheduled time, or sooner if quota is freed within a few \
+         minutes"
+    } else {
+        "The backup is retried at the next scheduled time"
+    };
+    format!("the scheduled backup {job} was rejected: {message}. {retry_hint}")
+}
+
+/// Annotates the Plan to trigger a reconcile. Returns `false` if the patch should be retried.
+async fn touch_plan(client: &Client, writer: &Writer, rejected: &RejectedJob, now: Timestamp) -> bool {
+    let plans: Api<Plan> = Api::namespaced(client.clone(), &rejected.request.namespace);
+    let patch = json!({ "metadata": { "annotations": { names::ROOM_APPEARED_AT: now.to_string() } } });
+    let touched = writer
+        .patch_unversioned(&plans, &rejected.plan, &Patch::Merge(patch))
+        .await;
+    match touched {
+        Ok(_) => {
+            tracing::info!(
+                namespace = rejected.request.namespace,
+                plan = rejected.plan,
+                job = rejected.job,
+                "quota is available again; annotated the Plan to retry its backup"
+            );
+            true
+        }
+        // Not found or forbidden: retrying will not help.
+        Err(WriteError::Conflict | WriteError::Gone) => true,
+        Err(WriteError::Api(kube::Error::Api(status)))
+            if (400..500).contains(&status.code) && status.code != 429 =>
+        {
+            true
+        }
+        Err(error) => {
+            tracing::warn!(%error, plan = rejected.plan, "cannot annotate the Plan; retrying");
+            false
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

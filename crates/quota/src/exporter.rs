@@ -1,0 +1,31 @@
+//! Registers the Prometheus metrics of the backup storage quota.
+
+use super::inventory::metrics::StoreMetrics;
+use super::metrics::QuotaMetrics;
+use holdfast_runtime::metrics::Metrics;
+use std::sync::Arc;
+
+/// All metrics that the quota controllers update.
+pub struct Exporter {
+    /// The registry and the metrics common to all controllers.
+    pub runtime: Arc<Metrics>,
+    /// Usage and admission metrics.
+    pub quota: QuotaMetrics,
+    /// Object store inventory metrics.
+    pub stores: StoreMetrics,
+}
+
+impl Exporter {
+    /// Registers the metrics.
+    #[must_use]
+    pub fn new(runtime: Arc<Metrics>) -> Arc<Self> {
+        let (quota, stores) = (QuotaMetrics::default(), StoreMetrics::default());
+        quota.register(&mut runtime.registry());
+        stores.register(&mut runtime.registry());
+        Arc::new(Self {
+            runtime,
+            quota,
+            stores,
+        })
+    }
+}

@@ -1,0 +1,93 @@
+//! A resumable, paginated listing of one S3 bucket.
+//!
+//! Each page is summed before the next is requested, so memory use does not grow with the number of objects.
+//! After an error, the listing can resume from the last full page.
+
+use super::bucket::Pages;
+use super::reason::{ListingError, StoreReason};
+use holdfast_quota_core::Ledger;
+use holdfast_quota_core::inventory::{CompletedListing, ListingAccumulator, Scope, Sum};
+use jiff::Timestamp;
+
+/// A listing in progress.
+#[derive(Debug, Clone)]
+pub struct Listing {
+    accumulator: ListingAccumulator,
+    prefix: String,
+    /// When the listing started.
+    pub started_at: Timestamp,
+    /// The last key that was seen.
+    pub last_key: Option<String>,
+    token: Option<String>,
+}
+
+/// Whether more pages remain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    /// Another page follows.
+    More,
+    /// The last page was read.
+    End,
+}
+
+impl Listing {
+    /// Starts a listing.
+    #[must_use]
+    pub fn begin(ledger: &Ledger, scope: Scope, started_at: Timestamp) -> Self {
+        Self {
+            prefix: scope.prefix.clone(),
+            accumulator: ListingAccumulator::begin(ledger, scope, started_at),
+            started_at,
+            last_key: None,
+            token: None,
+        }
+    }
+
+    /// Reads one page. A failed request or invalid response returns [`StoreReason::ListingFailed`] and leaves
+    /// the listing unchanged.
+    pub async fn step(&mut self, pages: &impl Pages) -> Result<Step, ListingError> {
+        let failed = |message: String| ListingError::new(StoreReason::ListingFailed, message);
+        let page = pages
+            .page(&self.prefix, self.token.clone())
+            .await
+            .map_err(|error| failed(format!("cannot list the bucket: {error}")))?;
+        if page.next.is_some() && page.next == self.token {
+            return Err(failed(
+                "cannot list the bucket: the S3 server repeated a continuation token".to_owned(),
+            ));
+        }
+        // The directory marker of the prefix is returned without its trailing slash.
+        let directory = self.prefix.trim_end_matches('/');
+        let outside_prefix = |key: &str| !key.starts_with(&self.prefix) && key != directory;
+        if let Some((key, ..)) = page.objects.iter().find(|(key, ..)| outside_prefix(key)) {
+            return Err(failed(format!(
+                "cannot list the bucket: the S3 server returned the key {key:?}, which is outside \
+                 spec.prefix"
+            )));
+        }
+        for (key, bytes, modified) in &page.objects {
+            self.accumulator.object(key, *bytes, *modified);
+        }
+        if let Some((key, ..)) = page.objects.last() {
+            self.last_key = Some(key.clone());
+        }
+        self.token = page.next;
+        Ok(if self.token.is_some() {
+            Step::More
+        } else {
+            Step::End
+        })
+    }
+
+    /// Objects and bytes so far.
+    #[must_use]
+    pub fn progress(&self) -> Sum {
+        self.accumulator.progress()
+    }
+
+    /// Completes the listing. Call only after [`Step::End`].
+    #[must_use]
+    pub fn finish(self, completed_at: Timestamp) -> CompletedListing {
+        self.accumulator.finish(completed_at)
+    }
+}

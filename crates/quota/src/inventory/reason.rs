@@ -1,0 +1,21 @@
+//! The error type for bucket listings, reported in a BackupStore's `Ready` condition.
+
+pub use holdfast_quota_core::reasons::StoreReason;
+
+/// Why a listing could not start or complete.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct ListingError {
+    /// The condition reason.
+    pub reason: StoreReason,
+    /// The message shown to the user.
+    pub message: String,
+}
+
+impl ListingError {
+    /// Creates an error from a condition reason and message.
+    #[must_use]
+    pub fn new(reason: StoreReason, message: String) -> Self {
+        Self { reason, message }
+    }
+}

@@ -1,0 +1,128 @@
+//! Reads a BackupStore's S3 credentials and CA bundle from Secrets. Errors never include Secret values.
+
+use super::bucket::Credentials;
+use super::reason::{ListingError, StoreReason};
+use crate::QuotaContext;
+use holdfast_api::conditions::{SECRET_KEY_PHRASE, SECRET_MISSING_PHRASE, secret_forbidden};
+use holdfast_api::ledger::BackupStoreSpec;
+use k8s_openapi::api::core::v1::Secret;
+use kube::Api;
+
+/// Returns the credentials and the optional PEM CA bundle. Fails with [`StoreReason::SecretUnusable`] if a
+/// Secret or key is missing or unreadable.
+pub async fn read(
+    ctx: &QuotaContext,
+    spec: &BackupStoreSpec,
+) -> Result<(Credentials, Option<Vec<u8>>), ListingError> {
+    let credentials = &spec.credentials;
+    let secret = SecretRef {
+        namespace: credentials
+            .namespace
+            .as_deref()
+            .unwrap_or(&ctx.settings.namespace),
+        name: &credentials.name,
+    };
+    let object = secret.get(ctx).await?;
+    let (id_key, secret_key) =
+        spec.credential_keys(|key| object.data.as_ref().is_some_and(|data| data.contains_key(key)));
+    let keys = Credentials {
+        id: secret.text(&object, id_key)?,
+        secret: secret.text(&object, secret_key)?,
+    };
+    let Some(bundle) = &spec.ca_bundle else {
+        return Ok((keys, None));
+    };
+    let secret = SecretRef {
+        namespace: bundle.namespace.as_deref().unwrap_or(&ctx.settings.namespace),
+        name: &bundle.name,
+    };
+    let object = secret.get(ctx).await?;
+    Ok((keys, Some(secret.bytes(&object, &bundle.key)?)))
+}
+
+struct SecretRef<'a> {
+    namespace: &'a str,
+    name: &'a str,
+}
+
+impl SecretRef<'_> {
+    fn unusable(&self, problem: &str) -> ListingError {
+        let Self { namespace, name } = self;
+        ListingError::new(
+            StoreReason::SecretUnusable,
+            format!("Secret {namespace}/{name} {problem}"),
+        )
+    }
+
+    async fn get(&self, ctx: &QuotaContext) -> Result<Secret, ListingError> {
+        let api: Api<Secret> = Api::namespaced(ctx.client.clone(), self.namespace);
+        api.get(self.name).await.map_err(|error| self.read_failed(&error))
+    }
+
+    fn read_failed(&self, error: &kube::Error) -> ListingError {
+        if let kube::Error::Api(status) = error {
+            if status.code == 404 {
+                return self.unusable(&format!(
+                    "{SECRET_MISSING_PHRASE}: create it or fix its name in the BackupStore spec"
+                ));
+            }
+            if status.code == 403 {
+                let message = secret_forbidden(self.namespace, self.name, &status.message);
+                return ListingError::new(StoreReason::SecretUnusable, message);
+            }
+        }
+        self.unusable(&format!("cannot be read: {error}; the listing will be retried"))
+    }
+
+    fn bytes(&self, secret: &Secret, key: &str) -> Result<Vec<u8>, ListingError> {
+        secret
+            .data
+            .as_ref()
+            .and_then(|data| data.get(key))
+            .map(|value| value.0.clone())
+            .filter(|value| !value.is_empty())
+            .ok_or_else(|| {
+                self.unusable(&format!(
+                    "{SECRET_KEY_PHRASE} {key}: add the key or set another key in the BackupStore spec"
+                ))
+            })
+    }
+
+    fn text(&self, secret: &Secret, key: &str) -> Result<String, ListingError> {
+        let bytes = self.bytes(secret, key)?;
+        String::from_utf8(bytes)
+            .map(|text| text.trim().to_owned())
+            .map_err(|_| self.unusable(&format!("{SECRET_KEY_PHRASE} {key}: the value must be UTF-8")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_api::conditions::SECRET_FORBIDDEN_PHRASE;
+    use kube::core::Status;
+
+    #[test]
+    fn read_failure_has_only_the_phrase_for_its_cause() {
+        let secret = SecretRef {
+            namespace: "ops",
+            name: "keys",
+        };
+        for (code, expected) in [
+            (404, vec![SECRET_MISSING_PHRASE]),
+            (403, vec![SECRET_FORBIDDEN_PHRASE, "server cause"]),
+            (503, vec!["server cause"]),
+        ] {
+            let status = Status::failure("server cause", "Any").with_code(code);
+            let message = secret.read_failed(&kube::Error::Api(status.boxed())).message;
+            let mut found = vec![
+                SECRET_MISSING_PHRASE,
+                SECRET_FORBIDDEN_PHRASE,
+                SECRET_KEY_PHRASE,
+                "server cause",
+            ];
+            found.retain(|phrase| message.contains(phrase));
+            assert_eq!(found, expected, "{message}");
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! Writes the progress and results of bucket listings to a BackupStore's status.
+//!
+//! Patches are conditional on a freshly read resourceVersion and preserve unknown fields. A failed listing
+//! keeps the results of the last complete listing.
+
+use super::reason::{ListingError, StoreReason};
+use crate::QuotaContext;
+use holdfast_api::conditions::{self, Kstatus};
+use holdfast_api::diff;
+use holdfast_api::ledger::{
+    ApprovedRelease, BackupStore, BackupStoreStatus, CompleteListing, ListingProgress, PendingRelease,
+    UnaccountedBytes, UnaccountedElsewhere,
+};
+use holdfast_quota_core::inventory::{CompletedListing, HeldRelease, Sum};
+use holdfast_runtime::Error;
+use holdfast_runtime::write::WriteError;
+use jiff::Timestamp;
+use kube::Api;
+use std::collections::BTreeMap;
+
+/// Condition: the bucket keeps old versions, which listings do not see.
+pub const VERSIONED: &str = "Versioned";
+/// Maximum number of namespaces in `status.unaccounted`.
+const MAX_NAMESPACES: usize = 100;
+/// Maximum length of `status.lastError`, in characters.
+const MAX_ERROR_CHARS: usize = 1024;
+
+/// Applies `change` to a store's current status and returns the updated object. Fails with
+/// [`Error::Conflict`] if the store is deleted meanwhile or conflicts persist.
+pub async fn update(
+    ctx: &QuotaContext,
+    name: &str,
+    change: impl Fn(&mut BackupStoreStatus, Option<i64>),
+) -> Result<BackupStore, Error> {
+    let api: Api<BackupStore> = Api::all(ctx.client.clone());
+    for _ in 0..5 {
+        let object = api.get(name).await?;
+        let before = object.status.clone().unwrap_or_default();
+        let mut after = before.clone();
+        change(&mut after, object.metadata.generation);
+        let Some(patch) = diff::merge_patch(&before, &after) else {
+            return Ok(object);
+        };
+        let version = object.metadata.resource_version.as_deref().unwrap_or_default();
+        match ctx.writer.patch_status(&api, name, version, patch).await {
+            Ok(written) => return Ok(written),
+            Err(WriteError::Conflict) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(Error::Conflict)
+}
+
+fn ready(
+    status: &mut BackupStoreStatus,
+    is_ready: bool,
+    reason: StoreReason,
+    message: &str,
+    generation: Option<i64>,
+    now: Timestamp,
+) {
+    let kstatus = Kstatus {
+        ready: is_ready,
+        reconciling: false,
+        stalled: matches!(reason, StoreReason::BadSpec),
+    };
+    kstatus.set(&mut status.conditions, reason.as_str(), message, generation, now);
+    status.observed_generation = generation;
+}
+
+/// Marks the store as suspended.
+pub fn suspended(status: &mut BackupStoreStatus, generation: Option<i64>, now: Timestamp) {
+    status.next_listing_at = None;
+    status.progress = None;
+    let message = "bucket listing is paused because spec.suspend is true; earlier measurements still apply";
+    ready(status, false, StoreReason::Suspended, message, generation, now);
+}
+
+/// Records the progress of a running listing.
+pub fn in_progress(status: &mut BackupStoreStatus, started_at: Timestamp, last_key: Option<&str>, sum: Sum) {
+    status.progress = Some(ListingProgress {
+        started_at,
+        last_key: last_key.map(str::to_owned),
+        objects: sum.objects,
+        bytes: sum.bytes,
+    });
+}
+
+/// Records a failed attempt.
+pub fn failed(
+    status: &mut BackupStoreStatus,
+    failure: &ListingError,
+    generation: Option<i64>,
+    now: Timestamp,
+) {
+    let message: String = failure.message.chars().take(MAX_ERROR_CHARS).collect();
+    status.failures = status.failures.saturating_add(1);
+    status.last_attempt_at = Some(now);
+    let condition_message = format!("{message}. Quota usage is unchanged and the listing will be retried");
+    ready(status, false, failure.reason, &condition_message, generation, now);
+    status.last_error = Some(message);
+}
+
+/// Records a complete listing whose ledger changes have been persisted.
+pub fn complete(
+    status: &mut BackupStoreStatus,
+    listing: &CompletedListing,
+    held: Option<&HeldRelease>,
+    versioned: Option<bool>,
+    generation: Option<i64>,
+    now: Timestamp,
+) {
+    status.failures = 0;
+    status.last_error = None;
+    status.progress = None;
+    status.last_attempt_at = Some(now);
+    status.last_complete_listing = Some(CompleteListing {
+        started_at: listing.started_at,
+        completed_at: listing.completed_at,
+        objects: listing.all.objects,
+        bytes: listing.all.bytes,
+    });
+    (status.unaccounted, status.unaccounted_elsewhere) =
+        largest(&listing.unaccounted, listing.unaccounted_elsewhere);
+    // An unknown result clears the previous value, which may be stale.
+    status.versioned = versioned;
+    match versioned {
+        None => _ = conditions::clear(&mut status.conditions, VERSIONED),
+        Some(enabled) => {
+            let (reason, message) = if enabled {
+                (
+                    "VersionsKept",
+                    "bucket versioning is or was enabled: listings do not see old object versions, so \
+                     their storage is not counted against any quota",
+                )
+            } else {
+                ("NoVersions", "the bucket keeps no old versions")
+            };
+            conditions::set(
+                &mut status.conditions,
+                VERSIONED,
+                enabled,
+                reason,
+                message,
+                generation,
+                now,
+            );
+        }
+    }
+    waiting(status, held, now);
+    set_listed(status, generation, now);
+}
+
+/// Sets or clears `status.pendingRelease`.
+pub fn waiting(status: &mut BackupStoreStatus, held: Option<&HeldRelease>, now: Timestamp) {
+    let before = status.pending_release.take();
+    status.pending_release = held.map(|held| PendingRelease {
+        since: before
+            .filter(|before| before.token == held.token)
+            .map_or(now, |before| before.since),
+        token: held.token.clone(),
+        records: u32::try_from(held.names.len()).unwrap_or(u32::MAX),
+        bytes: held.bytes,
+        reason: held.reason.as_str().to_owned(),
+    });
+}
+
+/// Records that an approved release was applied.
+pub fn approved(
+    status: &mut BackupStoreStatus,
+    token: &str,
+    held: Option<&HeldRelease>,
+    generation: Option<i64>,
+    now: Timestamp,
+) {
+    status.approved_release = Some(ApprovedRelease {
+        token: token.to_owned(),
+        at: now,
+    });
+    waiting(status, held, now);
+    if status.failures == 0 && status.last_complete_listing.is_some() {
+        set_listed(status, generation, now);
+    }
+}
+
+fn set_listed(status: &mut BackupStoreStatus, generation: Option<i64>, now: Timestamp) {
+    let (reason, message) = match &status.pending_release {
+        Some(pending) => (
+            StoreReason::ReleaseWaits,
+            format!(
+                "{} backups ({}) were missing from two consecutive bucket listings ({}) but still count \
+                 against quota. If the data was deleted on purpose, run `kubectl holdfast quota approve`; \
+                 otherwise check the BackupStore spec",
+                pending.records,
+                holdfast_core::units::bytes(pending.bytes),
+                pending.reason
+            ),
+        ),
+        None => (
+            StoreReason::Listed,
+            "the bucket was listed completely and quota usage was updated".to_owned(),
+        ),
+    };
+    ready(status, true, reason, &message, generation, now);
+}
+
+/// The largest namespaces in descending order, and the total of the rest.
+fn largest(
+    all: &BTreeMap<String, Sum>,
+    elsewhere: Sum,
+) -> (Vec<UnaccountedBytes>, Option<UnaccountedElsewhere>) {
+    let mut listed: Vec<UnaccountedBytes> = all
+        .iter()
+        .map(|(namespace, sum)| UnaccountedBytes {
+            namespace: namespace.clone(),
+            objects: sum.objects,
+            bytes: sum.bytes,
+        })
+        .collect();
+    listed.sort_by(|a, b| b.bytes.cmp(&a.bytes).then_with(|| a.namespace.cmp(&b.namespace)));
+    let mut rest = UnaccountedElsewhere {
+        objects: elsewhere.objects,
+        bytes: elsewhere.bytes,
+    };
+    for part in listed.iter().skip(MAX_NAMESPACES) {
+        rest.objects = rest.objects.saturating_add(part.objects);
+        rest.bytes = rest.bytes.saturating_add(part.bytes);
+    }
+    listed.truncate(MAX_NAMESPACES);
+    (listed, (rest.objects > 0).then_some(rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parts(count: i64) -> BTreeMap<String, Sum> {
+        let sum = |bytes| Sum { objects: 1, bytes };
+        (1..=count).map(|n| (format!("tenant-{n:04}"), sum(n))).collect()
+    }
+
+    #[test]
+    fn status_lists_largest_hundred_namespaces_and_sums_the_rest() {
+        let (listed, rest) = largest(&parts(100), Sum::default());
+        assert_eq!((listed.len(), rest), (100, None), "all namespaces are listed");
+        let (listed, rest) = largest(
+            &parts(103),
+            Sum {
+                objects: 5,
+                bytes: 50,
+            },
+        );
+        assert_eq!((listed.len(), listed[0].bytes), (100, 103));
+        assert_eq!(
+            rest,
+            Some(UnaccountedElsewhere {
+                objects: 8,
+                bytes: 1 + 2 + 3 + 50
+            })
+        );
+    }
+}

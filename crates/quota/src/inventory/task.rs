@@ -1,0 +1,423 @@
+//! Reconciles one BackupStore: lists its bucket when due, updates the Artifact objects and writes its status.
+//!
+//! The task works only while this replica is the leader and its caches are synced. Only a complete listing
+//! changes usage. An interrupted listing resumes after the last full page, unless the spec has changed.
+
+use super::bucket::Bucket;
+use super::listing::{Listing, Step};
+use super::reason::{ListingError, StoreReason};
+use super::{Stores, secrets, status};
+use crate::QuotaContext;
+use crate::ledger::persist;
+use futures::StreamExt as _;
+use holdfast_api::ledger::{BackupStore, BackupStoreStatus};
+use holdfast_api::names;
+use holdfast_api::shared::duration;
+use holdfast_quota_core::inventory::{self, CompletedListing, HeldRelease, Scope};
+use holdfast_quota_core::scope::scope;
+use holdfast_quota_core::unaccounted::StoreReport;
+use holdfast_quota_core::{Change, Ledger, listing_schedule};
+use holdfast_runtime::Error;
+use jiff::{SignedDuration, Timestamp};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// The polling interval for leadership.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Bounds each sleep, because the wall clock may jump.
+const MAX_SLEEP: Duration = Duration::from_secs(600);
+/// The interval between progress updates.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
+/// An older listing restarts, because its continuation token may have expired.
+const MAX_RESUME_AGE: SignedDuration = SignedDuration::from_hours(6);
+/// Maximum concurrent Artifact writes.
+const WRITE_CONCURRENCY: usize = 8;
+/// Maximum attempts when Artifact writes conflict.
+const MAX_ATTEMPTS: u32 = 20;
+
+/// An interrupted listing that can be resumed.
+struct Interrupted {
+    generation: Option<i64>,
+    listing: Listing,
+}
+
+/// Reconciles one store until it is deleted or the task is cancelled.
+pub async fn follow(
+    ctx: Arc<QuotaContext>,
+    stores: Arc<Stores>,
+    mut object: watch::Receiver<BackupStore>,
+    end: CancellationToken,
+) {
+    let mut interrupted = None;
+    // The result of the last status write, used until the watch catches up.
+    let mut written: Option<BackupStore> = None;
+    loop {
+        let wait = if is_ready(&ctx) {
+            let cached = object.borrow_and_update().clone();
+            let now = newer(cached, written.as_ref());
+            match reconcile(&ctx, &stores, &now, &mut interrupted, &end).await {
+                Ok((updated, wait)) => {
+                    written = updated.or(written);
+                    wait
+                }
+                Err(error) => {
+                    let store = now.metadata.name.as_deref().unwrap_or_default();
+                    tracing::warn!(store, %error, "cannot update the inventory of the BackupStore; retrying");
+                    Duration::from_secs(15)
+                }
+            }
+        } else {
+            interrupted = None;
+            written = None;
+            let name = object.borrow().metadata.name.clone();
+            ctx.metrics.stores.forget(name.as_deref().unwrap_or_default());
+            POLL_INTERVAL
+        };
+        tokio::select! {
+            biased;
+            () = end.cancelled() => return,
+            changed = object.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(wait.clamp(Duration::from_millis(100), MAX_SLEEP)) => {}
+        }
+    }
+}
+
+fn is_ready(ctx: &QuotaContext) -> bool {
+    ctx.leadership.is_leader() && ctx.cache.is_complete() && ctx.backlog.has_resynced()
+}
+
+fn newer(cached: BackupStore, written: Option<&BackupStore>) -> BackupStore {
+    let version = |object: &BackupStore| -> u64 {
+        let version = object.metadata.resource_version.as_deref().unwrap_or_default();
+        version.parse().unwrap_or(0)
+    };
+    match written {
+        Some(written)
+            if written.metadata.uid == cached.metadata.uid && version(written) > version(&cached) =>
+        {
+            written.clone()
+        }
+        Some(_) | None => cached,
+    }
+}
+
+type Reconciled = (Option<BackupStore>, Duration);
+
+async fn reconcile(
+    ctx: &QuotaContext,
+    stores: &Stores,
+    store: &BackupStore,
+    interrupted: &mut Option<Interrupted>,
+    end: &CancellationToken,
+) -> Result<Reconciled, Error> {
+    let now = ctx.clock.now();
+    let name = store.metadata.name.as_deref().unwrap_or_default();
+    let reported = store.status.clone().unwrap_or_default();
+    stores.learn(ctx, name, &reported);
+    if store.spec.suspend {
+        *interrupted = None;
+        let up_to_date = reported
+            .conditions
+            .iter()
+            .any(|c| c.reason == StoreReason::Suspended.as_str())
+            && reported.observed_generation == store.metadata.generation;
+        if up_to_date {
+            return Ok((None, MAX_SLEEP));
+        }
+        let written = status::update(ctx, name, |status, generation| {
+            status::suspended(status, generation, now);
+        })
+        .await?;
+        return Ok((Some(written), MAX_SLEEP));
+    }
+
+    let scope = match scope(store) {
+        Ok(scope) => scope,
+        Err(error) if reported.observed_generation == store.metadata.generation && reported.failures > 0 => {
+            tracing::debug!(store = name, %error, "spec.layout of the BackupStore is still invalid");
+            return Ok((None, MAX_SLEEP));
+        }
+        Err(error) => {
+            let failure = ListingError::new(StoreReason::BadSpec, error.to_string());
+            return record_failure(ctx, store, &failure)
+                .await
+                .map(|updated| (Some(updated), MAX_SLEEP));
+        }
+    };
+    if let Some(token) = annotation(store, names::APPROVE_RELEASE).filter(|token| !token.is_empty())
+        && reported
+            .approved_release
+            .as_ref()
+            .is_none_or(|done| done.token != *token)
+        && let Some(written) = release(ctx, name, &scope, token).await?
+    {
+        return Ok((Some(written), Duration::ZERO));
+    }
+
+    let due = next_listing(store, &reported, now);
+    if due > now {
+        let wait = due.duration_since(now);
+        return Ok((None, Duration::try_from(wait).unwrap_or(POLL_INTERVAL)));
+    }
+    match list(ctx, name, store, scope, interrupted, end).await {
+        Ok(Some(complete)) => {
+            let written = record_success(ctx, stores, store, &complete).await?;
+            Ok((Some(written), POLL_INTERVAL))
+        }
+        // Cancelled, or leadership was lost.
+        Ok(None) => Ok((None, POLL_INTERVAL)),
+        Err(failure) => record_failure(ctx, store, &failure)
+            .await
+            .map(|updated| (Some(updated), POLL_INTERVAL)),
+    }
+}
+
+fn annotation<'a>(store: &'a BackupStore, key: &str) -> Option<&'a String> {
+    store.metadata.annotations.as_ref()?.get(key)
+}
+
+fn interval(store: &BackupStore) -> SignedDuration {
+    duration(&store.spec.interval).unwrap_or(SignedDuration::from_hours(6))
+}
+
+fn next_listing(store: &BackupStore, status: &BackupStoreStatus, now: Timestamp) -> Timestamp {
+    // A spec change bypasses the interval and the backoff.
+    if status.observed_generation != store.metadata.generation {
+        return now;
+    }
+    let history = listing_schedule::ListingHistory {
+        last_complete_start: status.last_complete_listing.as_ref().map(|last| last.started_at),
+        attempted: status.last_attempt_at,
+        failures: status.failures,
+        requested: annotation(store, names::LIST_REQUESTED_AT).and_then(|text| text.parse().ok()),
+    };
+    listing_schedule::next(&history, interval(store), now)
+}
+
+/// Applies a complete listing to the ledger, the store's status and the metrics.
+async fn record_success(
+    ctx: &QuotaContext,
+    stores: &Stores,
+    store: &BackupStore,
+    complete: &CompletedListing,
+) -> Result<BackupStore, Error> {
+    let name = store.metadata.name.as_deref().unwrap_or_default();
+    let versioned = versioned(ctx, store).await;
+    let held = apply_listing(ctx, complete).await?;
+    let unaccounted = complete.unaccounted.iter();
+    let reported = StoreReport {
+        by_namespace: unaccounted
+            .map(|(namespace, sum)| (namespace.clone(), sum.bytes))
+            .collect(),
+        is_complete: complete.unaccounted_elsewhere.objects == 0,
+    };
+    stores.found(ctx, name, reported);
+    let now = ctx.clock.now();
+    // Report the generation that was listed, even if the spec has changed since.
+    let generation = store.metadata.generation;
+    let written = status::update(ctx, name, |status, _| {
+        status::complete(status, complete, held.as_ref(), versioned, generation, now);
+        status.next_listing_at = now.checked_add(interval(store)).ok();
+    })
+    .await?;
+    let reason = match &held {
+        Some(_) => StoreReason::ReleaseWaits,
+        None => StoreReason::Listed,
+    };
+    ctx.metrics.stores.attempted(name, reason);
+    tracing::info!(
+        store = name,
+        objects = complete.all.objects,
+        bytes = complete.all.bytes,
+        pending = held.is_some(),
+        "bucket listing completed"
+    );
+    Ok(written)
+}
+
+async fn record_failure(
+    ctx: &QuotaContext,
+    store: &BackupStore,
+    failure: &ListingError,
+) -> Result<BackupStore, Error> {
+    let name = store.metadata.name.as_deref().unwrap_or_default();
+    let generation = store.metadata.generation;
+    tracing::warn!(store = name, reason = failure.reason.as_str(), error = %failure, "bucket listing failed");
+    ctx.metrics.stores.attempted(name, failure.reason);
+    let now = ctx.clock.now();
+    let written = status::update(ctx, name, |status, _| {
+        status::failed(status, failure, generation, now);
+        let history = listing_schedule::ListingHistory {
+            last_complete_start: None,
+            attempted: Some(now),
+            failures: status.failures,
+            requested: None,
+        };
+        status.next_listing_at = Some(listing_schedule::next(
+            &history,
+            SignedDuration::from_hours(1),
+            now,
+        ));
+    })
+    .await?;
+    Ok(written)
+}
+
+async fn open(ctx: &QuotaContext, store: &BackupStore) -> Result<Bucket, ListingError> {
+    let (keys, certificates) = secrets::read(ctx, &store.spec).await?;
+    Bucket::open(&store.spec, keys, certificates.as_deref())
+}
+
+async fn versioned(ctx: &QuotaContext, store: &BackupStore) -> Option<bool> {
+    open(ctx, store).await.ok()?.is_versioned().await
+}
+
+/// Lists all remaining pages. Returns `None` on cancellation or loss of leadership.
+async fn list(
+    ctx: &QuotaContext,
+    name: &str,
+    store: &BackupStore,
+    scope: Scope,
+    interrupted: &mut Option<Interrupted>,
+    end: &CancellationToken,
+) -> Result<Option<CompletedListing>, ListingError> {
+    let bucket = open(ctx, store).await?;
+    let now = ctx.clock.now();
+    let generation = store.metadata.generation;
+    let resumed = interrupted.take().filter(|interrupted| {
+        interrupted.generation == generation
+            && now.duration_since(interrupted.listing.started_at) < MAX_RESUME_AGE
+    });
+    // Restart after every third failure, in case the continuation token is the cause.
+    let failures = store.status.as_ref().map_or(0, |status| status.failures);
+    let mut listing = match resumed.filter(|_| !failures.is_multiple_of(3)) {
+        Some(interrupted) => interrupted.listing,
+        None => {
+            let mut namespaces = (*ctx.cache.namespaces()).clone();
+            ctx.ledger.read(|ledger| {
+                // A deleted namespace stays chargeable while it has records.
+                namespaces.extend(ledger.namespaces().map(str::to_owned));
+                Listing::begin(ledger, Scope { namespaces, ..scope }, now)
+            })
+        }
+    };
+    let mut last_report = Instant::now();
+    loop {
+        if end.is_cancelled() || !is_ready(ctx) {
+            return Ok(None);
+        }
+        match listing.step(&bucket).await {
+            Ok(Step::End) => return Ok(Some(listing.finish(ctx.clock.now()))),
+            Ok(Step::More) => {}
+            Err(failure) => {
+                *interrupted = Some(Interrupted { generation, listing });
+                return Err(failure);
+            }
+        }
+        if last_report.elapsed() >= PROGRESS_INTERVAL {
+            last_report = Instant::now();
+            let reported = status::update(ctx, name, |status, _| {
+                status::in_progress(
+                    status,
+                    listing.started_at,
+                    listing.last_key.as_deref(),
+                    listing.progress(),
+                );
+            });
+            // Progress is informational, so a failed update does not stop the listing.
+            if let Err(error) = reported.await {
+                tracing::debug!(store = name, %error, "cannot update the listing progress in the BackupStore status");
+            }
+        }
+    }
+}
+
+/// Evaluates a complete listing and persists the ledger changes.
+async fn apply_listing(
+    ctx: &QuotaContext,
+    complete: &CompletedListing,
+) -> Result<Option<HeldRelease>, Error> {
+    let mut held = None;
+    persist_with_retry(ctx, |ledger, now| {
+        let outcome = inventory::evaluate(ledger, complete, now);
+        held = outcome.held;
+        outcome.changes
+    })
+    .await?;
+    Ok(held)
+}
+
+/// Applies an approved release. Returns `None` if the token does not match the pending release.
+async fn release(
+    ctx: &QuotaContext,
+    name: &str,
+    scope: &Scope,
+    token: &str,
+) -> Result<Option<BackupStore>, Error> {
+    let pending = ctx
+        .ledger
+        .read(|ledger| inventory::pending_release(ledger, scope));
+    let Some(pending) = pending.filter(|held| held.token == token) else {
+        return Ok(None);
+    };
+    let now = ctx.clock.now();
+    tracing::info!(
+        store = name,
+        records = pending.names.len(),
+        bytes = pending.bytes,
+        "freeing the quota of missing artifacts after approval"
+    );
+    // After a partial write the remainder has a new token. Continue if it is a subset of the approved
+    // records.
+    let approved: BTreeSet<&String> = pending.names.iter().collect();
+    persist_with_retry(ctx, |ledger, now| {
+        inventory::pending_release(ledger, scope)
+            .filter(|remaining| remaining.names.iter().all(|name| approved.contains(name)))
+            .and_then(|remaining| inventory::approve(ledger, scope, &remaining.token, now))
+            .unwrap_or_default()
+    })
+    .await?;
+    let held = ctx
+        .ledger
+        .read(|ledger| inventory::pending_release(ledger, scope));
+    let written = status::update(ctx, name, |status, generation| {
+        status::approved(status, token, held.as_ref(), generation, now);
+    })
+    .await?;
+    Ok(Some(written))
+}
+
+/// Computes and persists changes, retrying on conflicts.
+async fn persist_with_retry(
+    ctx: &QuotaContext,
+    mut decide: impl FnMut(&Ledger, Timestamp) -> Vec<Change>,
+) -> Result<(), Error> {
+    for round in 1..=MAX_ATTEMPTS {
+        let now = ctx.clock.now();
+        let steps = ctx.ledger.decide(|ledger| decide(ledger, now));
+        match write_all(ctx, steps).await {
+            Err(Error::Conflict) => tokio::time::sleep(Duration::from_millis(100) * round).await,
+            done => return done,
+        }
+    }
+    Err(Error::Conflict)
+}
+
+/// Persists independent changes concurrently. A conflict is returned only after all were attempted.
+async fn write_all(ctx: &QuotaContext, steps: Vec<crate::ledger::cache::Step>) -> Result<(), Error> {
+    let mut done = futures::stream::iter(steps)
+        .map(|step| persist(ctx, vec![step]))
+        .buffer_unordered(WRITE_CONCURRENCY);
+    let mut conflict = false;
+    while let Some(result) = done.next().await {
+        match result {
+            Ok(()) => {}
+            Err(Error::Conflict) => conflict = true,
+            Err(error) => return Err(error),
+        }
+    }
+    if conflict { Err(Error::Conflict) } else { Ok(()) }
+}

@@ -1,0 +1,199 @@
+//! Reconciles a BackupJob with the Artifact object that counts its run against the quota.
+//!
+//! A succeeded job stays pending until its Backup is recorded or an uncached read finds none. Until then, its
+//! admission reservation may be the only thing that counts it.
+
+use super::{COZYSTACK_GROUP, SYNC_REQUEUE, write};
+use crate::QuotaContext;
+use crate::cache::Kind;
+use crate::cache::views::{JobView, StrategyRef};
+use holdfast_api::Backup;
+use holdfast_quota_core::driver::RunState;
+use holdfast_quota_core::runs::{self, DriverRun, JobStart, Phase, ResultLookup, RunEnd, RunFact};
+use holdfast_quota_core::{EffectiveCapabilities, JobEntry, State};
+use holdfast_runtime::Error;
+use holdfast_runtime::queue::Next;
+use jiff::{SignedDuration, Timestamp};
+use kube::api::Api;
+use kube::core::PartialObjectMeta;
+use std::time::Duration;
+
+/// The requeue delay while an existing Backup has not reached the cache.
+const BACKUP_REQUEUE: Duration = Duration::from_secs(2);
+/// Older unrecorded jobs are assumed to predate the ledger.
+const RECENT: SignedDuration = SignedDuration::from_mins(10);
+
+/// The observed state of a BackupJob and its run.
+pub(super) fn run_fact(ctx: &QuotaContext, view: &JobView, result: ResultLookup) -> RunFact {
+    let strategy = ctx.cache.strategy_of(&view.class, &view.application);
+    let unresolved = StrategyRef {
+        kind: holdfast_quota_core::StrategyKind {
+            group: String::new(),
+            kind: String::new(),
+        },
+        name: String::new(),
+    };
+    let effective: EffectiveCapabilities = ctx.cache.effective(strategy.as_ref().unwrap_or(&unresolved)).0;
+    let driver = match (ctx.cache.driver_run(&view.namespace, &view.name), view.phase) {
+        (RunState::Unobserved, _) => DriverRun::Unobserved,
+        (RunState::Completed, Phase::Failed) => DriverRun::Completed,
+        (RunState::Failed, Phase::Failed) => DriverRun::Failed,
+        // Keep counting after the driver finishes, because Cozystack may still create the Backup.
+        (
+            RunState::Completed | RunState::Failed,
+            Phase::None | Phase::Pending | Phase::Running | Phase::Succeeded | Phase::Unknown,
+        )
+        | (RunState::Running, _) => DriverRun::Running,
+    };
+    RunFact {
+        job: JobEntry {
+            uid: view.uid.to_string(),
+            name: view.name.to_string(),
+            created_at: view.created_at,
+        },
+        namespace: view.namespace.to_string(),
+        namespace_uid: ctx
+            .cache
+            .namespace(&view.namespace)
+            .map(|namespace| namespace.uid),
+        strategy: strategy.map(|strategy| strategy.kind),
+        effective,
+        application: (*view.application).clone(),
+        phase: view.phase,
+        started_at: view.started_at,
+        driver,
+        result,
+    }
+}
+
+/// Reconciles one BackupJob by UID.
+pub(super) async fn job(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
+    let now = ctx.clock.now();
+    let Some(view) = ctx.cache.job(uid) else {
+        if ctx.cache.has_job(uid) {
+            return Ok(Next::Settled);
+        }
+        if !ctx.cache.is_synced(&Kind::Job) {
+            return Ok(Next::After(SYNC_REQUEUE));
+        }
+        return deleted_job(ctx, uid, now).await;
+    };
+    let fact = run_fact(ctx, &view, ResultLookup::NotChecked);
+    let steps = ctx
+        .ledger
+        .decide(|ledger| runs::run_seen(COZYSTACK_GROUP, ledger, &fact, now));
+    let awaits_backup = is_in_flight(ctx, uid) || is_untracked(ctx, &view, now);
+    if !steps.is_empty() || fact.phase != Phase::Succeeded || !awaits_backup {
+        write::persist(ctx, steps).await?;
+        return Ok(Next::Settled);
+    }
+    // The job succeeded but its Backup is not recorded; the watch may be lagging.
+    let name = view.backup.as_deref().unwrap_or(&view.name);
+    if result_exists(ctx, &view.namespace, name, view.created_at).await? {
+        return Ok(Next::After(BACKUP_REQUEUE));
+    }
+    let lookup = if ctx.backlog.is_new(view.created_at) {
+        ResultLookup::AbsentForNewJob
+    } else {
+        ResultLookup::Absent
+    };
+    let fact = run_fact(ctx, &view, lookup);
+    let steps = ctx
+        .ledger
+        .decide(|ledger| runs::run_seen(COZYSTACK_GROUP, ledger, &fact, now));
+    write::persist(ctx, steps).await?;
+    Ok(Next::Settled)
+}
+
+/// Handles a deleted BackupJob, whose run counts until the driver reports an outcome.
+async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Next, Error> {
+    let run = ctx.ledger.read(|ledger| {
+        let run = ledger.get(uid)?;
+        Some((run.namespace().to_owned(), run.job.clone()?))
+    });
+    let state = run.as_ref().map_or(RunState::Unobserved, |(namespace, job)| {
+        ctx.cache.driver_run(namespace, &job.name)
+    });
+    let job_start = match ctx.cache.job_start(uid) {
+        JobStart::Never if state == RunState::Running => JobStart::Unknown,
+        start @ (JobStart::Unknown | JobStart::Never | JobStart::At(_)) => start,
+    };
+    let finish = |end: RunEnd| {
+        let at = run
+            .as_ref()
+            .and_then(|(namespace, job)| ctx.cache.run_location(namespace, &job.name));
+        let uploaded = at.as_ref().and_then(|at| ctx.cache.uploaded_bytes(at));
+        ctx.ledger.decide(|ledger| {
+            let changes = runs::run_finished(ledger, uid, end, now);
+            match &at {
+                Some(at) => runs::locate(ledger, changes, at, uploaded),
+                None => changes,
+            }
+        })
+    };
+    let steps = match (state, &run) {
+        (RunState::Completed, Some((namespace, job))) => {
+            // The Backup watch may lag behind the watches of BackupJobs and driver objects.
+            if is_unrecorded(ctx, namespace, job)
+                && result_exists(ctx, namespace, &job.name, job.created_at).await?
+            {
+                return Ok(Next::After(BACKUP_REQUEUE));
+            }
+            finish(RunEnd::Completed)
+        }
+        (RunState::Failed, _) => finish(RunEnd::Failed),
+        (RunState::Completed | RunState::Unobserved | RunState::Running, _) => ctx.ledger.decide(|ledger| {
+            let change = runs::job_deleted(COZYSTACK_GROUP, ledger, uid, job_start, now);
+            change.into_iter().collect()
+        }),
+    };
+    write::persist(ctx, steps).await?;
+    ctx.cache.forget_start_time(uid);
+    Ok(Next::Settled)
+}
+
+fn is_unrecorded(ctx: &QuotaContext, namespace: &str, job: &JobEntry) -> bool {
+    ctx.ledger
+        .read(|ledger| !ledger.has_backup_for(namespace, &job.name, job.created_at))
+}
+
+/// Whether a recent job has neither a run record nor a recorded Backup, so that only its reservation counts
+/// it.
+pub(super) fn is_untracked(ctx: &QuotaContext, view: &JobView, now: Timestamp) -> bool {
+    let is_recent = view
+        .created_at
+        .is_none_or(|created| now.duration_since(created) < RECENT);
+    is_recent
+        && ctx.ledger.read(|ledger| {
+            ledger.get(&view.uid).is_none()
+                && !ledger.has_backup_for(&view.namespace, &view.name, view.created_at)
+        })
+}
+
+fn is_in_flight(ctx: &QuotaContext, uid: &str) -> bool {
+    ctx.ledger
+        .read(|ledger| ledger.get(uid).is_some_and(|run| run.state == State::InFlight))
+}
+
+/// Checks with an uncached read for a Backup of this name that is not older than the job.
+async fn result_exists(
+    ctx: &QuotaContext,
+    namespace: &str,
+    name: &str,
+    job_created_at: Option<Timestamp>,
+) -> Result<bool, Error> {
+    let api: Api<PartialObjectMeta<Backup>> = Api::namespaced(ctx.client.clone(), namespace);
+    let found = match holdfast_runtime::read::find(&api, name).await {
+        Ok(found) => found,
+        // The Backup CRD is not installed.
+        Err(kube::Error::Api(status)) if status.code == 404 => None,
+        Err(error) => return Err(error.into()),
+    };
+    Ok(found.is_some_and(|backup| {
+        let created = backup.metadata.creation_timestamp.map(|time| time.0);
+        job_created_at.is_none_or(|job| created.is_none_or(|backup| backup >= job))
+    }))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,225 @@
+//! Tests quota accounting for BackupJobs that have already succeeded when first observed.
+
+use super::*;
+use crate::admission::{JobSeen, QuotaSource as _};
+use crate::cache::views::BackupView;
+use crate::cache::{Change, Observed};
+use crate::crds::Installed;
+use crate::ledger::{Item, backup_fact, reconcile, resync};
+use crate::settings::QuotaSettings;
+use axum::body::Body;
+use axum::http::{Method, Request, Response};
+use holdfast_api::names;
+use holdfast_quota_core::transitions::backup_seen;
+use holdfast_quota_core::{Application, Reason, StrategyKind};
+use holdfast_runtime::clock::Clock;
+use holdfast_runtime::events::Events;
+use holdfast_runtime::leader::Leadership;
+use holdfast_runtime::metrics::Metrics;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+const NAMESPACE: &str = "tenant-acme";
+const UID: &str = "job-uid";
+
+/// A fake API server that has at most one Backup and accepts all Artifact writes.
+#[derive(Default)]
+struct Server {
+    has_backup: AtomicBool,
+    written: Mutex<Vec<Value>>,
+}
+
+impl Server {
+    fn respond(&self, method: &Method, path: &str, body: &[u8]) -> (u16, Value) {
+        let missing = (
+            404,
+            json!({ "kind": "Status", "status": "Failure", "code": 404, "reason": "NotFound", "message": "" }),
+        );
+        if path.ends_with("/backups/db") {
+            return match self.has_backup.load(Ordering::SeqCst) {
+                true => (
+                    200,
+                    json!({ "apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata", "metadata": {
+                        "name": "db", "namespace": NAMESPACE, "creationTimestamp": Timestamp::now().to_string() } }),
+                ),
+                false => missing,
+            };
+        }
+        if !path.contains("/artifacts") || *method == Method::GET {
+            return missing;
+        }
+        let mut object: Value = serde_json::from_slice(body).unwrap_or_default();
+        object["metadata"]["uid"] = json!("record-uid");
+        object["metadata"]["resourceVersion"] = json!("7");
+        if object["spec"].is_null() {
+            let written = self.written.lock().expect("no panic");
+            object["spec"] = written
+                .last()
+                .map(|last| last["spec"].clone())
+                .unwrap_or_default();
+        }
+        self.written.lock().expect("no panic").push(object.clone());
+        (201, object)
+    }
+}
+
+/// A context that has synced with an empty cluster.
+fn fixture(server: &Arc<Server>) -> Arc<QuotaContext> {
+    let serving = Arc::clone(server);
+    let service = tower::service_fn(move |request: Request<kube::client::Body>| {
+        let server = Arc::clone(&serving);
+        async move {
+            let (head, body) = request.into_parts();
+            let body = body.collect_bytes().await.unwrap_or_default();
+            let (code, json) = server.respond(&head.method, head.uri.path(), &body);
+            let response = Response::builder()
+                .status(code)
+                .body(Body::from(json.to_string()));
+            Ok::<_, Infallible>(response.expect("a response"))
+        }
+    });
+    let client = kube::Client::new(service, "default");
+    let settings = QuotaSettings {
+        namespace: names::OPERATOR_NAMESPACE.to_owned(),
+        pod_name: "test".to_owned(),
+        concurrency: 1,
+        streaming_lists: false,
+        strategy_groups: BTreeSet::new(),
+        debounce: Duration::from_secs(1),
+        import_threshold: crate::settings::IMPORT_THRESHOLD,
+        floor: jiff::SignedDuration::ZERO,
+    };
+    let ctx = QuotaContext::new(
+        client.clone(),
+        settings,
+        Clock::system(),
+        Leadership::always(),
+        Events::new(client, "test"),
+        Arc::new(Metrics::new()),
+    );
+    let kinds = [Kind::Artifact, Kind::Backup, Kind::Job, Kind::Class];
+    ctx.observe(Change::Installed(Installed {
+        kinds: kinds.clone().into(),
+        strategies: BTreeSet::new(),
+    }));
+    for kind in kinds.into_iter().chain([Kind::Quota, Kind::Namespace]) {
+        ctx.observe(Change::ListBegins(kind.clone()));
+        ctx.observe(Change::ListEnds(kind, Timestamp::now()));
+    }
+    resync(&ctx, false);
+    ctx
+}
+
+fn application() -> Arc<Application> {
+    Arc::new(Application {
+        group: "apps.cozystack.io".to_owned(),
+        kind: "Etcd".to_owned(),
+        name: "control".to_owned(),
+    })
+}
+
+fn etcd() -> StrategyRef {
+    StrategyRef {
+        kind: StrategyKind {
+            group: names::STRATEGY_GROUP.to_owned(),
+            kind: "Etcd".to_owned(),
+        },
+        name: "any".to_owned(),
+    }
+}
+
+/// A succeeded BackupJob of the given age.
+fn succeeded(ago: SignedDuration) -> Change {
+    Change::Set(Observed::Job(Box::new(JobView {
+        uid: UID.into(),
+        namespace: NAMESPACE.into(),
+        name: "db".into(),
+        created_at: Some(Timestamp::now() - ago),
+        application: application(),
+        class: "etcd".into(),
+        plan: None,
+        phase: Phase::Succeeded,
+        started_at: Some(Timestamp::now() - ago),
+        backup: Some("db".into()),
+    })))
+}
+
+fn class() -> Change {
+    let class = json!({
+        "apiVersion": "backups.cozystack.io/v1alpha1", "kind": "BackupClass", "metadata": { "name": "etcd" },
+        "spec": { "strategies": [{
+            "strategyRef": { "apiGroup": names::STRATEGY_GROUP, "kind": "Etcd", "name": "any" },
+            "application": { "kind": "Etcd" },
+        }] },
+    });
+    let class = serde_json::from_value(class).expect("a BackupClass");
+    Change::Set(crate::cache::wire::class(class))
+}
+
+#[tokio::test]
+async fn succeeded_job_stays_pending_until_its_backup_is_recorded() {
+    let server = Arc::new(Server::default());
+    server.has_backup.store(true, Ordering::SeqCst);
+    let ctx = fixture(&server);
+    ctx.observe(succeeded(SignedDuration::ZERO));
+    assert_eq!(ctx.job(UID), JobSeen::Seen, "not reconciled yet");
+    let item = Item::Job(UID.into());
+    assert_eq!(
+        reconcile(&ctx, &item).await.expect("reconciled"),
+        Next::After(BACKUP_REQUEUE)
+    );
+    assert_eq!(
+        ctx.job(UID),
+        JobSeen::Seen,
+        "its Backup exists and is not recorded"
+    );
+    let view = BackupView {
+        uid: "backup-uid".into(),
+        namespace: NAMESPACE.into(),
+        name: "db".into(),
+        created_at: Timestamp::now(),
+        application: application(),
+        strategy: Arc::new(etcd()),
+        uri: None,
+        location_metadata: Box::default(),
+        size_bytes: Some(7),
+    };
+    let fact = backup_fact(&ctx, &view);
+    let recorded = ctx
+        .ledger
+        .read(|ledger| backup_seen(ledger, &fact, Timestamp::now()));
+    let version = crate::ledger::cache::Version {
+        uid: "r".to_owned(),
+        resource_version: "1".to_owned(),
+        has_status: true,
+    };
+    ctx.ledger.wrote(&recorded[0], Some(version));
+    assert_eq!(reconcile(&ctx, &item).await.expect("reconciled"), Next::Settled);
+    assert_eq!(ctx.job(UID), JobSeen::Recorded);
+}
+
+#[tokio::test]
+async fn succeeded_job_without_backup_is_charged_unless_it_predates_ledger() {
+    for (ago, written) in [
+        (SignedDuration::ZERO, true),
+        (SignedDuration::from_mins(5), false),
+    ] {
+        let server = Arc::new(Server::default());
+        let ctx = fixture(&server);
+        ctx.observe(class());
+        // Ensure that a new job is created after the resync started.
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        ctx.observe(succeeded(ago));
+        let next = reconcile(&ctx, &Item::Job(UID.into())).await.expect("reconciled");
+        assert_eq!(next, Next::Settled);
+        let reasons: Vec<Reason> = ctx
+            .ledger
+            .read(|ledger| ledger.records().map(|record| record.reason).collect());
+        let wanted: &[Reason] = if written { &[Reason::NoBackupRecorded] } else { &[] };
+        assert_eq!(reasons, wanted, "created {ago:?} ago");
+        assert_eq!(!server.written.lock().expect("no panic").is_empty(), written);
+    }
+}

@@ -1,0 +1,272 @@
+//! The controller that maintains the quota ledger: one Artifact object per stored or running backup.
+//!
+//! Each reconcile reads the cache, decides with [`holdfast_quota_core`] and writes the changes in order. A
+//! write conflict causes a new decision. Nothing is reconciled until the cache has synced and
+//! [`resync()`] has caught up on missed events.
+
+pub mod backlog;
+pub mod cache;
+pub(super) mod import;
+mod jobs;
+mod resync;
+mod write;
+
+use super::QuotaContext;
+use super::cache::Kind;
+use super::cache::views::{BackupView, StrategyRef};
+use holdfast_api::names;
+use holdfast_quota_core::runs::StrategyGroup;
+use holdfast_quota_core::transitions::{self, BackupFact, BackupRemoval};
+use holdfast_quota_core::{Change, Ledger, Location, Record};
+use holdfast_quota_core::{driver, identity};
+use holdfast_runtime::Error;
+use holdfast_runtime::queue::Next;
+use k8s_openapi::api::core::v1::ObjectReference;
+use kube::runtime::events::EventType;
+pub use resync::{missing_backups, resync};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+pub(super) use write::persist;
+
+/// The API group to which the built-in driver table applies.
+const COZYSTACK_GROUP: StrategyGroup<'static> = StrategyGroup(names::STRATEGY_GROUP);
+
+/// The requeue delay while the cache is syncing.
+const SYNC_REQUEUE: Duration = Duration::from_secs(1);
+
+/// A work queue key.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Item {
+    /// A Backup, by UID.
+    Backup(Arc<str>),
+    /// A BackupJob, by UID.
+    Job(Arc<str>),
+    /// A record by name, queued for a timeout, a driver event or an external deletion.
+    Record(Arc<str>),
+    /// A namespace.
+    Namespace(String),
+    /// Holdfast's own Snapshots in a namespace.
+    Snapshots(String),
+    /// A strategy's capabilities annotation.
+    Strategy(StrategyRef),
+}
+
+impl fmt::Display for Item {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Backup(uid) => write!(f, "Backup {uid}"),
+            Self::Job(uid) => write!(f, "BackupJob {uid}"),
+            Self::Record(name) => write!(f, "Artifact {name}"),
+            Self::Namespace(name) => write!(f, "namespace {name}"),
+            Self::Snapshots(namespace) => write!(f, "Snapshots in {namespace}"),
+            Self::Strategy(strategy) => write!(f, "{} {}", strategy.kind.kind, strategy.name),
+        }
+    }
+}
+
+/// Reconciles one work item.
+pub async fn reconcile(ctx: &QuotaContext, item: &Item) -> Result<Next, Error> {
+    if !ctx.cache.is_complete() || !ctx.backlog.has_resynced() {
+        return Ok(Next::After(SYNC_REQUEUE));
+    }
+    let started = std::time::Instant::now();
+    let next = match item {
+        Item::Backup(uid) => backup(ctx, uid).await?,
+        Item::Job(uid) => jobs::job(ctx, uid).await?,
+        Item::Record(name) => record(ctx, name).await?,
+        Item::Namespace(name) => namespace(ctx, name).await?,
+        Item::Snapshots(namespace) => Box::pin(super::snapshots::reconcile(ctx, namespace)).await?,
+        Item::Strategy(strategy) => {
+            validate_capabilities(ctx, strategy).await;
+            Next::Settled
+        }
+    };
+    if next == Next::Settled
+        && let Some(synced) = ctx.backlog.settle(item, started)
+    {
+        ctx.queue_publish_after_sync(synced);
+    }
+    Ok(next)
+}
+
+/// Builds the decision input for a cached Backup.
+fn backup_fact(ctx: &QuotaContext, view: &BackupView) -> BackupFact {
+    let driver_metadata = view.driver_metadata();
+    let uploaded =
+        identity::locate(view.uri.as_deref(), &driver_metadata).and_then(|at| ctx.cache.uploaded_bytes(&at));
+    BackupFact {
+        uid: view.uid.to_string(),
+        name: view.name.to_string(),
+        namespace: view.namespace.to_string(),
+        namespace_uid: ctx
+            .cache
+            .namespace(&view.namespace)
+            .map(|namespace| namespace.uid),
+        created_at: view.created_at,
+        strategy: view.strategy.kind.clone(),
+        effective: ctx.cache.effective(&view.strategy).0,
+        application: (*view.application).clone(),
+        uri: view.uri.as_deref().map(str::to_owned),
+        driver_metadata,
+        size_bytes: view.size_bytes.max(uploaded),
+    }
+}
+
+async fn backup(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
+    let now = ctx.clock.now();
+    let steps = match ctx.cache.backup(uid) {
+        Some(view) => {
+            let fact = backup_fact(ctx, &view);
+            if fact.has_negative_size() {
+                let note = "status.artifact.sizeBytes is negative, so the backup quota treats the size as \
+                 unknown; check the backup driver";
+                warn_backup(ctx, &view, "SizeIsNonsense", note).await;
+            }
+            ctx.ledger
+                .decide(|ledger| transitions::backup_seen(ledger, &fact, now))
+        }
+        None if ctx.cache.has_backup(uid) => return Ok(Next::Settled),
+        // Absence from an unsynced cache does not prove deletion.
+        None if !ctx.cache.is_synced(&Kind::Backup) => return Ok(Next::After(SYNC_REQUEUE)),
+        None => ctx
+            .ledger
+            .decide(|ledger| transitions::backup_deleted(ledger, uid, BackupRemoval::Deleted, now)),
+    };
+    let changed: Vec<String> = steps.iter().map(|step| step.change.name().to_owned()).collect();
+    write::persist(ctx, steps).await?;
+    // The driver may have reported a deletion result before the Backup's delete event arrived.
+    changed
+        .into_iter()
+        .for_each(|name| ctx.items.add(Item::Record(name.into())));
+    Ok(Next::Settled)
+}
+
+async fn record(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
+    if let Some(lost) = ctx.ledger.lost(name) {
+        write::restore(ctx, lost).await?;
+        return Ok(Next::Settled);
+    }
+    let now = ctx.clock.now();
+    let Some(record) = ctx.ledger.read(|ledger| ledger.get(name).cloned()) else {
+        return Ok(Next::Settled);
+    };
+    // The DataUpload watch may lag behind the Backup watch.
+    let uploaded = record.location().and_then(|at| ctx.cache.uploaded_bytes(at));
+    for (uid, backup) in record.backups.iter() {
+        if backup.reported < uploaded {
+            ctx.items.add(Item::Backup(uid.as_str().into()));
+        }
+    }
+    let deletion_evidence = deletion_evidence(ctx, &record);
+    let facts = record.location().and_then(|at| ctx.cache.driver_facts(at));
+    let steps = ctx.ledger.decide(|ledger| {
+        let proven = deletion_evidence.and_then(|evidence| transitions::purge(ledger, name, evidence, now));
+        let proven = proven.or_else(|| driver::pruned(ledger.get(name)?, facts?, now));
+        match (proven, ledger.get(name)) {
+            (Some(change), _) => vec![change],
+            (None, Some(record)) => transitions::overdue(COZYSTACK_GROUP, ledger, record, now),
+            (None, None) => Vec::new(),
+        }
+    });
+    write::persist(ctx, steps).await?;
+    Ok(Next::Settled)
+}
+
+/// Names of records that have timed out or have deletion evidence.
+#[must_use]
+pub fn due(ctx: &QuotaContext) -> Vec<Arc<str>> {
+    let now = ctx.clock.now();
+    ctx.ledger.read(|ledger| {
+        let due = ledger.timed().filter(|record| {
+            !transitions::overdue(COZYSTACK_GROUP, ledger, record, now).is_empty()
+                || deletion_evidence(ctx, record).is_some()
+        });
+        due.map(|record| record.name.as_str().into()).collect()
+    })
+}
+
+/// The deletion evidence for a record from the driver's objects.
+fn deletion_evidence(ctx: &QuotaContext, record: &Record) -> Option<transitions::Evidence> {
+    let location = record.subject.identity()?.location()?;
+    let facts = ctx.cache.driver_facts(location)?;
+    driver::evidence(record, facts)
+}
+
+/// Names of the Velero records at a location.
+#[must_use]
+pub fn at_location(ledger: &Ledger, at: &Location) -> Vec<Arc<str>> {
+    let velero = holdfast_quota_core::StrategyKind {
+        group: names::STRATEGY_GROUP.to_owned(),
+        kind: "Velero".to_owned(),
+    };
+    ledger
+        .at(&velero, at)
+        .map(|record| record.name.as_str().into())
+        .collect()
+}
+
+async fn namespace(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
+    let Some(view) = ctx.cache.namespace(name) else {
+        return Ok(Next::Settled);
+    };
+    let steps = ctx
+        .ledger
+        .decide(|ledger| transitions::namespace_seen(ledger, name, &view.uid));
+    write::persist(ctx, steps).await?;
+    Ok(Next::Settled)
+}
+
+/// Emits a Warning event if a strategy's capabilities annotation is invalid.
+async fn validate_capabilities(ctx: &QuotaContext, strategy: &StrategyRef) {
+    let (_, error) = ctx.cache.effective(strategy);
+    let (Some(view), Some(error)) = (ctx.cache.strategy(strategy), error) else {
+        return;
+    };
+    let regarding = ObjectReference {
+        api_version: Some(view.api_version),
+        kind: Some(strategy.kind.kind.clone()),
+        name: Some(strategy.name.clone()),
+        uid: Some(view.uid),
+        ..ObjectReference::default()
+    };
+    let note = format!(
+        "Ignoring invalid annotation {}: {error}. The driver's default capabilities apply.",
+        names::CAPABILITIES
+    );
+    let _ = ctx
+        .events
+        .publish(
+            &regarding,
+            EventType::Warning,
+            "CapabilitiesUnreadable",
+            &note,
+            "ReadCapabilities",
+        )
+        .await;
+}
+
+async fn warn_backup(ctx: &QuotaContext, view: &BackupView, reason: &str, note: &str) {
+    let regarding = ObjectReference {
+        api_version: Some(format!("{}/{}", names::BACKUPS_GROUP, names::BACKUPS_VERSION)),
+        kind: Some("Backup".to_owned()),
+        name: Some(view.name.to_string()),
+        namespace: Some(view.namespace.to_string()),
+        uid: Some(view.uid.to_string()),
+        ..ObjectReference::default()
+    };
+    let _ = ctx
+        .events
+        .publish(&regarding, EventType::Warning, reason, note, "Account")
+        .await;
+}
+
+/// Whether a change alters a record's state or reason.
+fn is_transition(before: Option<&Record>, change: &Change) -> bool {
+    match change {
+        Change::Write(record) => {
+            before.is_none_or(|before| (before.state, before.reason) != (record.state, record.reason))
+        }
+        Change::Remove { .. } => false,
+    }
+}

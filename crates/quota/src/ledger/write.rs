@@ -1,0 +1,183 @@
+//! Persists quota ledger changes by creating, patching and deleting Artifact objects.
+//!
+//! Creation takes two requests: the spec, then the status. Each write is conditional on the resourceVersion
+//! that the decision used; on [`Error::Conflict`] the caller must decide again. Successful writes update the
+//! cache immediately.
+
+use super::is_transition;
+use crate::QuotaContext;
+use crate::ledger::cache::{Step, Version};
+use holdfast_api::diff;
+use holdfast_api::ledger::ArtifactStatus;
+use holdfast_api::{Artifact, names};
+use holdfast_quota_core::convert;
+use holdfast_quota_core::{Change, Record, RemoveReason};
+use holdfast_runtime::Error;
+use k8s_openapi::api::core::v1::ObjectReference;
+use kube::api::{Api, PropagationPolicy};
+
+/// Persists changes in order, stopping at the first error without rolling back.
+pub async fn persist(ctx: &QuotaContext, steps: Vec<Step>) -> Result<(), Error> {
+    for step in steps {
+        let version = match &step.change {
+            Change::Write(record) => write(ctx, record, &step).await?,
+            Change::Remove { name, reason } => {
+                remove(ctx, name, step.version.as_ref()).await?;
+                report_removal(ctx, &step, *reason).await;
+                None
+            }
+        };
+        if let Change::Write(record) = &step.change
+            && is_transition(step.before.as_ref(), &step.change)
+        {
+            ctx.metrics.quota.transition(record);
+        }
+        for namespace in ctx.ledger.wrote(&step.change, version) {
+            ctx.queue_publish(namespace);
+        }
+    }
+    Ok(())
+}
+
+/// Reports a removed record. A job that never started gets a Warning event, because its controller may be
+/// missing.
+async fn report_removal(ctx: &QuotaContext, step: &Step, reason: RemoveReason) {
+    ctx.metrics.quota.removed(reason);
+    let before = step.before.as_ref();
+    let namespace = before.map(Record::namespace).unwrap_or_default();
+    let job = before.and_then(|run| run.job.as_ref());
+    let name = job.map(|job| job.name.as_str());
+    if reason != RemoveReason::NeverTakenUp {
+        tracing::debug!(
+            namespace,
+            job = name,
+            reason = reason.as_str(),
+            "deleted Artifact"
+        );
+        return;
+    }
+    tracing::warn!(
+        namespace,
+        job = name,
+        reason = reason.as_str(),
+        "no controller started the BackupJob within a day; it no longer counts against the quota"
+    );
+    let Some(job) = job else { return };
+    let regarding = ObjectReference {
+        api_version: Some(format!("{}/{}", names::BACKUPS_GROUP, names::BACKUPS_VERSION)),
+        kind: Some("BackupJob".to_owned()),
+        name: Some(job.name.clone()),
+        namespace: Some(namespace.to_owned()),
+        uid: Some(job.uid.clone()),
+        ..ObjectReference::default()
+    };
+    let note = "No controller started this BackupJob within a day, so it does not count against the backup quota \
+     until it starts. Check that the controller for its strategy is running, or delete the BackupJob";
+    // The job and its record are reconciled concurrently; a fixed name deduplicates the event.
+    let event = format!("{}.never-taken-up", job.uid);
+    let _ = ctx
+        .events
+        .publish_once(&event, &regarding, reason.as_str(), note, "Account")
+        .await;
+}
+
+fn api(ctx: &QuotaContext) -> Api<Artifact> {
+    Api::all(ctx.client.clone())
+}
+
+/// Writes a record and returns its new version, or `None` if nothing changed.
+async fn write(ctx: &QuotaContext, record: &Record, step: &Step) -> Result<Option<Version>, Error> {
+    match &step.version {
+        None => create(ctx, record).await.map(Some),
+        Some(version) => {
+            // The cached record of an object without a status holds defaults, so diff against an empty
+            // status.
+            let before = step.before.as_ref().filter(|_| version.has_status);
+            let before = before.map(convert::status).unwrap_or_default();
+            change(ctx, &record.name, version, &before, &convert::status(record)).await
+        }
+    }
+}
+
+async fn create(ctx: &QuotaContext, record: &Record) -> Result<Version, Error> {
+    let object = Artifact {
+        status: None,
+        ..convert::artifact(record)
+    };
+    // AlreadyExists is a conflict: the watch will deliver the existing object.
+    let created = ctx.writer.create(&api(ctx), &object).await?;
+    let (name, version) = (&record.name, Version::of(&created));
+    let written = change(
+        ctx,
+        name,
+        &version,
+        &ArtifactStatus::default(),
+        &convert::status(record),
+    )
+    .await?;
+    Ok(written.unwrap_or(version))
+}
+
+async fn change(
+    ctx: &QuotaContext,
+    name: &str,
+    version: &Version,
+    before: &ArtifactStatus,
+    after: &ArtifactStatus,
+) -> Result<Option<Version>, Error> {
+    let Some(patch) = diff::merge_patch(before, after) else {
+        return Ok(None);
+    };
+    let written = ctx
+        .writer
+        .patch_status(&api(ctx), name, &version.resource_version, patch)
+        .await?;
+    Ok(Some(Version::of(&written)))
+}
+
+async fn remove(ctx: &QuotaContext, name: &str, version: Option<&Version>) -> Result<(), Error> {
+    let Some(version) = version else {
+        return Ok(());
+    };
+    // Mark first, because the watch event may arrive before the response.
+    ctx.ledger.removing(&version.uid);
+    let removed = ctx
+        .writer
+        .delete(
+            &api(ctx),
+            name,
+            &version.uid,
+            Some(&version.resource_version),
+            PropagationPolicy::Background,
+        )
+        .await;
+    if let Err(error) = removed {
+        ctx.ledger.not_removed(&version.uid);
+        return Err(error.into());
+    }
+    Ok(())
+}
+
+/// Recreates an Artifact that another client deleted.
+pub async fn restore(ctx: &QuotaContext, record: Record) -> Result<(), Error> {
+    let version = match api(ctx).get_opt(&record.name).await? {
+        None => create(ctx, &record).await?,
+        // An earlier attempt failed between its two requests.
+        Some(existing) if existing.status.is_none() => {
+            let (version, status) = (Version::of(&existing), convert::status(&record));
+            let written = change(ctx, &record.name, &version, &ArtifactStatus::default(), &status).await?;
+            written.unwrap_or(version)
+        }
+        // The list that omitted the Artifact was stale.
+        Some(existing) => {
+            ctx.record_seen(&existing);
+            return Ok(());
+        }
+    };
+    ctx.metrics.quota.restored();
+    let change = Change::Write(Box::new(record));
+    for namespace in ctx.ledger.wrote(&change, Some(version)) {
+        ctx.queue_publish(namespace);
+    }
+    Ok(())
+}

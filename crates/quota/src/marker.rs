@@ -1,0 +1,269 @@
+//! Detects the loss of Artifact objects, which record the backup data charged to each namespace's quota, by
+//! keeping their count in the `holdfast-ledger` ConfigMap (`docs/design.md` 4.1).
+//!
+//! If a new leader finds fewer Artifacts than the ConfigMap records, it emits a Warning event and a metric.
+//! Existing Backups are recorded again, but the data of deleted Backups no longer counts against any quota.
+//! The ConfigMap is namespaced and Artifacts are cluster-scoped, so they are unlikely to be lost together.
+
+use super::QuotaContext;
+use holdfast_api::names;
+use holdfast_runtime::Error;
+use holdfast_runtime::write::WriteError;
+use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
+use kube::api::{Api, Patch};
+use kube::runtime::events::EventType;
+use serde_json::json;
+
+const RECORDS: &str = "records";
+/// The key for the record count excluding running backups.
+const ARTIFACTS: &str = "artifacts";
+const UNWRITTEN: &str = "unwritten";
+const REBUILT_AT: &str = "ledgerRebuiltAt";
+
+/// Number of records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct RecordCounts {
+    /// Total number of records.
+    pub records: u64,
+    /// Records excluding running backups; `None` in markers written by an older version.
+    pub artifacts: Option<u64>,
+    /// Records of a first start that exist only in memory. The other counts exclude them.
+    pub unwritten: u64,
+}
+
+impl RecordCounts {
+    /// The ledger's current counts.
+    #[must_use]
+    pub fn of(ctx: &QuotaContext) -> Self {
+        let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+        ctx.ledger.read_with_unwritten(|ledger, unwritten| Self {
+            records: number(ledger.len().saturating_sub(unwritten)),
+            artifacts: Some(number(ledger.artifacts().saturating_sub(unwritten))),
+            unwritten: number(unwritten),
+        })
+    }
+
+    /// Whether the marker must be updated immediately: the ledger became empty or non-empty, a first start
+    /// began or ended, or a legitimate removal could later be mistaken for a loss.
+    #[must_use]
+    pub fn is_urgent(self, stored: Option<Self>) -> bool {
+        stored.is_none_or(|stored| {
+            (stored.records == 0) != (self.records == 0)
+                || (stored.unwritten == 0) != (self.unwritten == 0)
+                || self.artifacts < stored.artifacts
+        })
+    }
+}
+
+/// The result of comparing the marker with the ledger.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Integrity {
+    /// No marker exists.
+    FirstStart,
+    /// The previous leader stopped during a first start, before it had written every record.
+    Interrupted,
+    /// No record is missing.
+    Intact,
+    /// Some records are missing.
+    PartlyLost {
+        /// Number of missing records.
+        missing: u64,
+    },
+    /// All records are missing.
+    Lost {
+        /// The last stored record count.
+        records: u64,
+    },
+}
+
+impl Integrity {
+    /// Whether the Backups that predate quota accounting still have to be recorded.
+    #[must_use]
+    pub fn is_first_start(self) -> bool {
+        matches!(self, Self::FirstStart | Self::Interrupted)
+    }
+}
+
+fn evaluate(marker: Option<RecordCounts>, now: RecordCounts) -> Integrity {
+    let Some(before) = marker else {
+        return Integrity::FirstStart;
+    };
+    if before.records > 0 && now.records == 0 {
+        return Integrity::Lost {
+            records: before.records,
+        };
+    }
+    let missing = before
+        .artifacts
+        .unwrap_or(0)
+        .saturating_sub(now.artifacts.unwrap_or(u64::MAX));
+    if missing > 0 {
+        Integrity::PartlyLost { missing }
+    } else if before.unwritten > 0 && now.unwritten == 0 {
+        Integrity::Interrupted
+    } else {
+        Integrity::Intact
+    }
+}
+
+fn api(ctx: &QuotaContext) -> Api<ConfigMap> {
+    Api::namespaced(ctx.client.clone(), &ctx.settings.namespace)
+}
+
+/// Compares the marker with the ledger and reports losses. Must succeed before any record is written.
+pub async fn compare(ctx: &QuotaContext) -> Result<Integrity, Error> {
+    let marker = api(ctx).get_opt(names::LEDGER_MARKER).await?;
+    let counts = marker.as_ref().map(|marker| {
+        let stored = |key: &str| marker.data.as_ref()?.get(key)?.parse().ok();
+        RecordCounts {
+            records: stored(RECORDS).unwrap_or_default(),
+            artifacts: stored(ARTIFACTS),
+            unwritten: stored(UNWRITTEN).unwrap_or_default(),
+        }
+    });
+    let now = RecordCounts::of(ctx);
+    let integrity = evaluate(counts, now);
+    let uid = marker.and_then(|marker| marker.metadata.uid);
+    match integrity {
+        Integrity::FirstStart | Integrity::Intact => {}
+        Integrity::Interrupted => {
+            let note = "Holdfast stopped before it had created a quota record (Artifact) for every \
+                existing Backup, and continues now. Backups that had no record and were deleted in the \
+                meantime do not count against the backup quota. Configure a BackupStore to charge any \
+                data they left";
+            report_loss(ctx, uid, "FirstStartInterrupted", note).await;
+        }
+        Integrity::PartlyLost { missing } => {
+            let note = format!(
+                "{missing} quota records (Artifact objects) were deleted while Holdfast had no leader, so \
+                 backup quota usage may be too low. Existing Backups are counted again, but data left by \
+                 deleted Backups is not. Check the audit log for deletions of artifacts; routine cleanup \
+                 just before the last leader stopped can also cause this warning"
+            );
+            ctx.metrics.quota.missing(missing);
+            report_loss(ctx, uid, "RecordsMissing", &note).await;
+            store_counts(ctx, now).await?;
+        }
+        Integrity::Lost { records } => {
+            let note = format!(
+                "All {records} quota records (Artifact objects) were lost, so backup quota usage may be \
+                 too low. Existing Backups are counted again, but data left by deleted Backups is not. \
+                 Check the audit log for deletions of artifacts or their CRD"
+            );
+            ctx.metrics.quota.rebuilt();
+            report_loss(ctx, uid, "LedgerRebuilt", &note).await;
+            let at = ctx.clock.now().to_string();
+            write(ctx, json!({ RECORDS: "0", ARTIFACTS: "0", REBUILT_AT: at })).await?;
+        }
+    }
+    Ok(integrity)
+}
+
+async fn report_loss(ctx: &QuotaContext, uid: Option<String>, reason: &str, note: &str) {
+    tracing::error!(reason, "{note}");
+    let regarding = ObjectReference {
+        api_version: Some("v1".to_owned()),
+        kind: Some("ConfigMap".to_owned()),
+        name: Some(names::LEDGER_MARKER.to_owned()),
+        namespace: Some(ctx.settings.namespace.clone()),
+        uid,
+        ..ObjectReference::default()
+    };
+    let _ = ctx
+        .events
+        .publish(&regarding, EventType::Warning, reason, note, "CountRecords")
+        .await;
+}
+
+/// Stores the record counts in the marker.
+pub async fn store_counts(ctx: &QuotaContext, counts: RecordCounts) -> Result<(), Error> {
+    let artifacts = counts.artifacts.unwrap_or_default().to_string();
+    write(
+        ctx,
+        json!({ RECORDS: counts.records.to_string(), ARTIFACTS: artifacts, UNWRITTEN: counts.unwritten.to_string() }),
+    )
+    .await
+}
+
+async fn write(ctx: &QuotaContext, data: serde_json::Value) -> Result<(), Error> {
+    let patch = json!({
+        "metadata": { "labels": { names::MANAGED_BY_LABEL: names::MANAGED_BY } },
+        "data": data,
+    });
+    let written = ctx
+        .writer
+        .patch_unversioned(&api(ctx), names::LEDGER_MARKER, &Patch::Merge(patch.clone()))
+        .await;
+    match written {
+        Ok(_) => Ok(()),
+        Err(WriteError::Gone) => {
+            let mut object = patch;
+            object["metadata"]["name"] = json!(names::LEDGER_MARKER);
+            let object: ConfigMap = serde_json::from_value(object).unwrap_or_default();
+            ctx.writer.create(&api(ctx), &object).await?;
+            Ok(())
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn counts(records: u64, artifacts: u64) -> RecordCounts {
+        RecordCounts {
+            records,
+            artifacts: Some(artifacts),
+            unwritten: 0,
+        }
+    }
+
+    #[test]
+    fn only_non_empty_ledger_can_be_lost() {
+        assert_eq!(evaluate(None, counts(0, 0)), Integrity::FirstStart);
+        assert_eq!(evaluate(None, counts(5, 5)), Integrity::FirstStart);
+        assert_eq!(evaluate(Some(counts(0, 0)), counts(0, 0)), Integrity::Intact);
+        assert_eq!(
+            evaluate(Some(counts(7, 7)), counts(0, 0)),
+            Integrity::Lost { records: 7 }
+        );
+    }
+
+    #[test]
+    fn missing_artifacts_are_reported_but_finished_runs_are_not() {
+        assert_eq!(
+            evaluate(Some(counts(7, 7)), counts(3, 3)),
+            Integrity::PartlyLost { missing: 4 }
+        );
+        assert_eq!(
+            evaluate(Some(counts(7, 3)), counts(3, 3)),
+            Integrity::Intact,
+            "four runs ended"
+        );
+        assert_eq!(evaluate(Some(counts(3, 3)), counts(9, 5)), Integrity::Intact);
+        assert_eq!(
+            evaluate(Some(counts(9, 3)), counts(9, 2)),
+            Integrity::PartlyLost { missing: 1 }
+        );
+        let older = RecordCounts {
+            records: 7,
+            artifacts: None,
+            unwritten: 0,
+        };
+        assert_eq!(
+            evaluate(Some(older), counts(3, 3)),
+            Integrity::Intact,
+            "an older marker has no artifact count"
+        );
+    }
+
+    #[test]
+    fn legitimate_removal_updates_marker_immediately() {
+        assert!(counts(3, 3).is_urgent(None));
+        assert!(counts(3, 2).is_urgent(Some(counts(3, 3))));
+        assert!(counts(1, 0).is_urgent(Some(counts(0, 0))));
+        assert!(!counts(2, 3).is_urgent(Some(counts(3, 3))), "a run ended");
+        assert!(!counts(9, 9).is_urgent(Some(counts(3, 3))));
+    }
+}

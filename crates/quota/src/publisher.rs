@@ -1,0 +1,376 @@
+//! Writes each namespace's backup usage into `status.used` of its ResourceQuotas (`docs/design.md` 4.3).
+//!
+//! Updates use server-side apply as `holdfast-quota`, are debounced, and are sent only when a value changes.
+//! Edits by other clients are reverted, and denied writes are retried with backoff; both produce an event.
+//! Namespaces that are terminating or not yet synced are skipped.
+
+use super::cache::Change;
+use super::cache::views::QuotaView;
+use super::cache::wire::{self, WireQuota};
+use super::metrics::Limits;
+use super::{DIMENSIONS, QuotaContext};
+use holdfast_api::names;
+use holdfast_quota_core::admission::lowest_limit;
+use holdfast_quota_core::publish::{self, Published, WarningReason, Write, WriteReason};
+use holdfast_quota_core::{Dimension, amount, tenancy};
+use holdfast_runtime::Error;
+use holdfast_runtime::queue::Next;
+use holdfast_runtime::write::WriteError;
+use k8s_openapi::api::core::v1::ObjectReference;
+use kube::api::Api;
+use kube::runtime::events::EventType;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Delay after the first denied write; doubles up to [`MAX_BACKOFF`].
+const INITIAL_BACKOFF: Duration = Duration::from_secs(60);
+/// Maximum delay after denied writes.
+const MAX_BACKOFF: Duration = Duration::from_secs(30 * 60);
+
+/// The publisher's in-memory state, which is safe to lose on restart.
+#[derive(Default)]
+pub struct PublishState {
+    /// The last published usage, by quota UID.
+    published: HashMap<String, Published>,
+    /// The backoff after denied writes, by quota UID.
+    denied: HashMap<String, Denial>,
+    /// Keys already warned about, by quota UID.
+    warned: HashMap<String, BTreeSet<(WarningReason, String)>>,
+    /// UID and name of the quotas with metric series, by namespace.
+    quotas: HashMap<String, BTreeMap<String, String>>,
+    /// Namespaces with a stranded-bytes series.
+    stranded: BTreeSet<String>,
+}
+
+#[derive(Debug, Clone)]
+struct Denial {
+    until: Instant,
+    attempts: u32,
+    /// The limits at the time of the denial. Changing them ends the backoff.
+    hard: BTreeMap<String, String>,
+}
+
+impl QuotaContext {
+    fn publish_state(&self) -> std::sync::MutexGuard<'_, PublishState> {
+        self.publish_state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The usage reported for a namespace.
+    #[must_use]
+    pub fn published(&self, namespace: &str) -> Published {
+        let live = self.cache.namespaces();
+        let (own, stranded) = self.ledger.read(|ledger| {
+            (
+                ledger.usage(namespace),
+                tenancy::inherited(ledger, &live, namespace),
+            )
+        });
+        Published {
+            own,
+            stranded,
+            unaccounted: self.unaccounted(namespace),
+        }
+    }
+
+    /// Queues a namespace that has finished syncing. The first update in a leadership term is not debounced.
+    pub(crate) fn queue_publish_after_sync(&self, namespace: String) {
+        if self.publish_state().quotas.contains_key(&namespace) {
+            self.queue_publish(namespace);
+        } else {
+            self.namespaces.add(namespace);
+        }
+    }
+
+    /// Clears the publisher's state and metrics after leadership is lost.
+    pub fn reset_publisher(&self) {
+        *self.publish_state() = PublishState::default();
+        self.metrics.quota.clear();
+    }
+}
+
+/// Reconciles the ResourceQuotas of a namespace.
+pub async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Error> {
+    if !ctx.cache.is_complete() || !ctx.backlog.is_synced(namespace) {
+        // The namespace is requeued when its initial sync completes.
+        return Ok(Next::Settled);
+    }
+    let Some(view) = ctx.cache.namespace(namespace) else {
+        deleted(ctx, namespace);
+        return Ok(Next::Settled);
+    };
+    let views = ctx.cache.quotas(namespace);
+    let published = ctx.published(namespace);
+    update_metrics(ctx, namespace, &views, &published);
+    if view.terminating {
+        return Ok(Next::Settled);
+    }
+    warn(ctx, namespace, &views).await;
+    let mut next = Next::Settled;
+    for view in &views {
+        let before = ctx.publish_state().published.get(&view.uid).copied();
+        let writes = publish::writes(
+            DIMENSIONS,
+            std::slice::from_ref(&view.quota),
+            &published,
+            before.as_ref(),
+        );
+        if !writes.is_empty()
+            && let Some(wait) = remaining_backoff(ctx, view)
+        {
+            next = sooner(next, wait);
+            continue;
+        }
+        for write in &writes {
+            match apply(ctx, view, write).await {
+                Ok(()) => {}
+                Err(WriteError::NotLeader | WriteError::Conflict | WriteError::Gone) => {}
+                Err(WriteError::Api(error)) if is_forbidden(&error) => {
+                    next = sooner(next, denied(ctx, view, &error).await);
+                    continue;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        if !ctx.publish_state().denied.contains_key(&view.uid) {
+            ctx.publish_state().published.insert(view.uid.clone(), published);
+        }
+    }
+    Ok(next)
+}
+
+fn sooner(next: Next, wait: Duration) -> Next {
+    match next {
+        Next::After(other) => Next::After(other.min(wait)),
+        Next::Settled | Next::Failed => Next::After(wait),
+    }
+}
+
+/// The remaining backoff of a quota.
+fn remaining_backoff(ctx: &QuotaContext, view: &QuotaView) -> Option<Duration> {
+    let publish_state = ctx.publish_state();
+    let denial = publish_state.denied.get(&view.uid)?;
+    if denial.hard != view.quota.hard {
+        return None;
+    }
+    let wait = denial.until.saturating_duration_since(Instant::now());
+    (!wait.is_zero()).then_some(wait)
+}
+
+async fn apply(ctx: &QuotaContext, view: &QuotaView, write: &Write) -> Result<(), WriteError> {
+    let api: Api<WireQuota> = Api::namespaced(ctx.client.clone(), &view.namespace);
+    let patch = json!({
+        "apiVersion": "v1",
+        "kind": "ResourceQuota",
+        "metadata": {
+            "name": write.quota,
+            "namespace": view.namespace,
+            // The UID makes the write conflict if the quota was recreated.
+            "uid": view.uid,
+            "annotations": { names::BREAKDOWN: write.breakdown },
+        },
+        "status": { "used": write.used },
+    });
+    let response = ctx
+        .writer
+        .apply_status(&api, &write.quota, names::QUOTA_MANAGER, patch)
+        .await?;
+    ctx.metrics.quota.written(write.reason);
+    // Cache the response, so that the old value is not mistaken for drift before the watch catches up.
+    ctx.observe(Change::Set(wire::quota(response)));
+    let before = ctx.publish_state().denied.remove(&view.uid);
+    if before.is_some() {
+        ctx.metrics
+            .quota
+            .denied(&view.namespace, &write.quota, Some(false));
+        emit_event(
+            ctx,
+            view,
+            EventType::Normal,
+            "FigurePublished",
+            "Holdfast can update the backup usage in this ResourceQuota again",
+        )
+        .await;
+    }
+    match write.reason {
+        WriteReason::Drifted => {
+            let current = &view.quota.used;
+            let found: Vec<String> = write
+                .used
+                .iter()
+                .filter_map(|(key, value)| {
+                    let found = current.get(key).filter(|found| !amount::same(found, value))?;
+                    Some(format!("{key} was reset from {found} to {value}"))
+                })
+                .collect();
+            let note = format!(
+                "another client changed the backup usage in status.used: {}",
+                found.join(", ")
+            );
+            tracing::warn!(namespace = view.namespace, quota = write.quota, "{note}");
+            emit_event(ctx, view, EventType::Warning, "FigureDrifted", &note).await;
+        }
+        WriteReason::Missing | WriteReason::Changed | WriteReason::Breakdown => {}
+    }
+    Ok(())
+}
+
+fn is_forbidden(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.code == 403 || status.code == 422)
+}
+
+/// Records a denied write and returns the backoff.
+async fn denied(ctx: &QuotaContext, view: &QuotaView, error: &kube::Error) -> Duration {
+    let (backoff, first) = {
+        let mut publish_state = ctx.publish_state();
+        let attempts = publish_state
+            .denied
+            .get(&view.uid)
+            .map_or(0, |denial| denial.attempts);
+        let backoff = INITIAL_BACKOFF
+            .saturating_mul(1 << attempts.min(10))
+            .min(MAX_BACKOFF);
+        let denial = Denial {
+            until: Instant::now() + backoff,
+            attempts: attempts + 1,
+            hard: view.quota.hard.clone(),
+        };
+        publish_state.denied.insert(view.uid.clone(), denial);
+        (backoff, attempts == 0)
+    };
+    let name = &view.quota.name;
+    ctx.metrics.quota.denied(&view.namespace, name, Some(true));
+    if first {
+        tracing::warn!(namespace = view.namespace, quota = name, %error, "ResourceQuota status update was denied; retrying with backoff");
+        let note = format!(
+            "Cannot update the backup usage in this ResourceQuota, so status.used is out of date: \
+             {error}. Allow Holdfast to patch resourcequotas/status."
+        );
+        emit_event(ctx, view, EventType::Warning, "FigureRefused", &note).await;
+    }
+    backoff
+}
+
+async fn emit_event(ctx: &QuotaContext, view: &QuotaView, kind: EventType, reason: &str, note: &str) {
+    let regarding = ObjectReference {
+        api_version: Some("v1".to_owned()),
+        kind: Some("ResourceQuota".to_owned()),
+        name: Some(view.quota.name.clone()),
+        namespace: Some(view.namespace.clone()),
+        uid: Some(view.uid.clone()),
+        resource_version: Some(view.resource_version.clone()),
+        ..ObjectReference::default()
+    };
+    let _ = ctx
+        .events
+        .publish(&regarding, kind, reason, note, "PublishFigures")
+        .await;
+}
+
+/// Emits one Warning event per misconfigured key.
+async fn warn(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>]) {
+    let parent = ctx.cache.parent_quota(namespace);
+    let parent = parent.as_ref().map(|view| (view.namespace.as_str(), &view.quota));
+    for view in views {
+        let mut warnings = publish::warnings(DIMENSIONS, &view.quota);
+        warnings.extend(publish::uninherited_limits(DIMENSIONS, &view.quota, parent));
+        let now: BTreeSet<(WarningReason, String)> =
+            warnings.iter().map(|w| (w.reason, w.key.clone())).collect();
+        let before = {
+            let mut publish_state = ctx.publish_state();
+            if now.is_empty() {
+                publish_state.warned.remove(&view.uid)
+            } else {
+                publish_state.warned.insert(view.uid.clone(), now.clone())
+            }
+        }
+        .unwrap_or_default();
+        for reason in WarningReason::ALL {
+            let count =
+                |all: &BTreeSet<(WarningReason, String)>| all.iter().filter(|(r, _)| r == reason).count();
+            if count(&before) != count(&now) {
+                ctx.metrics
+                    .quota
+                    .misconfigured(namespace, &view.quota.name, *reason, count(&now));
+            }
+        }
+        for warning in warnings
+            .iter()
+            .filter(|w| !before.contains(&(w.reason, w.key.clone())))
+        {
+            emit_event(
+                ctx,
+                view,
+                EventType::Warning,
+                warning.reason.as_str(),
+                &warning.message,
+            )
+            .await;
+        }
+    }
+}
+
+/// Updates the metrics of an existing namespace.
+fn update_metrics(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>], published: &Published) {
+    forget_quotas(ctx, namespace, views);
+    if ctx.publish_state().stranded.remove(namespace) {
+        ctx.metrics.quota.stranded(namespace, None);
+    }
+    let limit = |dimension| lowest_limit(DIMENSIONS, views.iter().map(|view| &view.quota), dimension);
+    let limits = Limits {
+        size: limit(Dimension::Size),
+        count: limit(Dimension::Count),
+    };
+    if published.charged().is_empty()
+        && published.unaccounted.unwrap_or(0) == 0
+        && limits == Limits::default()
+    {
+        ctx.metrics.quota.forget(namespace);
+    } else {
+        ctx.metrics.quota.usage(namespace, published, limits);
+    }
+}
+
+/// Drops the state and metrics of deleted quotas.
+fn forget_quotas(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>]) {
+    let now: BTreeMap<String, String> = views
+        .iter()
+        .map(|view| (view.uid.clone(), view.quota.name.clone()))
+        .collect();
+    let mut publish_state = ctx.publish_state();
+    let before = if now.is_empty() {
+        publish_state.quotas.remove(namespace)
+    } else {
+        publish_state.quotas.insert(namespace.to_owned(), now.clone())
+    };
+    for (uid, name) in before.unwrap_or_default() {
+        if now.contains_key(&uid) {
+            continue;
+        }
+        publish_state.denied.remove(&uid);
+        publish_state.published.remove(&uid);
+        let warned = publish_state.warned.remove(&uid).unwrap_or_default();
+        // A recreated quota sets its own series.
+        ctx.metrics.quota.denied(namespace, &name, None);
+        for (reason, _) in warned {
+            ctx.metrics.quota.misconfigured(namespace, &name, reason, 0);
+        }
+    }
+}
+
+/// Updates the metrics of a deleted namespace, whose usage is inherited or stranded.
+fn deleted(ctx: &QuotaContext, namespace: &str) {
+    forget_quotas(ctx, namespace, &[]);
+    ctx.metrics.quota.forget(namespace);
+    let usage = ctx.ledger.read(|ledger| ledger.usage(namespace));
+    let live = ctx.cache.namespaces();
+    let ancestor = tenancy::nearest_existing_ancestor(namespace, &live);
+    let mut publish_state = ctx.publish_state();
+    if ancestor.is_none() && !usage.is_empty() {
+        publish_state.stranded.insert(namespace.to_owned());
+        ctx.metrics.quota.stranded(namespace, Some(usage.used_size()));
+    } else if publish_state.stranded.remove(namespace) {
+        ctx.metrics.quota.stranded(namespace, None);
+    }
+}

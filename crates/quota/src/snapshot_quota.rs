@@ -1,0 +1,38 @@
+//! The interface through which the backup controllers use quota. They import nothing else from this crate.
+//!
+//! `main` connects the two when both are enabled (`docs/design.md` 4.6).
+
+use futures::future::BoxFuture;
+use holdfast_quota_core::Location;
+use holdfast_quota_core::admission::Decision;
+use holdfast_quota_core::snapshots::{Listing, Run, SnapshotFact};
+use holdfast_runtime::Error;
+use std::collections::BTreeSet;
+
+/// Returns the cached Snapshots of a namespace, only those with the given names if any are given.
+/// Returns `None` until the cache has synced.
+pub type SnapshotSource =
+    Box<dyn Fn(&str, Option<&BTreeSet<String>>) -> Option<Vec<SnapshotFact>> + Send + Sync>;
+
+/// Quota accounting as the backup controllers see it.
+pub trait SnapshotQuota: Send + Sync {
+    /// Starts charging the Snapshots of `source`. Call once, before the controllers start.
+    fn connect(&self, source: SnapshotSource);
+
+    /// Reports the namespace and name of a Snapshot after each change in the cache, or `None` after a relist.
+    /// Does not block.
+    fn changed(&self, snapshot: Option<(&str, &str)>);
+
+    /// Reports that a delete Job confirmed the absence of a snapshot. Does not block. If a restart loses the report, the
+    /// scan that follows every delete Job frees the quota.
+    fn deleted(&self, namespace: &str, snapshot: Location);
+
+    /// Applies a complete repository listing. After an error, the scan should be repeated.
+    fn listed(&self, listing: Listing) -> BoxFuture<'_, Result<(), Error>>;
+
+    /// Whether a ResourceQuota in the namespace limits backup size or count; `None` until the cache has synced.
+    fn is_limited(&self, namespace: &str) -> Option<bool>;
+
+    /// Decides whether a backup fits, and reserves quota if so.
+    fn admit(&self, namespace: &str, run: Run) -> Decision;
+}

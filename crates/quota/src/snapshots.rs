@@ -1,0 +1,319 @@
+//! Maintains the Artifact objects that charge Holdfast's own Snapshots to a namespace's quota, and tells the backup
+//! controllers whether a new backup fits (`docs/design.md` 4.6).
+//!
+//! A Snapshot event only queues its namespace, so a burst of events costs one comparison. A quota check reads
+//! only the Snapshots that are running or have changed since the last comparison.
+
+use super::cache::Kind;
+use super::ledger::{Item, persist};
+use super::{DIMENSIONS, QuotaContext};
+use crate::snapshot_quota::{SnapshotQuota, SnapshotSource};
+use futures::future::BoxFuture;
+use holdfast_quota_core::admission::{Decision, LedgerState, Quota};
+use holdfast_quota_core::snapshots::{self, Listing, Run, Runs, SnapshotFact, Stage, Tenant};
+use holdfast_quota_core::{Location, Usage, tenancy};
+use holdfast_runtime::Error;
+use holdfast_runtime::queue::Next;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+const DEBOUNCE: Duration = Duration::from_millis(200);
+/// How often a listing is evaluated again after a write conflict.
+const MAX_ATTEMPTS: usize = 20;
+/// The most changed Snapshots that are remembered per namespace.
+const MAX_CHANGED: usize = 1_000;
+
+/// In-memory state, which is safe to lose.
+#[derive(Default)]
+pub(crate) struct Snapshots {
+    source: OnceLock<SnapshotSource>,
+    /// Taken before the cache and ledger locks.
+    namespaces: Mutex<HashMap<String, Pending>>,
+}
+
+#[derive(Default, PartialEq)]
+struct Pending {
+    runs: Runs,
+    /// Confirmed deletions that are not written yet.
+    deleted: BTreeSet<Location>,
+    /// `None` without a backup quota, or after too many changes.
+    unrecorded: Option<Unrecorded>,
+}
+
+/// The names of the Snapshots whose Artifacts may be out of date.
+#[derive(Default, PartialEq)]
+struct Unrecorded {
+    /// Whether a comparison has covered all other Snapshots.
+    is_complete: bool,
+    /// Changed before the current comparison started.
+    comparing: BTreeSet<String>,
+    /// Changed since then.
+    changed: BTreeSet<String>,
+}
+
+impl Pending {
+    fn mark_changed(&mut self, name: &str) {
+        if let Some(unrecorded) = &mut self.unrecorded {
+            unrecorded.changed.insert(name.to_owned());
+        }
+        self.unrecorded
+            .take_if(|names| names.changed.len() + names.comparing.len() > MAX_CHANGED);
+    }
+
+    /// Returns the Snapshots that a quota check must read; `None` means all. Call before refreshing the runs: the cache
+    /// can show that a run has finished before the change is reported, so every run is marked as changed.
+    fn names_to_check(&mut self) -> Option<BTreeSet<String>> {
+        let unrecorded = self.unrecorded.as_mut()?;
+        unrecorded.changed.extend(self.runs.names().cloned());
+        unrecorded
+            .is_complete
+            .then(|| &unrecorded.changed | &unrecorded.comparing)
+    }
+
+    /// Call before reading the namespace's Snapshots.
+    fn start_comparison(&mut self, limited: bool) {
+        if limited {
+            let unrecorded = self.unrecorded.get_or_insert_default();
+            unrecorded.comparing.append(&mut unrecorded.changed);
+        } else {
+            self.unrecorded = None;
+        }
+    }
+
+    /// Call once the Artifacts match `facts`.
+    fn finish_comparison(&mut self, facts: &[SnapshotFact]) {
+        if let Some(unrecorded) = &mut self.unrecorded {
+            unrecorded.is_complete = true;
+            unrecorded.comparing.clear();
+            let running = facts.iter().filter(|fact| fact.stage == Stage::Running);
+            unrecorded.changed.extend(running.map(|fact| fact.name.clone()));
+        }
+    }
+}
+
+impl Snapshots {
+    fn facts(&self, namespace: &str, only: Option<&BTreeSet<String>>) -> Option<Vec<SnapshotFact>> {
+        self.source.get()?(namespace, only)
+    }
+
+    fn with<T>(&self, namespace: &str, change: impl FnOnce(&mut Pending) -> T) -> T {
+        let mut all = self.namespaces.lock().unwrap_or_else(PoisonError::into_inner);
+        let pending = all.entry(namespace.to_owned()).or_default();
+        let result = change(pending);
+        if *pending == Pending::default() {
+            all.remove(namespace);
+        }
+        result
+    }
+
+    /// The namespace's running backups.
+    pub fn runs(&self, namespace: &str) -> Runs {
+        self.with(namespace, |pending| pending.runs.clone())
+    }
+}
+
+/// The namespaces that may be charged for Snapshots. Empty if the backup controllers are disabled.
+pub(crate) fn namespaces(ctx: &QuotaContext) -> BTreeSet<String> {
+    let mut all = BTreeSet::new();
+    if ctx.snapshots.source.get().is_some() {
+        all.extend(ctx.cache.namespaces_with_quotas());
+        ctx.ledger
+            .read(|ledger| all.extend(ledger.namespaces().map(str::to_owned)));
+    }
+    all
+}
+
+/// Queues a comparison of the namespace's Snapshots with its Artifacts.
+pub(crate) fn queue(ctx: &QuotaContext, namespace: &str) {
+    if ctx.snapshots.source.get().is_some() && ctx.leadership.is_leader() {
+        let item = Item::Snapshots(namespace.to_owned());
+        ctx.backlog.track(&item, Some(namespace.to_owned()));
+        ctx.items.add_after(item, DEBOUNCE);
+    }
+}
+
+/// Updates the Artifacts of a namespace from its Snapshots and its confirmed deletions.
+pub(crate) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Error> {
+    let limited = ctx.is_limited(namespace) == Some(true);
+    let deleted = ctx.snapshots.with(namespace, |pending| {
+        pending.start_comparison(limited);
+        pending.deleted.clone()
+    });
+    let Some(facts) = ctx.snapshots.facts(namespace, None) else {
+        return Ok(Next::After(Duration::from_secs(1)));
+    };
+    let waiting = facts
+        .iter()
+        .filter(|fact| limited && fact.stage == Stage::Waiting)
+        .count();
+    ctx.metrics.quota.waiting_snapshots(namespace, waiting);
+    let (tenant, now) = (
+        Tenant {
+            namespace,
+            limited,
+            snapshots: &facts,
+            only: None,
+        },
+        ctx.clock.now(),
+    );
+    persist(
+        ctx,
+        ctx.ledger.decide(|ledger| snapshots::sync(ledger, tenant, now)),
+    )
+    .await?;
+    persist(
+        ctx,
+        ctx.ledger
+            .decide(|ledger| snapshots::deleted(ledger, &deleted, now)),
+    )
+    .await?;
+    ctx.snapshots.with(namespace, |pending| {
+        pending.deleted.retain(|at| !deleted.contains(at));
+        pending.finish_comparison(&facts);
+        if !limited {
+            pending.runs = Runs::default();
+        } else if let Some(latest) = ctx.snapshots.facts(namespace, pending.names_to_check().as_ref()) {
+            // `facts` may predate a run that was admitted during the writes.
+            pending.runs.refresh(&latest);
+        }
+    });
+    Ok(Next::Settled)
+}
+
+async fn apply_listing(ctx: &QuotaContext, mut listing: Listing) -> Result<(), Error> {
+    if !ctx.cache.is_complete() || !ctx.backlog.has_resynced() {
+        return Err(Error::Build(
+            "quota accounting has not finished its initial sync".into(),
+        ));
+    }
+    for listed in listing.snapshots.values_mut() {
+        listed
+            .namespace
+            .take_if(|namespace| ctx.is_limited(namespace) != Some(true));
+    }
+    for _ in 0..MAX_ATTEMPTS {
+        let steps = ctx
+            .ledger
+            .decide(|ledger| snapshots::listed(ledger, &listing, ctx.clock.now()));
+        match persist(ctx, steps).await {
+            Err(Error::Conflict) => tokio::time::sleep(DEBOUNCE).await,
+            result => return result,
+        }
+    }
+    Err(Error::Conflict)
+}
+
+impl SnapshotQuota for QuotaContext {
+    fn connect(&self, source: SnapshotSource) {
+        self.snapshots.source.get_or_init(|| source);
+    }
+
+    fn changed(&self, snapshot: Option<(&str, &str)>) {
+        let Some((namespace, name)) = snapshot else {
+            return namespaces(self)
+                .iter()
+                .for_each(|namespace| queue(self, namespace));
+        };
+        self.snapshots
+            .with(namespace, |pending| pending.mark_changed(name));
+        if self.is_limited(namespace) == Some(true)
+            || self
+                .ledger
+                .read(|ledger| ledger.of_namespace(namespace).next().is_some())
+        {
+            queue(self, namespace);
+        }
+    }
+
+    fn deleted(&self, namespace: &str, snapshot: Location) {
+        self.snapshots
+            .with(namespace, |pending| pending.deleted.insert(snapshot));
+        queue(self, namespace);
+    }
+
+    fn listed(&self, listing: Listing) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(apply_listing(self, listing))
+    }
+
+    fn is_limited(&self, namespace: &str) -> Option<bool> {
+        self.cache.is_synced(&Kind::Quota).then(|| {
+            self.cache
+                .quotas(namespace)
+                .iter()
+                .any(|view| view.quota.limits(DIMENSIONS).next().is_some())
+        })
+    }
+
+    fn admit(&self, namespace: &str, run: Run) -> Decision {
+        let started = Instant::now();
+        let quotas: Vec<Quota> = self
+            .cache
+            .quotas(namespace)
+            .iter()
+            .map(|view| view.quota.clone())
+            .collect();
+        let (live, mut state) = (
+            self.cache.namespaces(),
+            self.ledger_state(namespace, Usage::default()),
+        );
+        let decision = self.snapshots.with(namespace, |pending| {
+            let only = pending.names_to_check();
+            let facts = self.snapshots.facts(namespace, only.as_ref()).unwrap_or_else(|| {
+                state = LedgerState::NotYetCounted;
+                Vec::new()
+            });
+            let tenant = Tenant {
+                namespace,
+                limited: true,
+                snapshots: &facts,
+                only: only.as_ref(),
+            };
+            self.ledger.read(|ledger| {
+                if let LedgerState::Current(usage) = &mut state {
+                    *usage = tenancy::charged(ledger, &live, namespace);
+                }
+                pending.runs.admit(
+                    ledger,
+                    tenant,
+                    (DIMENSIONS, &quotas),
+                    state,
+                    run,
+                    self.clock.now(),
+                )
+            })
+        });
+        self.metrics
+            .quota
+            .record_decision(decision.reason(), started.elapsed());
+        decision
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quota_check_reads_only_snapshots_changed_since_the_last_comparison() {
+        let names = |all: &[&str]| Some(all.iter().map(ToString::to_string).collect::<BTreeSet<_>>());
+        let mut pending = Pending::default();
+        pending.mark_changed("unlimited");
+        assert!(pending == Pending::default(), "no state without a quota");
+        pending.start_comparison(true);
+        pending.mark_changed("a");
+        assert_eq!(pending.names_to_check(), None);
+        pending.finish_comparison(&[]);
+        assert_eq!(pending.names_to_check(), names(&["a"]));
+        pending.start_comparison(true);
+        pending.mark_changed("b");
+        assert_eq!(pending.names_to_check(), names(&["a", "b"]));
+        pending.finish_comparison(&[]);
+        assert_eq!(pending.names_to_check(), names(&["b"]));
+
+        pending.start_comparison(true);
+        (0..MAX_CHANGED).for_each(|n| pending.mark_changed(&n.to_string()));
+        pending.finish_comparison(&[]);
+        assert_eq!(pending.names_to_check(), None, "changes were dropped");
+    }
+}

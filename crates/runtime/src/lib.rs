@@ -1,0 +1,30 @@
+//! Controller infrastructure shared by the backup and quota features: watches, work queues, leader election,
+//! API access, events, metrics and the HTTP servers.
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+pub mod certs;
+pub mod clock;
+pub mod condition_set;
+pub mod endpoints;
+mod error;
+pub mod events;
+pub mod foreign;
+pub mod leader;
+pub mod lease;
+pub mod lease_store;
+pub mod metrics;
+pub mod progress;
+pub mod queue;
+pub mod read;
+pub mod results;
+pub mod review;
+pub mod server;
+pub mod shutdown;
+pub mod tasks;
+pub mod tls;
+pub mod utf8;
+pub mod watch;
+pub mod worker;
+pub mod write;
+
+pub use error::Error;

@@ -1,0 +1,106 @@
+//! Uncached reads from the API server that tolerate malformed objects (see [`holdfast_api::decode`]).
+
+use super::write::Object;
+use holdfast_api::decode::Decoded;
+use kube::api::{Api, GetParams, ListParams};
+use kube::core::{ObjectList, Request};
+use serde::de::DeserializeOwned;
+
+/// Reads an object. Returns `None` if the object or, unlike `Api::get_opt`, its CRD does not exist.
+pub async fn find<K: Object>(api: &Api<K>, name: &str) -> kube::Result<Option<K>> {
+    // Tenants choose names in references. Such a name must neither fail the request nor change its path.
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || "-._:".contains(c);
+    if matches!(name, "" | "." | "..") || name.len() > 253 || !name.chars().all(is_safe) {
+        return Ok(None);
+    }
+    let get = if K::metadata_api() {
+        Request::get_metadata
+    } else {
+        Request::get
+    };
+    let response = send(api, |url| get(url, name, &GetParams::default())).await;
+    absent(response.and_then(|object: Decoded<K>| object.into_object().map_err(kube::Error::SerdeError)))
+}
+
+/// Lists objects, following pagination. Logs and skips those that cannot be decoded.
+pub async fn list<K: Object>(api: &Api<K>, params: &ListParams) -> kube::Result<Vec<K>> {
+    let log = |error: &serde_json::Error| {
+        tracing::warn!(url = api.resource_url(), %error, "skipping a malformed object");
+    };
+    let items = list_decoded(api, params).await?.into_iter();
+    Ok(items
+        .filter_map(|item| item.into_object().inspect_err(log).ok())
+        .collect())
+}
+
+/// Like [`list`], for callers that must account for undecodable objects.
+pub async fn list_decoded<K: Object>(api: &Api<K>, params: &ListParams) -> kube::Result<Vec<Decoded<K>>> {
+    let mut items = Vec::new();
+    for_each(api, params, |item| items.push(item)).await?;
+    Ok(items)
+}
+
+/// Like [`list_decoded`], but keeps only one page in memory.
+pub async fn for_each<K: Object>(
+    api: &Api<K>,
+    params: &ListParams,
+    mut visit: impl FnMut(Decoded<K>),
+) -> kube::Result<()> {
+    let list = if K::metadata_api() {
+        Request::list_metadata
+    } else {
+        Request::list
+    };
+    let mut params = params.clone();
+    loop {
+        let page: ObjectList<Decoded<K>> = send(api, |url| list(url, &params)).await?;
+        page.items.into_iter().for_each(&mut visit);
+        params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+        if params.continue_token.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+pub(super) type HttpRequest = Result<axum::http::Request<Vec<u8>>, kube::core::request::Error>;
+
+/// Sends a request to the URL of `api`, but decodes the response as `T`.
+pub(super) async fn send<K: Object, T: DeserializeOwned>(
+    api: &Api<K>,
+    build: impl FnOnce(&Request) -> HttpRequest,
+) -> kube::Result<T> {
+    let request = build(&Request::new(api.resource_url())).map_err(kube::Error::BuildRequest)?;
+    api.clone().into_client().request(request).await
+}
+
+fn absent<K>(response: Result<K, kube::Error>) -> Result<Option<K>, kube::Error> {
+    match response {
+        Ok(object) => Ok(Some(object)),
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kube::core::Status;
+
+    fn response(code: u16, reason: &str) -> Result<(), kube::Error> {
+        let status = Status::failure("404 page not found", reason).with_code(code);
+        Err(kube::Error::Api(status.boxed()))
+    }
+
+    #[test]
+    fn missing_crd_means_object_not_found() {
+        assert!(matches!(
+            absent(response(404, "Failed to parse error data")),
+            Ok(None)
+        ));
+        assert!(matches!(absent(response(404, "NotFound")), Ok(None)));
+        assert!(matches!(absent(Ok(())), Ok(Some(()))));
+        // An API server that has not loaded its CRDs yet responds with 503.
+        assert!(absent(response(503, "Failed to parse error data")).is_err());
+        assert!(absent(response(403, "Forbidden")).is_err());
+    }
+}

@@ -1,0 +1,248 @@
+//! Writes to the API server, but only while this replica is the elected leader.
+//!
+//! Controllers send every create, patch and delete through [`Writer`], so they cannot forget the leadership check.
+//! A write without a resourceVersion is also cancelled when the leader Lease expires, because nothing else would stop
+//! it from arriving after another replica has taken over.
+
+use super::leader::{Leadership, NotLeader};
+use super::read::{self, HttpRequest};
+use holdfast_api::decode::Decoded;
+use holdfast_api::names;
+use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions, PropagationPolicy};
+use kube::core::{NamespaceResourceScope, Request};
+use kube::{Client, Resource, ResourceExt};
+use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::{Value, json};
+use std::fmt::Debug;
+
+/// Why a write failed.
+#[derive(Debug, thiserror::Error)]
+pub enum WriteError {
+    /// This replica is not the leader. If the Lease expired during the request, the write may have been applied.
+    #[error("this replica is not the leader")]
+    NotLeader,
+    /// The object was modified since it was read, a precondition failed, or the object to create already exists.
+    #[error("the object was modified since it was read")]
+    Conflict,
+    /// The object, or the namespace of the object to create, does not exist.
+    #[error("the object was not found")]
+    Gone,
+    /// Any other API error.
+    #[error("API request failed: {0}")]
+    Api(kube::Error),
+}
+
+impl From<NotLeader> for WriteError {
+    fn from(_: NotLeader) -> Self {
+        Self::NotLeader
+    }
+}
+
+impl From<kube::Error> for WriteError {
+    fn from(error: kube::Error) -> Self {
+        let kube::Error::Api(status) = &error else {
+            return Self::Api(error);
+        };
+        match status.code {
+            404 => Self::Gone,
+            409 => Self::Conflict,
+            // Only the message distinguishes a failed JSON patch `test` from a validation error.
+            422 if status.message.contains("rejected our request due to an error") => Self::Conflict,
+            _ => Self::Api(error),
+        }
+    }
+}
+
+/// A type that the Kubernetes client can read.
+pub trait Object: Resource + Clone + Debug + DeserializeOwned {}
+impl<K: Resource + Clone + Debug + DeserializeOwned> Object for K {}
+
+/// An [`Object`] of a namespaced kind that is known at compile time.
+pub trait Namespaced: Object<DynamicType = (), Scope = NamespaceResourceScope> {}
+impl<K: Object<DynamicType = (), Scope = NamespaceResourceScope>> Namespaced for K {}
+
+type Result<T> = std::result::Result<T, WriteError>;
+
+/// Sends writes after checking leadership. Cheap to clone.
+#[derive(Clone)]
+pub struct Writer {
+    client: Client,
+    leadership: Leadership,
+}
+
+impl Writer {
+    /// Creates a writer that works while `leadership` is held.
+    #[must_use]
+    pub fn new(client: Client, leadership: Leadership) -> Self {
+        Self { client, leadership }
+    }
+
+    /// Creates an object.
+    pub async fn create<K: Object + Serialize>(&self, api: &Api<K>, object: &K) -> Result<K> {
+        let body = serde_json::to_vec(object).map_err(kube::Error::SerdeError)?;
+        self.send_fenced(api, |url| url.create(&post_params(), body))
+            .await
+    }
+
+    /// Replaces an object, provided that its resourceVersion is current.
+    pub async fn replace<K: Object + Serialize>(&self, api: &Api<K>, object: &K) -> Result<K> {
+        let body = serde_json::to_vec(object).map_err(kube::Error::SerdeError)?;
+        let name = object.name_any();
+        self.send(api, |url| url.replace(&name, &post_params(), body))
+            .await
+    }
+
+    /// Merge-patches an object, provided that its resourceVersion is still `version`.
+    pub async fn patch<K: Object>(
+        &self,
+        api: &Api<K>,
+        name: &str,
+        version: &str,
+        mut patch: Value,
+    ) -> Result<K> {
+        patch["metadata"]["resourceVersion"] = json!(version);
+        let params = PatchParams::apply(names::FIELD_MANAGER);
+        self.send(api, |url| url.patch(name, &params, &Patch::Merge(patch)))
+            .await
+    }
+
+    /// Merge-patches a status, provided that the object's resourceVersion is still `version`.
+    pub async fn patch_status<K: Object>(
+        &self,
+        api: &Api<K>,
+        name: &str,
+        version: &str,
+        status: Value,
+    ) -> Result<K> {
+        let patch = json!({ "metadata": { "resourceVersion": version }, "status": status });
+        let params = PatchParams::apply(names::STATUS_MANAGER);
+        let patch = Patch::Merge(patch);
+        self.send(api, |url| url.patch_subresource("status", name, &params, &patch))
+            .await
+    }
+
+    /// Patches an object regardless of its resourceVersion.
+    pub async fn patch_unversioned<K: Object>(
+        &self,
+        api: &Api<K>,
+        name: &str,
+        patch: &Patch<Value>,
+    ) -> Result<K> {
+        let params = PatchParams::apply(names::FIELD_MANAGER);
+        self.send_fenced(api, |url| url.patch(name, &params, patch)).await
+    }
+
+    /// Updates a status with server-side apply, taking ownership of the fields as `manager`.
+    pub async fn apply_status<K: Object>(
+        &self,
+        api: &Api<K>,
+        name: &str,
+        manager: &str,
+        object: Value,
+    ) -> Result<K> {
+        let (params, patch) = (PatchParams::apply(manager).force(), Patch::Apply(object));
+        self.send_fenced(api, |url| url.patch_subresource("status", name, &params, &patch))
+            .await
+    }
+
+    /// Deletes the object with this UID and, if given, resourceVersion. Succeeds if the object does not exist.
+    pub async fn delete<K: Object>(
+        &self,
+        api: &Api<K>,
+        name: &str,
+        uid: &str,
+        version: Option<&str>,
+        propagation: PropagationPolicy,
+    ) -> Result<()> {
+        self.leadership.guard()?;
+        let params = DeleteParams {
+            preconditions: Some(Preconditions {
+                uid: Some(uid.to_owned()),
+                resource_version: version.map(str::to_owned),
+            }),
+            propagation_policy: Some(propagation),
+            ..DeleteParams::default()
+        };
+        let response = read::send::<K, IgnoredAny>(api, |url| url.delete(name, &params)).await;
+        ignore_gone(response.map_err(WriteError::from))
+    }
+
+    /// [`Writer::patch`] with the namespace, name and resourceVersion of `object`.
+    pub async fn update<K: Namespaced>(&self, object: &K, patch: Value) -> Result<K> {
+        let (api, name, version) = self.locate(object);
+        self.patch(&api, &name, &version, patch).await
+    }
+
+    /// [`Writer::patch_status`] with the namespace, name and resourceVersion of `object`.
+    pub async fn update_status<K: Namespaced>(&self, object: &K, status: Value) -> Result<K> {
+        let (api, name, version) = self.locate(object);
+        self.patch_status(&api, &name, &version, status).await
+    }
+
+    /// Deletes `object` with background propagation, provided that it was not modified since it was read.
+    pub async fn delete_unchanged<K: Namespaced>(&self, object: &K) -> Result<()> {
+        let (api, name, version) = self.locate(object);
+        let (uid, background) = (object.uid().unwrap_or_default(), PropagationPolicy::Background);
+        self.delete(&api, &name, &uid, Some(&version), background).await
+    }
+
+    /// Adds a finalizer that `object` does not have yet.
+    pub async fn add_finalizer<K: Namespaced>(&self, object: &K, finalizer: &str) -> Result<K> {
+        let finalizers = [object.finalizers(), &[finalizer.to_owned()]].concat();
+        let patch = json!({ "metadata": { "finalizers": finalizers } });
+        self.update(object, patch).await
+    }
+
+    /// Removes a finalizer (`docs/design.md` 3.6). Succeeds if the object does not exist, and fails with
+    /// [`WriteError::Conflict`] if the object was re-created or the finalizer has moved within the list.
+    pub async fn remove_finalizer<K: Namespaced>(&self, object: &K, finalizer: &str) -> Result<()> {
+        let Some(index) = object.finalizers().iter().position(|f| f == finalizer) else {
+            return Ok(());
+        };
+        let path = format!("/metadata/finalizers/{index}");
+        let operations = json!([
+            { "op": "test", "path": "/metadata/uid", "value": object.uid() },
+            { "op": "test", "path": path, "value": finalizer },
+            { "op": "remove", "path": path },
+        ]);
+        let patch = serde_json::from_value(operations).map_err(kube::Error::SerdeError)?;
+        let (api, name, _) = self.locate(object);
+        ignore_gone(self.patch_unversioned(&api, &name, &Patch::Json(patch)).await)
+    }
+
+    async fn send<K: Object>(&self, api: &Api<K>, build: impl FnOnce(&Request) -> HttpRequest) -> Result<K> {
+        self.leadership.guard()?;
+        let object: Decoded<K> = read::send(api, build).await?;
+        Ok(object.into_object().map_err(kube::Error::SerdeError)?)
+    }
+
+    async fn send_fenced<K: Object>(
+        &self,
+        api: &Api<K>,
+        build: impl FnOnce(&Request) -> HttpRequest,
+    ) -> Result<K> {
+        self.leadership.fence(self.send(api, build)).await?
+    }
+
+    fn locate<K: Namespaced>(&self, object: &K) -> (Api<K>, String, String) {
+        let api = Api::namespaced(self.client.clone(), &object.namespace().unwrap_or_default());
+        let version = object.resource_version().unwrap_or_default();
+        (api, object.name_any(), version)
+    }
+}
+
+/// Treats a write to an object that no longer exists as successful.
+pub fn ignore_gone<T>(result: Result<T>) -> Result<()> {
+    match result {
+        Ok(_) | Err(WriteError::Gone) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+fn post_params() -> PostParams {
+    PostParams {
+        field_manager: Some(names::FIELD_MANAGER.to_owned()),
+        ..PostParams::default()
+    }
+}
