@@ -1,5 +1,5 @@
-//! The operator's entry point: starts leader election, servers, watches and controllers, and shuts them down
-//! in order.
+//! The operator's entry point: starts the servers, watches and controllers, and hands them to the supervisor, which
+//! runs the leader election and shuts them down in order.
 
 use anyhow::Context as _;
 use clap::Parser;
@@ -12,15 +12,15 @@ use holdfast_quota::settings::QuotaSettings;
 use holdfast_runtime::certs::{self, Certs, KubeCerts, SERVICE};
 use holdfast_runtime::endpoints::{self, Replica};
 use holdfast_runtime::foreign;
-use holdfast_runtime::leader::{self, Leadership};
+use holdfast_runtime::leader::{Candidate, Leadership};
 use holdfast_runtime::lease_store::KubeLease;
+use holdfast_runtime::supervisor::{Tasks, supervise};
 use holdfast_runtime::{server, shutdown, utf8};
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use kube::core::PartialObjectMeta;
 use kube::{Api, Client};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 #[global_allocator]
@@ -42,7 +42,8 @@ async fn main() -> anyhow::Result<()> {
         .map_err(|_| {
             anyhow::anyhow!("another TLS provider was installed before ours; this is a bug in Holdfast")
         })?;
-    let signalled = shutdown::on_signal().context("cannot install the signal handlers")?;
+    let mut tasks = Tasks::default();
+    let signalled = shutdown::on_signal(&mut tasks).context("cannot install the signal handlers")?;
     // Cancelled only after the admission webhook has drained.
     let end = CancellationToken::new();
     let client = Client::try_default()
@@ -51,15 +52,13 @@ async fn main() -> anyhow::Result<()> {
         .context("no access to a Kubernetes API server: run inside a cluster, or set KUBECONFIG")?;
     let cluster = cluster_uid(&client).await?;
     let election = settings.leader.settings()?;
-    // Cancelled after the workers stop, so that none of their writes arrives under the next leader.
-    let release_lease = CancellationToken::new();
     let ctx = Arc::new(Context::new(
         client.clone(),
         settings,
         Leadership::standby(),
         &cluster,
     ));
-    let elected = tokio::spawn(leader::run(
+    let candidate = Candidate::new(
         KubeLease::new(
             client.clone(),
             &ctx.settings.namespace,
@@ -68,8 +67,7 @@ async fn main() -> anyhow::Result<()> {
         ctx.identity.clone(),
         election,
         ctx.leadership.clone(),
-        release_lease.clone(),
-    ));
+    );
     let quota_ctx = ctx.settings.quota.is_on().then(|| {
         QuotaContext::new(
             client.clone(),
@@ -83,53 +81,34 @@ async fn main() -> anyhow::Result<()> {
     let admission = quota_ctx
         .as_ref()
         .filter(|_| ctx.settings.quota.enforcement)
-        .map(|quota_ctx| start_webhook(&ctx, quota_ctx, &end));
-    serve(&ctx, admission.as_ref(), &end)?;
-    let (mut watches, mut workers) = start_backup(&ctx, quota_ctx.clone(), &end);
+        .map(|quota_ctx| start_webhook(&mut tasks, &ctx, quota_ctx, &end));
+    serve(&mut tasks, &ctx, admission.as_ref(), &end)?;
+    if ctx.settings.backup_enabled {
+        start_backup(&mut tasks, &ctx, quota_ctx.clone(), &end);
+    }
     if let Some(quota_ctx) = &quota_ctx {
-        let mut quota_workers = holdfast_quota::start(quota_ctx, &end);
-        workers.spawn(async move { while quota_workers.join_next().await.is_some() {} });
+        tasks.append(holdfast_quota::start(quota_ctx, &end));
     }
-    let broken = tokio::select! {
-        () = signalled.cancelled() => None,
-        // Exit rather than run with a cache that no longer updates.
-        Some(ended) = watches.join_next() => Some(ended),
+    let drain = async {
+        match admission {
+            Some(admission) => admission.close(DRAIN_TIMEOUT).await,
+            None => true,
+        }
     };
-    if let Some(admission) = &admission
-        && !admission.close(DRAIN_TIMEOUT).await
-    {
-        ctx.leadership.keep_lease();
-    }
-    end.cancel();
-    if tokio::time::timeout(Duration::from_secs(10), async {
-        while workers.join_next().await.is_some() {}
-    })
-    .await
-    .is_err()
-    {
-        tracing::warn!("reconciles are still running after 10 s; shutting down anyway");
-    }
-    release_lease.cancel();
-    let _ = tokio::time::timeout(Duration::from_secs(10), elected).await;
-    match broken {
-        None => Ok(()),
-        Some(ended) => anyhow::bail!("a watch ended ({ended:?}); this is a bug in Holdfast"),
-    }
+    Ok(supervise(tasks, candidate, signalled, drain, end).await?)
 }
 
-/// Starts the backup controllers, if enabled. Returns their watches and workers.
+/// Starts the watches and workers of the backup controllers.
 fn start_backup(
+    tasks: &mut Tasks,
     ctx: &Arc<Context>,
     quota: Option<Arc<QuotaContext>>,
     end: &CancellationToken,
-) -> (JoinSet<()>, JoinSet<()>) {
-    if !ctx.settings.backup_enabled {
-        return (JoinSet::new(), JoinSet::new());
-    }
+) {
     if let Some(quota) = quota {
         holdfast_operator::repository::usage::connect(ctx, quota);
     }
-    tokio::spawn(foreign::run(
+    let detection = foreign::run(
         ctx.client.clone(),
         ctx.foreign.clone(),
         (
@@ -139,10 +118,10 @@ fn start_backup(
         ctx.settings.trusted_lease_namespaces.clone(),
         ctx.clock.clone(),
         end.clone(),
-    ));
-    let watches = controllers::watch::start(ctx, |ctx, dirty| ctx.queues.add(dirty));
-    let workers = controllers::start(ctx, end);
-    (watches, workers)
+    );
+    tasks.service("detection of other operators", detection);
+    tasks.append(controllers::watch::start(ctx, |ctx, dirty| ctx.queues.add(dirty)));
+    tasks.append(controllers::start(ctx, end));
 }
 
 fn init_logging(format: LogFormat) {
@@ -179,6 +158,7 @@ async fn cluster_uid(client: &Client) -> anyhow::Result<String> {
 
 /// Creates the quota admission webhook and starts its background tasks.
 fn start_webhook(
+    tasks: &mut Tasks,
     ctx: &Arc<Context>,
     quota_ctx: &Arc<QuotaContext>,
     end: &CancellationToken,
@@ -191,24 +171,27 @@ fn start_webhook(
         quota_ctx.metrics.clone(),
         plans,
     );
-    tokio::spawn(admission::take_over(
-        Arc::clone(&admission),
-        ctx.client.clone(),
-        end.clone(),
-    ));
-    tokio::spawn(admission::notify_plans(
-        Arc::clone(&admission),
-        rejections,
-        ctx.client.clone(),
-        ctx.events.clone(),
-        ctx.settings.quota.touch_plans,
-        end.clone(),
-    ));
+    tasks.service(
+        "quota takeover",
+        admission::take_over(Arc::clone(&admission), ctx.client.clone(), end.clone()),
+    );
+    tasks.service(
+        "Plan notifications",
+        admission::notify_plans(
+            Arc::clone(&admission),
+            rejections,
+            ctx.client.clone(),
+            ctx.events.clone(),
+            ctx.settings.quota.touch_plans,
+            end.clone(),
+        ),
+    );
     admission
 }
 
 /// Starts the HTTP and HTTPS servers, certificate renewal and the EndpointSlice updates.
 fn serve(
+    tasks: &mut Tasks,
     ctx: &Arc<Context>,
     admission: Option<&Arc<AdmissionWebhook>>,
     end: &CancellationToken,
@@ -216,28 +199,33 @@ fn serve(
     let namespace = ctx.settings.namespace.clone();
     let certs = Certs::default();
     match ctx.settings.server.tls_dir.clone() {
-        Some(directory) => tokio::spawn(certs.clone().follow_directory(directory)),
-        None => tokio::spawn(certs::run(
-            KubeCerts::new(ctx.client.clone(), &namespace),
-            certs::names(&namespace),
-            certs.clone(),
-            ctx.leadership.clone(),
-            end.clone(),
-        )),
-    };
-    serve_probes(ctx, end)?;
-    serve_https(ctx, admission, certs, end)
+        Some(directory) => tasks.service("certificate reload", certs.clone().follow_directory(directory)),
+        None => tasks.service(
+            "certificate renewal",
+            certs::run(
+                KubeCerts::new(ctx.client.clone(), &namespace),
+                certs::names(&namespace),
+                certs.clone(),
+                ctx.leadership.clone(),
+                end.clone(),
+            ),
+        ),
+    }
+    serve_probes(tasks, ctx, end)?;
+    serve_https(tasks, ctx, admission, certs, end)
 }
 
-fn serve_probes(ctx: &Context, end: &CancellationToken) -> anyhow::Result<()> {
+fn serve_probes(tasks: &mut Tasks, ctx: &Context, end: &CancellationToken) -> anyhow::Result<()> {
     let (ready, is_ready) = tokio::sync::watch::channel(false);
     let (cache, backup_enabled) = (Arc::clone(&ctx.cache), ctx.settings.backup_enabled);
-    tokio::spawn(async move {
+    tasks.service("readiness", async move {
         while backup_enabled && !cache.is_synced() {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         tracing::info!(snapshots = cache.snapshot_count(), "the cache is synced");
         ready.send_replace(true);
+        // The supervisor treats a task that returns as a failure.
+        std::future::pending::<()>().await;
     });
     let addresses = &ctx.settings.server;
     let plain =
@@ -248,11 +236,15 @@ fn serve_probes(ctx: &Context, end: &CancellationToken) -> anyhow::Result<()> {
         ctx.leadership.clone(),
         ctx.foreign.clone(),
     );
-    tokio::spawn(server::serve_plain(plain, router, end.clone()));
+    tasks.service(
+        "health and metrics server",
+        server::serve_plain(plain, router, end.clone()),
+    );
     Ok(())
 }
 
 fn serve_https(
+    tasks: &mut Tasks,
     ctx: &Arc<Context>,
     admission: Option<&Arc<AdmissionWebhook>>,
     certs: Certs,
@@ -263,19 +255,20 @@ fn serve_https(
     let mut router = ctx.results.router();
     if let Some(admission) = admission {
         router = router.merge(admission.router());
-        tokio::spawn(admission::publish_bundle(
-            ctx.client.clone(),
-            certs.clone(),
-            ctx.leadership.clone(),
-            end.clone(),
-        ));
+        tasks.service(
+            "webhook CA bundle",
+            admission::publish_bundle(
+                ctx.client.clone(),
+                certs.clone(),
+                ctx.leadership.clone(),
+                end.clone(),
+            ),
+        );
     }
     let (leadership, until, served) = (ctx.leadership.clone(), end.clone(), certs.clone());
-    tokio::spawn(async move {
+    tasks.service("HTTPS server", async move {
         let tls = served.ready().await;
-        if let Err(error) = server::serve_https(https, tls, router, leadership, until).await {
-            tracing::error!(%error, "the HTTPS server stopped; Jobs cannot upload snapshot listings");
-        }
+        server::serve_https(https, tls, router, leadership, until).await
     });
     match ctx.settings.pod_ip {
         Some(pod_ip) => {
@@ -285,18 +278,16 @@ fn serve_https(
                 pod: ctx.settings.pod_name.clone(),
                 port: addresses.https_addr.port(),
             };
-            tokio::spawn(endpoints::run(
-                ctx.client.clone(),
-                replica,
-                ctx.leadership.clone(),
-                end.clone(),
-            ));
+            tasks.service(
+                "EndpointSlice updates",
+                endpoints::run(ctx.client.clone(), replica, ctx.leadership.clone(), end.clone()),
+            );
         }
         None => {
             tracing::warn!("POD_IP is not set, so Jobs cannot upload snapshot listings to this replica")
         }
     }
-    tokio::spawn(find_endpoint(Arc::clone(ctx), certs));
+    tasks.service("Service address lookup", find_endpoint(Arc::clone(ctx), certs));
     Ok(())
 }
 

@@ -87,7 +87,12 @@ async fn graceful_shutdown_hands_over_lease() {
         let end = CancellationToken::new();
         let store = KubeLease::new(client.clone(), &namespace, "holdfast-leader");
         let me = leader::identity(me);
-        let task = tokio::spawn(leader::run(store, me, settings, leadership.clone(), end.clone()));
+        let mut candidate = leader::Candidate::new(store, me, settings, leadership.clone());
+        let until = end.clone();
+        let task = tokio::spawn(async move {
+            candidate.campaign(&until).await;
+            candidate.release().await;
+        });
         (leadership, end, task)
     };
     let (first, end_first, task_first) = start("first");

@@ -7,8 +7,10 @@ use super::QuotaContext;
 use super::cache::{Change, Kind};
 use super::watch::{self, Watched};
 use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use holdfast_api::names;
 use holdfast_quota_core::StrategyKind;
+use holdfast_runtime::supervisor::{Exit, Task};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::Resource as _;
 use kube::api::Api;
@@ -18,7 +20,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinHandle;
 
 /// The polling interval for a CRD that is not usable yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -145,7 +146,10 @@ fn usable(interest: &Interest, slim: &Slim) -> Option<Watched> {
 }
 
 /// Watches CRDs and manages the watches of their kinds. Dropping the future stops them all.
-pub async fn run(ctx: Arc<QuotaContext>) {
+///
+/// # Errors
+/// If the watch of a kind ends or panics.
+pub async fn run(ctx: Arc<QuotaContext>) -> Result<(), Exit> {
     let slim = ApiResource::from_gvk_with_plural(
         &GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition"),
         "customresourcedefinitions",
@@ -163,14 +167,16 @@ pub async fn run(ctx: Arc<QuotaContext>) {
     };
     loop {
         let has_pending = manager.known.values().any(|crd| *crd == CrdState::Pending);
+        let mut watches: FuturesUnordered<_> = manager.running.values_mut().map(|(_, task)| task).collect();
         tokio::select! {
+            Some(exit) = async move { watches.next().await } => return Err(exit),
             event = events.next() => match event {
                 Some(Ok(event)) => manager.seen(event),
                 Some(Err(error)) => {
                     tracing::warn!(%error, "CRD watch failed; retrying");
                     continue;
                 }
-                None => return,
+                None => return Ok(()),
             },
             () = tokio::time::sleep(RETRY_INTERVAL), if has_pending && manager.synced => {}
         }
@@ -187,15 +193,7 @@ struct WatchManager {
     known: BTreeMap<String, CrdState>,
     listed: Option<BTreeSet<String>>,
     synced: bool,
-    running: BTreeMap<Kind, (Watched, JoinHandle<()>)>,
-}
-
-impl Drop for WatchManager {
-    fn drop(&mut self) {
-        for (_, task) in self.running.values() {
-            task.abort();
-        }
-    }
+    running: BTreeMap<Kind, (Watched, Task)>,
 }
 
 impl WatchManager {
@@ -273,8 +271,7 @@ impl WatchManager {
             .collect();
         for kind in obsolete {
             if let Some((_, task)) = self.running.remove(&kind) {
-                task.abort();
-                let _ = task.await;
+                task.abort().await;
                 tracing::info!(?kind, "CRD was removed; stopped its watch");
             }
         }
@@ -298,7 +295,8 @@ impl WatchManager {
         self.ctx.observe(Change::Installed(installed));
         for (kind, watched) in wanted {
             if !self.running.contains_key(&kind) {
-                let task = tokio::spawn(watch::follow(Arc::clone(&self.ctx), watched.clone()));
+                let name = format!("{}.{} watch", watched.resource.plural, watched.resource.group);
+                let task = Task::spawn(name, watch::follow(Arc::clone(&self.ctx), watched.clone()));
                 self.running.insert(kind, (watched, task));
             }
         }

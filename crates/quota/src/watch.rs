@@ -45,7 +45,11 @@ impl Watched {
 pub async fn follow_builtin(ctx: Arc<QuotaContext>) {
     let quotas = Watched::builtin::<k8s_openapi::api::core::v1::ResourceQuota>(Kind::Quota);
     let namespaces = Watched::builtin::<Namespace>(Kind::Namespace);
-    tokio::join!(follow(Arc::clone(&ctx), quotas), follow(ctx, namespaces));
+    // Return if either watch ends, so that the supervisor notices.
+    tokio::select! {
+        () = follow(Arc::clone(&ctx), quotas) => {}
+        () = follow(ctx, namespaces) => {}
+    }
 }
 
 /// Watches one kind until dropped.

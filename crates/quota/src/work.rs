@@ -7,11 +7,11 @@ use super::ledger::{self, resync};
 use super::{QuotaContext, crds, inventory, marker, publisher, watch};
 use holdfast_runtime::leader::Role;
 use holdfast_runtime::metrics::Kind;
+use holdfast_runtime::supervisor::Tasks;
 use holdfast_runtime::worker::work;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 /// The interval between checks for timed-out records.
@@ -21,30 +21,17 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(15);
 /// The interval between routine updates of the marker ConfigMap.
 const MARKER_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Starts all quota tasks. Join the returned set to wait for shutdown.
-#[must_use = "the Lease is released only after the workers have ended"]
-pub fn start(ctx: &Arc<QuotaContext>, end: &CancellationToken) -> JoinSet<()> {
-    let mut set = JoinSet::new();
-    for watches in [true, false] {
-        let (ctx, end) = (Arc::clone(ctx), end.clone());
-        set.spawn(async move {
-            // Dropping the future ends the watches.
-            tokio::select! {
-                biased;
-                () = end.cancelled() => {}
-                () = async {
-                    if watches {
-                        watch::follow_builtin(ctx).await;
-                    } else {
-                        crds::run(ctx).await;
-                    }
-                } => {}
-            }
-        });
-    }
+/// Starts all quota tasks. The workers stop after `end` is cancelled, and the watches when the set is dropped.
+pub fn start(ctx: &Arc<QuotaContext>, end: &CancellationToken) -> Tasks {
+    let mut tasks = Tasks::default();
+    tasks.service(
+        "ResourceQuota and Namespace watches",
+        watch::follow_builtin(Arc::clone(ctx)),
+    );
+    tasks.service("CRD watch", crds::run(Arc::clone(ctx)));
     for _ in 0..ctx.settings.concurrency {
         let (worker, ends) = (Arc::clone(ctx), end.clone());
-        set.spawn(async move {
+        tasks.worker("ledger worker", async move {
             let (leadership, metrics) = (&worker.leadership, &worker.metrics.runtime);
             let reconcile = |item| {
                 let ctx = Arc::clone(&worker);
@@ -61,7 +48,7 @@ pub fn start(ctx: &Arc<QuotaContext>, end: &CancellationToken) -> JoinSet<()> {
             .await;
         });
         let (worker, end) = (Arc::clone(ctx), end.clone());
-        set.spawn(async move {
+        tasks.worker("ResourceQuota worker", async move {
             let (leadership, metrics) = (&worker.leadership, &worker.metrics.runtime);
             let reconcile = |namespace: String| {
                 let ctx = Arc::clone(&worker);
@@ -78,11 +65,17 @@ pub fn start(ctx: &Arc<QuotaContext>, end: &CancellationToken) -> JoinSet<()> {
             .await;
         });
     }
-    set.spawn(resync_on_leadership(Arc::clone(ctx), end.clone()));
-    set.spawn(ledger::import::run(Arc::clone(ctx), end.clone()));
-    set.spawn(inventory::run(Arc::clone(ctx), end.clone()));
-    set.spawn(run_periodic(Arc::clone(ctx), end.clone()));
-    set
+    tasks.worker("quota resync", resync_on_leadership(Arc::clone(ctx), end.clone()));
+    tasks.worker("Backup import", ledger::import::run(Arc::clone(ctx), end.clone()));
+    tasks.worker(
+        "BackupStore controller",
+        inventory::run(Arc::clone(ctx), end.clone()),
+    );
+    tasks.worker(
+        "periodic quota checks",
+        run_periodic(Arc::clone(ctx), end.clone()),
+    );
+    tasks
 }
 
 /// Runs a full resync whenever this replica is the leader and the cache becomes complete.

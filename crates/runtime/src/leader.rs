@@ -230,40 +230,8 @@ pub fn identity(pod: &str) -> String {
     format!("{pod}_{random:016x}")
 }
 
-/// Runs the election until `end`, then releases the Lease. Cancel `end` only after all writers have stopped.
-pub async fn run<S: LeaseStore>(
-    store: S,
-    me: String,
-    settings: Settings,
-    leadership: Leadership,
-    end: CancellationToken,
-) {
-    let mut candidate = Candidate {
-        store,
-        me,
-        settings,
-        leadership,
-        view: View::default(),
-        terms: 0,
-    };
-    loop {
-        let pause = tokio::select! {
-            biased;
-            () = end.cancelled() => break,
-            pause = candidate.attempt() => pause,
-        };
-        let leadership = candidate.leadership.clone();
-        tokio::select! {
-            biased;
-            () = end.cancelled() => break,
-            () = leadership.expired() => candidate.lost("the Lease was not renewed within the renew deadline"),
-            () = tokio::time::sleep(pause) => {}
-        }
-    }
-    candidate.release().await;
-}
-
-struct Candidate<S> {
+/// This process's part in the election. [`crate::supervisor::supervise`] runs it.
+pub struct Candidate<S> {
     store: S,
     me: String,
     settings: Settings,
@@ -273,6 +241,40 @@ struct Candidate<S> {
 }
 
 impl<S: LeaseStore> Candidate<S> {
+    /// Creates a candidate with the holder identity `me`, which reports its role through `leadership`.
+    #[must_use]
+    pub fn new(store: S, me: String, settings: Settings, leadership: Leadership) -> Self {
+        Self {
+            store,
+            me,
+            settings,
+            leadership,
+            view: View::default(),
+            terms: 0,
+        }
+    }
+
+    pub(crate) fn leadership(&self) -> &Leadership {
+        &self.leadership
+    }
+
+    /// Acquires and renews the Lease until `end`.
+    pub async fn campaign(&mut self, end: &CancellationToken) {
+        loop {
+            let pause = tokio::select! {
+                biased;
+                () = end.cancelled() => return,
+                pause = self.attempt() => pause,
+            };
+            tokio::select! {
+                biased;
+                () = end.cancelled() => return,
+                () = self.leadership.expired() => self.lost("the Lease was not renewed within the renew deadline"),
+                () = tokio::time::sleep(pause) => {}
+            }
+        }
+    }
+
     /// Tries once to acquire or renew the Lease, and returns the delay before the next attempt.
     async fn attempt(&mut self) -> Duration {
         let limit = self.settings.attempt_timeout();
@@ -392,8 +394,9 @@ impl<S: LeaseStore> Candidate<S> {
         tracing::warn!(why, "lost leadership; continuing as a standby");
     }
 
-    /// Clears the holder so that the next leader need not wait for the Lease to expire.
-    async fn release(&mut self) {
+    /// Clears the holder so that the next leader need not wait for the Lease to expire. Call this only after all
+    /// writers have stopped.
+    pub async fn release(&mut self) {
         self.leadership.lapse();
         if self.leadership.0.keep.load(Ordering::Acquire) {
             tracing::warn!(
@@ -434,4 +437,4 @@ impl<S: LeaseStore> Candidate<S> {
 
 #[cfg(test)]
 #[path = "leader_tests.rs"]
-mod tests;
+pub(crate) mod tests;

@@ -4,9 +4,9 @@ use tokio::time::Instant;
 
 const TICK: Duration = Duration::from_millis(40);
 
-/// A Lease in memory that can be made to fail, to hang, or to be removed.
+/// A Lease in memory that can be made to fail, to hang, to panic, or to be removed.
 #[derive(Clone, Default)]
-struct Memory(Arc<State>);
+pub(crate) struct Memory(Arc<State>);
 
 #[derive(Default)]
 struct State {
@@ -14,10 +14,15 @@ struct State {
     versions: AtomicU64,
     hang: AtomicBool,
     fail: AtomicBool,
+    panic: AtomicBool,
 }
 
 impl Memory {
-    fn holder(&self) -> Option<String> {
+    pub(crate) fn panic_once(&self) {
+        self.0.panic.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn holder(&self) -> Option<String> {
         self.0
             .record
             .lock()
@@ -27,6 +32,7 @@ impl Memory {
     }
 
     async fn fault(&self) -> Result<(), StoreError> {
+        assert!(!self.0.panic.swap(false, Ordering::SeqCst), "a bug");
         if self.0.hang.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
         }
@@ -59,7 +65,7 @@ impl LeaseStore for Memory {
     }
 }
 
-fn settings() -> Settings {
+pub(crate) fn settings() -> Settings {
     Settings::new(TICK * 40, TICK * 25, TICK, TICK).expect("safe")
 }
 
@@ -72,13 +78,12 @@ struct Process {
 fn start(store: &Memory, me: &str) -> Process {
     let leadership = Leadership::standby();
     let end = CancellationToken::new();
-    let task = tokio::spawn(run(
-        store.clone(),
-        me.to_owned(),
-        settings(),
-        leadership.clone(),
-        end.clone(),
-    ));
+    let mut candidate = Candidate::new(store.clone(), me.to_owned(), settings(), leadership.clone());
+    let until = end.clone();
+    let task = tokio::spawn(async move {
+        candidate.campaign(&until).await;
+        candidate.release().await;
+    });
     Process {
         leadership,
         end,

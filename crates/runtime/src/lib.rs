@@ -1,5 +1,5 @@
 //! Controller infrastructure shared by the backup and quota features: watches, work queues, leader election,
-//! API access, events, metrics and the HTTP servers.
+//! task supervision, API access, events, metrics and the HTTP servers.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod certs;
@@ -20,6 +20,7 @@ pub mod results;
 pub mod review;
 pub mod server;
 pub mod shutdown;
+pub mod supervisor;
 pub mod tasks;
 pub mod tls;
 pub mod utf8;

@@ -1,5 +1,6 @@
 //! Starts a graceful shutdown on SIGTERM or SIGINT. A second signal exits immediately.
 
+use crate::supervisor::Tasks;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -7,12 +8,12 @@ use tokio_util::sync::CancellationToken;
 const EXIT_INTERRUPTED: i32 = 130;
 
 /// Returns a token that the first signal cancels. Fails if the signal handlers cannot be installed.
-pub fn on_signal() -> std::io::Result<CancellationToken> {
+pub fn on_signal(tasks: &mut Tasks) -> std::io::Result<CancellationToken> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let token = CancellationToken::new();
     let ours = token.clone();
-    tokio::spawn(async move {
+    tasks.service("signal handler", async move {
         let name = tokio::select! {
             _ = terminate.recv() => "SIGTERM",
             _ = interrupt.recv() => "SIGINT",
@@ -23,8 +24,12 @@ pub fn on_signal() -> std::io::Result<CancellationToken> {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-        tracing::warn!("received a second signal; exiting immediately");
-        std::process::exit(EXIT_INTERRUPTED);
+        exit_interrupted();
     });
     Ok(token)
+}
+
+fn exit_interrupted() {
+    tracing::warn!("received a second signal; exiting immediately");
+    std::process::exit(EXIT_INTERRUPTED);
 }

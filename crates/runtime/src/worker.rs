@@ -1,17 +1,20 @@
 //! The reconcile loop: takes keys from a work queue, calls a reconciler and requeues the keys.
 //!
 //! Only the leader takes keys; on a standby they stay queued. Errors and panics are logged and retried with backoff.
+//! A panic does not end the process, because one tenant's object could then stop the work for all namespaces.
 
 use super::Error;
 use super::leader::Leadership;
 use super::metrics::{ErrorClass, Kind, Metrics};
 use super::queue::{Next, Queue};
-use futures::FutureExt;
+use futures::{FutureExt, TryFutureExt};
+use std::any::Any;
 use std::fmt::Display;
 use std::hash::Hash;
 use std::panic::AssertUnwindSafe;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
+use tracing::{Instrument, Span};
 
 /// Reconciles keys until `end`. A reconcile in progress is allowed to finish.
 pub async fn work<K, F, Fut>(
@@ -41,7 +44,12 @@ pub async fn work<K, F, Fut>(
             continue;
         }
         let begin = Instant::now();
-        let (next, failure) = classify(kind, &key, catch_panic(reconcile(key.clone())).await);
+        let span = span(kind.as_str(), &key);
+        // The async block also catches a panic in the call that creates the future.
+        let result = catch_panic(async { reconcile(key.clone()).await })
+            .instrument(span.clone())
+            .await;
+        let (next, failure) = span.in_scope(|| classify(result));
         metrics.reconciled(kind, begin.elapsed(), failure);
         queue.done(key, next);
         // Most reconciles of a resync never wait, and would otherwise starve the renewal of the leader Lease.
@@ -49,32 +57,41 @@ pub async fn work<K, F, Fut>(
     }
 }
 
-/// The panic hook has already logged the message.
-#[derive(Debug, PartialEq, Eq)]
-struct Panicked;
-
-async fn catch_panic<T>(reconcile: impl Future<Output = T>) -> Result<T, Panicked> {
-    AssertUnwindSafe(reconcile)
-        .catch_unwind()
-        .await
-        .map_err(|_| Panicked)
+/// The span of one reconcile. Its level is the highest, so that every logged line has `kind` and `key` at any log level.
+#[must_use]
+pub fn span(kind: &str, key: &impl Display) -> Span {
+    tracing::error_span!("reconcile", kind, %key)
 }
 
-fn classify<K: Display>(
-    kind: Kind,
-    key: &K,
-    result: Result<Result<Next, Error>, Panicked>,
-) -> (Next, Option<ErrorClass>) {
+/// A caught panic, with its message. The panic hook has already printed the source location.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("panicked: {0}")]
+pub struct Panicked(String);
+
+impl From<Box<dyn Any + Send>> for Panicked {
+    fn from(payload: Box<dyn Any + Send>) -> Self {
+        let formatted = payload.downcast_ref::<String>().map(String::as_str);
+        let message = formatted.or_else(|| payload.downcast_ref::<&str>().copied());
+        Self(message.unwrap_or("no message").to_owned())
+    }
+}
+
+/// Turns a panic of `future` into an error. Unwinding drops the future's lock guards.
+pub fn catch_panic<F: Future>(future: F) -> impl Future<Output = Result<F::Output, Panicked>> {
+    AssertUnwindSafe(future).catch_unwind().err_into()
+}
+
+fn classify(result: Result<Result<Next, Error>, Panicked>) -> (Next, Option<ErrorClass>) {
     match result {
         Ok(Ok(next)) => (next, None),
         // Expected with concurrent writes and leader changes.
         Ok(Err(Error::Conflict | Error::NotLeader)) => (Next::After(Duration::from_millis(200)), None),
         Ok(Err(error @ (Error::Api(_) | Error::Build(_)))) => {
-            tracing::warn!(kind = kind.as_str(), %key, %error, "reconcile failed; retrying");
+            tracing::warn!(%error, "reconcile failed; retrying");
             (Next::Failed, Some(error.class()))
         }
-        Err(Panicked) => {
-            tracing::error!(kind = kind.as_str(), %key, "reconcile panicked; retrying. Please report this bug");
+        Err(error) => {
+            tracing::error!(%error, "reconcile panicked; retrying. Please report this bug");
             (Next::Failed, Some(ErrorClass::Terminal))
         }
     }
@@ -91,16 +108,48 @@ pub(super) async fn wait_for(leadership: &Leadership) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU32, Ordering};
 
-    #[tokio::test]
-    async fn panicking_reconcile_is_requeued() {
-        let queue = Queue::new();
-        queue.add("key");
-        let key = queue.take().await;
-        let result = catch_panic(async { panic!("a bug") }).await;
-        let (next, failure) = classify(Kind::DeletionQueue, &key, result);
-        assert_eq!((next, failure), (Next::Failed, Some(ErrorClass::Terminal)));
-        queue.done(key, next);
-        assert_eq!(queue.len(), 1, "requeued");
+    #[tokio::test(start_paused = true)]
+    async fn panicking_reconcile_is_logged_in_its_span_and_retried_after_other_keys() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN);
+        let subscriber = subscriber.with_ansi(false).without_time().with_target(false);
+        let subscriber = subscriber.with_writer(Arc::new(log.reopen().unwrap()));
+        let _default = tracing::subscriber::set_default(subscriber.finish());
+        let (queue, end, calls) = (Queue::new(), CancellationToken::new(), AtomicU32::new(0));
+        queue.add("a");
+        queue.add("b");
+        let reconcile = |_| {
+            let (call, end) = (calls.fetch_add(1, Ordering::Relaxed), &end);
+            assert!(call != 0, "before the future");
+            async move {
+                tokio::task::yield_now().await;
+                assert!(call != 2, "in call {call}");
+                tracing::warn!("done");
+                if call == 3 {
+                    end.cancel();
+                }
+                Ok(Next::Settled)
+            }
+        };
+        let (leadership, metrics) = (Leadership::always(), Metrics::new());
+        work(&leadership, &metrics, Kind::Snapshot, &queue, reconcile, &end).await;
+
+        let (a, b) = (
+            r#"reconcile{kind="Snapshot" key=a}:"#,
+            r#"reconcile{kind="Snapshot" key=b}:"#,
+        );
+        let panicked = "reconcile panicked; retrying. Please report this bug error=panicked:";
+        let log = std::fs::read_to_string(log.path()).unwrap();
+        let expected = [
+            format!("ERROR {a} {panicked} before the future"),
+            format!(" WARN {b} done"),
+            format!("ERROR {a} {panicked} in call 2"),
+            format!(" WARN {a} done"),
+        ];
+        assert_eq!(log.lines().collect::<Vec<_>>(), expected);
+        assert!(metrics.text().contains(r#"{kind="Snapshot",class="terminal"} 2"#));
     }
 }

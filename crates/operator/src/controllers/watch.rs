@@ -9,6 +9,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use holdfast_api::decode::Decoded;
 use holdfast_api::names;
+use holdfast_runtime::supervisor::Tasks;
 use holdfast_runtime::write::Object;
 use holdfast_runtime::{read, watch};
 use k8s_openapi::api::core::v1::Namespace;
@@ -19,35 +20,36 @@ use kube::{Api, Resource};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 
 /// Receives the keys to reconcile after each event. Must not block.
 pub type Sink = fn(&Context, BTreeSet<Dirty>);
 
 /// Starts the watches, which run until the set is dropped.
-pub fn start(ctx: &Arc<Context>, sink: Sink) -> JoinSet<()> {
-    let mut set = JoinSet::new();
+pub fn start(ctx: &Arc<Context>, sink: Sink) -> Tasks {
+    let mut tasks = Tasks::default();
     let feed = |kind| Feed {
         ctx: Arc::clone(ctx),
         kind,
         sink,
     };
-    set.spawn(feed(Kind::Repository).run(|o| Observed::Repository(RepositoryView::namespaced(*o).into())));
-    set.spawn(
-        feed(Kind::ClusterRepository).run(|o| Observed::Repository(RepositoryView::cluster(*o).into())),
-    );
-    set.spawn(feed(Kind::Policy).run(Observed::Policy));
-    set.spawn(feed(Kind::Schedule).run(Observed::Schedule));
-    set.spawn(feed(Kind::Snapshot).run(Observed::Snapshot));
-    set.spawn(feed(Kind::Restore).run(Observed::Restore));
-    set.spawn(feed(Kind::Maintenance).run(Observed::Maintenance));
-    set.spawn(feed(Kind::Replication).run(Observed::Replication));
-    set.spawn(feed(Kind::Job).run(Observed::Job));
-    set.spawn(feed(Kind::Namespace).run::<PartialObjectMeta<Namespace>>(|o| {
+    feed(Kind::Repository).start(&mut tasks, |o| {
+        Observed::Repository(RepositoryView::namespaced(*o).into())
+    });
+    feed(Kind::ClusterRepository).start(&mut tasks, |o| {
+        Observed::Repository(RepositoryView::cluster(*o).into())
+    });
+    feed(Kind::Policy).start(&mut tasks, Observed::Policy);
+    feed(Kind::Schedule).start(&mut tasks, Observed::Schedule);
+    feed(Kind::Snapshot).start(&mut tasks, Observed::Snapshot);
+    feed(Kind::Restore).start(&mut tasks, Observed::Restore);
+    feed(Kind::Maintenance).start(&mut tasks, Observed::Maintenance);
+    feed(Kind::Replication).start(&mut tasks, Observed::Replication);
+    feed(Kind::Job).start(&mut tasks, Observed::Job);
+    feed(Kind::Namespace).start::<PartialObjectMeta<Namespace>>(&mut tasks, |o| {
         let view = NamespaceView::of(&o.metadata);
         Observed::Namespace(o.metadata.name.unwrap_or_default(), view)
-    }));
-    set
+    });
+    tasks
 }
 
 struct Feed {
@@ -57,6 +59,14 @@ struct Feed {
 }
 
 impl Feed {
+    fn start<K: Object<DynamicType = ()> + Send + 'static>(
+        self,
+        tasks: &mut Tasks,
+        observe: fn(Box<K>) -> Observed,
+    ) {
+        tasks.service(format!("{} watch", K::kind(&())), self.run(observe));
+    }
+
     async fn run<K: Object<DynamicType = ()> + Send + 'static>(self, observe: fn(Box<K>) -> Observed) {
         let Self { ctx, kind, sink } = self;
         let mut config = watch::config(ctx.settings.streaming_lists);
@@ -103,7 +113,7 @@ impl Feed {
 
 /// Polls `events` in a separate task, so that the API server prepares the next page of a list while this page is being
 /// cached. The task ends when the receiver is dropped. The task retries a failed watch with backoff, regardless of
-/// how often the caller reads from the channel.
+/// how often the caller reads from the channel. If the task panics, the channel closes and the supervised caller ends.
 fn read_ahead<T: Send + 'static>(mut events: BoxStream<'static, T>) -> mpsc::Receiver<T> {
     const PAGE_SIZE: usize = 500;
     let (sender, receiver) = mpsc::channel(PAGE_SIZE);

@@ -12,23 +12,22 @@ use holdfast_runtime::foreign;
 use holdfast_runtime::leader::Role;
 use holdfast_runtime::metrics::Kind;
 use holdfast_runtime::queue::Next;
+use holdfast_runtime::supervisor::Tasks;
 use holdfast_runtime::worker::work;
 use k8s_openapi::api::core::v1::ObjectReference;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 const PAUSED_REQUEUE: Duration = Duration::from_secs(15);
 
 /// Starts all workers. After `end` is cancelled, they finish their current reconcile and exit.
-#[must_use = "join the workers before releasing the leader Lease"]
-pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> JoinSet<()> {
-    let mut set = JoinSet::new();
+pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
+    let mut tasks = Tasks::default();
     macro_rules! spawn {
         ($reconcile:path, $queue:ident, $kind:expr, $dirty:path) => {
             let (ctx, end) = (Arc::clone(ctx), end.clone());
-            set.spawn(async move {
+            tasks.worker(concat!(stringify!($queue), " worker"), async move {
                 let ctx = &*ctx;
                 let reconcile = |key| async move {
                     let dirty = $dirty(Clone::clone(&key));
@@ -80,9 +79,12 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> JoinSet<()> {
             Dirty::DeletionQueue
         );
     }
-    set.spawn(resync(Arc::clone(ctx), end.clone()));
-    set.spawn(collect_garbage(Arc::clone(ctx), end.clone()));
-    set
+    tasks.worker("backup resync", resync(Arc::clone(ctx), end.clone()));
+    tasks.worker(
+        "garbage collection",
+        collect_garbage(Arc::clone(ctx), end.clone()),
+    );
+    tasks
 }
 
 /// Whether to leave an object to another operator. The deletion controller makes this check itself.

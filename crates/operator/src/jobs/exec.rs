@@ -8,6 +8,7 @@ use crate::context::Context;
 use futures::future::BoxFuture;
 use holdfast_api::hooks::WorkloadExec;
 use holdfast_runtime::leader::Leadership;
+use holdfast_runtime::worker::catch_panic;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::{Api, AttachParams};
@@ -15,6 +16,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
+use tracing::Instrument;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
@@ -102,10 +104,11 @@ impl HookRunner {
         };
         let (result, queue) = (Arc::new(OnceLock::new()), Arc::clone(&ctx.queues.snapshots));
         self.runs.lock().insert(key.clone(), (id, Arc::clone(&result)));
-        tokio::spawn(async move {
+        let run = async move {
             _ = result.set(task.run(&hooks).await);
             queue.add(key);
-        });
+        };
+        tokio::spawn(run.in_current_span());
     }
 
     /// Returns the state of a run.
@@ -142,7 +145,10 @@ impl Task {
                 if self.leadership.guard().is_err() {
                     return Progress::Lost;
                 }
-                match self.attempt(hook, pod.as_ref()).await {
+                // A run that ended without a result would leave the application paused.
+                let attempt = catch_panic(self.attempt(hook, pod.as_ref())).await;
+                match attempt.unwrap_or_else(|panic| Err(ExecError::Failed(format!("the operator {panic}"))))
+                {
                     Err(ExecError::Unreachable(_)) if retries > 0 => retries -= 1,
                     result => break result,
                 }

@@ -303,7 +303,7 @@ impl Fixture {
 }
 
 /// Starts an operator's watches, without its workers.
-pub fn watching(client: kube::Client) -> (Arc<Context>, tokio::task::JoinSet<()>) {
+pub fn watching(client: kube::Client) -> (Arc<Context>, holdfast_runtime::supervisor::Tasks) {
     let settings = Settings::parse_from(["holdfast-operator"]);
     let ctx = Arc::new(Context::new(client, settings, Leadership::always(), "cluster"));
     let watches = holdfast_operator::controllers::watch::start(&ctx, |_, _| {});

@@ -147,7 +147,7 @@ async fn written(other_operator: bool, contested: Option<(&str, &str)>) -> Vec<S
         }
     }
     end.cancel();
-    while workers.join_next().await.is_some() {}
+    workers.join_workers().await.unwrap();
     paths()
 }
 

@@ -71,6 +71,7 @@ impl Test {
                 match command.args[0].as_str() {
                     "fail" => Err(ExecError::Failed("exit code 1".into())),
                     "flaky" if first => Err(ExecError::Unreachable("no route".into())),
+                    "panic" => panic!("a bug"),
                     "hang" => std::future::pending().await,
                     _ => Ok(()),
                 }
@@ -177,7 +178,13 @@ async fn snapshot_deleted_during_its_hooks_releases_its_slot() {
 
 #[tokio::test(start_paused = true)]
 async fn failure_or_timeout_stops_only_the_before_hooks_unless_tolerated() {
-    for (command, tolerated) in [("fail", false), ("fail", true), ("hang", false), ("hang", true)] {
+    for (command, tolerated) in [
+        ("fail", false),
+        ("fail", true),
+        ("hang", false),
+        ("hang", true),
+        ("panic", false),
+    ] {
         let mut list = hooks(&[command, "next"]);
         merge(
             &mut list[0]["workloadExec"],

@@ -14,18 +14,18 @@ use holdfast_quota::QuotaContext;
 use holdfast_quota::admission::QuotaSource;
 use holdfast_quota::settings::QuotaSettings;
 use holdfast_quota::snapshot_quota::SnapshotQuota;
+use holdfast_runtime::supervisor::Tasks;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 struct Cluster {
     fixture: Fixture,
     quota: Arc<QuotaContext>,
     keep: u32,
-    _tasks: JoinSet<()>,
+    _tasks: Tasks,
 }
 
 fn ago(minutes: i64) -> Timestamp {

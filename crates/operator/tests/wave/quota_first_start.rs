@@ -9,16 +9,16 @@ use holdfast_quota::QuotaContext;
 use holdfast_quota::admission::QuotaSource;
 use holdfast_quota::settings::QuotaSettings;
 use holdfast_quota_core::admission::LedgerState;
+use holdfast_runtime::supervisor::Tasks;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 /// Running quota controllers. Dropping them simulates a crash.
 struct Operator {
     quota: Arc<QuotaContext>,
-    _tasks: JoinSet<()>,
+    _tasks: Tasks,
 }
 
 impl Operator {

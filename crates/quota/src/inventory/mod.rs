@@ -16,11 +16,11 @@ use futures::StreamExt as _;
 use holdfast_api::decode::Decoded;
 use holdfast_api::ledger::{BackupStore, BackupStoreStatus};
 use holdfast_quota_core::unaccounted::{StoreReport, Unaccounted};
+use holdfast_runtime::supervisor::{Cause, Exit, Tasks};
 use kube::runtime::watcher;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 /// Stored bytes that match no ledger record, by store and namespace.
@@ -76,19 +76,26 @@ struct Task {
 }
 
 /// Runs one task per BackupStore until cancelled.
-pub async fn run(ctx: Arc<QuotaContext>, end: CancellationToken) {
+///
+/// # Errors
+/// If the task of a store panics outside a reconcile.
+pub async fn run(ctx: Arc<QuotaContext>, end: CancellationToken) -> Result<(), Exit> {
     let stores = Arc::new(Stores::default());
     let mut events =
         super::watch::stream::<BackupStore>(&ctx, ctx.client.clone(), (), watcher::Config::default());
     let mut tasks: HashMap<String, Task> = HashMap::new();
-    let mut set = JoinSet::new();
+    let mut set = Tasks::default();
     let mut listed = HashSet::new();
     let mut is_failing = false;
     loop {
         let event = tokio::select! {
             biased;
             () = end.cancelled() => break,
-            Some(_) = set.join_next() => continue,
+            Some(exit) = set.next_exit() => match exit.cause {
+                // The store was deleted.
+                Cause::Returned => continue,
+                Cause::Failed(_) | Cause::Panicked(_) => return Err(exit),
+            },
             event = events.next() => event,
         };
         let object = match event {
@@ -138,12 +145,15 @@ pub async fn run(ctx: Arc<QuotaContext>, end: CancellationToken) {
         }
         let (sender, receiver) = watch::channel(object);
         let task_token = end.child_token();
-        set.spawn(task::follow(
-            Arc::clone(&ctx),
-            Arc::clone(&stores),
-            receiver,
-            task_token.clone(),
-        ));
+        set.worker(
+            format!("BackupStore {name}"),
+            task::follow(
+                Arc::clone(&ctx),
+                Arc::clone(&stores),
+                receiver,
+                task_token.clone(),
+            ),
+        );
         tasks.insert(
             name,
             Task {
@@ -156,7 +166,7 @@ pub async fn run(ctx: Arc<QuotaContext>, end: CancellationToken) {
         task.end.cancel();
     }
     // Let in-progress writes finish.
-    while set.join_next().await.is_some() {}
+    set.join_workers().await
 }
 
 fn name_of(guard: &Decoded<BackupStore>) -> Option<String> {

@@ -17,16 +17,19 @@ use holdfast_quota_core::inventory::{self, CompletedListing, HeldRelease, Scope}
 use holdfast_quota_core::scope::scope;
 use holdfast_quota_core::unaccounted::StoreReport;
 use holdfast_quota_core::{Change, Ledger, listing_schedule};
-use holdfast_runtime::Error;
+use holdfast_runtime::{Error, worker};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 
 /// The polling interval for leadership.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The delay after a failed reconcile.
+const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// Bounds each sleep, because the wall clock may jump.
 const MAX_SLEEP: Duration = Duration::from_secs(600);
 /// The interval between progress updates.
@@ -58,15 +61,22 @@ pub async fn follow(
         let wait = if is_ready(&ctx) {
             let cached = object.borrow_and_update().clone();
             let now = newer(cached, written.as_ref());
-            match reconcile(&ctx, &stores, &now, &mut interrupted, &end).await {
-                Ok((updated, wait)) => {
+            let span = worker::span("BackupStore", &now.metadata.name.as_deref().unwrap_or_default());
+            let run = worker::catch_panic(reconcile(&ctx, &stores, &now, &mut interrupted, &end));
+            match run.instrument(span.clone()).await {
+                Ok(Ok((updated, wait))) => {
                     written = updated.or(written);
                     wait
                 }
+                Ok(Err(error)) => {
+                    tracing::warn!(parent: &span, %error, "cannot update the inventory of the BackupStore; retrying");
+                    RETRY_INTERVAL
+                }
                 Err(error) => {
-                    let store = now.metadata.name.as_deref().unwrap_or_default();
-                    tracing::warn!(store, %error, "cannot update the inventory of the BackupStore; retrying");
-                    Duration::from_secs(15)
+                    tracing::error!(parent: &span, %error, "reconcile panicked; retrying. Please report this bug");
+                    // A half-updated listing could free quota for data that exists.
+                    interrupted = None;
+                    MAX_SLEEP
                 }
             }
         } else {

@@ -121,7 +121,7 @@ impl TestOperator {
                 );
                 let mut work = holdfast_quota::start(&ctx, &until);
                 sender.send(ctx).expect("the receiver is waiting");
-                while work.join_next().await.is_some() {}
+                work.join_workers().await.expect("no worker failed");
             });
         });
         // Set `RUST_LOG` to see the operator's log.

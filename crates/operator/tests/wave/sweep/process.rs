@@ -15,10 +15,10 @@ use holdfast_operator::settings::Settings;
 use holdfast_runtime::clock::Clock;
 use holdfast_runtime::foreign::Foreign;
 use holdfast_runtime::leader::Leadership;
+use holdfast_runtime::supervisor::Tasks;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -95,7 +95,7 @@ fn interceptor(server: &Server, trace: &Arc<Trace>, fault: Fault) -> Interceptor
     })
 }
 
-pub struct Process([JoinSet<()>; 2]);
+pub struct Process(Tasks);
 
 impl Process {
     pub fn start(
@@ -120,17 +120,16 @@ impl Process {
             foreign: Foreign::none(),
             ..Context::new(client, settings, leadership, "cluster")
         });
-        let watches = controllers::watch::start(&ctx, |ctx, mut dirty| {
+        let mut tasks = controllers::watch::start(&ctx, |ctx, mut dirty| {
             dirty.retain(|d| matches!(d, Dirty::DeletionQueue(_) | Dirty::Policy(_)));
             ctx.queues.add(dirty);
         });
-        Self([watches, controllers::start(&ctx, &CancellationToken::new())])
+        tasks.append(controllers::start(&ctx, &CancellationToken::new()));
+        Self(tasks)
     }
 
     /// Aborts all tasks.
-    pub async fn end(mut self) {
-        for tasks in &mut self.0 {
-            tasks.shutdown().await;
-        }
+    pub async fn end(self) {
+        self.0.abort().await;
     }
 }
