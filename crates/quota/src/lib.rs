@@ -43,9 +43,10 @@ use holdfast_runtime::write::Writer;
 use ledger::Item;
 use ledger::backlog::Backlog;
 use ledger::cache::{Affected, LedgerCache};
+use parking_lot::Mutex;
 use settings::QuotaSettings;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use watch_health::WatchHealth;
 
 /// The ResourceQuota keys of the two backup limits.
@@ -269,7 +270,7 @@ impl QuotaContext {
     /// Replaces the unaccounted bytes and queues the affected namespaces.
     pub fn set_unaccounted(&self, all: Unaccounted) {
         let before = {
-            let mut known = self.unaccounted.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = self.unaccounted.lock();
             std::mem::replace(&mut *known, all.clone())
         };
         // A namespace in neither report can still change between zero and unknown.
@@ -282,7 +283,7 @@ impl QuotaContext {
     }
 
     fn unaccounted(&self, namespace: &str) -> Option<i64> {
-        let known = self.unaccounted.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.unaccounted.lock();
         known.of_namespace(namespace)
     }
 

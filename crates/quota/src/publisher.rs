@@ -19,9 +19,10 @@ use holdfast_runtime::write::WriteError;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::Api;
 use kube::runtime::events::EventType;
+use parking_lot::MutexGuard;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Delay after the first denied write; doubles up to [`MAX_BACKOFF`].
@@ -53,8 +54,8 @@ struct Denial {
 }
 
 impl QuotaContext {
-    fn publish_state(&self) -> std::sync::MutexGuard<'_, PublishState> {
-        self.publish_state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn publish_state(&self) -> MutexGuard<'_, PublishState> {
+        self.publish_state.lock()
     }
 
     /// The usage reported for a namespace.

@@ -14,8 +14,9 @@ use holdfast_quota_core::snapshots::{self, Listing, Run, Runs, SnapshotFact, Sta
 use holdfast_quota_core::{Location, Usage, tenancy};
 use holdfast_runtime::Error;
 use holdfast_runtime::queue::Next;
+use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 const DEBOUNCE: Duration = Duration::from_millis(200);
@@ -98,7 +99,7 @@ impl Snapshots {
     }
 
     fn with<T>(&self, namespace: &str, change: impl FnOnce(&mut Pending) -> T) -> T {
-        let mut all = self.namespaces.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.namespaces.lock();
         let pending = all.entry(namespace.to_owned()).or_default();
         let result = change(pending);
         if *pending == Pending::default() {

@@ -10,9 +10,10 @@ use holdfast_quota_core::watch_health::{STALL_THRESHOLD, WATCH_TIMEOUT, is_stall
 use http_body_util::{BodyExt as _, Either};
 use kube::Client;
 use kube::client::Body;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -40,7 +41,7 @@ impl Default for WatchHealth {
 
 impl WatchHealth {
     fn lock(&self) -> MutexGuard<'_, HashMap<Kind, Activity>> {
-        self.by_kind.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_kind.lock()
     }
 
     /// Marks the start of a relist.

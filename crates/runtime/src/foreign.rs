@@ -10,9 +10,10 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -113,13 +114,13 @@ impl Foreign {
             term,
             appearances: self.0.appearances.load(Ordering::Acquire),
         };
-        let seen = *self.0.without_jobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = *self.0.without_jobs.lock();
         (seen != Some(check)).then_some(check)
     }
 
     /// Records that the check found no unfinished Jobs.
     pub fn has_no_jobs(&self, check: JobCheck) {
-        *self.0.without_jobs.lock().unwrap_or_else(PoisonError::into_inner) = Some(check);
+        *self.0.without_jobs.lock() = Some(check);
     }
 
     /// Returns true once per Snapshot while another operator is active, so that the two do not overwrite its
@@ -129,13 +130,13 @@ impl Foreign {
         self.notified().insert(uid.to_owned())
     }
 
-    fn notified(&self) -> std::sync::MutexGuard<'_, HashSet<String>> {
-        self.0.notified.lock().unwrap_or_else(PoisonError::into_inner)
+    fn notified(&self) -> MutexGuard<'_, HashSet<String>> {
+        self.0.notified.lock()
     }
 
     /// Updates the state from the other operators' leader Leases.
     pub fn observe_leases(&self, leases: &[Lease], now: Timestamp, clock: Instant) {
-        let mut versions = self.0.versions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut versions = self.0.versions.lock();
         let mut alive = Vec::new();
         for lease in leases {
             let name = format!("{}/{}", lease.namespace().unwrap_or_default(), lease.name_any());

@@ -10,9 +10,10 @@
 use super::lease::{InvalidTimings, Record, Settings, Step, View, decide, next_record};
 use super::lease_store::{LeaseStore, StoreError};
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use std::hash::{BuildHasher, Hasher};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -144,7 +145,7 @@ impl Leadership {
     /// The current term, if this replica is the leader.
     #[must_use]
     pub fn term(&self) -> Option<Term> {
-        let term = *self.0.term.lock().unwrap_or_else(PoisonError::into_inner);
+        let term = *self.0.term.lock();
         term.filter(|_| self.is_leader())
     }
 
@@ -176,7 +177,7 @@ impl Leadership {
 
     /// Steps down immediately. The replica remains a candidate.
     pub fn lapse(&self) {
-        *self.0.until.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.0.until.lock() = None;
         self.0.role.send_if_modified(|role| {
             let was_leader = *role != Role::Standby;
             *role = Role::Standby;
@@ -185,20 +186,20 @@ impl Leadership {
     }
 
     fn until(&self) -> Option<Instant> {
-        *self.0.until.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.until.lock()
     }
 
     fn hold(&self, until: Instant, takeover: Takeover, terms: &mut u64) {
         let fresh = *self.0.role.borrow() == Role::Standby;
         if fresh {
             // Set the term first, so that it is visible as soon as `is_leader` is true.
-            *self.0.term.lock().unwrap_or_else(PoisonError::into_inner) = Some(Term {
+            *self.0.term.lock() = Some(Term {
                 number: *terms + 1,
                 since: monotonic_now(),
                 takeover,
             });
         }
-        *self.0.until.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
+        *self.0.until.lock() = Some(until);
         self.0.role.send_if_modified(|role| match role {
             Role::Leader { .. } => false,
             Role::Standby => {

@@ -26,7 +26,6 @@ impl Memory {
         self.0
             .record
             .lock()
-            .expect("lock")
             .as_ref()
             .and_then(|record| record.holder.clone())
     }
@@ -46,12 +45,12 @@ impl Memory {
 impl LeaseStore for Memory {
     async fn get(&self) -> Result<Option<Record>, StoreError> {
         self.fault().await?;
-        Ok(self.0.record.lock().expect("lock").clone())
+        Ok(self.0.record.lock().clone())
     }
 
     async fn put(&self, wanted: &Record) -> Result<Record, StoreError> {
         self.fault().await?;
-        let mut current = self.0.record.lock().expect("lock");
+        let mut current = self.0.record.lock();
         if current.as_ref().and_then(|record| record.version.clone()) != wanted.version {
             return Err(StoreError::Conflict);
         }
@@ -192,7 +191,7 @@ async fn a_conflict_with_another_holder_ends_the_leadership_at_once() {
     let process = start(&store, "me");
     process.leads().await;
     {
-        let mut current = store.0.record.lock().expect("lock");
+        let mut current = store.0.record.lock();
         let record = current.as_mut().expect("held");
         record.holder = Some("other".into());
         record.version = Some("forced".into());
@@ -235,7 +234,7 @@ async fn leader_recreates_deleted_lease() {
     first.leads().await;
     let second = start(&store, "second");
     tokio::time::sleep(TICK * 5).await;
-    *store.0.record.lock().expect("lock") = None;
+    *store.0.record.lock() = None;
     tokio::time::sleep(settings().duration()).await;
     assert_eq!(store.holder().as_deref(), Some("first"));
     assert!(!second.leadership.is_leader());

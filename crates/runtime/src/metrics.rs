@@ -1,5 +1,6 @@
 //! The Prometheus registry behind `/metrics`, and the reconcile and leadership metrics common to all controllers.
 
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::encoding::{EncodeLabelSet, text};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -8,7 +9,6 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry};
 use std::fmt::Debug;
 use std::hash::Hash;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Defines an enum whose variants are metric label values.
@@ -170,7 +170,7 @@ impl Metrics {
 
     /// Locks the registry.
     pub fn registry(&self) -> MutexGuard<'_, Registry> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registry.lock()
     }
 
     /// Registers and returns a metric. The encoder appends `_total` to counter names and a full stop to `help`.
@@ -191,7 +191,7 @@ impl Metrics {
     {
         let family: Family<L, Gauge> = self.metric(name, help);
         let handle = family.clone();
-        let mut hooks = self.on_standby.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hooks = self.on_standby.lock();
         hooks.push(Box::new(move || handle.clear()));
         family
     }
@@ -218,7 +218,7 @@ impl Metrics {
     pub fn leader(&self, is_leader: bool) {
         self.leader.set(i64::from(is_leader));
         if !is_leader {
-            let hooks = self.on_standby.lock().unwrap_or_else(PoisonError::into_inner);
+            let hooks = self.on_standby.lock();
             hooks.iter().for_each(|clear| clear());
         }
     }

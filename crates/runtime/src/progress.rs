@@ -4,8 +4,8 @@
 //! memory use.
 
 use holdfast_protocol::restore::Progress;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 struct Run {
     namespace: String,
@@ -52,7 +52,7 @@ impl RestoreTracker {
     }
 
     fn runs(&self) -> MutexGuard<'_, HashMap<String, Run>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

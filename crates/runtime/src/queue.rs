@@ -3,9 +3,10 @@
 //! Only one worker holds a key at a time. A key added while it is being processed is processed again
 //! afterwards.
 
+use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -72,7 +73,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
     /// Adds a key, due after `delay`; an earlier due time stays.
     pub fn add_after(&self, key: K, delay: Duration) {
         let at = Instant::now() + delay;
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.lock();
         Self::insert(&mut inner, key, at);
         drop(inner);
         self.notify.notify_one();
@@ -93,7 +94,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
     pub async fn take(&self) -> K {
         loop {
             let wait = {
-                let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut inner = self.inner.lock();
                 let now = Instant::now();
                 let ready = inner
                     .order
@@ -130,7 +131,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
 
     /// Releases a key returned by [`Queue::take`].
     pub fn done(&self, key: K, next: Next) {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.lock();
         inner.running.remove(&key);
         match next {
             Next::Settled => {
@@ -154,11 +155,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
     /// The number of queued keys.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.inner
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .due
-            .len()
+        self.inner.lock().due.len()
     }
 
     /// Whether no key is queued.

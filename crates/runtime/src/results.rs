@@ -18,9 +18,10 @@ use axum::{Json, Router};
 use holdfast_api::names::MOVER_SERVICE_ACCOUNT;
 use holdfast_protocol::chunks::{Assembly, CHUNK_LIMIT, InvalidScan, ListedSnapshot};
 use holdfast_protocol::restore::Progress;
+use parking_lot::{Mutex, MutexGuard};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
@@ -189,8 +190,8 @@ impl Results {
         &self.0.progress
     }
 
-    fn scans(&self) -> std::sync::MutexGuard<'_, Scans> {
-        self.0.scans.lock().unwrap_or_else(PoisonError::into_inner)
+    fn scans(&self) -> MutexGuard<'_, Scans> {
+        self.0.scans.lock()
     }
 
     /// Authenticates a mover and returns its namespace.

@@ -7,9 +7,10 @@ use futures::future::BoxFuture;
 use holdfast_protocol::TOKEN_AUDIENCE;
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
 use kube::api::{Api, ObjectMeta, PostParams};
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
@@ -81,13 +82,13 @@ impl Reviews {
     }
 
     fn cached(&self, hash: &[u8; 32], now: Instant) -> Option<String> {
-        let cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let cache = self.cache.lock();
         let (user, since) = cache.get(hash)?;
         (now.saturating_duration_since(*since) < CACHE_TTL).then(|| user.clone())
     }
 
     fn insert(&self, hash: [u8; 32], user: &str, since: Instant) {
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         if cache.len() >= CACHE_CAPACITY {
             cache.retain(|_, (_, then)| since.saturating_duration_since(*then) < CACHE_TTL);
         }
@@ -220,12 +221,8 @@ mod tests {
         for n in 0..CACHE_CAPACITY * 2 {
             reviews.insert(Sha256::digest(n.to_string()).into(), "user", now);
         }
-        assert_eq!(reviews.cache.lock().expect("lock").len(), CACHE_CAPACITY);
+        assert_eq!(reviews.cache.lock().len(), CACHE_CAPACITY);
         reviews.insert([0; 32], "user", now + CACHE_TTL);
-        assert_eq!(
-            reviews.cache.lock().expect("lock").len(),
-            1,
-            "expired entries are evicted"
-        );
+        assert_eq!(reviews.cache.lock().len(), 1, "expired entries are evicted");
     }
 }

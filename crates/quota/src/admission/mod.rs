@@ -28,8 +28,9 @@ use holdfast_quota_core::admission::{
 use holdfast_quota_core::floor;
 use holdfast_quota_core::reservations::{Reservation, Reservations};
 use holdfast_runtime::leader::Leadership;
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -252,7 +253,7 @@ impl AdmissionWebhook {
     }
 
     fn reservations(&self) -> MutexGuard<'_, Reservations> {
-        self.reservations.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reservations.lock()
     }
 }
 

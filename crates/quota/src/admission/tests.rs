@@ -28,7 +28,7 @@ impl QuotaSource for Fake {
         NamespaceState {
             quotas: vec![Quota {
                 name: "cap".into(),
-                hard: self.hard.lock().unwrap().clone(),
+                hard: self.hard.lock().clone(),
                 ..Quota::default()
             }],
             ledger_state: LedgerState::Current(Usage::default()),
@@ -41,20 +41,15 @@ impl QuotaSource for Fake {
     }
 
     fn has_job_named(&self, _: &str, name: &str) -> bool {
-        self.seen_names.lock().unwrap().contains(name)
+        self.seen_names.lock().contains(name)
     }
 
     fn job(&self, uid: &str) -> JobSeen {
-        self.jobs
-            .lock()
-            .unwrap()
-            .get(uid)
-            .copied()
-            .unwrap_or(JobSeen::Unseen)
+        self.jobs.lock().get(uid).copied().unwrap_or(JobSeen::Unseen)
     }
 
     fn job_watch_idle_for(&self) -> Option<Duration> {
-        let since = *self.silent_since.lock().unwrap();
+        let since = *self.silent_since.lock();
         Some(since.map_or(Duration::ZERO, |since| since.elapsed()))
     }
 }
@@ -69,7 +64,7 @@ struct Server {
 
 impl JobLookup for Server {
     fn exists<'a>(&'a self, namespace: &'a str, name: &'a str) -> super::lookup::LookupFuture<'a> {
-        *self.calls.lock().unwrap() += 1;
+        *self.calls.lock() += 1;
         let result = if self.down {
             Err(LookupError {
                 namespace: namespace.into(),
@@ -88,7 +83,7 @@ struct FakeMetrics(Mutex<Vec<&'static str>>);
 
 impl AdmissionMetrics for FakeMetrics {
     fn record_decision(&self, reason: &'static str, _: Duration) {
-        self.0.lock().unwrap().push(reason);
+        self.0.lock().push(reason);
     }
     fn reserved(&self, _: usize) {}
 }
@@ -108,7 +103,7 @@ fn fixture_with(count: &str, server: Server, leadership: Leadership) -> Fixture 
     let source = Arc::new(Fake::default());
     if !count.is_empty() {
         let limit = (names::QUOTA_COUNT.to_owned(), count.to_owned());
-        source.hard.lock().unwrap().extend([limit]);
+        source.hard.lock().extend([limit]);
     }
     let server = Arc::new(server);
     let (plans, rejections) = PlanNotifier::new();
@@ -215,8 +210,8 @@ async fn existing_name_returns_409_regardless_of_limit() {
         .await
         .expect("an answer");
     assert_eq!(result, Decision::AlreadyExists);
-    fixture.source.hard.lock().unwrap().clear();
-    fixture.source.seen_names.lock().unwrap().insert("there".into());
+    fixture.source.hard.lock().clear();
+    fixture.source.seen_names.lock().insert("there".into());
     let result = fixture
         .admission
         .admit(request("new"), "there")
@@ -241,9 +236,9 @@ async fn admission_looks_up_only_cached_names() {
             .await
             .expect("an answer")
     ));
-    assert_eq!(*fixture.server.calls.lock().unwrap(), 0);
+    assert_eq!(*fixture.server.calls.lock(), 0);
     // A deleted job that is still cached can be recreated.
-    fixture.source.seen_names.lock().unwrap().insert("gone".into());
+    fixture.source.seen_names.lock().insert("gone".into());
     assert!(admitted(
         &fixture
             .admission
@@ -251,7 +246,7 @@ async fn admission_looks_up_only_cached_names() {
             .await
             .expect("an answer")
     ));
-    assert_eq!(*fixture.server.calls.lock().unwrap(), 1);
+    assert_eq!(*fixture.server.calls.lock(), 1);
 }
 
 #[tokio::test]
@@ -282,7 +277,7 @@ async fn reservation_expires_only_after_stalled_watch_recovers() {
             .await
             .expect("an answer")
     ));
-    *fixture.source.silent_since.lock().unwrap() = Some(Instant::now());
+    *fixture.source.silent_since.lock() = Some(Instant::now());
     tokio::time::advance(Duration::from_secs(3_600)).await;
     fixture.admission.expire();
     assert!(!admitted(
@@ -292,7 +287,7 @@ async fn reservation_expires_only_after_stalled_watch_recovers() {
             .await
             .expect("an answer")
     ));
-    *fixture.source.silent_since.lock().unwrap() = None;
+    *fixture.source.silent_since.lock() = None;
     fixture.admission.expire();
     assert!(admitted(
         &fixture
@@ -321,12 +316,7 @@ async fn reservation_expires_after_ninety_seconds_unless_job_exists() {
             .await
             .expect("an answer")
     ));
-    fixture
-        .source
-        .jobs
-        .lock()
-        .unwrap()
-        .insert("seen".into(), JobSeen::Seen);
+    fixture.source.jobs.lock().insert("seen".into(), JobSeen::Seen);
     tokio::time::advance(Duration::from_secs(89)).await;
     fixture.admission.expire();
     assert!(!admitted(
@@ -356,7 +346,6 @@ async fn reservation_expires_after_ninety_seconds_unless_job_exists() {
         .source
         .jobs
         .lock()
-        .unwrap()
         .insert("seen".into(), JobSeen::Recorded);
     assert_eq!(fixture.admission.settle_recorded(), 1, "only the third is left");
 }
@@ -364,7 +353,7 @@ async fn reservation_expires_after_ninety_seconds_unless_job_exists() {
 #[tokio::test]
 async fn takeover_reserves_listed_jobs_that_are_not_recorded() {
     let fixture = fixture("3", Server::default());
-    fixture.source.jobs.lock().unwrap().extend([
+    fixture.source.jobs.lock().extend([
         ("recorded".to_owned(), JobSeen::Recorded),
         ("over".to_owned(), JobSeen::Recorded),
         ("running".to_owned(), JobSeen::Seen),
@@ -419,7 +408,7 @@ async fn only_limited_namespaces_are_rejected_during_takeover() {
     };
     assert_eq!(reason, RejectReason::TakingOver);
     assert!(message.contains("try again"), "{message}");
-    fixture.source.hard.lock().unwrap().clear();
+    fixture.source.hard.lock().clear();
     let result = fixture
         .admission
         .admit(request("a"), "a")
@@ -443,12 +432,7 @@ async fn shutdown_stops_admission_and_waits_for_reservations() {
         "the job is not recorded yet"
     );
     assert!(!fixture.admission.is_open());
-    fixture
-        .source
-        .jobs
-        .lock()
-        .unwrap()
-        .insert("a".into(), JobSeen::Recorded);
+    fixture.source.jobs.lock().insert("a".into(), JobSeen::Recorded);
     assert!(fixture.admission.close(Duration::from_secs(3)).await);
 }
 

@@ -18,8 +18,9 @@ use holdfast_api::ledger::{BackupStore, BackupStoreStatus};
 use holdfast_quota_core::unaccounted::{StoreReport, Unaccounted};
 use holdfast_runtime::supervisor::{Cause, Exit, Tasks};
 use kube::runtime::watcher;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -33,7 +34,7 @@ impl Stores {
     /// Initializes a store's totals from its status until this process has listed it.
     fn learn(&self, ctx: &QuotaContext, store: &str, status: &BackupStoreStatus) {
         ctx.metrics.stores.set_from_status(store, status);
-        let mut all = self.unaccounted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.unaccounted.lock();
         if all.contains_key(store) || status.last_complete_listing.is_none() {
             return;
         }
@@ -43,14 +44,14 @@ impl Stores {
 
     /// Replaces a store's totals after a complete listing.
     fn found(&self, ctx: &QuotaContext, store: &str, report: StoreReport) {
-        let mut all = self.unaccounted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.unaccounted.lock();
         all.insert(store.to_owned(), report);
         publish(ctx, &all);
     }
 
     fn forget(&self, ctx: &QuotaContext, store: &str) {
         ctx.metrics.stores.forget(store);
-        let mut all = self.unaccounted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.unaccounted.lock();
         if all.remove(store).is_some() {
             publish(ctx, &all);
         }

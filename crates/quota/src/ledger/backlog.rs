@@ -6,8 +6,8 @@
 
 use super::Item;
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long an item may be pending before usage counts as stale.
@@ -39,7 +39,7 @@ pub struct Backlog {
 
 impl Backlog {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Clears all state; a new resync is required afterwards.

@@ -13,9 +13,9 @@ use crate::cache::is_older;
 use holdfast_api::Artifact;
 use holdfast_quota_core::convert;
 use holdfast_quota_core::{Change, Ledger, Record};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The preconditions for writing an Artifact.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,7 +82,7 @@ pub struct Affected {
 
 impl LedgerCache {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Runs `read` under the ledger lock. The closure must be fast.
