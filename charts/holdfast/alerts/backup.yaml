@@ -46,11 +46,11 @@
     expr: sum by (namespace, repo_kind, repo_name) (increase(kopiur_deleted_snapshots_reappeared_total[1h])) > 0
     for: 0s
     labels:
-      severity: critical
+      severity: warning
     annotations:
       summary: Deleted snapshots are back in {{ $labels.repo_kind }} {{ $labels.repo_name }}
-      description: Snapshots reappeared after their deletion was confirmed. The storage may have been rolled back
-        or may be serving stale data.
+      description: Snapshots reappeared after their deletion was confirmed, and Holdfast keeps them. The storage may
+        have been replaced with a copy or may be serving stale data.
       runbook_url: docs/runbooks/snapshot-reappeared.md
   - alert: ObjectLockExpiring
     expr: max by (namespace, repo_kind, repo_name) (kopiur_repository_protected_until_timestamp_seconds) - time()

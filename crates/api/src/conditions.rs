@@ -49,8 +49,6 @@ pub const STALLED: &str = "Stalled";
 pub const BOOTSTRAPPED: &str = "Bootstrapped";
 /// Repository: a mass deletion is held until a user acknowledges it.
 pub const MASS_DELETION_HELD: &str = "MassDeletionHeld";
-/// Repository: snapshots that were confirmed deleted have reappeared.
-pub const DELETED_SNAPSHOTS_REAPPEARED: &str = "DeletedSnapshotsReappeared";
 /// Repository: its delete Jobs cannot start or connect.
 pub const DELETION_JOBS_FAILING: &str = "DeletionJobsFailing";
 /// Repository: deleting the namespace would delete the volume that stores the backups.

@@ -32,8 +32,6 @@ pub const SKIP_SNAPSHOT_CLEANUP: &str = "kopiur.home-operations.com/skip-snapsho
 pub const DELETE_MEMBERS: &str = "kopiur.home-operations.com/delete-members";
 /// Annotation on a batch Job: unique id of the physical repository it deletes from.
 pub const DELETE_UNIQUE_ID: &str = "kopiur.home-operations.com/delete-unique-id";
-/// Annotation on a batch Job that deletes reappeared snapshots, which have no Snapshot objects.
-pub const DELETE_REAPPEARED: &str = "kopiur.home-operations.com/delete-reappeared";
 /// Annotation on a deletion queue's Lease: the current batch Job, `<namespace>/<name>`.
 pub const QUEUE_JOB: &str = "kopiur.home-operations.com/lane-job";
 /// Annotation on a deletion queue's Lease during a hold: JSON with the newest held deletion time and the
@@ -223,8 +221,6 @@ pub const LEADER_LEASE: &str = "holdfast-leader";
 pub const QUEUE_LEASE_PREFIX: &str = "holdfast-lane-";
 /// Name prefix of the journal ConfigMaps that record deleted snapshots for a day.
 pub const BATCH_JOURNAL_PREFIX: &str = "holdfast-batch-";
-/// Name prefix of the ConfigMaps that list reappeared snapshots.
-pub const REAPPEARED_PREFIX: &str = "holdfast-reappeared-";
 /// Name prefix of the journal ConfigMaps that record retained snapshots (`docs/design.md` 3.7).
 pub const RETAINED_JOURNAL_PREFIX: &str = "holdfast-kept-";
 /// Label on the retained-snapshot ConfigMaps that identifies the physical repository.

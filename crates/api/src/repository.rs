@@ -616,31 +616,9 @@ pub struct DeletionProtectionStatus {
     /// Last annotation value rejected as malformed, or as future-dated and not usable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub invalid_acknowledgement: Option<String>,
-    /// Snapshots that reappeared after their deletion was confirmed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reappeared: Option<ReappearedStatus>,
     /// Recent failures of delete Jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jobs: Option<DeletionJobsStatus>,
-}
-
-/// Snapshots that reappeared after deletion. A ConfigMap in the operator's namespace lists their IDs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct ReappearedStatus {
-    /// Number of snapshots.
-    pub count: u32,
-    /// Time they were found.
-    pub found_at: Timestamp,
-    /// Whether deleting them again requires acknowledgement.
-    #[serde(default)]
-    pub held: bool,
-    /// Consecutive failed attempts to delete them again.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub attempts: Option<u32>,
-    /// Earliest time of the next retry.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub next_attempt_at: Option<Timestamp>,
 }
 
 /// Delete Job failures attributed to the repository rather than to a Snapshot (`docs/design.md` 3.6).

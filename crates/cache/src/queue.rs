@@ -192,8 +192,6 @@ pub struct BatchJob {
     pub started: bool,
     /// Why no container has started, or empty.
     pub pending_reason: String,
-    /// The Job deletes snapshots that reappeared after deletion and have no Snapshot objects.
-    pub again: bool,
 }
 
 /// The current state of a deletion queue.
@@ -378,11 +376,7 @@ fn live_batch(jobs: &[BatchJob]) -> Option<LiveBatch> {
     Some(LiveBatch {
         job: first.job.key().name,
         repository: first.repository.clone(),
-        members: jobs
-            .iter()
-            .filter(|j| !j.again)
-            .flat_map(|j| j.members.iter().cloned())
-            .collect(),
+        members: jobs.iter().flat_map(|j| j.members.iter().cloned()).collect(),
         started: jobs.len() > 1 || first.started,
         created_at: created.map_or(Timestamp::MAX, |t| t.0),
     })

@@ -75,7 +75,7 @@ pub struct Held {
 pub struct WaveList {
     /// One entry per repository object with held deletions.
     pub waves: Vec<Wave>,
-    /// Warnings about unreadable objects and reappeared snapshots.
+    /// Warnings about unreadable objects.
     pub notes: Vec<String>,
 }
 
@@ -111,12 +111,6 @@ pub async fn find(
         .await
         .map_err(|error| request.failed(error))?;
     for repository in repositories {
-        let status = repository.status.as_ref();
-        found.notes.extend(reappeared(
-            RepositoryKind::Repository,
-            &repository.metadata,
-            status,
-        ));
         let Some(mut wave) = wave(
             RepositoryKind::Repository,
             &repository.metadata,
@@ -147,12 +141,6 @@ pub async fn find(
             Err(error) => return Err(request.failed(error)),
         };
     for repository in cluster {
-        let status = repository.status.as_ref();
-        found.notes.extend(reappeared(
-            RepositoryKind::ClusterRepository,
-            &repository.metadata,
-            status,
-        ));
         let Some(mut wave) = wave(
             RepositoryKind::ClusterRepository,
             &repository.metadata,
@@ -165,28 +153,6 @@ pub async fn find(
         found.waves.push(wave);
     }
     Ok(found)
-}
-
-/// Returns a note if the repository's `DeletedSnapshotsReappeared` condition is True.
-pub fn reappeared(
-    kind: RepositoryKind,
-    metadata: &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta,
-    status: Option<&RepositoryStatus>,
-) -> Option<String> {
-    let condition = conditions::get(&status?.conditions, conditions::DELETED_SNAPSHOTS_REAPPEARED)
-        .filter(|condition| condition.status == "True")?;
-    let name = metadata.name.as_deref().unwrap_or_default();
-    Some(format!(
-        "{} {}{name} ({}): {}",
-        kind.as_str(),
-        metadata
-            .namespace
-            .as_ref()
-            .map(|n| format!("{n}/"))
-            .unwrap_or_default(),
-        condition.reason,
-        condition.message
-    ))
 }
 
 /// Counts the held Snapshots of `wave`.

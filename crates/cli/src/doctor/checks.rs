@@ -304,7 +304,6 @@ fn severity(condition: &Condition, now: Timestamp) -> Option<Severity> {
             c::STALLED
             | c::VANISHED
             | c::STATUS_LOST
-            | c::DELETED_SNAPSHOTS_REAPPEARED
             | c::KEPT_MEMORY_INCOMPLETE
             | c::PARAMETERS_REFUSED
             | c::ADOPTION_CONTESTED

@@ -179,13 +179,6 @@ impl Problem<'_> {
                 edit(this, "keeps the data if you raise spec.retention"),
                 self.approval(names::ALLOW_MASS_PRUNE, "approves the held prune"),
             ),
-            c::DELETED_SNAPSHOTS_REAPPEARED => (
-                format!(
-                    "kubectl holdfast suspend {}  # stops deletions and backups while you check the storage",
-                    self.repository()
-                ),
-                self.approval(names::ALLOW_MASS_DELETION, "also approves other held deletions"),
-            ),
             c::KEPT_MEMORY_INCOMPLETE => (
                 self.scan(),
                 self.approval(
@@ -722,7 +715,6 @@ mod tests {
     fn approvals_are_rebuilt_marked_and_never_first() {
         for (reason, key) in [
             (c::MASS_PRUNE_HELD, names::ALLOW_MASS_PRUNE),
-            (c::DELETED_SNAPSHOTS_REAPPEARED, names::ALLOW_MASS_DELETION),
             (c::KEPT_MEMORY_INCOMPLETE, names::ACCEPT_INCOMPLETE_MEMORY),
             ("SnapshotsMissing", names::ALLOW_MISSING_SNAPSHOTS),
         ] {

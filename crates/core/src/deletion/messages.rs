@@ -7,7 +7,6 @@ use super::ack::{parse, render};
 use super::facts::{MemberFacts, Owner, RepositoryKey, Sharing};
 use super::plan::{Decision, RepositoryPlan};
 use super::verdict::{OrphanReason, ReleaseReason, RetainReason, Verdict, Wait, Withdraw};
-use super::verification::{Reappeared, ReappearedAction};
 use jiff::Timestamp;
 
 /// Annotation keys used in messages. The caller supplies them from the API crate.
@@ -402,31 +401,4 @@ pub fn waiting(wait: Wait) -> String {
         }
     };
     text.to_owned()
-}
-
-/// The message of `DeletedSnapshotsReappeared`.
-#[must_use]
-pub fn reappeared(
-    keys: AnnotationKeys<'_>,
-    repository: &RepositoryKey,
-    found: &Reappeared,
-    next_step: ReappearedAction,
-) -> String {
-    let summary = format!(
-        "{} previously deleted snapshots have reappeared in {repository}, detected at {}",
-        found.count,
-        render(found.found_at)
-    );
-    match next_step {
-        ReappearedAction::Delete(_) | ReappearedAction::Later(_) => {
-            format!("{summary}. They will be deleted again.")
-        }
-        ReappearedAction::Held => format!(
-            "{summary}. The bucket may have been rolled back on purpose, so they are not deleted without \
-             approval. To delete them again and approve all other deletions held up to that time: {}. \
-             Otherwise they are kept, and one day after detection they are listed as Snapshots with \
-             origin: discovered.",
-            acknowledge_command(keys, repository, found.found_at)
-        ),
-    }
 }

@@ -8,7 +8,7 @@
 //!
 //! - [`guard`]: per-Snapshot rules 1 to 8; [`breaker`]: rule 9, the threshold; [`ack`]: user approval.
 //! - [`batch`]: Job contents; [`exclusive`]: ordering with backups; [`split`]: crashing Jobs.
-//! - [`verification`]: snapshots that reappear; [`messages`]: condition and event text.
+//! - [`verification`]: scans after a deletion; [`messages`]: condition and event text.
 
 pub mod ack;
 pub mod batch;

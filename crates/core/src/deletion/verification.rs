@@ -1,16 +1,10 @@
-//! Schedules repository scans that verify deleted snapshots stay deleted, and decides how to handle snapshots
-//! that reappear (`docs/design.md` 3.6).
+//! Schedules repository scans that verify that deleted snapshots stay deleted (`docs/design.md` 3.6).
 //!
 //! Each delete Job is verified ten minutes after it and any concurrent backup have finished, and again within
 //! a day. Jobs share scans, so there is about one scan per ten minutes. A scan verifies only deletions
 //! confirmed before it started.
-//!
-//! Reappeared snapshots below the mass-deletion threshold are deleted again. Otherwise they are held for user
-//! approval, even if their number later drops. Callers exclude IDs that a Snapshot object records.
 
 use super::batch::after;
-use super::verdict::DeleteReason;
-use crate::backoff;
 use jiff::{SignedDuration, Timestamp};
 
 /// Delay between [`settled_at`] and the first scan.
@@ -70,53 +64,4 @@ pub fn next(confirmed: &[Timestamp], last_scan: Option<Timestamp>) -> Option<Tim
 pub fn scheduled(recorded: Option<Timestamp>, now: Timestamp) -> Timestamp {
     let soon = after(now, FIRST);
     recorded.map_or(soon, |at| at.min(soon))
-}
-
-/// Snapshots that were confirmed deleted from a repository and are listed again.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reappeared {
-    /// Number of snapshots.
-    pub count: usize,
-    /// When they were found. An acknowledgement at or after this time covers them.
-    pub found_at: Timestamp,
-    /// The reappeared snapshots are already held.
-    pub held: bool,
-    /// Earliest retry after a failed attempt.
-    pub next_attempt_at: Option<Timestamp>,
-}
-
-/// How to handle reappeared snapshots.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum ReappearedAction {
-    /// Delete them again.
-    Delete(DeleteReason),
-    /// Retry the deletion at this time.
-    Later(Timestamp),
-    /// Wait for approval: the bucket may have been rolled back on purpose.
-    Held,
-}
-
-/// Chooses the action. `threshold` is the queue's strictest; `acknowledged` is the repository object's
-/// effective acknowledgement.
-#[must_use]
-pub fn judge(
-    found: &Reappeared,
-    threshold: u32,
-    acknowledged: Option<Timestamp>,
-    now: Timestamp,
-) -> ReappearedAction {
-    let at_threshold = u32::try_from(found.count).map_or(true, |count| count >= threshold);
-    let reason = if acknowledged.is_some_and(|effective| found.found_at <= effective) {
-        DeleteReason::Acknowledged
-    } else if threshold == 0 {
-        DeleteReason::BreakerDisabled
-    } else if found.held || at_threshold {
-        return ReappearedAction::Held;
-    } else {
-        DeleteReason::BelowThreshold
-    };
-    match found.next_attempt_at.filter(|at| backoff::MEMBER.waits(*at, now)) {
-        Some(at) => ReappearedAction::Later(at),
-        None => ReappearedAction::Delete(reason),
-    }
 }

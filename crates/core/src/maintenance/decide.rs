@@ -53,8 +53,6 @@ pub struct DeletionQueue {
     pub paused: bool,
     /// A mass deletion is held.
     pub held: bool,
-    /// Deleted snapshots have reappeared.
-    pub reappeared: bool,
     /// Time of the next verification scan.
     pub recheck_at: Option<Timestamp>,
     /// A delete Job is active or waiting for exclusive access.
@@ -221,7 +219,6 @@ fn run_blocker(facts: &Facts, effort: Effort, now: Timestamp) -> Option<Reason> 
     [
         (frees && queue.paused, Reason::DeletionsPaused),
         (frees && queue.held, Reason::MassDeletionHeld),
-        (frees && queue.reappeared, Reason::DeletedSnapshotsReappeared),
         (frees && scan_due_soon, Reason::SecondLookDue),
         (queue.deleting, Reason::DeletionsRunning),
         (queue.other_running, Reason::OtherMaintenanceRunning),

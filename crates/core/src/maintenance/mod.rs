@@ -1,9 +1,8 @@
 //! Scheduling and ownership of repository maintenance, which reclaims the space of deleted snapshots.
 //!
 //! Accidentally deleted data is recoverable until maintenance removes it. A run that reclaims space therefore
-//! waits while a mass deletion awaits approval, deleted snapshots have reappeared, or a scan for such
-//! snapshots is due. Maintenance and delete Jobs never overlap, and a waiting delete Job goes first. A missed
-//! run is made up once.
+//! waits while a mass deletion awaits approval or a scan that verifies recent deletions is due. Maintenance and
+//! delete Jobs never overlap, and a waiting delete Job goes first. A missed run is made up once.
 
 pub mod decide;
 pub mod lease;

@@ -50,8 +50,6 @@ pub enum Reason {
     DeletionsPaused,
     /// A mass deletion is held.
     MassDeletionHeld,
-    /// Deleted snapshots have reappeared.
-    DeletedSnapshotsReappeared,
     /// A verification scan is due.
     SecondLookDue,
     /// A delete Job runs or waits.
@@ -74,7 +72,7 @@ pub enum Reason {
 
 impl Reason {
     /// Every reason, in the order of the docs.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 27] = [
         Self::Scheduled,
         Self::LeftToOwner,
         Self::MaintenanceRunning,
@@ -93,7 +91,6 @@ impl Reason {
         Self::MaintenanceFailed,
         Self::DeletionsPaused,
         Self::MassDeletionHeld,
-        Self::DeletedSnapshotsReappeared,
         Self::SecondLookDue,
         Self::DeletionsRunning,
         Self::OtherMaintenanceRunning,
@@ -127,7 +124,6 @@ impl Reason {
             Self::MaintenanceFailed => "MaintenanceFailed",
             Self::DeletionsPaused => "DeletionsPaused",
             Self::MassDeletionHeld => "MassDeletionHeld",
-            Self::DeletedSnapshotsReappeared => "DeletedSnapshotsReappeared",
             Self::SecondLookDue => "SecondLookDue",
             Self::DeletionsRunning => "DeletionsRunning",
             Self::OtherMaintenanceRunning => "OtherMaintenanceRunning",
@@ -165,8 +161,7 @@ impl Reason {
             | Self::JobRefused
             | Self::MaintenanceFailed
             | Self::DeletionsPaused
-            | Self::MassDeletionHeld
-            | Self::DeletedSnapshotsReappeared => ReasonClass::Reconciling,
+            | Self::MassDeletionHeld => ReasonClass::Reconciling,
             Self::InvalidSpec
             | Self::InvalidSchedule
             | Self::NamespaceNotAllowed
@@ -243,11 +238,6 @@ impl Reason {
                 "A mass deletion is awaiting approval on this repository. To keep accidentally \
                  deleted data recoverable, maintenance that reclaims space waits until the deletion is \
                  approved or rejected."
-            }
-            Self::DeletedSnapshotsReappeared => {
-                "Deleted snapshots have reappeared in the repository, possibly after a bucket \
-                 rollback. Maintenance that reclaims space waits until this is resolved; see the \
-                 repository's DeletedSnapshotsReappeared condition."
             }
             Self::SecondLookDue => {
                 "A repository scan is about to verify that recently deleted snapshots have not reappeared. \

@@ -33,8 +33,6 @@ pub enum Recorded {
     Free,
     /// An object records it, or may once its Job's result is read. Includes terminating objects.
     ByObject,
-    /// The snapshot was deleted and reappeared; see [`crate::deletion::verification`].
-    Reappeared,
     /// The caches cannot answer.
     Unknown,
 }
@@ -124,8 +122,6 @@ pub enum SkipReason {
     OtherCluster,
     /// Already recorded by a Snapshot object.
     AlreadyRecorded,
-    /// Deleted earlier and reappeared.
-    Reappeared,
     /// The source identity differs.
     OtherIdentity,
     /// The hostname belongs to another namespace of the ClusterRepository.
@@ -142,10 +138,9 @@ pub enum SkipReason {
 
 impl SkipReason {
     /// Every reason, for tests and the docs.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 8] = [
         Self::OtherCluster,
         Self::AlreadyRecorded,
-        Self::Reappeared,
         Self::OtherIdentity,
         Self::OtherNamespace,
         Self::Contested,
@@ -160,7 +155,6 @@ impl SkipReason {
         match self {
             Self::OtherCluster => "OtherCluster",
             Self::AlreadyRecorded => "AlreadyRecorded",
-            Self::Reappeared => "DeletedSnapshotsReappeared",
             Self::OtherIdentity => "OtherIdentity",
             Self::OtherNamespace => "OtherNamespace",
             Self::Contested => "AdoptionContested",
@@ -192,7 +186,6 @@ fn check_unrecorded(found: &Found<'_>) -> Option<SkipReason> {
     match found.recorded {
         Recorded::Free => None,
         Recorded::ByObject => Some(SkipReason::AlreadyRecorded),
-        Recorded::Reappeared => Some(SkipReason::Reappeared),
         Recorded::Unknown => Some(SkipReason::Unknown),
     }
 }

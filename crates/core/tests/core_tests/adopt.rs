@@ -273,12 +273,7 @@ fn no_input_combination_adopts_unsafely() {
     let (mut all, mut adopted) = (0, 0);
     for journal_entry in journal_entry {
         for tagged in [Tagged::ThisCluster, Tagged::OtherCluster, Tagged::Untagged] {
-            for recorded in [
-                Recorded::Free,
-                Recorded::ByObject,
-                Recorded::Reappeared,
-                Recorded::Unknown,
-            ] {
+            for recorded in [Recorded::Free, Recorded::ByObject, Recorded::Unknown] {
                 for identity in identities {
                     for (own, shared, grants_hostname, policy) in identities.iter().flat_map(|own| {
                         [(false, false), (true, false), (true, true)]

@@ -120,10 +120,9 @@ fn failed_run_backs_off_without_blocking_other_mode() {
 
 #[test]
 fn only_space_reclaiming_runs_wait_for_unresolved_deletions() {
-    let blockers: [(Change, Reason); 4] = [
+    let blockers: [(Change, Reason); 3] = [
         (|l| l.paused = true, Reason::DeletionsPaused),
         (|l| l.held = true, Reason::MassDeletionHeld),
-        (|l| l.reappeared = true, Reason::DeletedSnapshotsReappeared),
         (
             |l| l.recheck_at = Some(t("2026-11-30T03:15:00Z")),
             Reason::SecondLookDue,

@@ -119,13 +119,6 @@ const CONDITIONS: &[(&str, &str, &str)] = &[
          message has the approval command. The repository stays Ready.",
     ),
     (
-        conditions::DELETED_SNAPSHOTS_REAPPEARED,
-        REPOSITORIES,
-        "Snapshots reappeared after their deletion was confirmed. Below the threshold they are \
-         deleted again. Otherwise they are held for approval, because the bucket may have been rolled \
-         back.",
-    ),
-    (
         conditions::DELETION_JOBS_FAILING,
         REPOSITORIES,
         "Delete Jobs cannot start or connect. They are retried automatically, and the failures do not \

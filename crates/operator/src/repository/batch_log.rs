@@ -1,11 +1,10 @@
 //! Logs which snapshots each delete Job (a batch) was given and which it deleted, in ConfigMaps that are kept for
 //! 24 hours in the operator's namespace (`docs/design.md` 3.6).
 //!
-//! The log is used to count recent deletions and to detect deleted snapshots that reappear; those are listed in one
-//! more ConfigMap per repository. A batch is logged before its Job is created, and its result before any finalizer is
-//! removed.
+//! The log is used to count recent deletions and to detect deleted snapshots that reappear. A batch is logged before
+//! its Job is created, and its result before any finalizer is removed.
 
-use crate::cache::keys::{ObjectKey, RepositoryKey};
+use crate::cache::keys::ObjectKey;
 use crate::cache::naming::{name_repository, short_hash};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
@@ -22,14 +21,12 @@ use kube::api::{Api, ListParams, Patch, PropagationPolicy};
 use kube::core::PartialObjectMeta;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 /// How long records are kept.
 pub const TTL: SignedDuration = SignedDuration::from_hours(24);
 /// Exceeds a delete Job's deadline of 10 minutes plus 1 second for each of 200 snapshots.
 const MAX_JOB_DURATION: SignedDuration = SignedDuration::from_mins(20);
-/// Keeps the ConfigMap below 1 MiB. The next scan finds the remainder.
-const MAX_REAPPEARED: usize = 2_000;
 
 /// One snapshot in a batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,8 +60,6 @@ pub(super) struct Record {
     confirmed: BTreeSet<String>,
     /// UIDs of the backup Jobs that were still running when the delete Job finished.
     pub concurrent_backups: BTreeSet<String>,
-    /// Whether the record lists reappeared snapshots instead of a batch.
-    pub reappeared: bool,
 }
 
 impl Record {
@@ -84,15 +79,7 @@ impl Record {
             confirmed_at: text("confirmedAt").parse().ok(),
             confirmed: uids("confirmed"),
             concurrent_backups: uids("beside"),
-            reappeared: map.name_any().starts_with(names::REAPPEARED_PREFIX),
         }
-    }
-
-    /// The entries whose deletion was confirmed at some time.
-    pub fn deleted(&self) -> impl Iterator<Item = &LogEntry> {
-        self.entries
-            .iter()
-            .filter(|entry| self.reappeared || self.confirmed.contains(&entry.uid))
     }
 }
 
@@ -108,16 +95,12 @@ impl BatchLog {
         Ok(Self(records.filter(|r| r.unique_id == unique_id).collect()))
     }
 
-    fn batches(&self) -> impl Iterator<Item = &Record> {
-        self.0.iter().filter(|record| !record.reappeared)
-    }
-
     /// The deletions that count towards the sliding window: all but prunes and approved deletions, each once.
     #[must_use]
     pub fn unapproved_deletions(&self) -> Vec<SubmittedDeletion> {
         let exempt = [DeleteReason::OwnPrune, DeleteReason::Acknowledged].map(|r| Some(r.reason()));
         let mut latest = BTreeMap::new();
-        for (record, written) in self.batches().filter_map(|r| Some((r, r.written_at?))) {
+        for (record, written) in self.0.iter().filter_map(|r| Some((r, r.written_at?))) {
             for entry in &record.entries {
                 if !exempt.contains(&entry.reason.as_deref()) {
                     let at = latest.entry(entry.uid.clone()).or_insert(written);
@@ -135,16 +118,17 @@ impl BatchLog {
     #[must_use]
     pub fn in_flight_since(&self, since: Timestamp) -> HashSet<String> {
         let cutoff = since.saturating_sub(MAX_JOB_DURATION).unwrap_or(since);
-        let recent = self
-            .batches()
-            .filter(|r| r.written_at.is_none_or(|at| at >= cutoff));
+        let recent = self.0.iter().filter(|record| match record.confirmed_at {
+            Some(at) => at >= since,
+            None => record.written_at.is_none_or(|at| at >= cutoff),
+        });
         let entries = recent.flat_map(|record| &record.entries);
         entries.map(|entry| entry.snapshot.clone()).collect()
     }
 
     /// The snapshots that were deleted, or are in a Job without a result yet, each with the time of its batch.
     pub fn submitted(&self) -> impl Iterator<Item = (&LogEntry, Timestamp)> {
-        self.batches().flat_map(|record| {
+        self.0.iter().flat_map(|record| {
             let entries = record.entries.iter();
             entries
                 .filter(|entry| record.confirmed_at.is_none() || record.confirmed.contains(&entry.uid))
@@ -152,11 +136,20 @@ impl BatchLog {
         })
     }
 
-    /// IDs whose deletion was confirmed, including those that have reappeared.
+    /// The snapshots that a scan started at `started` must not list, by ID, each with the time at which its latest
+    /// deletion was confirmed.
     #[must_use]
-    pub fn deleted_ids(&self) -> HashSet<String> {
-        let entries = self.0.iter().flat_map(Record::deleted);
-        entries.map(|entry| entry.snapshot.clone()).collect()
+    pub fn deleted_before(&self, started: Timestamp) -> HashMap<&str, (&LogEntry, Timestamp)> {
+        let in_flight = self.in_flight_since(started);
+        let mut deleted = Vec::new();
+        for (record, at) in self.0.iter().filter_map(|r| Some((r, r.confirmed_at?))) {
+            let entries = record.entries.iter();
+            let entries =
+                entries.filter(|e| record.confirmed.contains(&e.uid) && !in_flight.contains(&e.snapshot));
+            deleted.extend(entries.map(|entry| (entry.snapshot.as_str(), (entry, at))));
+        }
+        deleted.sort_by_key(|(_, (_, at))| *at);
+        deleted.into_iter().collect()
     }
 }
 
@@ -168,7 +161,7 @@ pub async fn append(
     entries: &[LogEntry],
     now: Timestamp,
 ) -> Result<(), Error> {
-    write(ctx, repository, Some(job), entries, now).await?;
+    write(ctx, repository, job, entries, now).await?;
     expire(ctx, now).await
 }
 
@@ -187,28 +180,6 @@ pub async fn confirm(
         let data = json!({ "confirmed": deleted.join(","), "confirmedAt": now, "beside": backups });
         let patch = Patch::Merge(json!({ "data": data }));
         ctx.writer.patch_unversioned(&api(ctx), &name, &patch).await?;
-    }
-    Ok(())
-}
-
-/// Reads the reappeared snapshots. Returns `None` if the record has expired or was deleted.
-pub async fn reappeared(ctx: &Context, repository: &RepositoryKey) -> Result<Option<Vec<LogEntry>>, Error> {
-    let map = api(ctx).get_opt(&reappeared_name(repository)).await?;
-    Ok(map.map(|map| Record::parse(&map).entries))
-}
-
-/// Replaces the list of reappeared snapshots. An empty list deletes the record.
-pub async fn set_reappeared(
-    ctx: &Context,
-    repository: &RepositoryView,
-    entries: &[LogEntry],
-    now: Timestamp,
-) -> Result<(), Error> {
-    if !entries.is_empty() {
-        let entries = &entries[..entries.len().min(MAX_REAPPEARED)];
-        write(ctx, repository, None, entries, now).await?;
-    } else if let Some(map) = api(ctx).get_opt(&reappeared_name(&repository.key)).await? {
-        delete(ctx, &map).await?;
     }
     Ok(())
 }
@@ -232,11 +203,11 @@ pub async fn expire(ctx: &Context, now: Timestamp) -> Result<(), Error> {
 async fn write(
     ctx: &Context,
     repository: &RepositoryView,
-    job: Option<&ObjectKey>,
+    job: &ObjectKey,
     entries: &[LogEntry],
     now: Timestamp,
 ) -> Result<(), Error> {
-    let name = job.map_or_else(|| reappeared_name(&repository.key), batch_name);
+    let name = batch_name(job);
     let mut object = json!({
         "metadata": {
             "name": name,
@@ -250,13 +221,11 @@ async fn write(
         "data": {
             "repository": name_repository(&repository.key),
             "uniqueId": repository.unique_id().unwrap_or_default(),
+            "job": job.to_string(),
             "writtenAt": now,
             "members": serde_json::to_string(entries)?,
         },
     });
-    if let Some(job) = job {
-        object["data"]["job"] = json!(job.to_string());
-    }
     let (api, map) = (api(ctx), serde_json::from_value(object.clone())?);
     match ctx.writer.create(&api, &map).await {
         Err(WriteError::Conflict) => {
@@ -291,8 +260,4 @@ fn selector() -> ListParams {
 
 fn batch_name(job: &ObjectKey) -> String {
     format!("{}{}", names::BATCH_JOURNAL_PREFIX, short_hash(&job.to_string()))
-}
-
-fn reappeared_name(repository: &RepositoryKey) -> String {
-    names::REAPPEARED_PREFIX.to_owned() + &short_hash(&name_repository(repository))
 }

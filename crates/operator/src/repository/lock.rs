@@ -180,18 +180,11 @@ pub async fn is_deleting(ctx: &Context, unique_id: &str) -> Result<bool, Error> 
         return Ok(true);
     }
     // The Lease can still record a wait after the last pending deletion is gone.
-    Ok(has_pending_deletions(ctx, &queue(unique_id))
+    Ok(!ctx.cache.pending(&queue(unique_id)).is_empty()
         && DeletionLease::read(ctx, unique_id)
             .await?
             .waiting_since()
             .is_some())
-}
-
-/// Whether the repository has terminating Snapshots, or deleted snapshots that have reappeared.
-#[must_use]
-pub fn has_pending_deletions(ctx: &Context, queue: &QueueKey) -> bool {
-    let repositories = ctx.cache.repositories_of(queue);
-    !ctx.cache.pending(queue).is_empty() || repositories.iter().any(|r| r.protection().reappeared.is_some())
 }
 
 /// A pin Job is recorded in the Snapshot's status before it is created. If the cache misses that update, assigning the

@@ -1,101 +1,25 @@
-//! Detects deleted snapshots that reappear in a repository, for example after a bucket rollback or a concurrent kopia
-//! backup (`docs/design.md` 3.6).
-//!
-//! Each repository scan is compared with the deletions of the last 24 hours. Reappeared snapshots are stored in a
-//! ConfigMap and counted in the repository's status; the deletion controller then decides whether to delete them again.
+//! Schedules the scans that verify that deleted snapshots stay deleted. A kopia backup that overlaps a delete Job can
+//! bring them back (`docs/design.md` 3.6).
 
-use super::batch_log::{self, BatchLog, Record};
+use super::batch_log::{BatchLog, Record};
 use super::{lock, status};
 use crate::cache::naming::name_repository;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use holdfast_api::conditions;
-use holdfast_api::repository::{ReappearedStatus, RepositoryStatus};
 use holdfast_core::deletion::verification::{self, ConcurrentWriter};
 use jiff::Timestamp;
 use std::collections::{HashMap, HashSet};
 
-/// The result of comparing one scan with recent deletions.
-pub struct Verification {
-    started: Timestamp,
-    reappeared: u32,
-    has_new: bool,
-    next: Option<Timestamp>,
-}
-
-/// Finds and stores the reappeared snapshots. `unowned` are the listed IDs that no Snapshot object records.
-pub async fn verify(
+/// Returns when the next verification scan is due, if the latest complete scan started at `last_scan`.
+#[must_use]
+pub fn next_scan(
     ctx: &Context,
     view: &RepositoryView,
     log: &BatchLog,
-    mut unowned: HashSet<&str>,
-    started: Timestamp,
-) -> Result<Verification, Error> {
-    let now = ctx.clock.now();
-    let records = records_of(view, log);
-    let mut take = |applies: &dyn Fn(&Record) -> bool| -> Vec<_> {
-        let deleted = records.iter().filter(|r| applies(r)).flat_map(|r| r.deleted());
-        deleted
-            .filter(|entry| unowned.remove(entry.snapshot.as_str()))
-            .cloned()
-            .collect()
-    };
-    let mut entries = take(&|record| record.reappeared);
-    let new = take(&|record| record.confirmed_at.is_some_and(|at| at < started));
-    entries.extend_from_slice(&new);
-    // An obsolete record may stay until it expires, because every scan checks it again.
-    if !entries.is_empty() {
-        batch_log::set_reappeared(ctx, view, &entries, now).await?;
-    }
-    if !new.is_empty() {
-        ctx.metrics.reappeared(&view.key, new.len() as u64);
-    }
-    Ok(Verification {
-        started,
-        reappeared: u32::try_from(entries.len()).unwrap_or(u32::MAX),
-        has_new: !new.is_empty(),
-        next: verification::next(&end_times(ctx, &records, now), Some(started)),
-    })
-}
-
-impl Verification {
-    /// Records the result and the time of the next verification.
-    pub fn report(&self, status: &mut RepositoryStatus, now: Timestamp) {
-        let catalog = status.catalog.get_or_insert_default();
-        catalog.second_look_at = self.next;
-        catalog.looked_at = Some(self.started);
-        let protection = status.deletion_protection.as_ref();
-        let reappeared = match (self.reappeared, protection.and_then(|p| p.reappeared.clone())) {
-            (0, None) => return,
-            (0, Some(_)) => {
-                let message = "The reappeared snapshots are no longer listed, or now have Snapshot objects.";
-                return clear(status, "NotListed", message, None, now);
-            }
-            (count, Some(known)) if !self.has_new => ReappearedStatus { count, ..known },
-            // A new time, so that an earlier approval does not cover the new snapshots.
-            (count, known) => ReappearedStatus {
-                count,
-                found_at: Timestamp::from_second(now.as_second()).unwrap_or(now),
-                held: known.is_some_and(|known| known.held),
-                attempts: None,
-                next_attempt_at: None,
-            },
-        };
-        status.deletion_protection.get_or_insert_default().reappeared = Some(reappeared);
-    }
-}
-
-/// Removes the reappeared snapshots from the status and sets their condition to False.
-pub fn clear(
-    status: &mut RepositoryStatus,
-    reason: &str,
-    message: &str,
-    generation: Option<i64>,
+    last_scan: Option<Timestamp>,
     now: Timestamp,
-) {
-    status.deletion_protection.get_or_insert_default().reappeared = None;
-    let (list, kind) = (&mut status.conditions, conditions::DELETED_SNAPSHOTS_REAPPEARED);
-    conditions::set(list, kind, false, reason, message, generation, now);
+) -> Option<Timestamp> {
+    verification::next(&end_times(ctx, &records_of(view, log), now), last_scan)
 }
 
 /// Postpones a due verification scan if a backup that overlapped the delete Job is running or has just finished.
@@ -110,7 +34,7 @@ pub async fn postpone(
     };
     let log = BatchLog::load(ctx, unique_id).await?;
     let last = view.status.catalog.as_ref().and_then(|c| c.looked_at);
-    let next = verification::next(&end_times(ctx, &records_of(view, &log), now), last).filter(|at| *at > now);
+    let next = next_scan(ctx, view, &log, last, now).filter(|at| *at > now);
     if next.is_some() {
         status::update(ctx, view, |s| {
             s.catalog.get_or_insert_default().second_look_at = next

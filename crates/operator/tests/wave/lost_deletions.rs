@@ -1,8 +1,8 @@
 //! Runs the real deletion controller and mover against a fake engine that silently loses deletions, as kopia
 //! can.
 //!
-//! A finalizer must never be removed while its snapshot is listed, and every snapshot must be deleted in the
-//! end, including those that reappear later.
+//! A finalizer must never be removed while its snapshot is listed. A snapshot that reappears after its deletion was
+//! confirmed is kept.
 
 use crate::fixture::{Fixture, snapshot_path};
 use crate::reappeared::scan_after;
@@ -26,9 +26,10 @@ struct Kopia(Arc<Mutex<Inner>>);
 #[derive(Default)]
 struct Inner {
     present: BTreeSet<String>,
-    /// How often each ID's deletion is lost immediately, or (`comes_back`) after the Job.
+    /// How often each ID's deletion is lost immediately.
     undone: BTreeMap<String, u32>,
-    comes_back: BTreeMap<String, u32>,
+    /// IDs whose deletion is lost after the Job.
+    comes_back: BTreeSet<String>,
     back_later: BTreeSet<String>,
     deletions: usize,
     lost: usize,
@@ -137,8 +138,7 @@ impl Repository for Kopia {
                 continue;
             }
             inner.present.remove(id);
-            if let Some(times) = inner.comes_back.get_mut(id).filter(|times| **times > 0) {
-                *times -= 1;
+            if inner.comes_back.remove(id) {
                 inner.lost += 1;
                 inner.back_later.insert(id.clone());
             }
@@ -189,10 +189,8 @@ fn expire_backoffs(fixture: &Fixture) {
             status["deletion"]["nextAttemptAt"] = Value::Null;
         } else if path.contains("/repositories/") {
             let protection = &mut status["deletionProtection"];
-            for part in ["jobs", "reappeared"] {
-                if !protection[part].is_null() {
-                    protection[part]["nextAttemptAt"] = Value::Null;
-                }
+            if !protection["jobs"].is_null() {
+                protection["jobs"]["nextAttemptAt"] = Value::Null;
             }
         }
     };
@@ -205,7 +203,7 @@ fn expire_backoffs(fixture: &Fixture) {
     }
 }
 
-/// Of 40 deletions, every third is lost once or twice, and every fifth reappears later (one of them twice).
+/// Of 40 deletions, every third is lost once or twice, and every fifth reappears later.
 #[tokio::test]
 async fn lost_deletion_never_removes_finalizer() {
     let fixture = Fixture::new(100);
@@ -221,7 +219,7 @@ async fn lost_deletion_never_removes_finalizer() {
                 inner.undone.insert(id.clone(), 1 + u32::from(n % 2 == 0));
             }
             if n % 5 == 0 {
-                inner.comes_back.insert(id, 1 + u32::from(n == 20));
+                inner.comes_back.insert(id);
             }
         }
         inner.present.insert("id-of-somebody-else".to_owned());
@@ -273,38 +271,18 @@ async fn lost_deletion_never_removes_finalizer() {
     assert_eq!(kopia.ids(), ["id-of-somebody-else"], "read back");
 
     // Some snapshots reappear after their objects are gone.
-    for round in 0..3 {
-        kopia.a_minute_later();
-        let back = kopia.ids().len() - 1;
-        assert_eq!(back, [8, 1, 0][round]);
-        let listing: Vec<ListedSnapshot> = kopia.ids().iter().map(|id| listed(id)).collect();
-        scan_after(
-            &fixture,
-            &listing,
-            SignedDuration::from_hours(1 + i64::try_from(round).unwrap()),
-        )
-        .await;
-        for _ in 0..8 {
-            expire_backoffs(&fixture);
-            fixture.reconcile().await;
-            work(&fixture, &kopia);
-        }
-        assert!(fixture.job().is_none());
-    }
-    assert_eq!(
-        kopia.ids(),
-        ["id-of-somebody-else"],
-        "none is left behind, and nothing else was touched"
-    );
+    kopia.a_minute_later();
+    let (ids, deletions) = (kopia.ids(), kopia.0.lock().unwrap().deletions);
+    let listing: Vec<ListedSnapshot> = ids.iter().map(|id| listed(id)).collect();
+    scan_after(&fixture, &listing, SignedDuration::from_hours(1)).await;
+    fixture.reconcile().await;
+    assert!(!work(&fixture, &kopia), "a reappeared snapshot was deleted again");
     let inner = kopia.0.lock().unwrap();
-    println!(
-        "{} deletions asked for, {} lost, none left behind",
-        inner.deletions, inner.lost
-    );
+    assert_eq!((ids.len(), inner.deletions), (9, deletions));
     assert!(inner.lost > 20);
     assert!(
         fixture.ctx.metrics.runtime.text().contains(
-            "kopiur_deleted_snapshots_reappeared_total{namespace=\"backup\",repo_kind=\"Repository\",repo_name=\"nas\"} 9"
+            "kopiur_deleted_snapshots_reappeared_total{namespace=\"backup\",repo_kind=\"Repository\",repo_name=\"nas\"} 8"
         )
     );
 }

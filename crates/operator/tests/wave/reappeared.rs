@@ -13,7 +13,8 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 const MAPS: &str = "/api/v1/namespaces/holdfast-system/configmaps";
-const DELETE_REAPPEARED: &str = "kopiur.home-operations.com/delete-reappeared";
+const SNAPSHOTS: &str = "/apis/kopiur.home-operations.com/v1alpha1/namespaces/backup/snapshots";
+const POLICY: &str = "/apis/kopiur.home-operations.com/v1alpha1/namespaces/backup/snapshotpolicies/p";
 
 pub fn listed(name: &str) -> ListedSnapshot {
     ListedSnapshot {
@@ -37,8 +38,32 @@ fn repository(fixture: &Fixture) -> Value {
     fixture.server.get(&repository_path()).unwrap()
 }
 
-fn reappeared(fixture: &Fixture) -> Value {
-    repository(fixture)["status"]["deletionProtection"]["reappeared"].clone()
+/// The messages of the warnings about reappeared snapshots.
+fn warnings(fixture: &Fixture) -> Vec<String> {
+    let events = fixture.events_with_reason("DeletedSnapshotsReappeared");
+    assert!(events.iter().all(|event| event["type"] == "Warning"));
+    events.iter().map(|event| event["note"].to_string()).collect()
+}
+
+/// The origin and deletion policy of every Snapshot.
+fn snapshots(fixture: &Fixture) -> Vec<String> {
+    let describe = |(_, s): &(String, Value)| {
+        format!("{} {}", s["status"]["origin"], s["spec"]["deletionPolicy"]).replace('"', "")
+    };
+    fixture.server.under(SNAPSHOTS).iter().map(describe).collect()
+}
+
+/// Creates a policy that is newer than the listed snapshots and has their source, so that it would adopt them.
+fn adopting_policy(fixture: &Fixture, uid: &str) {
+    fixture.server.remove(POLICY);
+    fixture.server.put(
+        POLICY,
+        json!({
+            "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "SnapshotPolicy",
+            "metadata": { "name": "p", "namespace": "backup", "uid": uid, "generation": 1 },
+            "spec": { "repository": { "name": "nas" }, "copyMethod": "Direct", "sources": [{ "pvc": { "name": "data" } }] },
+        }),
+    );
 }
 
 /// Applies a complete listing that started after all confirmed deletions.
@@ -123,7 +148,7 @@ async fn batch_journals_deletions_and_schedules_verification() {
         .parse()
         .unwrap();
     assert!(at.duration_since(Timestamp::now()) > SignedDuration::from_hours(22));
-    assert!(reappeared(&fixture).is_null());
+    assert!(warnings(&fixture).is_empty());
 }
 
 #[tokio::test]
@@ -135,188 +160,87 @@ async fn snapshot_in_another_tenants_repository_cannot_hide_a_reappeared_id() {
         s["status"]["resolved"] = json!({ "repository": { "name": "own" }, "uniqueId": "own" });
     });
     verify(&fixture, &names).await;
-    assert_eq!(reappeared(&fixture)["count"], 1);
+    assert_eq!(warnings(&fixture).len(), 1);
 }
 
 #[tokio::test]
-async fn reappeared_snapshots_below_threshold_are_deleted_again() {
-    let (fixture, names) = deleted(10, 3).await;
-    verify(&fixture, &names[..2]).await;
-    assert_eq!(reappeared(&fixture)["count"], 2);
-    assert!(
+async fn reappeared_snapshots_are_discovered_and_never_deleted() {
+    // Below the threshold, at the threshold, and with the breaker disabled.
+    for threshold in [10, 2, 0] {
+        let (fixture, names) = deleted(threshold, 3).await;
+        adopting_policy(&fixture, "current");
+        fixture.server.edit(&repository_path(), |r| {
+            r["metadata"]["annotations"]["kopiur.home-operations.com/allow-mass-deletion"] =
+                json!("2099-01-01T00:00:00Z");
+        });
+        let listing = [listed(&names[0]), listed(&names[1])];
+        for _ in 0..2 {
+            // A failover follows the accident immediately.
+            scan_after(&fixture, &listing, SignedDuration::from_secs(1)).await;
+            fixture.reconcile().await;
+            fixture.reconcile().await;
+            assert_eq!(snapshots(&fixture), ["discovered Retain"; 2]);
+        }
+        assert_eq!(fixture.server.writes(&Method::POST, JOBS).len(), 1);
+        let warnings = warnings(&fixture);
+        assert!(
+            warnings.len() == 1 && warnings[0].contains("again: 2."),
+            "{warnings:?}"
+        );
+        assert!(fixture.ctx.metrics.runtime.text().contains(
+            "kopiur_deleted_snapshots_reappeared_total{namespace=\"backup\",repo_kind=\"Repository\",repo_name=\"nas\"} 2"
+        ));
+    }
+}
+
+#[tokio::test]
+async fn reappeared_snapshot_stays_protected_after_the_deletion_log_expires() {
+    let (fixture, names) = deleted(10, 1).await;
+    adopting_policy(&fixture, "current");
+    verify(&fixture, &names).await;
+    let tomorrow = Timestamp::now() + SignedDuration::from_hours(25);
+    collect_garbage(&fixture.ctx, tomorrow).await.unwrap();
+    verify(&fixture, &names).await;
+    assert_eq!(snapshots(&fixture), ["discovered Retain"]);
+    adopting_policy(&fixture, "re-created");
+    verify(&fixture, &names).await;
+    assert_eq!(snapshots(&fixture), ["adopted Retain"]);
+}
+
+#[tokio::test]
+async fn reappeared_snapshot_is_discovered_but_not_adopted_if_the_journal_is_not_writable() {
+    for code in [StatusCode::FORBIDDEN, StatusCode::INTERNAL_SERVER_ERROR] {
+        let (fixture, names) = deleted(10, 1).await;
+        adopting_policy(&fixture, "current");
         fixture
             .server
-            .under("/apis/kopiur.home-operations.com/v1alpha1/namespaces/backup/snapshots")
-            .is_empty(),
-        "reappeared snapshots must not become discovered Snapshots"
-    );
-    assert!(
-        fixture.ctx.metrics.runtime.text().contains(
-            "kopiur_deleted_snapshots_reappeared_total{namespace=\"backup\",repo_kind=\"Repository\",repo_name=\"nas\"} 2"
-        )
-    );
-    fixture.reconcile().await;
-    let (path, job) = fixture.job().expect("separate delete Job");
-    assert_eq!(job["metadata"]["annotations"][DELETE_REAPPEARED], "true");
-    assert_eq!(
-        job["metadata"]["annotations"]["kopiur.home-operations.com/delete-members"],
-        "u-s00,u-s01"
-    );
-    let document = job["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/work"]
-        .as_str()
-        .unwrap();
-    assert!(
-        document.contains("\"id-s00\"")
-            && document.contains("\"id-s01\"")
-            && !document.contains("\"id-s02\"")
-    );
-    let (status, reason, message) = fixture.condition(&repository(&fixture), "DeletedSnapshotsReappeared");
-    assert_eq!((status.as_str(), reason.as_str()), ("True", "BelowThreshold"));
-    assert!(message.contains("2 previously deleted snapshots"), "{message}");
-    // The Job is not canceled for lack of Snapshot objects, and no other batch starts.
-    fixture.snapshot("late", json!({}));
-    fixture.reconcile().await;
-    assert!(fixture.job().is_some());
-    // One snapshot still exists.
-    fixture.finish(&path, Some("DS"), Some("OperationFailed"));
-    fixture.reconcile().await;
-    assert_eq!(reappeared(&fixture)["count"], 1);
-    assert_eq!(reappeared(&fixture)["attempts"], 1);
-    assert!(!reappeared(&fixture)["nextAttemptAt"].is_null());
-    fixture.reconcile().await;
-    let (path, job) = fixture.job().unwrap();
-    assert!(
-        job["metadata"]["annotations"][DELETE_REAPPEARED].is_null(),
-        "regular deletions proceed during the backoff"
-    );
-    fixture.finish(&path, Some("D"), None);
-    fixture.reconcile().await;
-    fixture.server.edit(&repository_path(), |r| {
-        r["status"]["deletionProtection"]["reappeared"]["nextAttemptAt"] = Value::Null;
-    });
-    fixture.reconcile().await;
-    let (path, _) = fixture.job().unwrap();
-    fixture.finish(&path, Some("D"), None);
-    fixture.reconcile().await;
-    assert!(reappeared(&fixture).is_null());
-    let (status, reason, _) = fixture.condition(&repository(&fixture), "DeletedSnapshotsReappeared");
-    assert_eq!((status.as_str(), reason.as_str()), ("False", "DeletedAgain"));
-    // The repeated deletion is verified too.
-    verify(&fixture, &names[..1]).await;
-    assert_eq!(reappeared(&fixture)["count"], 1);
+            .on_write(move |write, _| write.path.contains("/configmaps").then_some(code));
+        verify(&fixture, &names).await;
+        assert_eq!(snapshots(&fixture), ["discovered Retain"]);
+        assert_eq!(
+            fixture.condition(&repository(&fixture), "KeptMemoryIncomplete").0,
+            "True"
+        );
+    }
 }
 
 #[tokio::test]
-async fn reappeared_snapshots_at_threshold_are_held_for_approval() {
-    let (fixture, names) = deleted(10, 12).await;
-    verify(&fixture, &names).await;
-    fixture.reconcile().await;
-    fixture.reconcile().await;
-    assert!(
-        fixture.job().is_none(),
-        "the bucket may have been rolled back on purpose"
-    );
-    let (status, reason, message) = fixture.condition(&repository(&fixture), "DeletedSnapshotsReappeared");
-    assert_eq!((status.as_str(), reason.as_str()), ("True", "ThresholdExceeded"));
-    assert!(
-        message.contains("12 previously deleted snapshots")
-            && message.contains("kubectl -n backup annotate repository/nas"),
-        "{message}"
-    );
-    let events: Vec<_> = fixture
-        .server
-        .writes(&Method::POST, "/events")
-        .into_iter()
-        .filter(|w| w.body["reason"] == "DeletedSnapshotsReappeared")
-        .collect();
-    assert_eq!(events.len(), 1, "once");
-    // The hold stays latched when the count drops below the threshold.
-    verify(&fixture, &names[..3]).await;
-    fixture.reconcile().await;
-    assert!(fixture.job().is_none());
-    assert_eq!(reappeared(&fixture)["held"], true);
-    // An acknowledgement that predates the scan does not cover them.
-    let old = "2020-01-01T00:00:00Z";
-    fixture.server.edit(&repository_path(), |r| {
-        r["metadata"]["annotations"]["kopiur.home-operations.com/allow-mass-deletion"] = json!(old);
-    });
-    fixture.reconcile().await;
-    fixture.reconcile().await;
-    assert!(fixture.job().is_none());
-    let (_, _, message) = fixture.condition(&repository(&fixture), "DeletedSnapshotsReappeared");
-    let value = message.split("allow-mass-deletion=\"").nth(1).unwrap();
-    let value = value.split('"').next().unwrap().to_owned();
-    fixture.server.edit(&repository_path(), |r| {
-        r["metadata"]["annotations"]["kopiur.home-operations.com/allow-mass-deletion"] = json!(value);
-    });
-    fixture.reconcile().await;
-    fixture.reconcile().await;
-    assert!(
-        fixture.job().is_some(),
-        "the acknowledgement takes effect once recorded"
-    );
+async fn scan_that_overlaps_a_delete_job_reports_nothing() {
+    let (fixture, names) = deleted(10, 1).await;
+    scan_after(&fixture, &[listed(&names[0])], SignedDuration::from_mins(-1)).await;
+    assert!(snapshots(&fixture).is_empty() && warnings(&fixture).is_empty());
 }
 
 #[tokio::test]
-async fn referenced_id_is_not_deleted_again() {
-    let (fixture, names) = deleted(10, 2).await;
-    // The object is restored under another name, along with its data.
+async fn snapshot_that_is_restored_with_its_object_is_not_reported() {
+    let (fixture, names) = deleted(10, 1).await;
     fixture.snapshot("restored", json!({}));
     fixture.server.edit(&snapshot_path("restored"), |s| {
         s["metadata"]["deletionTimestamp"] = Value::Null;
         s["status"]["snapshot"]["kopiaSnapshotID"] = json!("id-s00");
     });
-    verify(&fixture, &names[..1]).await;
-    assert!(
-        reappeared(&fixture).is_null(),
-        "the ID is referenced at scan time"
-    );
     verify(&fixture, &names).await;
-    assert_eq!(reappeared(&fixture)["count"], 1);
-    verify(&fixture, &names[..1]).await;
-    assert!(reappeared(&fixture).is_null(), "the snapshot is no longer listed");
-    verify(&fixture, &names).await;
-    assert_eq!(reappeared(&fixture)["count"], 1);
-    // Another object is restored but has not reached the cache.
-    let mut twin = fixture.server.get(&snapshot_path("restored")).unwrap();
-    twin["metadata"]["name"] = json!("twin");
-    twin["metadata"]["uid"] = json!("u-twin");
-    twin["status"]["snapshot"]["kopiaSnapshotID"] = json!("id-s01");
-    fixture.server.objects().put(&snapshot_path("twin"), twin);
-    fixture.reconcile().await;
-    fixture.reconcile().await;
-    assert!(
-        fixture
-            .server
-            .writes(&Method::POST, JOBS)
-            .iter()
-            .all(|w| w.body["metadata"]["annotations"][DELETE_REAPPEARED].is_null())
-    );
-    assert!(reappeared(&fixture).is_null());
-}
-
-#[tokio::test]
-async fn lost_journal_retains_data_and_requests_scan() {
-    let (fixture, names) = deleted(2, 2).await;
-    verify(&fixture, &names).await;
-    fixture.reconcile().await;
-    assert!(fixture.job().is_none());
-    for (path, _) in fixture.server.under(MAPS) {
-        fixture.server.remove(&path);
-    }
-    fixture.reconcile().await;
-    assert!(reappeared(&fixture).is_null());
-    let now = repository(&fixture);
-    assert_eq!(
-        fixture.condition(&now, "DeletedSnapshotsReappeared").1,
-        "Forgotten"
-    );
-    assert!(!now["status"]["catalog"]["scanDue"].is_null());
-    verify(&fixture, &names).await;
-    let discovered = fixture
-        .server
-        .under("/apis/kopiur.home-operations.com/v1alpha1/namespaces/backup/snapshots");
-    assert_eq!(discovered.len(), 2, "the snapshots should be rediscovered");
+    assert!(snapshots(&fixture).len() == 1 && warnings(&fixture).is_empty());
 }
 
 // Cleanup after a crash.
@@ -423,11 +347,11 @@ async fn active_queue_keeps_its_lock() {
 
 #[tokio::test]
 async fn rejected_journal_write_is_reported_and_reconcile_completes() {
-    let (fixture, names) = deleted(3, 2).await;
-    verify(&fixture, &names).await;
+    let fixture = Fixture::new(3);
+    fixture.snapshot("a", json!({}));
     // The latch is cleared in the last step of a reconcile, so it shows that the reconcile completed.
     fixture.server.edit(&repository_path(), |r| {
-        r["status"]["deletionProtection"]["heldThrough"] = json!("2026-01-01T00:00:00Z");
+        r["status"]["deletionProtection"]["heldThrough"] = json!("2020-01-01T00:00:00Z");
     });
     fixture.server.on_write(|write, _| {
         (write.method == Method::POST && write.path.contains("/configmaps")).then_some(StatusCode::FORBIDDEN)

@@ -2,7 +2,6 @@
 
 use crate::deletion::support::*;
 use holdfast_core::deletion::messages::*;
-use holdfast_core::deletion::verification::{Reappeared, ReappearedAction};
 use holdfast_core::deletion::*;
 
 pub const KEYS: AnnotationKeys<'static> = AnnotationKeys {
@@ -325,24 +324,4 @@ fn plan_has_threshold_only_when_synced() {
     let mut cold = queue(members(1, 0));
     cold.cache = CacheSync::Cold;
     assert_eq!(decide(&cold).threshold(), None);
-}
-
-#[test]
-fn reappeared_message_has_count_time_and_next_step() {
-    let found = Reappeared {
-        count: 12,
-        found_at: t(60),
-        held: false,
-        next_attempt_at: None,
-    };
-    let message_for = |again| reappeared(KEYS, &nas(), &found, again);
-    let summary = "12 previously deleted snapshots have reappeared in repository backup/nas, detected at \
-     2027-01-15T08:01:00Z";
-    let again = message_for(ReappearedAction::Later(t(90)));
-    assert_eq!(again, format!("{summary}. They will be deleted again."));
-    let kept = message_for(ReappearedAction::Held);
-    assert!(
-        kept.starts_with(summary) && kept.contains(&acknowledge_command(KEYS, &nas(), t(60))),
-        "{kept}"
-    );
 }

@@ -1,10 +1,7 @@
-//! Tests the scans that verify deleted snapshots stay deleted, and the handling of reappeared snapshots.
+//! Tests the scans that verify deleted snapshots stay deleted.
 
 use crate::deletion::support::t;
-use holdfast_core::deletion::DeleteReason;
-use holdfast_core::deletion::verification::{
-    ConcurrentWriter, Reappeared, ReappearedAction, judge, next, scheduled, settled_at,
-};
+use holdfast_core::deletion::verification::{ConcurrentWriter, next, scheduled, settled_at};
 use jiff::Timestamp;
 
 const MINUTE: i64 = 60;
@@ -111,61 +108,6 @@ fn every_batch_gets_a_final_scan() {
     let last_scan = Some(t(22 * HOUR + 11 * MINUTE));
     // That scan was final for the batches of hours 0 to 2.
     assert_eq!(next(&confirmed, last_scan), Some(t(26 * HOUR)));
-}
-
-fn found(count: usize) -> Reappeared {
-    Reappeared {
-        count,
-        found_at: t(100),
-        held: false,
-        next_attempt_at: None,
-    }
-}
-
-#[test]
-fn reappeared_snapshots_are_held_at_threshold() {
-    let now = t(200);
-    assert_eq!(
-        judge(&found(9), 10, None, now),
-        ReappearedAction::Delete(DeleteReason::BelowThreshold)
-    );
-    assert_eq!(judge(&found(10), 10, None, now), ReappearedAction::Held);
-    assert_eq!(
-        judge(&found(10), 0, None, now),
-        ReappearedAction::Delete(DeleteReason::BreakerDisabled)
-    );
-    let fewer = Reappeared {
-        held: true,
-        ..found(3)
-    };
-    assert_eq!(
-        judge(&fewer, 10, None, now),
-        ReappearedAction::Held,
-        "a hold latches"
-    );
-}
-
-#[test]
-fn acknowledgement_covers_snapshots_found_earlier() {
-    let now = t(200);
-    assert_eq!(judge(&found(50), 10, Some(t(99)), now), ReappearedAction::Held);
-    assert_eq!(
-        judge(&found(50), 10, Some(t(100)), now),
-        ReappearedAction::Delete(DeleteReason::Acknowledged)
-    );
-}
-
-#[test]
-fn failed_redeletion_backs_off() {
-    let failed = Reappeared {
-        next_attempt_at: Some(t(260)),
-        ..found(1)
-    };
-    assert_eq!(judge(&failed, 10, None, t(200)), ReappearedAction::Later(t(260)));
-    assert_eq!(
-        judge(&failed, 10, None, t(260)),
-        ReappearedAction::Delete(DeleteReason::BelowThreshold)
-    );
 }
 
 #[test]

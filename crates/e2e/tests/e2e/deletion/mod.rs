@@ -3,6 +3,7 @@
 mod acknowledgement;
 mod breaker;
 mod exclusive_access;
+mod failover;
 mod missing_dependency;
 mod namespace_cascade;
 mod namespace_deleted;

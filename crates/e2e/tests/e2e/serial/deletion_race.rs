@@ -5,12 +5,12 @@
 //! Runs one round on restic and two on kopia (ten in the full tier), or `HOLDFAST_E2E_RACE_ROUNDS`.
 
 use anyhow::{Context, Result, ensure};
-use holdfast_api::{Repository, Snapshot, conditions, names};
+use holdfast_api::{Snapshot, conditions, names};
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::movers::Movers;
 use holdfast_e2e::progress::Wave;
-use holdfast_e2e::scenario::{POLICY, REPOSITORY, VAULT_PVC, describe_condition};
+use holdfast_e2e::scenario::{POLICY, VAULT_PVC, describe_condition};
 use holdfast_e2e::seed::Member;
 use holdfast_e2e::{Lab, Poll, Scenario, TIMEOUT, count, objects, tier, until, until_every};
 use kube::ResourceExt;
@@ -53,14 +53,8 @@ async fn concurrent_backups_lose_no_deletion() -> Result<()> {
         round(&scenario, &watch, &movers, n, &mut kept).await?;
     }
     // No deleted snapshot reappeared.
-    let api: Api<Repository> = lab.api(&scenario.namespace);
-    let status = api.get(REPOSITORY).await?.status.unwrap_or_default();
-    let reappeared = status.deletion_protection.and_then(|p| p.reappeared);
-    assert!(
-        reappeared.is_none(),
-        "{reappeared:?}: {}",
-        describe_condition(&status.conditions, conditions::DELETED_SNAPSHOTS_REAPPEARED)
-    );
+    let reappeared = scenario.event_messages("DeletedSnapshotsReappeared").await?;
+    assert!(reappeared.is_empty(), "{reappeared:?}");
     assert_eq!(
         watch.interruptions(),
         0,

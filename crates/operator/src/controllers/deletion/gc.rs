@@ -3,7 +3,6 @@
 //!
 //! Runs on the leader. Nothing is deleted while another operator manages the same API group.
 
-use crate::cache::Dirty;
 use crate::cache::keys::QueueKey;
 use crate::context::{Context, Error};
 use crate::repository::lease::DeletionLease;
@@ -51,17 +50,13 @@ pub async fn collect_garbage(ctx: &Context, now: Timestamp) -> Result<(), Error>
             delete(ctx, &object).await?;
         }
     }
-    // An expired record can end the hold on reappeared snapshots.
-    let mut queues = ctx.cache.everything();
-    queues.retain(|dirty| matches!(dirty, Dirty::DeletionQueue(_)));
-    ctx.queues.add(queues);
     Ok(())
 }
 
 async fn is_in_use(ctx: &Context, lease: &DeletionLease) -> Result<bool, Error> {
     let (id, jobs) = (&lease.unique_id, ctx.cache.batch_jobs());
     let in_use = lease.has_durable_state()
-        || lock::has_pending_deletions(ctx, &QueueKey::Physical(id.clone()))
+        || !ctx.cache.pending(&QueueKey::Physical(id.clone())).is_empty()
         || jobs
             .iter()
             .any(|j| j.annotation(names::DELETE_UNIQUE_ID) == Some(id));

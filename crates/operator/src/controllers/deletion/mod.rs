@@ -14,7 +14,6 @@ mod observe;
 mod outcome;
 mod preflight;
 mod prunes;
-mod reappeared;
 mod repository_status;
 mod results;
 mod retained;
@@ -33,7 +32,6 @@ use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
 use snapshot_status::StatusUpdate;
 use std::time::Duration;
-use submit::Candidate;
 
 /// Requeue delay for the cache to show a write.
 const CACHE_DELAY: Duration = Duration::from_millis(500);
@@ -129,13 +127,12 @@ impl Reconciler<'_> {
         Ok(remaining)
     }
 
-    /// Cancels or creates a delete Job. If there is none, resumes backups and handles reappeared snapshots.
+    /// Cancels or creates a delete Job. If there is none, resumes backups.
     async fn submit(&mut self, plan: &Plan) -> Result<(), Error> {
         if let Some(reason) = plan.withdraw {
             self.cancel_jobs(reason).await?;
         } else if let Some(batch) = &plan.submit {
-            self.submit_batch(&batch.repository, Candidate::Pending(batch))
-                .await?;
+            self.submit_batch(batch).await?;
         } else if self.job_is_slow() {
             self.cancel_outdated_jobs().await?;
         }
@@ -148,17 +145,12 @@ impl Reconciler<'_> {
                 self.requeue_after(RETRY_DELAY);
             }
         }
-        if idle && self.lease.is_some() && plan.threshold().is_some() {
-            self.reconcile_reappeared().await?;
-        }
         Ok(())
     }
 
     /// Records since when the next delete Job has been waiting, so that a restart does not reset the timeout.
     async fn record_wait(&mut self, plan: &Plan) -> Result<(), Error> {
-        let mut repositories = self.observed.repositories.values();
-        let may_submit = plan.submit.is_some() || repositories.any(|r| r.protection().reappeared.is_some());
-        if plan.waits_for_writers() || !may_submit {
+        if plan.waits_for_writers() || plan.submit.is_none() {
             self.set_waiting(plan.waits_for_writers()).await?;
         }
         Ok(())

@@ -31,7 +31,7 @@ impl<'a> Reconciler<'a> {
         let now = ctx.clock.now();
         let pending = ctx.cache.pending(key);
         let repositories = ctx.cache.repositories_of(key);
-        let has_deletions = !pending.is_empty() || lock::has_pending_deletions(ctx, key);
+        let has_deletions = !pending.is_empty();
         let has_state = repositories.iter().any(|view| needs_lease(view));
         let mut lease = None;
         if let QueueKey::Physical(id) = key
@@ -158,7 +158,6 @@ async fn inspect(ctx: &Context, job: Arc<JobView>) -> Result<Option<BatchJob>, E
         repository,
         started: not_started.is_none(),
         pending_reason: not_started.unwrap_or_default(),
-        again: job.annotation(names::DELETE_REAPPEARED).is_some(),
         job,
     }))
 }

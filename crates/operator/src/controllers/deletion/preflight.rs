@@ -165,24 +165,6 @@ fn source_and_start(view: &SnapshotView) -> Option<(Source, i64)> {
     Some((view.source()?, start.as_second()))
 }
 
-/// Returns the subset of `ids` that no Snapshot of this repository records, ignoring discovered Snapshots.
-pub async fn unowned(
-    ctx: &Context,
-    key: &QueueKey,
-    mut ids: HashSet<String>,
-) -> Result<HashSet<String>, Error> {
-    for_each(ctx, |item: Decoded<SnapshotView>| {
-        if let Ok(view) = item.0
-            && ctx.cache.could_belong_to(&view, key)
-            && let Some(id) = view.snapshot_id().filter(|_| !view.is_discovered())
-        {
-            ids.remove(id);
-        }
-    })
-    .await?;
-    Ok(ids)
-}
-
 /// Whether the cache has every terminating Snapshot of this repository that the API server has.
 pub async fn cache_has_all_deletions(ctx: &Context, key: &QueueKey) -> Result<bool, Error> {
     let mut complete = true;

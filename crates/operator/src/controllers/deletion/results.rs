@@ -101,14 +101,6 @@ impl Reconciler<'_> {
             self.record_success(&view, batch.job.uid(), !deleted.is_empty())
                 .await?;
         }
-        if batch.again
-            && let Some(view) = self.repository(&batch.repository)
-            && let Some(mut remaining) = batch_log::reappeared(self.ctx, &view.key).await?
-        {
-            remaining.retain(|entry| !deleted.contains(&entry.uid.as_str()));
-            let failed = deleted.len() < results.len();
-            self.set_reappeared(&view, &remaining, failed).await?;
-        }
         Ok(())
     }
 

@@ -36,22 +36,14 @@ const GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(2);
 /// The Job's deadline, to which one second per snapshot is added.
 const BASE_DEADLINE_SECONDS: i64 = 600;
 
-/// Snapshots that may be deleted according to the cache.
-pub enum Candidate<'a> {
-    /// The data of terminating Snapshots.
-    Pending(&'a Batch),
-    /// Deleted snapshots that are back in the repository. They have no objects.
-    Reappeared(Vec<LogEntry>),
-}
-
 /// A batch confirmed by uncached reads.
-pub struct Submission {
-    pub repository: Arc<RepositoryView>,
+struct Submission {
+    repository: Arc<RepositoryView>,
     /// Derived from the UIDs, so that a repeated create is harmless.
-    pub job_name: String,
-    pub items: Vec<Item>,
+    job_name: String,
+    items: Vec<Item>,
     /// Groups of IDs that retention kept and that the Job must find before it prunes.
-    pub kept: Vec<Vec<String>>,
+    kept: Vec<Vec<String>>,
 }
 
 impl Submission {
@@ -66,22 +58,18 @@ impl Submission {
     }
 }
 
-pub struct Item {
-    pub spec: BatchMember,
-    pub log: LogEntry,
-    /// Assigns the Snapshot to the Job. `None` for a reappeared snapshot.
-    pub assignment: Option<StatusUpdate>,
+struct Item {
+    spec: BatchMember,
+    log: LogEntry,
+    /// Assigns the Snapshot to the Job.
+    assignment: StatusUpdate,
 }
 
 impl Reconciler<'_> {
-    /// Locks the repository, confirms the candidate and creates its Job. Requeues if any step is blocked.
-    pub(super) async fn submit_batch(
-        &mut self,
-        key: &RepositoryKey,
-        candidate: Candidate<'_>,
-    ) -> Result<(), Error> {
+    /// Locks the repository, confirms the batch and creates its Job. Requeues if any step is blocked.
+    pub(super) async fn submit_batch(&mut self, batch: &Batch) -> Result<(), Error> {
         let ctx = self.ctx;
-        let Some(_guard) = self.lock_repository(key).await? else {
+        let Some(_guard) = self.lock_repository(&batch.repository).await? else {
             self.requeue_after(BLOCKED_DELAY);
             return Ok(());
         };
@@ -95,11 +83,7 @@ impl Reconciler<'_> {
             uncached.writers = Some(backups.summarize(backups.list().await?, lease).await?);
         }
         preflight::read_repositories(ctx, &self.observed, &mut uncached).await?;
-        let submission = match candidate {
-            Candidate::Pending(batch) => self.confirm_pending(batch, &mut uncached).await?,
-            Candidate::Reappeared(entries) => self.confirm_reappeared(key, entries, &uncached).await?,
-        };
-        let Some(submission) = submission else {
+        let Some(submission) = self.confirm_pending(batch, &mut uncached).await? else {
             return Ok(());
         };
         if self.prepare(&submission.repository, &uncached).await? {
@@ -163,11 +147,8 @@ impl Reconciler<'_> {
         uncached: &mut Uncached,
     ) -> Result<bool, Error> {
         let (ctx, key) = (self.ctx, self.key);
-        let first = submission.items.iter().find_map(|item| item.assignment.as_ref());
-        let Some(first) = first.map(|update| Arc::clone(&update.view)) else {
-            // Reappeared snapshots have no objects.
-            return Ok(true);
-        };
+        let first = submission.items.first().ok_or(Error::Conflict)?;
+        let first = Arc::clone(&first.assignment.view);
         let assigned = match assign(ctx, std::mem::take(&mut submission.items)).await {
             Err(Error::Conflict) => return self.diagnose_conflict(&first, uncached).await.map(|()| false),
             result => result?,
@@ -275,7 +256,7 @@ impl Reconciler<'_> {
                         reason: Some(reason.reason().to_owned()),
                     };
                     let was_held = member.held != HeldCondition::NotHeld;
-                    let assignment = Some(update.assigned(&repository.key, &job_name, reason, was_held));
+                    let assignment = update.assigned(&repository.key, &job_name, reason, was_held);
                     items.push(Item {
                         spec,
                         log,
@@ -440,17 +421,14 @@ struct Assigned {
 /// Assigns the Snapshots to the Job. Fails with a conflict if every Snapshot was modified since the decision.
 async fn assign(ctx: &Context, items: Vec<Item>) -> Result<Assigned, Error> {
     let write = |item: Item| async move {
-        let written = match &item.assignment {
-            Some(update) => update.write_assignment(ctx).await,
-            None => Ok((Written::Yes, None)),
-        };
+        let written = item.assignment.write_assignment(ctx).await;
         (item, written)
     };
     let (mut assigned, mut rejected) = (Assigned::default(), false);
     for (item, written) in run_all(items.into_iter().map(write).collect()).await {
         let (written, stored) = written?;
-        if let (Some(stored), Some(update)) = (stored.map(Arc::new), &item.assignment) {
-            if stored.metadata.resource_version != update.view.metadata.resource_version {
+        if let Some(stored) = stored.map(Arc::new) {
+            if stored.metadata.resource_version != item.assignment.view.metadata.resource_version {
                 assigned.changed.push(Arc::clone(&stored));
             }
             assigned.stored.push(stored);
@@ -493,8 +471,5 @@ fn mover(ctx: &Context, submission: Submission, others: Vec<String>) -> Mover {
         names::DELETE_UNIQUE_ID,
         repository.unique_id().unwrap_or_default(),
     );
-    if items.iter().all(|item| item.assignment.is_none()) {
-        annotate(names::DELETE_REAPPEARED, "true");
-    }
     mover
 }

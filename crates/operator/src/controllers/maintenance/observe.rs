@@ -157,7 +157,6 @@ async fn queue(ctx: &Context, repository: &RepositoryView, now: Timestamp) -> Re
     Ok(DeletionQueue {
         paused: ctx.settings.deletions_paused,
         held: objects.iter().any(|view| held(view)),
-        reappeared: objects.iter().any(|view| view.protection().reappeared.is_some()),
         recheck_at: verifications.min().map(|at| at.max(now)),
         deleting: lock::is_deleting(ctx, id).await?,
         other_running: !ctx

@@ -8,8 +8,8 @@
 
 use super::model::Model;
 use super::setup::{
-    ALLOW, DELETE_REAPPEARED, FINALIZER, GROUP, MEMBERS, OP, ORIGIN, PRUNED_AT, PRUNED_BY, PRUNED_KEPT, SKIP,
-    UNIQUE_ID, is_true, repository_path, schedule_path,
+    ALLOW, FINALIZER, GROUP, MEMBERS, OP, ORIGIN, PRUNED_AT, PRUNED_BY, PRUNED_KEPT, SKIP, UNIQUE_ID,
+    is_true, repository_path, schedule_path,
 };
 use crate::server::objects::Objects;
 use crate::server::path::ApiPath;
@@ -255,41 +255,11 @@ impl Invariants {
             }
             let queue = text(annotated(job, UNIQUE_ID)).to_owned();
             self.jobs.insert(uid, queue.clone());
-            if !annotated(job, DELETE_REAPPEARED).is_null() {
-                self.check_reappeared(objects, path, job);
-                continue;
-            }
             let members: Vec<&str> = text(annotated(job, MEMBERS)).split(',').collect();
             for member in &members {
                 if let Err(why) = self.check_member(objects, &queue, member) {
                     self.report(format!("{path} was created with {member}: {why}"));
                 }
-            }
-        }
-    }
-
-    /// Reappeared snapshots may be deleted only below the threshold or after an acknowledgement, and never if
-    /// a Snapshot references them.
-    fn check_reappeared(&mut self, objects: &Objects, path: &str, job: &Value) {
-        let repository = &objects.by_path[&repository_path("nas")];
-        let protection = &repository["status"]["deletionProtection"];
-        let record = &protection["acknowledgement"];
-        let found = time(&protection["reappeared"]["foundAt"]);
-        let covered = *annotated(repository, ALLOW) == record["value"]
-            && time(&record["effective"]).is_some_and(|e| found.is_some_and(|f| f <= e));
-        let threshold = repository["spec"]["deletionProtection"]["threshold"].as_u64();
-        let fewer = protection["reappeared"]["count"].as_u64() < threshold
-            && protection["reappeared"]["held"] != true;
-        if !fewer && !covered {
-            self.report(format!("{path} deletes reappeared snapshots that are held"));
-        }
-        let document =
-            text(&job["spec"]["template"]["metadata"]["annotations"][holdfast_protocol::WORK_ANNOTATION]);
-        for (_, snapshot) in of(objects, "snapshots") {
-            if !id(snapshot).is_empty() && document.contains(&format!("\"{}\"", id(snapshot))) {
-                self.report(format!(
-                    "{path} deletes a reappeared snapshot that is still referenced"
-                ));
             }
         }
     }

@@ -46,18 +46,6 @@ pub fn all() -> Vec<Scenario> {
             }),
             300,
         ),
-        scenario("reappeared snapshots are deleted again", |s| reappeared(s, 2)),
-        with_steps(
-            "reappeared snapshots are held, then acknowledged",
-            |s| reappeared(s, 3),
-            || {
-                vec![step(
-                    super::scenarios::has_condition(repository_path("nas"), "DeletedSnapshotsReappeared"),
-                    repository_path("nas"),
-                    super::scenarios::acknowledge(super::setup::at(10)),
-                )]
-            },
-        ),
         Scenario {
             exclusive_deletes: true,
             ..with_steps("a batch waits for a writer", with_writer, || {
@@ -189,11 +177,6 @@ fn three(setup: &mut Setup<'_>) {
 fn code(setup: &mut Setup<'_>, code: char, times: u32) {
     three(setup);
     setup.model.codes.insert("id-s1".to_owned(), (code, times));
-}
-
-fn reappeared(setup: &mut Setup<'_>, count: usize) {
-    setup.repository("nas", "id", 3);
-    setup.reappeared(count);
 }
 
 fn with_writer(setup: &mut Setup<'_>) {

@@ -18,7 +18,6 @@ pub const FINALIZER: &str = "kopiur.home-operations.com/snapshot-cleanup";
 pub const ORIGIN: &str = "kopiur.home-operations.com/origin";
 pub const OP: &str = "kopiur.home-operations.com/op";
 pub const UNIQUE_ID: &str = "kopiur.home-operations.com/delete-unique-id";
-pub const DELETE_REAPPEARED: &str = "kopiur.home-operations.com/delete-reappeared";
 pub const MEMBERS: &str = "kopiur.home-operations.com/delete-members";
 const QUEUE_JOB: &str = "kopiur.home-operations.com/lane-job";
 
@@ -135,41 +134,6 @@ impl Setup<'_> {
             }
         }
         self.objects.put(&snapshot_in(namespace, name), object);
-    }
-
-    /// Adds `count` deleted snapshots that a verification scan found again.
-    pub fn reappeared(&mut self, count: usize) {
-        let entries: Vec<Value> = (0..count)
-            .map(|n| {
-                self.model.add("id", &format!("id-back{n}"));
-                json!({
-                    "uid": format!("u-back{n}"), "namespace": "backup", "name": format!("back{n}"),
-                    "snapshot": format!("id-back{n}"),
-                    "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
-                })
-            })
-            .collect();
-        let name = format!(
-            "holdfast-reappeared-{}",
-            holdfast_operator::cache::naming::short_hash("Repository/backup/nas")
-        );
-        self.objects.put(
-            &format!("/api/v1/namespaces/holdfast-system/configmaps/{name}"),
-            json!({
-                "apiVersion": "v1", "kind": "ConfigMap",
-                "metadata": {
-                    "name": name, "namespace": "holdfast-system",
-                    "labels": { "kopiur.home-operations.com/batch-memory": "nas" },
-                },
-                "data": {
-                    "repository": "Repository/backup/nas", "uniqueId": "id", "writtenAt": at(0),
-                    "members": Value::from(entries).to_string(),
-                },
-            }),
-        );
-        self.objects.edit(&repository_path("nas"), |r| {
-            r["status"]["deletionProtection"]["reappeared"] = json!({ "count": count, "foundAt": at(0) });
-        });
     }
 
     /// Creates an active backup Job for the given repository.
@@ -294,7 +258,6 @@ pub fn end(objects: &Objects, model: &Model) -> Value {
                 "invalid": protection["invalidAcknowledgement"],
                 "held": condition(object, "MassDeletionHeld"),
                 "failing": condition(object, "DeletionJobsFailing").map(|c| c.0),
-                "reappeared": condition(object, "DeletedSnapshotsReappeared"),
                 "most": protection["jobs"]["mostMembers"],
             }),
             // A crash can leave the name of a deleted Job on the Lease. That does not hold the lock.

@@ -106,7 +106,6 @@ struct Given {
     snapshots: Vec<Arc<SnapshotView>>,
     journal: Entries,
     in_flight: HashSet<String>,
-    deleted: HashSet<String>,
     limits: Limits,
     incomplete: bool,
 }
@@ -120,7 +119,6 @@ fn planned<'a>(listing: &'a [ListedSnapshot], given: &'a Given, repository: &'a 
         snapshots: &given.snapshots,
         in_flight: &given.in_flight,
         limits: given.limits,
-        deleted: &given.deleted,
         adoption: Inputs {
             repository,
             adopters: &given.adopters,
@@ -228,7 +226,6 @@ fn foreign_recorded_and_recently_deleted_snapshots_are_not_adopted() {
     let listing = [
         foreign,
         untagged,
-        listed("came-back", 3),
         listed("touched", 3),
         listed("recorded", 3),
         listed("going", 3),
@@ -248,7 +245,6 @@ fn foreign_recorded_and_recently_deleted_snapshots_are_not_adopted() {
         adopters: vec![adopter(|_| {})],
         snapshots: vec![object("recorded", false), object("going", true)],
         in_flight: HashSet::from(["touched".to_owned()]),
-        deleted: HashSet::from(["came-back".to_owned()]),
         ..Given::default()
     };
     let repository = repository();

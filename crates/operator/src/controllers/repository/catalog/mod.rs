@@ -17,6 +17,7 @@ mod other_clusters;
 mod pin_sync;
 mod plan;
 mod policy_status;
+mod reappeared;
 #[cfg(test)]
 mod tests;
 mod vanished;
@@ -36,7 +37,6 @@ use holdfast_core::identity::SourceIdentity;
 use holdfast_protocol::chunks::ListedSnapshot;
 use jiff::Timestamp;
 use plan::{Limits, Scan};
-use std::collections::HashSet;
 
 /// After this many failed writes, the remaining ones are left for the next scan.
 const MAX_FAILURES: usize = 50;
@@ -59,12 +59,7 @@ pub async fn apply_listing(
             || !ctx.cache.is_outsider(&queue, &s.key().namespace)
     });
     // After reading the cache: an object that is gone from the cache is already in the journal.
-    let journal = Journal::load(ctx, view).await?;
-    let mut unowned: HashSet<&str> = listing.iter().map(|l| l.snapshot_id.as_str()).collect();
-    for id in snapshots.iter().filter_map(|s| s.snapshot_id()) {
-        unowned.remove(id);
-    }
-    let verification = verification::verify(ctx, view, &log, unowned, started).await?;
+    let mut journal = Journal::load(ctx, view).await?;
     let mut adopters = adopt::adopters(&ctx.cache, view);
     adopters.retain(|a| {
         may_use(
@@ -73,6 +68,16 @@ pub async fn apply_listing(
             a.policy.metadata.namespace.as_deref().unwrap_or_default(),
         )
     });
+    let reappeared = reappeared::find(
+        listing,
+        &log.deleted_before(started),
+        &snapshots,
+        &journal.entries,
+    );
+    if !reappeared.is_empty() {
+        reappeared::retain(ctx, view, &reappeared, &adopters).await?;
+        journal = Journal::load(ctx, view).await?;
+    }
     let scan = Scan {
         repository: view,
         unique_id,
@@ -84,7 +89,6 @@ pub async fn apply_listing(
             view.spec.catalog.as_ref().and_then(|c| c.retain.as_ref()),
             started,
         ),
-        deleted: &log.deleted_ids(),
         adoption: adopt::Inputs {
             repository: view,
             adopters: &adopters,
@@ -111,12 +115,10 @@ pub async fn apply_listing(
         let now = ctx.clock.now();
         status.storage_stats = Some(storage_stats(status, listing, now));
         record_scan(status, request, Ok(summary.clone()), now);
-        status
-            .catalog
-            .get_or_insert_default()
-            .other_clusters
-            .clone_from(&other_clusters);
-        verification.report(status, now);
+        let catalog = status.catalog.get_or_insert_default();
+        catalog.other_clusters.clone_from(&other_clusters);
+        catalog.second_look_at = verification::next_scan(ctx, view, &log, Some(started), now);
+        catalog.looked_at = Some(started);
         journal.report(status, all_recorded_at, now);
     })
     .await?;

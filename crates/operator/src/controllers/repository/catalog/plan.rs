@@ -32,8 +32,6 @@ pub struct Scan<'a> {
     /// IDs that a delete Job may have deleted since the scan started.
     pub in_flight: &'a HashSet<String>,
     pub limits: Limits,
-    /// IDs confirmed deleted in the last 24 hours. The deletion controller handles them if they reappear.
-    pub deleted: &'a HashSet<String>,
     pub adoption: adopt::Inputs<'a>,
 }
 
@@ -157,8 +155,7 @@ pub fn plan<'a>(scan: &Scan<'a>, namespace_for: impl Fn(&ListedSnapshot) -> Opti
     let mut unowned: Vec<_> = scan.listing.iter().collect();
     unowned.retain(|listed| {
         let id = listed.snapshot_id.as_str();
-        let reappeared = scan.deleted.contains(id) && !scan.in_flight.contains(id);
-        seen.insert(id) && !reappeared && !index.has_object(id) && !index.may_be_recorded(listed)
+        seen.insert(id) && !index.has_object(id) && !index.may_be_recorded(listed)
     });
     let mut adoptable = unowned.clone();
     adoptable.retain(|listed| !scan.in_flight.contains(&listed.snapshot_id));

@@ -127,7 +127,6 @@ fn scan_within(
         snapshots,
         in_flight: &in_flight,
         limits,
-        deleted: &HashSet::new(),
         adoption: Inputs {
             repository: &repository,
             adopters: &[],

@@ -222,7 +222,6 @@ mod tests {
             snapshots: &snapshots,
             in_flight: &in_flight,
             limits: Limits::default(),
-            deleted: &HashSet::new(),
             adoption: Inputs {
                 repository: &repository,
                 adopters: &[],
