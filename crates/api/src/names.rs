@@ -40,13 +40,13 @@ pub const QUEUE_LATCH: &str = "kopiur.home-operations.com/lane-latch";
 /// Annotation on the Lease that stores a repository's deletion state. Lists, separated by commas, the future
 /// timestamps already seen in `allow-mass-deletion`, so that applying them again approves no further deletions.
 pub const QUEUE_USED_ACKNOWLEDGEMENTS: &str = "kopiur.home-operations.com/used-acknowledgements";
-/// Name prefix of the ConfigMaps that store a source's recent prunes and backup sizes.
-pub const HISTORY_PREFIX: &str = "holdfast-history-";
-/// Label on the ConfigMaps named [`HISTORY_PREFIX`].
-pub const HISTORY_LABEL: &str = "kopiur.home-operations.com/retention-history";
 /// Annotation on a deletion queue's Lease: when recording a retained snapshot last failed, RFC 3339.
 pub const QUEUE_KEPT_INCOMPLETE: &str = "kopiur.home-operations.com/kept-memory-incomplete";
-/// Annotation on a batch's journal ConfigMap: when it was written, RFC 3339.
+/// Label on a ConfigMap that stores operator state: the kind of record, such as `journal`.
+pub const RECORD_KIND_LABEL: &str = "kopiur.home-operations.com/record-kind";
+/// Label on a ConfigMap that stores operator state: hash of the group of records that are read together.
+pub const RECORD_GROUP_LABEL: &str = "kopiur.home-operations.com/record-group";
+/// Annotation on a ConfigMap that stores operator state: when it was last written, RFC 3339.
 pub const WRITTEN_AT: &str = "kopiur.home-operations.com/written-at";
 /// Annotation on a deletion queue's Lease: when a batch started waiting for running backups, RFC 3339.
 pub const QUEUE_WAITING_SINCE: &str = "kopiur.home-operations.com/lane-waiting-since";
@@ -219,14 +219,6 @@ pub const FOREIGN_LEASE: &str = "kopiur-leader";
 pub const LEADER_LEASE: &str = "holdfast-leader";
 /// Name prefix of the deletion queue Leases (`docs/design.md` 3.6).
 pub const QUEUE_LEASE_PREFIX: &str = "holdfast-lane-";
-/// Name prefix of the journal ConfigMaps that record deleted snapshots for a day.
-pub const BATCH_JOURNAL_PREFIX: &str = "holdfast-batch-";
-/// Name prefix of the journal ConfigMaps that record retained snapshots (`docs/design.md` 3.7).
-pub const RETAINED_JOURNAL_PREFIX: &str = "holdfast-kept-";
-/// Label on the retained-snapshot ConfigMaps that identifies the physical repository.
-pub const RETAINED_JOURNAL_LABEL: &str = "kopiur.home-operations.com/kept-memory";
-/// Label on the ConfigMaps of batches; the value is that of [`DELETE_REPO_LABEL`].
-pub const BATCH_JOURNAL_LABEL: &str = "kopiur.home-operations.com/batch-memory";
 /// ServiceAccount of mover pods, one per namespace. It has no RBAC permissions.
 pub const MOVER_SERVICE_ACCOUNT: &str = "holdfast-mover";
 /// Default for `passwordSecretRef.key`.

@@ -14,6 +14,7 @@ use holdfast_runtime::leader::{self, Leadership};
 use holdfast_runtime::queue::Queue;
 use holdfast_runtime::results::Results;
 use holdfast_runtime::review::{KubeReviewer, Reviews};
+use holdfast_runtime::store::{Record, Store};
 use holdfast_runtime::write::{Namespaced, Writer};
 
 use std::collections::BTreeSet;
@@ -95,6 +96,12 @@ impl Context {
     #[must_use]
     pub fn api<K: Namespaced>(&self, namespace: &str) -> kube::Api<K> {
         kube::Api::namespaced(self.client.clone(), namespace)
+    }
+
+    /// Opens the ConfigMaps that hold the records of one kind.
+    #[must_use]
+    pub fn store<T: Record>(&self) -> Store<T> {
+        Store::new(&self.client, &self.writer, &self.settings.namespace, &self.clock)
     }
 }
 

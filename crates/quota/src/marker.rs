@@ -8,27 +8,25 @@
 use super::QuotaContext;
 use holdfast_api::names;
 use holdfast_runtime::Error;
-use holdfast_runtime::write::WriteError;
-use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
-use kube::api::{Api, Patch};
+use holdfast_runtime::store::{Key, Record, Store};
+use k8s_openapi::api::core::v1::ObjectReference;
 use kube::runtime::events::EventType;
-use serde_json::json;
-
-const RECORDS: &str = "records";
-/// The key for the record count excluding running backups.
-const ARTIFACTS: &str = "artifacts";
-const UNWRITTEN: &str = "unwritten";
-const REBUILT_AT: &str = "ledgerRebuiltAt";
+use serde::{Deserialize, Serialize};
 
 /// Number of records.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RecordCounts {
     /// Total number of records.
     pub records: u64,
-    /// Records excluding running backups; `None` in markers written by an older version.
-    pub artifacts: Option<u64>,
+    /// Records excluding running backups.
+    pub artifacts: u64,
     /// Records of a first start that exist only in memory. The other counts exclude them.
     pub unwritten: u64,
+}
+
+impl Record for RecordCounts {
+    const KIND: &'static str = "ledger";
+    const VERSION: u32 = 1;
 }
 
 impl RecordCounts {
@@ -38,7 +36,7 @@ impl RecordCounts {
         let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         ctx.ledger.read_with_unwritten(|ledger, unwritten| Self {
             records: number(ledger.len().saturating_sub(unwritten)),
-            artifacts: Some(number(ledger.artifacts().saturating_sub(unwritten))),
+            artifacts: number(ledger.artifacts().saturating_sub(unwritten)),
             unwritten: number(unwritten),
         })
     }
@@ -93,10 +91,7 @@ fn evaluate(marker: Option<RecordCounts>, now: RecordCounts) -> Integrity {
             records: before.records,
         };
     }
-    let missing = before
-        .artifacts
-        .unwrap_or(0)
-        .saturating_sub(now.artifacts.unwrap_or(u64::MAX));
+    let missing = before.artifacts.saturating_sub(now.artifacts);
     if missing > 0 {
         Integrity::PartlyLost { missing }
     } else if before.unwritten > 0 && now.unwritten == 0 {
@@ -106,21 +101,14 @@ fn evaluate(marker: Option<RecordCounts>, now: RecordCounts) -> Integrity {
     }
 }
 
-fn api(ctx: &QuotaContext) -> Api<ConfigMap> {
-    Api::namespaced(ctx.client.clone(), &ctx.settings.namespace)
+fn store(ctx: &QuotaContext) -> Store<RecordCounts> {
+    Store::new(&ctx.client, &ctx.writer, &ctx.settings.namespace, &ctx.clock)
 }
 
 /// Compares the marker with the ledger and reports losses. Must succeed before any record is written.
 pub async fn compare(ctx: &QuotaContext) -> Result<Integrity, Error> {
-    let marker = api(ctx).get_opt(names::LEDGER_MARKER).await?;
-    let counts = marker.as_ref().map(|marker| {
-        let stored = |key: &str| marker.data.as_ref()?.get(key)?.parse().ok();
-        RecordCounts {
-            records: stored(RECORDS).unwrap_or_default(),
-            artifacts: stored(ARTIFACTS),
-            unwritten: stored(UNWRITTEN).unwrap_or_default(),
-        }
-    });
+    let marker = store(ctx).get(&Key::default()).await?;
+    let counts = marker.as_ref().map(|marker| marker.value);
     let now = RecordCounts::of(ctx);
     let integrity = evaluate(counts, now);
     let uid = marker.and_then(|marker| marker.metadata.uid);
@@ -152,8 +140,11 @@ pub async fn compare(ctx: &QuotaContext) -> Result<Integrity, Error> {
             );
             ctx.metrics.quota.rebuilt();
             report_loss(ctx, uid, "LedgerRebuilt", &note).await;
-            let at = ctx.clock.now().to_string();
-            write(ctx, json!({ RECORDS: "0", ARTIFACTS: "0", REBUILT_AT: at })).await?;
+            let reset = RecordCounts {
+                unwritten: counts.map_or(0, |counts| counts.unwritten),
+                ..RecordCounts::default()
+            };
+            store_counts(ctx, reset).await?;
         }
     }
     Ok(integrity)
@@ -177,34 +168,9 @@ async fn report_loss(ctx: &QuotaContext, uid: Option<String>, reason: &str, note
 
 /// Stores the record counts in the marker.
 pub async fn store_counts(ctx: &QuotaContext, counts: RecordCounts) -> Result<(), Error> {
-    let artifacts = counts.artifacts.unwrap_or_default().to_string();
-    write(
-        ctx,
-        json!({ RECORDS: counts.records.to_string(), ARTIFACTS: artifacts, UNWRITTEN: counts.unwritten.to_string() }),
-    )
-    .await
-}
-
-async fn write(ctx: &QuotaContext, data: serde_json::Value) -> Result<(), Error> {
-    let patch = json!({
-        "metadata": { "labels": { names::MANAGED_BY_LABEL: names::MANAGED_BY } },
-        "data": data,
-    });
-    let written = ctx
-        .writer
-        .patch_unversioned(&api(ctx), names::LEDGER_MARKER, &Patch::Merge(patch.clone()))
-        .await;
-    match written {
-        Ok(_) => Ok(()),
-        Err(WriteError::Gone) => {
-            let mut object = patch;
-            object["metadata"]["name"] = json!(names::LEDGER_MARKER);
-            let object: ConfigMap = serde_json::from_value(object).unwrap_or_default();
-            ctx.writer.create(&api(ctx), &object).await?;
-            Ok(())
-        }
-        Err(error) => Err(error.into()),
-    }
+    let (store, key) = (store(ctx), Key::default());
+    let previous = store.get(&key).await?;
+    store.put(&key, previous.as_ref(), &counts).await
 }
 
 #[cfg(test)]
@@ -214,9 +180,14 @@ mod tests {
     fn counts(records: u64, artifacts: u64) -> RecordCounts {
         RecordCounts {
             records,
-            artifacts: Some(artifacts),
+            artifacts,
             unwritten: 0,
         }
+    }
+
+    #[test]
+    fn marker_has_its_documented_name() {
+        assert_eq!(Key::default().config_map::<RecordCounts>(), names::LEDGER_MARKER);
     }
 
     #[test]
@@ -245,16 +216,6 @@ mod tests {
         assert_eq!(
             evaluate(Some(counts(9, 3)), counts(9, 2)),
             Integrity::PartlyLost { missing: 1 }
-        );
-        let older = RecordCounts {
-            records: 7,
-            artifacts: None,
-            unwritten: 0,
-        };
-        assert_eq!(
-            evaluate(Some(older), counts(3, 3)),
-            Integrity::Intact,
-            "an older marker has no artifact count"
         );
     }
 

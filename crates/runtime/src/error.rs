@@ -16,6 +16,16 @@ pub enum Error {
     /// An API request failed.
     #[error("API request failed: {0}")]
     Api(#[source] Box<kube::Error>),
+    /// A ConfigMap that stores operator state cannot be read. The work that depends on the state must stop.
+    #[error(
+        "cannot read ConfigMap {config_map}: {cause}. Restore the ConfigMap, or delete it to continue without its state"
+    )]
+    Corrupt {
+        /// `<namespace>/<name>`.
+        config_map: String,
+        /// What is wrong with the data.
+        cause: String,
+    },
     /// A Job or another object could not be built.
     #[error(transparent)]
     Build(Box<dyn std::error::Error + Send + Sync>),
@@ -27,8 +37,14 @@ impl Error {
     pub fn class(&self) -> ErrorClass {
         match self {
             Self::NotLeader | Self::Conflict | Self::Api(_) => ErrorClass::Transient,
-            Self::Build(_) => ErrorClass::Terminal,
+            Self::Corrupt { .. } | Self::Build(_) => ErrorClass::Terminal,
         }
+    }
+
+    /// Whether a write to a [store](super::store) keeps failing until an administrator acts.
+    #[must_use]
+    pub fn is_permanent(&self) -> bool {
+        self.is_rejection() || matches!(self, Self::Corrupt { .. })
     }
 
     /// Whether the API server rejected this particular object, for example in an admission webhook. Work on
@@ -41,7 +57,7 @@ impl Error {
                 kube::Error::Api(status) if (400..500).contains(&status.code)
                     && !matches!(status.code, 401 | 404 | 408 | 409 | 429)
             ),
-            Self::NotLeader | Self::Conflict | Self::Build(_) => false,
+            Self::NotLeader | Self::Conflict | Self::Corrupt { .. } | Self::Build(_) => false,
         }
     }
 }

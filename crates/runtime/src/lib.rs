@@ -20,6 +20,7 @@ pub mod results;
 pub mod review;
 pub mod server;
 pub mod shutdown;
+pub mod store;
 pub mod supervisor;
 pub mod tasks;
 pub mod tls;

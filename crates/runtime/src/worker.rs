@@ -86,7 +86,7 @@ fn classify(result: Result<Result<Next, Error>, Panicked>) -> (Next, Option<Erro
         Ok(Ok(next)) => (next, None),
         // Expected with concurrent writes and leader changes.
         Ok(Err(Error::Conflict | Error::NotLeader)) => (Next::After(Duration::from_millis(200)), None),
-        Ok(Err(error @ (Error::Api(_) | Error::Build(_)))) => {
+        Ok(Err(error @ (Error::Api(_) | Error::Corrupt { .. } | Error::Build(_)))) => {
             tracing::warn!(%error, "reconcile failed; retrying");
             (Next::Failed, Some(error.class()))
         }

@@ -170,7 +170,7 @@ async fn collect_garbage(ctx: Arc<Context>, end: CancellationToken) {
         }
         match deletion::gc::collect_garbage(&ctx, ctx.clock.now()).await {
             Ok(()) | Err(Error::Conflict | Error::NotLeader) => {}
-            Err(error @ (Error::Api(_) | Error::Build(_))) => {
+            Err(error @ (Error::Api(_) | Error::Corrupt { .. } | Error::Build(_))) => {
                 tracing::warn!(%error, "cannot clean up leftover objects; retrying in an hour");
             }
         }

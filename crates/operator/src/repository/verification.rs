@@ -1,7 +1,7 @@
 //! Schedules the scans that verify that deleted snapshots stay deleted. A kopia backup that overlaps a delete Job can
 //! bring them back (`docs/design.md` 3.6).
 
-use super::batch_log::{BatchLog, Record};
+use super::batch_log::{Batch, BatchLog};
 use super::{lock, status};
 use crate::cache::naming::name_repository;
 use crate::cache::views::RepositoryView;
@@ -32,7 +32,11 @@ pub async fn postpone(
     let Some(unique_id) = view.unique_id().filter(|_| lock::is_exclusive(ctx, view)) else {
         return Ok(None);
     };
-    let log = BatchLog::load(ctx, unique_id).await?;
+    let log = match BatchLog::load(ctx, unique_id).await {
+        // The scan reports the ConfigMap in the repository's status.
+        Err(Error::Corrupt { .. }) => return Ok(None),
+        result => result?,
+    };
     let last = view.status.catalog.as_ref().and_then(|c| c.looked_at);
     let next = next_scan(ctx, view, &log, last, now).filter(|at| *at > now);
     if next.is_some() {
@@ -44,13 +48,13 @@ pub async fn postpone(
     Ok(next)
 }
 
-fn records_of<'a>(view: &RepositoryView, log: &'a BatchLog) -> Vec<&'a Record> {
+fn records_of<'a>(view: &RepositoryView, log: &'a BatchLog) -> Vec<&'a Batch> {
     let name = name_repository(&view.key);
     log.0.iter().filter(|record| record.repository == name).collect()
 }
 
 /// When each delete Job, or the last backup that overlapped it, finished. A backup Job that is gone finished long ago.
-fn end_times(ctx: &Context, records: &[&Record], now: Timestamp) -> Vec<Timestamp> {
+fn end_times(ctx: &Context, records: &[&Batch], now: Timestamp) -> Vec<Timestamp> {
     let uids = records.iter().flat_map(|record| &record.concurrent_backups);
     let uids: HashSet<&str> = uids.map(String::as_str).collect();
     let mut states = HashMap::new();
@@ -63,7 +67,7 @@ fn end_times(ctx: &Context, records: &[&Record], now: Timestamp) -> Vec<Timestam
             );
         }
     }
-    let end_time = |record: &&Record| {
+    let end_time = |record: &&Batch| {
         let backups = record.concurrent_backups.iter();
         let backups: Vec<_> = backups.filter_map(|uid| states.get(uid).copied()).collect();
         Some(verification::settled_at(record.confirmed_at?, &backups, now))

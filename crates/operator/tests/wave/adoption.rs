@@ -357,8 +357,8 @@ async fn retained_snapshot_is_adopted_only_by_recreated_policy() {
                 .by_path
                 .iter()
                 .filter(|(path, _)| path.starts_with(CONFIG_MAPS));
-            let data: Vec<&Value> = maps.map(|(_, map)| &map["data"]).collect();
-            assert!(data.iter().any(|d| d["id-a"].is_string()), "{data:?}");
+            let data: Vec<Value> = maps.map(|(_, map)| crate::fixture::record(map)).collect();
+            assert!(data.iter().any(|d| d["id-a"].is_object()), "{data:?}");
         }
         None
     });
@@ -397,8 +397,8 @@ async fn retained_snapshot_is_adopted_only_by_recreated_policy() {
     // Journal entries are removed once an object records the snapshot.
     let journaled_ids = || -> usize {
         let maps = fixture.server.under(CONFIG_MAPS).into_iter();
-        let kept = maps.filter(|(path, _)| path.contains("holdfast-kept-"));
-        kept.filter_map(|(_, map)| Some(map["data"].as_object()?.len()))
+        let kept = maps.filter(|(path, _)| path.contains("holdfast-journal-"));
+        kept.filter_map(|(_, map)| Some(crate::fixture::record(&map).as_object()?.len()))
             .sum()
     };
     assert_eq!(journaled_ids(), 2);
@@ -729,7 +729,7 @@ impl Fixture {
 
     fn journal_maps(&self) -> Vec<Value> {
         let maps = self.server.under(CONFIG_MAPS).into_iter();
-        let kept = maps.filter(|(path, _)| path.contains("holdfast-kept-"));
+        let kept = maps.filter(|(path, _)| path.contains("holdfast-journal-"));
         kept.map(|(_, map)| map).collect()
     }
 

@@ -456,7 +456,10 @@ async fn first_verification_waits_for_overlapping_backup() {
     fixture.finish(&path, Some("D"), None);
     fixture.reconcile().await;
     let journal = fixture.journals().into_iter().next().unwrap().1;
-    assert_eq!(journal["data"]["beside"], "j-nightly");
+    assert_eq!(
+        crate::fixture::record(&journal)["concurrentBackups"],
+        json!(["j-nightly"])
+    );
 
     // The scan is due ten minutes after the batch, but the backup is still running.
     let ten = SignedDuration::from_mins(10);
@@ -500,7 +503,7 @@ async fn verification_is_not_postponed_without_overlap() {
     fixture.finish(&path, Some("D"), None);
     fixture.reconcile().await;
     let journal = fixture.journals().into_iter().next().unwrap().1;
-    assert!(journal["data"]["beside"].is_null());
+    assert_eq!(crate::fixture::record(&journal)["concurrentBackups"], json!([]));
     let at = due(&fixture);
     assert_eq!(
         verification::postpone(&fixture.ctx, &view(&fixture), at)

@@ -27,6 +27,11 @@ pub fn repository_path() -> String {
     format!("{GROUP}/repositories/nas")
 }
 
+/// The value of the record in one of the operator's ConfigMaps.
+pub fn record(config_map: &Value) -> Value {
+    serde_json::from_str(config_map["data"]["value"].as_str().unwrap()).unwrap()
+}
+
 pub struct Fixture {
     pub server: Server,
     pub ctx: Context,

@@ -202,10 +202,9 @@ async fn other_operator_pauses_garbage_collection() {
                 "apiVersion": "v1", "kind": "ConfigMap",
                 "metadata": {
                     "name": "old", "namespace": "holdfast-system", "uid": "old",
-                    "labels": { "kopiur.home-operations.com/batch-memory": "nas" },
+                    "labels": { "kopiur.home-operations.com/record-kind": "batch" },
                     "annotations": { "kopiur.home-operations.com/written-at": written },
                 },
-                "data": { "writtenAt": written },
             }),
         );
         if other_operator {

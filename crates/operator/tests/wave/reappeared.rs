@@ -1,6 +1,6 @@
 //! Tests for verification scans, which detect deleted snapshots that reappear, and for cleanup after a crash.
 
-use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, record, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
 use holdfast_operator::cache::views::RepositoryView;
@@ -111,8 +111,8 @@ async fn batch_journals_deletions_and_schedules_verification() {
     let (fixture, _) = deleted(10, 2).await;
     let maps = fixture.server.under(MAPS);
     assert_eq!(maps.len(), 1);
-    assert_eq!(maps[0].1["data"]["confirmed"], "u-s00,u-s01");
-    assert!(!maps[0].1["data"]["confirmedAt"].is_null());
+    assert_eq!(record(&maps[0].1)["confirmed"], json!(["u-s00", "u-s01"]));
+    assert!(!record(&maps[0].1)["confirmedAt"].is_null());
     let at: Timestamp = repository(&fixture)["status"]["catalog"]["secondLookAt"]
         .as_str()
         .unwrap()
@@ -241,6 +241,50 @@ async fn snapshot_that_is_restored_with_its_object_is_not_reported() {
     });
     verify(&fixture, &names).await;
     assert!(snapshots(&fixture).len() == 1 && warnings(&fixture).is_empty());
+}
+
+fn corrupt(fixture: &Fixture, kind: &str) -> String {
+    let mut maps = fixture.server.under(MAPS).into_iter();
+    let (path, _) = maps.find(|(path, _)| path.contains(kind)).unwrap();
+    fixture
+        .server
+        .edit(&path, |map| map["data"]["value"] = json!("[{"));
+    path
+}
+
+#[tokio::test]
+async fn corrupt_record_fails_the_scan_until_its_config_map_is_deleted() {
+    for kind in ["holdfast-batch-", "holdfast-journal-"] {
+        let (fixture, names) = deleted(10, 1).await;
+        verify(&fixture, &names).await;
+        let path = corrupt(&fixture, kind);
+        adopting_policy(&fixture, "current");
+        verify(&fixture, &names).await;
+        assert_eq!(snapshots(&fixture), ["discovered Retain"]);
+        let error = || repository(&fixture)["status"]["catalog"]["lastError"].clone();
+        assert!(
+            error().to_string().contains(path.rsplit('/').next().unwrap()),
+            "{}",
+            error()
+        );
+        fixture.server.remove(&path);
+        verify(&fixture, &names).await;
+        assert!(error().is_null(), "{}", error());
+        assert!(!snapshots(&fixture).contains(&"adopted Delete".to_owned()));
+    }
+}
+
+#[tokio::test]
+async fn corrupt_batch_record_does_not_reset_the_sliding_window() {
+    let (fixture, _) = deleted(10, 2).await;
+    fixture.server.edit(&repository_path(), |r| {
+        r["spec"]["deletionProtection"]["slidingWindow"] = json!({ "duration": "24h", "threshold": 3 });
+    });
+    corrupt(&fixture, "holdfast-batch-");
+    fixture.snapshot("third", json!({}));
+    let error = fixture.try_reconcile().await.unwrap_err().to_string();
+    assert!(error.contains("holdfast-system/holdfast-batch-"), "{error}");
+    assert!(fixture.job().is_none());
 }
 
 // Cleanup after a crash.

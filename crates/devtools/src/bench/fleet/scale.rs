@@ -138,7 +138,12 @@ impl Benchmark<'_> {
             .patch_status(REPOSITORY, &Default::default(), &patch)
             .await?;
         self.installation
-            .kubectl(&["delete", "configmaps", "--selector", names::BATCH_JOURNAL_LABEL])
+            .kubectl(&[
+                "delete",
+                "configmaps",
+                "--selector",
+                &format!("{}=batch", names::RECORD_KIND_LABEL),
+            ])
             .map(drop)
     }
 

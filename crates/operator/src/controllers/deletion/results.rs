@@ -96,7 +96,15 @@ impl Reconciler<'_> {
         };
         running.retain(|job| !job.is_stopped());
         let running: Vec<&str> = running.iter().map(|job| job.uid()).collect();
-        batch_log::confirm(self.ctx, &batch.job.key(), &deleted, &running, self.now).await?;
+        batch_log::confirm(
+            self.ctx,
+            &batch.unique_id,
+            &batch.job.key(),
+            &deleted,
+            &running,
+            self.now,
+        )
+        .await?;
         if let Some(view) = self.repository(&batch.repository) {
             self.record_success(&view, batch.job.uid(), !deleted.is_empty())
                 .await?;

@@ -308,9 +308,9 @@ impl Reconciler<'_> {
             return Ok(());
         }
         let entries: Vec<_> = submission.items.iter().map(|item| item.log.clone()).collect();
-        match batch_log::append(ctx, &repository, &job, &entries, self.now).await {
-            Err(error) if error.is_rejection() => {
-                let message = format!("Cannot create the ConfigMap that logs delete Job {job}: {error}");
+        match batch_log::append(ctx, &repository, &job, entries, self.now).await {
+            Err(error) if error.is_permanent() => {
+                let message = format!("Cannot write the ConfigMap that logs delete Job {job}: {error}");
                 return self.report_blocked(&repository, "JobRefused", &message).await;
             }
             result => result?,

@@ -7,19 +7,26 @@
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::jobs::managed_metadata;
 use crate::repository::batch_log::BatchLog;
 use holdfast_api::{RepositoryReplication, conditions, names};
 use holdfast_protocol::replication::{DELETED_LIMIT, DeleteExtra, digest, snapshot_key};
+use holdfast_runtime::store::{Key, Record};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
-use serde_json::json;
-use sha2::{Digest, Sha256};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// A delete Job that was created this long before a run may have finished only after the run began.
 const OVERLAP_SECONDS: i64 = 3_600;
+
+/// The Unix time of each deletion that the copy may still lack, by [`snapshot_key`].
+#[derive(Serialize, Deserialize)]
+struct Deletions(BTreeMap<String, i64>);
+
+impl Record for Deletions {
+    const KIND: &'static str = "replication";
+    const VERSION: u32 = 1;
+}
 
 /// Why nothing may be deleted from a copy of this repository now.
 pub fn obstacle(ctx: &Context, source: &RepositoryView) -> Option<String> {
@@ -66,16 +73,17 @@ pub async fn record_deletions(
     if !replication.spec.sync.iter().any(|sync| sync.delete_extra) {
         return Ok(None);
     }
-    let (api, name) = (
-        ctx.api::<ConfigMap>(&ctx.settings.namespace),
-        name(&ObjectKey::of(replication)),
-    );
-    let map = api.get_opt(&name).await?;
-    let text = map.as_ref().and_then(|map| map.data.as_ref()?.get("deleted"));
-    // The Unix time of each deletion.
-    let stored: BTreeMap<String, i64> = text
-        .and_then(|text| serde_json::from_str(text).ok())
-        .unwrap_or_default();
+    let (store, key) = (ctx.store::<Deletions>(), record_key(&ObjectKey::of(replication)));
+    let record = match store.get(&key).await {
+        // An error would also stop the copying. Without the entries, their deletions only need approval.
+        Err(error @ Error::Corrupt { .. }) => {
+            tracing::warn!(%error, "discarding the record of deletions to replicate");
+            store.delete(&key).await?;
+            None
+        }
+        result => result?,
+    };
+    let stored = record.as_ref().map(|r| r.value.0.clone()).unwrap_or_default();
     let mut deleted = stored.clone();
     let log = BatchLog::load(ctx, source.unique_id().unwrap_or_default()).await?;
     for (entry, at) in log.submitted() {
@@ -94,12 +102,9 @@ pub async fn record_deletions(
     deleted.retain(|_, at| *at > applied - OVERLAP_SECONDS);
     let deleted: BTreeMap<_, _> = deleted.into_iter().take(DELETED_LIMIT).collect();
     if deleted != stored {
-        let data = json!({ "deleted": serde_json::to_string(&deleted)? });
-        let object = json!({ "metadata": managed_metadata(&ctx.settings.namespace, &name), "data": data });
-        match &map {
-            Some(map) => ctx.writer.update(map, object).await?,
-            None => ctx.writer.create(&api, &serde_json::from_value(object)?).await?,
-        };
+        store
+            .put(&key, record.as_ref(), &Deletions(deleted.clone()))
+            .await?;
     }
     Ok(Some(DeleteExtra {
         withheld: false,
@@ -113,22 +118,9 @@ pub async fn record_deletions(
 
 /// Deletes the ConfigMap of a deleted RepositoryReplication.
 pub async fn forget(ctx: &Context, key: &ObjectKey) -> Result<(), Error> {
-    if let Some(map) = ctx
-        .api::<ConfigMap>(&ctx.settings.namespace)
-        .get_opt(&name(key))
-        .await?
-    {
-        ctx.writer.delete_unchanged(&map).await?;
-    }
-    Ok(())
+    ctx.store::<Deletions>().delete(&record_key(key)).await
 }
 
-/// Tenants choose the key, so the hash must resist collisions.
-fn name(key: &ObjectKey) -> String {
-    let hash: String = Sha256::digest(key.to_string())
-        .iter()
-        .take(16)
-        .map(|b| format!("{b:02x}"))
-        .collect();
-    format!("holdfast-replication-{hash}")
+fn record_key(replication: &ObjectKey) -> Key {
+    Key::new("", replication.to_string())
 }

@@ -106,7 +106,7 @@ async fn replaced_snapshots(
     let (now, mut facts) = (ctx.clock.now(), retention::observe(&ctx.cache, &key, policy));
     facts.histories = match history::Stored::load(ctx, &facts.snapshots).await {
         // Malformed state stops pruning, but must not stop backups.
-        Err(Error::Build(_)) => return Ok(BTreeSet::new()),
+        Err(Error::Corrupt { .. }) => return Ok(BTreeSet::new()),
         result => result?.histories,
     };
     let before = retention::decide(&facts, now);

@@ -1,19 +1,16 @@
 //! The record kept for a snapshot whose Snapshot object was deleted while its data was retained, and the
 //! rules for merging and expiring such records.
 //!
-//! An unreadable entry counts as Retain and pinned. If two entries describe one snapshot, the stricter wins.
+//! If two entries describe one snapshot, the stricter wins.
 //! An entry expires only when a Snapshot object records the snapshot again, or two scans a day apart do not
 //! list it.
 
-use crate::cache::naming::short_hash;
 use crate::cache::views::SnapshotView;
-use holdfast_api::names;
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
+use holdfast_runtime::store::{Record, Stored};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::ConfigMap;
-use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, HashSet};
@@ -33,16 +30,15 @@ pub struct Entry {
     #[serde(default)]
     pub pinned: bool,
     /// UID of the SnapshotPolicy at the time of deletion.
-    #[serde(default, skip_serializing_if = "Option::is_none", rename = "under")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy_uid: Option<String>,
     /// UID of the Snapshot object.
-    #[serde(rename = "of")]
     pub snapshot_uid: String,
     /// When the entry was written. Earlier scans cannot expire it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<Timestamp>,
     /// Identifies the snapshot if its ID changes; see [`fingerprint`].
-    #[serde(default, skip_serializing_if = "Option::is_none", rename = "taken")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
     /// Start of the first scan that did not list the snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -50,19 +46,6 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Parses an entry. Invalid JSON yields the most protective settings.
-    pub fn parse(text: &str) -> Self {
-        serde_json::from_str(text).unwrap_or(Self {
-            policy: DeletionPolicy::Retain,
-            pinned: true,
-            policy_uid: None,
-            snapshot_uid: String::new(),
-            at: None,
-            fingerprint: None,
-            missing_since: None,
-        })
-    }
-
     /// Whether both entries have the same object and settings, ignoring timestamps.
     pub fn has_same_settings(&self, other: &Self) -> bool {
         (self.policy, self.pinned) == (other.policy, other.pinned)
@@ -116,31 +99,34 @@ pub fn stricter(first: DeletionPolicy, other: DeletionPolicy) -> DeletionPolicy 
     if rank(first) >= rank(other) { first } else { other }
 }
 
+/// The entries in one ConfigMap, by [`entry_key`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shard(pub BTreeMap<String, Entry>);
+
+impl Record for Shard {
+    const KIND: &'static str = "journal";
+    const VERSION: u32 = 1;
+}
+
 /// All journal entries that apply to one repository.
 #[derive(Debug, Default)]
 pub struct Entries {
-    /// This repository's ConfigMaps.
-    pub(super) maps: Vec<ConfigMap>,
-    /// ConfigMaps for snapshots whose repository is unknown.
-    pub(super) unknown: Vec<ConfigMap>,
+    /// This repository's shards.
+    pub(super) shards: Vec<Stored<Shard>>,
+    /// The shards for snapshots whose repository is unknown.
+    pub(super) unknown: Vec<Stored<Shard>>,
     entries: BTreeMap<String, Entry>,
     /// Entries by fingerprint.
     fingerprints: BTreeMap<String, Entry>,
 }
 
 impl Entries {
-    /// Parses the ConfigMaps, ignoring those of other repositories.
-    pub fn parse(mut maps: Vec<ConfigMap>, unique_id: &str) -> Self {
-        let mut take = |unique_id| -> Vec<_> {
-            let label = short_hash(unique_id);
-            let matches =
-                |map: &mut ConfigMap| map.labels().get(names::RETAINED_JOURNAL_LABEL) == Some(&label);
-            maps.extract_if(.., matches).collect()
-        };
-        let (maps, unknown) = (take(unique_id), take(""));
+    /// Indexes a repository's `shards` and the shards for snapshots whose repository is `unknown`.
+    #[must_use]
+    pub fn new(shards: Vec<Stored<Shard>>, unknown: Vec<Stored<Shard>>) -> Self {
         let (mut entries, mut fingerprints) = (BTreeMap::new(), BTreeMap::new());
-        for (key, text) in maps.iter().chain(&unknown).flat_map(|map| &map.data).flatten() {
-            Entry::parse(text).merge_into(&mut entries, key);
+        for (key, entry) in shards.iter().chain(&unknown).flat_map(|shard| &shard.value.0) {
+            entry.clone().merge_into(&mut entries, key);
         }
         for entry in entries.values() {
             if let Some(fingerprint) = &entry.fingerprint {
@@ -148,7 +134,7 @@ impl Entries {
             }
         }
         Self {
-            maps,
+            shards,
             unknown,
             entries,
             fingerprints,
@@ -158,7 +144,7 @@ impl Entries {
     /// Returns the sorted names of this repository's ConfigMaps.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
-        let mut names: Vec<String> = self.maps.iter().map(ResourceExt::name_any).collect();
+        let mut names: Vec<String> = self.shards.iter().map(|s| s.key.config_map::<Shard>()).collect();
         names.sort();
         names
     }
@@ -166,7 +152,7 @@ impl Entries {
     /// Looks up a snapshot by ID and by fingerprint.
     #[must_use]
     pub fn get(&self, listed: &ListedSnapshot) -> Option<Entry> {
-        let by_id = self.entries.get(data_key(&listed.snapshot_id).as_str());
+        let by_id = self.entries.get(entry_key(&listed.snapshot_id).as_str());
         let same = self
             .fingerprints
             .get(&fingerprint(&listed.source, listed.start_time));
@@ -177,14 +163,15 @@ impl Entries {
     }
 }
 
-/// Converts a snapshot ID to a valid ConfigMap key.
+/// The key of a snapshot's entry: its ID, or a hash if the ID is longer than those of the engines. Tenants can make a
+/// Snapshot record any ID.
 #[must_use]
-pub fn data_key(id: &str) -> String {
-    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    if !id.is_empty() && id.len() <= 253 && id.chars().all(fits) {
-        return id.to_owned();
+pub fn entry_key(id: &str) -> String {
+    if id.len() <= 64 {
+        id.to_owned()
+    } else {
+        hex::encode(Sha256::digest(id))
     }
-    Sha256::digest(id).iter().map(|b| format!("{b:02x}")).collect()
 }
 
 /// Hashes a snapshot's source and start time. Uses whole seconds because other operators record no fractions.
@@ -196,11 +183,7 @@ pub fn fingerprint(source: &Source, start: Timestamp) -> String {
         path,
     } = source;
     let text = format!("{username}\0{hostname}\0{path}\0{}", start.as_second());
-    Sha256::digest(text)
-        .iter()
-        .take(8)
-        .map(|b| format!("{b:02x}"))
-        .collect()
+    hex::encode(&Sha256::digest(text)[..8])
 }
 
 /// The [`fingerprint`] of an object's snapshot.
@@ -210,7 +193,7 @@ pub fn fingerprint_of(view: &SnapshotView) -> Option<String> {
     Some(fingerprint(&view.source()?, start))
 }
 
-/// A set of snapshots, by ConfigMap key and by fingerprint.
+/// A set of snapshots, by [`entry_key`] and by fingerprint.
 #[derive(Debug, Default)]
 pub struct SnapshotSet {
     ids: HashSet<String>,
@@ -225,7 +208,7 @@ impl SnapshotSet {
             .iter()
             .map(|item| fingerprint(&item.source, item.start_time));
         Self {
-            ids: listing.iter().map(|item| data_key(&item.snapshot_id)).collect(),
+            ids: listing.iter().map(|item| entry_key(&item.snapshot_id)).collect(),
             fingerprints: fingerprints.collect(),
         }
     }
@@ -236,18 +219,21 @@ impl SnapshotSet {
         Self {
             ids: objects
                 .clone()
-                .filter_map(|item| item.snapshot_id().map(data_key))
+                .filter_map(|item| item.snapshot_id().map(entry_key))
                 .collect(),
             fingerprints: objects.filter_map(fingerprint_of).collect(),
         }
     }
 
-    /// Every key in the ConfigMaps.
+    /// Every snapshot in the shards.
     #[must_use]
-    pub fn all_keys(maps: &[ConfigMap]) -> Self {
-        let keys = maps.iter().filter_map(|map| map.data.as_ref()).flatten();
+    pub fn all_keys(shards: &[Stored<Shard>]) -> Self {
         Self {
-            ids: keys.map(|(key, _)| key.clone()).collect(),
+            ids: shards
+                .iter()
+                .flat_map(|shard| shard.value.0.keys())
+                .cloned()
+                .collect(),
             fingerprints: HashSet::new(),
         }
     }
@@ -326,26 +312,17 @@ mod tests {
         }
     }
 
-    #[test]
-    fn unreadable_entry_is_retained_and_pinned() {
-        let kept = Entry::parse("{}");
-        assert_eq!((kept.policy, kept.pinned), (DeletionPolicy::Retain, true));
-        let entry = Entry {
-            policy: DeletionPolicy::Orphan,
-            pinned: false,
-            policy_uid: Some("p".into()),
-            snapshot_uid: "s".into(),
-            at: Some(Timestamp::UNIX_EPOCH),
-            fingerprint: Some("t".into()),
-            missing_since: Some(Timestamp::UNIX_EPOCH),
-        };
-        assert_eq!(Entry::parse(&serde_json::to_string(&entry).unwrap()), entry);
+    fn retained() -> Entry {
+        serde_json::from_value(json!({ "policy": "Retain", "snapshotUid": "s" })).unwrap()
     }
 
     #[test]
     fn stored_field_names_are_stable() {
-        let stored = json!({ "policy": "Delete", "pinned": false, "under": "p", "of": "s", "taken": "t" });
-        assert_eq!(json!(Entry::parse(&stored.to_string())), stored);
+        let stored = json!({ "policy": "Delete", "pinned": false, "policyUid": "p", "snapshotUid": "s", "fingerprint": "t" });
+        assert_eq!(
+            json!(serde_json::from_value::<Entry>(stored.clone()).unwrap()),
+            stored
+        );
     }
 
     #[test]
@@ -362,16 +339,14 @@ mod tests {
         let strict = entry(DeletionPolicy::Retain, true, "old", 1);
         let loose = entry(DeletionPolicy::Delete, false, "new", 2);
         for maps in [[&strict, &loose], [&loose, &strict]] {
-            let maps = maps.map(|entry| ConfigMap {
-                metadata: serde_json::from_value(
-                    json!({ "labels": { names::RETAINED_JOURNAL_LABEL: short_hash("id") } }),
-                )
-                .unwrap(),
-                data: Some([("x".to_owned(), serde_json::to_string(entry).unwrap())].into()),
-                ..ConfigMap::default()
+            let shards = maps.map(|entry| Stored {
+                key: Default::default(),
+                value: Shard([("x".to_owned(), entry.clone())].into()),
+                metadata: Default::default(),
             });
-            let parse = Entries::parse(maps.to_vec(), "id");
-            let both = parse.get(&listed("x", 1)).unwrap();
+            let both = Entries::new(shards.to_vec(), Vec::new())
+                .get(&listed("x", 1))
+                .unwrap();
             assert_eq!((both.policy, both.pinned), (DeletionPolicy::Retain, true));
             assert_eq!(both.policy_uid.as_deref(), Some("new"));
         }
@@ -391,7 +366,7 @@ mod tests {
     #[test]
     fn entry_of_unknown_age_is_never_older() {
         let at = |second: i64| Timestamp::from_second(second).unwrap();
-        let mut entry = Entry::parse("{}");
+        let mut entry = retained();
         assert!(!entry.is_older(at(1)));
         entry.at = Some(at(5));
         assert!(entry.is_older(at(6)) && !entry.is_older(at(5)) && !entry.is_older(at(4)));
@@ -406,7 +381,7 @@ mod tests {
             fingerprint: Some(fingerprint(&listed("x", 1).source, at(1))),
             at: Some(at(10 - 600)),
             missing_since: missing.map(at),
-            ..Entry::parse("{}")
+            ..retained()
         };
         let updated = |missing| Expiry::Update(Box::new(entry(missing)));
         let none = SnapshotSet::default();

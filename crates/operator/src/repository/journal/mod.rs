@@ -24,9 +24,9 @@ use jiff::{SignedDuration, Timestamp};
 
 /// Message for entries that could not be written.
 pub const WRITE_FAILED: &str = "Adoption of existing snapshots is paused: Snapshots were deleted with their data \
-    retained, but their deletion policy and pin could not be saved in the holdfast-kept-* ConfigMaps. Check for a \
-    ResourceQuota or admission webhook that rejects ConfigMaps in the operator's namespace.";
-const LOST: &str = "Adoption of existing snapshots is paused: holdfast-kept-* ConfigMaps in the operator's \
+    retained, but their deletion policy and pin could not be saved in the holdfast-journal-* ConfigMaps. The operator's log \
+    has the cause, such as a ResourceQuota or admission webhook that rejects ConfigMaps in its namespace.";
+const LOST: &str = "Adoption of existing snapshots is paused: holdfast-journal-* ConfigMaps in the operator's \
     namespace, which store the deletion policy and pin of retained snapshots, were deleted or lost their \
     label. Restore them and request a scan by changing the repository's catalog-scan-requested-at \
     annotation.";
@@ -87,7 +87,7 @@ impl<'a> Journal<'a> {
     ) -> Result<(), Error> {
         let listed = SnapshotSet::listed(listing);
         let recorded = SnapshotSet::recorded(objects.iter().copied());
-        store::expire(ctx, &self.entries.maps, &listed, &recorded, started).await?;
+        store::expire(ctx, &self.entries.shards, &listed, &recorded, started).await?;
         // A snapshot from an unknown repository may exist elsewhere, so it always counts as listed.
         let unknown = &self.entries.unknown;
         store::expire(ctx, unknown, &SnapshotSet::all_keys(unknown), &recorded, started).await

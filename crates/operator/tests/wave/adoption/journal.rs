@@ -7,7 +7,15 @@ impl Fixture {
     /// The snapshot IDs in the journal.
     fn journaled_ids(&self) -> Vec<String> {
         let maps = self.journal_maps().into_iter();
-        let keys = maps.filter_map(|map| Some(map["data"].as_object()?.keys().cloned().collect::<Vec<_>>()));
+        let keys = maps.filter_map(|map| {
+            Some(
+                crate::fixture::record(&map)
+                    .as_object()?
+                    .keys()
+                    .cloned()
+                    .collect::<Vec<_>>(),
+            )
+        });
         keys.flatten().collect()
     }
 
@@ -82,7 +90,7 @@ async fn lost_journal_is_detected() {
         fixture.retained_since("a", begun);
         fixture.reconcile().await;
         let maps = fixture.server.under(CONFIG_MAPS).into_iter();
-        let maps = maps.filter(|(path, _)| path.contains("holdfast-kept-"));
+        let maps = maps.filter(|(path, _)| path.contains("holdfast-journal-"));
         for (path, _) in maps {
             if label_only {
                 fixture
@@ -121,7 +129,7 @@ async fn journal_label_is_restored_with_next_entry() {
         .server
         .under(CONFIG_MAPS)
         .into_iter()
-        .find(|(path, _)| path.contains("holdfast-kept-"))
+        .find(|(path, _)| path.contains("holdfast-journal-"))
         .unwrap();
     fixture
         .server
@@ -133,7 +141,7 @@ async fn journal_label_is_restored_with_next_entry() {
         .edit(&snapshot_path("a"), |s| s["metadata"]["uid"] = json!("another"));
     fixture.reconcile().await;
     let map = fixture.server.get(&path).unwrap();
-    assert!(map["metadata"]["labels"]["kopiur.home-operations.com/kept-memory"].is_string());
+    assert!(map["metadata"]["labels"]["kopiur.home-operations.com/record-kind"].is_string());
 }
 
 #[tokio::test]

@@ -13,7 +13,6 @@ use holdfast_core::identity::SourceIdentity;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::{Value, json};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -148,12 +147,12 @@ fn adopts(listing: &[ListedSnapshot], adopters: Vec<AdoptingPolicy>) -> Vec<Stri
 }
 
 fn journal_with(id: &str, entry: Value) -> Entries {
-    let map: ConfigMap = serde_json::from_value(json!({
-        "metadata": { "name": "m", "labels": { "kopiur.home-operations.com/kept-memory": crate::cache::naming::short_hash("unique") } },
-        "data": { id: entry.to_string() },
-    }))
-    .unwrap();
-    Entries::parse(vec![map], "unique")
+    let shard = holdfast_runtime::store::Stored {
+        key: Default::default(),
+        value: serde_json::from_value(json!({ id: entry })).unwrap(),
+        metadata: Default::default(),
+    };
+    Entries::new(vec![shard], Vec::new())
 }
 
 fn snapshot_of(value: Value) -> Arc<SnapshotView> {
@@ -271,7 +270,7 @@ fn policy_does_not_readopt_snapshots_deleted_during_its_lifetime() {
     assert!(adopts(&listing, vec![of_unknown_age]).is_empty());
 
     // Journal entries of this policy and of an earlier policy with the same name.
-    let entry = |under: &str| json!({ "policy": "Delete", "under": under, "of": "x" });
+    let entry = |under: &str| json!({ "policy": "Delete", "policyUid": under, "snapshotUid": "x" });
     for (under, adoptee) in [("policy-uid", false), ("an-earlier-one", true)] {
         let given = Given {
             adopters: vec![adopter(|_| {})],
@@ -289,7 +288,7 @@ fn incomplete_journal_pauses_adoption() {
     let listing = [listed("x", 3), listed("known", 4)];
     let given = Given {
         adopters: vec![adopter(|_| {})],
-        journal: journal_with("known", json!({ "policy": "Delete", "of": "x" })),
+        journal: journal_with("known", json!({ "policy": "Delete", "snapshotUid": "x" })),
         incomplete: true,
         ..Given::default()
     };
@@ -377,7 +376,10 @@ fn adoption_preserves_retain_and_pin() {
             adopters: vec![adopter(|p| {
                 p["spec"]["defaultDeletionPolicy"] = json!(given_policy)
             })],
-            journal: journal_with("x", json!({ "policy": policy, "pinned": pinned, "of": "x" })),
+            journal: journal_with(
+                "x",
+                json!({ "policy": policy, "pinned": pinned, "snapshotUid": "x" }),
+            ),
             ..Given::default()
         };
         let repository = repository();
@@ -394,18 +396,6 @@ fn adoption_preserves_retain_and_pin() {
         p["spec"]["defaultDeletionPolicy"] = json!("Retain");
     });
     assert_eq!(adopts(&pinned, vec![keeps]), ["s2", "s5"]);
-    let given = Given {
-        adopters: vec![adopter(|_| {})],
-        journal: journal_with("x", json!("format of a newer release")),
-        ..Given::default()
-    };
-    let repository = repository();
-    let plan = planned(&listing, &given, &repository);
-    let adoptee = &plan.adopt[0].adoptee;
-    assert_eq!(
-        (adoptee.deletion_policy, adoptee.pinned),
-        (DeletionPolicy::Retain, true)
-    );
 }
 
 #[test]
@@ -519,7 +509,7 @@ fn snapshots_that_retention_would_prune_are_not_adopted() {
     // A snapshot retained despite deletionPolicy Delete is not adopted only to be pruned.
     let given = Given {
         adopters: vec![keeps("Delete")],
-        journal: journal_with("s9", json!({ "policy": "Delete", "of": "x" })),
+        journal: journal_with("s9", json!({ "policy": "Delete", "snapshotUid": "x" })),
         ..Given::default()
     };
     let repository = repository();

@@ -41,8 +41,22 @@ use plan::{Limits, Scan};
 /// After this many failed writes, the remaining ones are left for the next scan.
 const MAX_FAILURES: usize = 50;
 
-/// Applies the complete listing of a scan Job created at `started`. After an error the scan must be repeated.
+/// Applies the complete listing of a scan Job created at `started`. After an error the scan must be repeated. A corrupt
+/// ConfigMap is recorded as a failed scan, so that the repository's status names the ConfigMap.
 pub async fn apply_listing(
+    ctx: &Context,
+    view: &RepositoryView,
+    started: Timestamp,
+    request: &ScanRequest,
+    listing: &[ListedSnapshot],
+) -> Result<(), Error> {
+    match synchronize(ctx, view, started, request, listing).await {
+        Err(error @ Error::Corrupt { .. }) => record_failure(ctx, view, request, &error.to_string()).await,
+        result => result,
+    }
+}
+
+async fn synchronize(
     ctx: &Context,
     view: &RepositoryView,
     started: Timestamp,
