@@ -15,11 +15,13 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MoverDefaults {
-    /// Container security context, as in a Pod. Defaults to UID and GID 65532 without privileges. Root and other
-    /// elevated settings are allowed only for backups and restores, in namespaces that allow privileged movers.
+    /// Container security context, as in a Pod. Defaults to UID and GID 65532 without privileges; a restore
+    /// prefers the application's user. Root and other elevated settings are allowed only for backups and restores,
+    /// in namespaces that allow privileged movers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub security_context: Option<SecurityContext>,
-    /// Pod security context, as in a Pod, with the same restrictions. `fsGroup` defaults to 65532.
+    /// Pod security context, as in a Pod, with the same restrictions. `fsGroup` defaults to 65532. On a PVC
+    /// that has data, a restore sets only the `fsGroup` in its own `spec.mover`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_security_context: Option<PodSecurityContext>,
     /// Compute resources of the container.

@@ -338,7 +338,10 @@ pub struct RestoreStatus {
     /// Job that runs the restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobStatus>,
-    /// Attempts that failed because the repository was unreachable.
+    /// Permission problems that earlier Jobs found before writing. They determine the next Job's user and groups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<AccessFindings>,
+    /// Number of Jobs that were replaced, for example because the repository was unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempts: Option<u32>,
     /// Earliest time of the next retry.
@@ -405,12 +408,30 @@ pub struct ResolvedRestore {
     /// The user and groups that the backup ran with, if the repository was queried and records them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_user: Option<RecordedUser>,
+    /// The user and groups of the pod that used the source PVC, if the snapshot records them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub application_user: Option<RecordedUser>,
     /// Time the snapshot was selected.
     #[serde(default)]
     pub pinned_at: Timestamp,
 }
 
-/// The user and groups that a backup ran with.
+/// Permission problems that a restore Job found before it wrote anything.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct AccessFindings {
+    /// The application's user cannot read the repository, so the repository's user restores the files.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repository_unreadable: bool,
+    /// The existing target PVC is empty, so the Job sets `fsGroup`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub target_empty: bool,
+    /// The owner of a target directory that the Job could not write to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target_owner: Option<RecordedUser>,
+}
+
+/// A user and its groups.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RecordedUser {
@@ -423,6 +444,9 @@ pub struct RecordedUser {
     /// The pod's `fsGroup`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fs_group: Option<i64>,
+    /// The pod's `supplementalGroups`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub supplemental_groups: Vec<i64>,
 }
 
 /// Whether there is a snapshot.

@@ -4,7 +4,6 @@
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::Restore;
-use holdfast_api::mover::MoverSpec;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
@@ -45,7 +44,7 @@ pub struct Args {
     /// StorageClass of a new PVC. Defaults to the class of the original PVC, if that still exists.
     #[arg(long, value_name = "NAME")]
     storage_class: Option<String>,
-    /// Run as root to restore file owners. The namespace must allow privileged backup and restore Jobs.
+    /// Run as root, to restore files of several owners. The namespace must allow privileged backup and restore Jobs.
     #[arg(long)]
     privileged: bool,
     /// Write to an existing PVC without asking.
@@ -91,7 +90,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
              unchanged, use --to NEW-NAME.",
             source.description, connection.namespace
         );
-        warn_about_side_effects(connection, target, &spec).await;
+        warn_if_in_use(connection, target).await;
         prompt::confirm(
             &format!("Write to PVC {target}?"),
             args.yes || args.flags.dry_run.is_some(),
@@ -160,14 +159,7 @@ async fn new_pvc(connection: &Connection, args: &Args, name: &str, original: Opt
     Ok(pvc)
 }
 
-async fn warn_about_side_effects(connection: &Connection, pvc: &str, spec: &Value) {
-    let mover: MoverSpec = serde_json::from_value(spec["mover"].clone()).unwrap_or_default();
-    if !mover.requests_privileges() {
-        eprintln!(
-            "  The restore Job's user will own the restored files, and its fsGroup may be applied to the \
-             whole volume. --privileged avoids both."
-        );
-    }
+async fn warn_if_in_use(connection: &Connection, pvc: &str) {
     let mounts = |pod: &&Pod| {
         let running = pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());

@@ -140,6 +140,12 @@ fn spec(source: Value, policy: Option<&SnapshotPolicy>) -> Value {
                 ..Default::default()
             };
         }
+        // A backup's fsGroup only adds a group. In a Restore, it would change every file in the target.
+        if let Some(pod) = &mut mover.own.pod_security_context
+            && let Some(group) = pod.fs_group.take()
+        {
+            pod.supplemental_groups.get_or_insert_default().push(group);
+        }
         // A Restore has no persistent cache.
         if let Some(cache) = &mut mover.own.cache {
             cache.mode = None;
@@ -194,6 +200,7 @@ mod tests {
             "sources": [{ "pvc": { "name": "a" } }, { "pvc": { "name": "b" }, "sourcePathOverride": "/data" }],
             "mover": {
                 "securityContext": { "runAsUser": 1000 },
+                "podSecurityContext": { "fsGroup": 2000 },
                 "cache": { "mode": "Persistent", "capacity": "1Gi" },
                 "inheritSecurityContextFrom": { "pvcConsumer": {} },
             },
@@ -212,6 +219,10 @@ mod tests {
         assert_eq!(spec["source"]["fromPolicy"]["sourcePath"], "/data");
         assert_eq!(spec["repository"]["name"], "far");
         assert_eq!(spec["mover"]["securityContext"]["runAsUser"], 1000);
+        assert_eq!(
+            spec["mover"]["podSecurityContext"],
+            json!({ "supplementalGroups": [2000] })
+        );
         spec["target"] = json!({ "listing": {} });
         assert_eq!(
             holdfast_api::validate::restore(&serde_json::from_value(spec).unwrap(), None),

@@ -2,6 +2,8 @@
 
 use crate::{EngineError, ErrorClass};
 use jiff::Timestamp;
+use std::fmt;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -91,9 +93,27 @@ struct Counters {
     total: AtomicU64,
     done: AtomicU64,
     writing: AtomicBool,
+    before_writing: Option<Callback>,
+}
+
+struct Callback(Box<dyn Fn() + Send + Sync + RefUnwindSafe + UnwindSafe>);
+
+impl fmt::Debug for Callback {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Callback")
+    }
 }
 
 impl ProgressCounter {
+    /// Counters for a restore that calls `callback` once, after its checks and before it modifies the target.
+    #[must_use]
+    pub fn before_writing(callback: impl Fn() + Send + Sync + RefUnwindSafe + UnwindSafe + 'static) -> Self {
+        Self(Arc::new(Counters {
+            before_writing: Some(Callback(Box::new(callback))),
+            ..Counters::default()
+        }))
+    }
+
     /// Total bytes to restore; 0 while unknown.
     #[must_use]
     pub fn total(&self) -> u64 {
@@ -113,7 +133,11 @@ impl ProgressCounter {
     }
 
     pub(crate) fn start_writing(&self) {
-        self.0.writing.store(true, Ordering::Relaxed);
+        if !self.0.writing.swap(true, Ordering::Relaxed)
+            && let Some(Callback(callback)) = &self.0.before_writing
+        {
+            callback();
+        }
     }
 
     pub(crate) fn add_total(&self, bytes: u64) {

@@ -4,6 +4,7 @@
 //! 0 when the Job needs no retry, 1 on failure, and 143 on SIGTERM (handled explicitly, since it is PID 1).
 //! It never calls the Kubernetes API.
 
+mod access;
 mod backup;
 mod bootstrap;
 mod delete;
@@ -11,6 +12,7 @@ mod files;
 mod list;
 mod location;
 mod maintain;
+mod marker;
 mod pin;
 mod plan;
 mod post;

@@ -32,7 +32,9 @@ pub(crate) fn resolve_in(
                 snapshot_id: info.id.clone(),
                 source: source_of(info),
                 start_time: info.start,
-                backup_user: BackupMetadata::from_tags(&info.tags).map(|metadata| metadata.user),
+                backup_user: BackupMetadata::from_tags(&info.tags).map(|metadata| metadata.user.into()),
+                application_user: BackupMetadata::from_tags(&info.tags)
+                    .and_then(|metadata| metadata.application.map(Box::new)),
                 size_bytes: info.sizes.map(|s| s.size_bytes),
                 other_cluster: info.cluster.clone().filter(|c| c != cluster),
             });

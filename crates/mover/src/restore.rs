@@ -2,8 +2,10 @@
 //!
 //! The repository is only read. A non-empty target is rejected unless the job spec allows it or a marker file
 //! shows an earlier attempt of the same restore. A target that contains a backup repository is always
-//! rejected. Metadata that cannot be restored is logged and counted.
+//! rejected, and so is a restore that would keep the files of an unfinished one. Metadata that cannot be restored is logged and counted.
 
+use crate::access;
+use crate::marker::Marker;
 use crate::plan::IdStability;
 use crate::post::ResultsClient;
 use crate::resolve::{all_readable, source_of};
@@ -18,19 +20,15 @@ use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{
     EXAMPLES_LIMIT, Existing, Progress, Rejection, RestoreItem, RestoreResult, Unrestored, example,
 };
-use holdfast_protocol::work::ResultsEndpoint;
+use holdfast_protocol::work::{EngineKind, ResultsEndpoint};
 use std::ffi::OsString;
-use std::fs;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Maximum log lines about unrestored metadata.
 const MAX_LOG_LINES: usize = 10_000;
 /// Directories where file servers expose volume snapshots. On some servers, deleting an entry destroys the
 /// snapshot.
 const SERVER_SNAPSHOTS: [&str; 2] = [".snapshot", ".zfs"];
-/// Name prefix of the file that marks an unfinished restore.
-const MARKER: &str = ".holdfast-restore-";
 /// Name prefix of a Kopia repository's format file.
 const KOPIA_FORMAT: &str = "kopia.repository";
 /// Entries that every Restic repository has.
@@ -39,6 +37,7 @@ const RESTIC_PARTS: [&str; 3] = ["config", "keys", "snapshots"];
 pub(crate) fn run(
     repository: &dyn Repository,
     item: &RestoreItem,
+    engine: EngineKind,
     ids: IdStability,
     endpoint: Option<&ResultsEndpoint>,
     settings: &Settings,
@@ -49,14 +48,63 @@ pub(crate) fn run(
     if let Some(query) = &item.listing {
         return crate::files::run(repository, &snapshots, id, query);
     }
+    // kopia renames complete files into place unless it writes to an empty target.
+    let renames = engine == EngineKind::Kopia;
+    let prepared = prepare(to, item, renames)?;
+    if let Some(snapshot) = snapshots.find(&id).filter(|_| !item.options.ignore_errors) {
+        access::check_directories(repository, snapshot, item, renames)?;
+    }
     drop(snapshots);
-    let Prepared { marker, resumed } = prepare(to, item)?;
-    let options = RestoreOptions {
+    let (marker, resumed) = (Marker::of(item), prepared.resumed);
+    let options = engine_options(item, resumed);
+    log(&format!("restoring snapshot {id} into {}", to.display()));
+    let client = endpoint.map(|endpoint| ResultsClient::new(endpoint, settings));
+    let meter = ProgressCounter::before_writing({
+        let marker = marker.clone();
+        move || marker.create()
+    });
+    let restored = with_progress(&meter, client, || repository.restore(&id, to, &options, &meter));
+    let restored = match restored {
+        Ok(restored) => restored,
+        Err(error) if !meter.has_started_writing() => return Err(error.into()),
+        Err(error) => {
+            // `delete_extra` also deletes the marker.
+            marker.create();
+            // Overwriting again could destroy what the application has written in the meantime.
+            let can_resume = item.paths.is_empty()
+                && match item.options.existing {
+                    Existing::Reject => true,
+                    Existing::Keep => renames,
+                    Existing::Replace => false,
+                };
+            if can_resume {
+                return Err(error.into());
+            }
+            return Err(incomplete(format!(
+                "{error}. The target may be partly overwritten, so the restore is not retried"
+            )));
+        }
+    };
+    // A skipped file keeps the contents that an earlier attempt left.
+    let is_complete = restored.skipped.is_empty();
+    if is_complete || !resumed {
+        marker.remove();
+    }
+    for other in prepared.others {
+        if is_complete && item.options.existing == Existing::Replace && marker.covers(&other) {
+            other.remove();
+        }
+    }
+    to_result(id, restored, item.options.strict_metadata)
+}
+
+fn engine_options(item: &RestoreItem, resumed: bool) -> RestoreOptions {
+    RestoreOptions {
         existing: match item.options.existing {
             Existing::Keep => EngineExisting::Keep,
             Existing::Replace => EngineExisting::Replace,
             // The target holds only files from an earlier attempt.
-            Existing::Reject if resumed => EngineExisting::Replace,
+            Existing::Reject if resumed && requires_empty_target(item) => EngineExisting::Replace,
             Existing::Reject => EngineExisting::Reject,
         },
         delete_extra: item.options.delete_extra,
@@ -69,33 +117,11 @@ pub(crate) fn run(
         skip_permissions: item.options.skip_permissions,
         atomic: item.options.atomic,
         paths: item.paths.clone(),
-    };
-    log(&format!("restoring snapshot {id} into {}", to.display()));
-    let client = endpoint.map(|endpoint| ResultsClient::new(endpoint, settings));
-    let meter = ProgressCounter::default();
-    let restored = with_progress(&meter, client, || repository.restore(&id, to, &options, &meter));
-    // A later retry would overwrite the data that the application has written in the meantime.
-    // A selection has no marker file to resume from.
-    let is_final =
-        (item.options.existing == Existing::Replace || !item.paths.is_empty()) && meter.has_started_writing();
-    let restored = match restored {
-        Err(error) if is_final => {
-            return Err(incomplete(format!(
-                "{error}. The target may be partly overwritten, so the restore is not retried"
-            )));
-        }
-        other => other?,
-    };
-    if let Some(marker) = marker
-        && let Err(cause) = fs::remove_file(&marker)
-        && cause.kind() != io::ErrorKind::NotFound
-    {
-        log(&format!(
-            "cannot remove the marker file {}: {cause}",
-            marker.display()
-        ));
     }
-    to_result(id, restored, item.options.strict_metadata)
+}
+
+fn requires_empty_target(item: &RestoreItem) -> bool {
+    item.options.existing == Existing::Reject && !item.options.delete_extra && item.paths.is_empty()
 }
 
 fn to_result(
@@ -231,9 +257,9 @@ fn find(listing: &Listing, item: &RestoreItem, ids: IdStability) -> Option<Strin
 /// A target that may be written to.
 #[derive(Debug)]
 struct Prepared {
-    /// The marker file, if the target was empty.
-    marker: Option<PathBuf>,
-    /// Whether an earlier attempt left the marker.
+    /// The markers of other restores.
+    others: Vec<Marker>,
+    /// Whether an earlier attempt of this restore left its marker.
     resumed: bool,
 }
 
@@ -245,29 +271,17 @@ fn is_repository(names: &[OsString], to: &Path) -> bool {
     kopia || restic
 }
 
-/// Checks that the target may be written, and creates the marker file in an empty target.
-fn prepare(to: &Path, item: &RestoreItem) -> Result<Prepared, Failed> {
-    let unwritable = |cause: &io::Error| {
-        let message = format!(
-            "cannot write to the target {}: {cause}. Check that the volume is mounted and writable by the \
-             Job's user",
-            to.display()
-        );
-        Failed::from(failure(FailureClass::OperationFailed, message))
-    };
-    let mut names = Vec::new();
-    for entry in fs::read_dir(to).map_err(|cause| unwritable(&cause))? {
-        names.push(entry.map_err(|cause| unwritable(&cause))?.file_name());
-    }
-    let empty =
-        item.options.existing == Existing::Reject && !item.options.delete_extra && item.paths.is_empty();
-    let marker = to.join(format!("{MARKER}{}", item.uid));
-    if empty && names.iter().any(|name| marker.file_name() == Some(name)) {
+/// Checks that the target may be written, without changing it. `renames` means that an interrupted attempt of
+/// this restore leaves no incomplete files.
+fn prepare(to: &Path, item: &RestoreItem, renames: bool) -> Result<Prepared, Failed> {
+    let names = access::list_target(to)?;
+    let own = Marker::of(item);
+    let (earlier, others): (Vec<_>, Vec<_>) =
+        Marker::read_all(to, &names).partition(|marker| marker.name() == own.name());
+    let resumed = !earlier.is_empty();
+    if resumed && requires_empty_target(item) {
         log("resuming an earlier attempt of this restore");
-        return Ok(Prepared {
-            marker: Some(marker),
-            resumed: true,
-        });
+        return Ok(Prepared { others, resumed });
     }
     if is_repository(&names, to) {
         let message = "the target volume contains a backup repository. Nothing was written. Restore to another PVC, \
@@ -285,16 +299,16 @@ fn prepare(to: &Path, item: &RestoreItem) -> Result<Prepared, Failed> {
         );
         return Err(rejected(Rejection::TargetNotEmpty, message));
     }
-    if !empty {
-        return Ok(Prepared {
-            marker: None,
-            resumed: false,
-        });
-    }
-    if let Some(name) = names
-        .iter()
-        .find(|name| SYSTEM_DIRECTORIES.iter().all(|system_dir| name != system_dir))
+    let mut unfinished = others.iter().chain(earlier.iter().filter(|_| !renames));
+    if item.options.existing != Existing::Replace
+        && let Some(marker) = unfinished.find(|marker| marker.affects(&own))
     {
+        return Err(rejected(Rejection::TargetNotEmpty, marker.advice()));
+    }
+    let first = names
+        .iter()
+        .find(|name| SYSTEM_DIRECTORIES.iter().all(|system_dir| name != system_dir));
+    if let Some(name) = first.filter(|_| requires_empty_target(item)) {
         let name = name.to_string_lossy();
         let message = format!(
             "the target volume is not empty (it contains {name:?}). Nothing was written. Create a new \
@@ -302,12 +316,10 @@ fn prepare(to: &Path, item: &RestoreItem) -> Result<Prepared, Failed> {
         );
         return Err(rejected(Rejection::TargetNotEmpty, message));
     }
-    fs::write(&marker, "A Holdfast restore into this volume has not finished.\n")
-        .map_err(|cause| unwritable(&cause))?;
-    Ok(Prepared {
-        marker: Some(marker),
-        resumed: false,
-    })
+    if first.is_none() {
+        access::check_empty_target(item)?;
+    }
+    Ok(Prepared { others, resumed })
 }
 
 /// Runs `work` while periodically logging and posting progress. Posting is best effort.
@@ -353,6 +365,7 @@ mod tests {
     use holdfast_protocol::work::Source;
     use jiff::Timestamp;
     use std::collections::BTreeMap;
+    use std::fs;
 
     fn info(id: &str, path: &str, start: i64) -> SnapshotInfo {
         SnapshotInfo {
@@ -377,6 +390,7 @@ mod tests {
     fn item(id: &str, start: Option<i64>) -> RestoreItem {
         RestoreItem {
             listing: None,
+            checks: Default::default(),
             uid: "uid".to_owned(),
             snapshot_id: id.to_owned(),
             source: Source {
@@ -561,7 +575,8 @@ mod tests {
             let why = RestoreResult::Rejected {
                 why: Rejection::TargetIsRepository,
             };
-            prepare(path, &item).is_err_and(|failed| *failed.result == OperationResult::Restore(why))
+            item.to = path.display().to_string();
+            prepare(path, &item, true).is_err_and(|failed| *failed.result == OperationResult::Restore(why))
         };
         let all = [
             (Existing::Reject, false),
@@ -592,47 +607,56 @@ mod tests {
         }
     }
 
+    fn item_for(dir: &Path) -> RestoreItem {
+        RestoreItem {
+            to: dir.display().to_string(),
+            ..item("a", None)
+        }
+    }
+
     #[test]
     fn resumes_restore_of_data_that_looks_like_a_repository() {
         let dir = tempfile::tempdir().unwrap();
-        let item = item("a", None);
-        assert!(prepare(dir.path(), &item).is_ok());
+        let item = item_for(dir.path());
+        Marker::of(&item).create();
         fs::write(dir.path().join("kopia.repository.f"), "restored by the first try").unwrap();
-        assert!(prepare(dir.path(), &item).ok().unwrap().resumed);
+        assert!(prepare(dir.path(), &item, true).ok().unwrap().resumed);
     }
 
     #[test]
     fn non_empty_target_is_rejected_unless_resuming() {
         let dir = tempfile::tempdir().unwrap();
-        let item = item("a", None);
+        let item = item_for(dir.path());
         for system_dir in SYSTEM_DIRECTORIES {
             fs::create_dir(dir.path().join(system_dir)).unwrap();
         }
-        let fresh = prepare(dir.path(), &item).ok().unwrap();
-        assert!(!fresh.resumed, "first attempt");
-        let marker = fresh.marker.unwrap();
+        assert!(!prepare(dir.path(), &item, true).ok().unwrap().resumed);
         fs::write(dir.path().join("half"), "x").unwrap();
-        assert!(prepare(dir.path(), &item).ok().unwrap().resumed, "tried again");
-        fs::remove_file(&marker).unwrap();
-        let Err(failed) = prepare(dir.path(), &item) else {
-            panic!("refused");
-        };
-        assert!(
-            failed.failure.message.contains("half"),
-            "{}",
-            failed.failure.message
+        let failed = prepare(dir.path(), &item, true).err().unwrap();
+        let message = failed.failure.message;
+        assert!(message.contains("half"), "{message}");
+        let why = Rejection::TargetNotEmpty;
+        assert_eq!(
+            *failed.result,
+            OperationResult::Restore(RestoreResult::Rejected { why })
         );
-        let why = RestoreResult::Rejected {
-            why: Rejection::TargetNotEmpty,
-        };
-        assert_eq!(*failed.result, OperationResult::Restore(why));
-        assert!(!marker.exists(), "a rejected target is not modified");
-        let mut other = item.clone();
+        Marker::of(&item).create();
+        assert!(prepare(dir.path(), &item, true).ok().unwrap().resumed);
+        let mut other = item;
         other.uid = "another".to_owned();
-        fs::write(&marker, "").unwrap();
         assert!(
-            prepare(dir.path(), &other).is_err(),
+            prepare(dir.path(), &other, true).is_err(),
             "marker of a different restore"
         );
+    }
+
+    #[test]
+    fn skip_existing_resumes_its_own_attempt_only_if_files_are_written_atomically() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut item = item_for(dir.path());
+        item.options.existing = Existing::Keep;
+        Marker::of(&item).create();
+        assert!(prepare(dir.path(), &item, true).is_ok());
+        assert!(prepare(dir.path(), &item, false).is_err());
     }
 }

@@ -6,11 +6,12 @@
 use crate::plan::IdStability;
 use crate::settings::Settings;
 use crate::{
-    backup, bootstrap, delete, list, location, maintain, pin, replicate, resolve, restore, serve, verify,
+    access, backup, bootstrap, delete, list, location, maintain, pin, replicate, resolve, restore, serve,
+    verify,
 };
 use holdfast_engine::kopia::{Cache, CacheLimits, Connection, Format, Kopia};
 use holdfast_engine::restic::Restic;
-use holdfast_engine::{Engine, EngineError, ErrorClass, Password, Repository};
+use holdfast_engine::{Engine, EngineError, ErrorClass, Location, Password, Repository};
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
 use holdfast_protocol::restore::RestoreResult;
 use holdfast_protocol::result_codes::{self, ResultCode};
@@ -94,8 +95,9 @@ pub(crate) fn confirmed(outcome: &Outcome) -> bool {
     };
     let is_final = matches!(
         outcome.result,
-        OperationResult::Restore(RestoreResult::Restored { .. } | RestoreResult::Incomplete)
-            | OperationResult::Verified(_)
+        OperationResult::Restore(
+            RestoreResult::Restored { .. } | RestoreResult::Incomplete | RestoreResult::NoAccess(_)
+        ) | OperationResult::Verified(_)
     );
     (outcome.error.is_none() && batch) || is_final
 }
@@ -134,6 +136,11 @@ fn try_perform(settings: &Settings, unique_id: &mut Option<String>) -> Result<Op
         env!("CARGO_PKG_VERSION")
     ));
     std::thread::sleep(settings.connect_delay);
+    if let (Operation::Restore { item }, Location::Directory(directory)) = (&spec.operation, &at)
+        && item.checks.repository
+    {
+        access::check_repository(directory)?;
+    }
     let (mut repository, created) = match engine.open(&at, &password) {
         Ok(repository) => (repository, false),
         Err(error) if error.class() == ErrorClass::NotInitialized && may_create(&spec) => {
@@ -149,8 +156,10 @@ fn engine(repository: &RepositoryAccess, settings: &Settings) -> Box<dyn Engine>
         EngineKind::Kopia => {
             let kept = |[soft, hard]: [u32; 2]| CacheLimits { soft, hard };
             let sizes = repository.cache.unwrap_or_default();
+            // Without an fsGroup, only root may be able to write to a new cache PVC. kopia then uses /tmp.
+            let directory = Some(&settings.cache).filter(|path| access::is_writable(path));
             let kopia = Kopia::default().with_cache(Cache {
-                directory: repository.cache.map(|_| settings.cache.clone()),
+                directory: repository.cache.and(directory.cloned()),
                 contents: kept(sizes.contents),
                 metadata: kept(sizes.metadata),
             });
@@ -250,7 +259,8 @@ fn dispatch(
         Operation::Resolve { wanted } => resolve::run(repository, &spec.cluster, wanted),
         Operation::Restore { item } => {
             let results = spec.results.as_ref();
-            restore::run(repository, item, ids_of(spec, settings), results, settings)
+            let (engine, ids) = (spec.repository.engine, ids_of(spec, settings));
+            restore::run(repository, item, engine, ids, results, settings)
         }
         Operation::Maintain { effort, ownership } => maintain::run(repository, *effort, ownership),
     }

@@ -1,15 +1,18 @@
-//! The snapshot tag that records which PVC a backup read, and as which user.
+//! The snapshot tag that records which PVC a backup read, as which user, and which user the application had.
 //!
-//! The format is Kopiur's, with the additional key `pvc`. Any client of the repository can write the tag, so its values are untrusted.
+//! The format is Kopiur's, with the additional keys `pvc` and `application`. Any client of the repository can write
+//! the tag, so its values are untrusted.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 const TAG: &str = "kopiur-meta";
 const SCHEMA: u32 = 1;
+/// Maximum number of supplemental groups per user, so that a result fits [`crate::MESSAGE_LIMIT`].
+pub const GROUPS_LIMIT: usize = 16;
 
-/// The user and groups that a backup ran with.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+/// The user and groups that a backup or an application ran with.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupUser {
     /// The container's `runAsUser`.
@@ -21,6 +24,17 @@ pub struct BackupUser {
     /// The pod's `fsGroup`, if configured.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fs_group: Option<i32>,
+    /// The pod's `supplementalGroups`, at most [`GROUPS_LIMIT`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub supplemental_groups: Vec<i32>,
+}
+
+impl BackupUser {
+    fn is_valid(&self) -> bool {
+        let ids = [&self.uid, &self.gid, &self.fs_group].into_iter().flatten();
+        ids.chain(&self.supplemental_groups).all(|id| *id >= 0)
+            && self.supplemental_groups.len() <= GROUPS_LIMIT
+    }
 }
 
 /// The value of the tag.
@@ -30,22 +44,31 @@ pub struct BackupMetadata {
     /// The origin of `user`, which only Kopiur reads.
     #[serde(default)]
     src: String,
-    /// The user and groups.
+    /// The user and groups of the backup Job.
     #[serde(flatten)]
     pub user: BackupUser,
     /// Name of the source PVC.
     pub pvc: Option<String>,
+    /// The user and groups of the pod that used the source PVC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub application: Option<BackupUser>,
 }
 
 impl BackupMetadata {
     /// Returns the tag's key and value. `inherited` means that `user` was copied from a workload.
     #[must_use]
-    pub fn tag(pvc: &str, user: BackupUser, inherited: bool) -> (String, String) {
+    pub fn tag(
+        pvc: &str,
+        user: BackupUser,
+        inherited: bool,
+        application: Option<BackupUser>,
+    ) -> (String, String) {
         let metadata = Self {
             schema: SCHEMA,
             src: if inherited { "inherited" } else { "explicit" }.to_owned(),
             user,
             pvc: Some(pvc.to_owned()),
+            application,
         };
         (TAG.to_owned(), serde_json::json!(metadata).to_string())
     }
@@ -54,8 +77,7 @@ impl BackupMetadata {
     #[must_use]
     pub fn from_tags(tags: &BTreeMap<String, String>) -> Option<Self> {
         let metadata: Self = serde_json::from_str(tags.get(TAG)?).ok()?;
-        let BackupUser { uid, gid, fs_group } = metadata.user;
-        let valid = [uid, gid, fs_group].into_iter().flatten().all(|id| id >= 0);
+        let valid = metadata.user.is_valid() && metadata.application.iter().all(BackupUser::is_valid);
         (valid && metadata.schema == SCHEMA).then_some(metadata)
     }
 }
@@ -70,13 +92,18 @@ mod tests {
             uid: Some(568),
             gid: None,
             fs_group: Some(5),
+            supplemental_groups: Vec::new(),
         };
         for (value, expected) in [
-            (BackupMetadata::tag("data", user, true).1.as_str(), Some(user)),
+            (
+                BackupMetadata::tag("data", user.clone(), true, None).1.as_str(),
+                Some(user.clone()),
+            ),
             (r#"{"schema":1,"uid":568,"fsGroup":5,"new":[]}"#, Some(user)),
             (r#"{"schema":2,"uid":568}"#, None),
             (r#"{"schema":1,"uid":-1}"#, None),
             (r#"{"schema":1,"uid":4294967296}"#, None),
+            (r#"{"schema":1,"application":{"supplementalGroups":[-1]}}"#, None),
             ("568", None),
         ] {
             let read = BackupMetadata::from_tags(&[(TAG.to_owned(), value.to_owned())].into());

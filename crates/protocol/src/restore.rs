@@ -81,6 +81,38 @@ pub struct RestoreItem {
     /// Lists these files instead of restoring.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listing: Option<crate::files::FileQuery>,
+    /// Optional permission checks before anything is written.
+    #[serde(default)]
+    pub checks: AccessChecks,
+}
+
+/// Checks whose failure makes the operator start a Job with another user or other groups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct AccessChecks {
+    /// Require every file of a repository on a volume to be readable.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repository: bool,
+    /// Require the root directory of an empty target to have this group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub empty_target_group: Option<u32>,
+}
+
+/// Why the Job's user and groups do not suit a restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum AccessProblem {
+    /// [`AccessChecks::repository`] failed.
+    Repository,
+    /// A directory of the target is not writable, or [`AccessChecks::empty_target_group`] failed.
+    Target {
+        /// Whether the whole target is empty.
+        empty: bool,
+        /// The directory's owner.
+        uid: u32,
+        /// The directory's group.
+        gid: u32,
+    },
 }
 
 /// How files are written.
@@ -163,6 +195,8 @@ pub enum RestoreResult {
     /// The target may be partly written and the restore must not be repeated automatically. The outcome's error
     /// says why.
     Incomplete,
+    /// Nothing was written, but a Job with another user or other groups may succeed.
+    NoAccess(AccessProblem),
     /// Nothing was written.
     #[serde(rename = "refused")]
     Rejected {
@@ -176,7 +210,7 @@ pub enum RestoreResult {
 pub enum Rejection {
     /// There is no such snapshot.
     SnapshotNotFound,
-    /// The target holds files.
+    /// The target holds files that the options do not allow to replace or to keep.
     TargetNotEmpty,
     /// The target holds a repository.
     TargetIsRepository,
@@ -200,7 +234,10 @@ pub struct ResolvedSnapshot {
     pub size_bytes: Option<u64>,
     /// The user and groups that the backup ran with, if recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backup_user: Option<crate::metadata::BackupUser>,
+    pub backup_user: Option<Box<crate::metadata::BackupUser>>,
+    /// The user and groups of the pod that used the source PVC, if recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub application_user: Option<Box<crate::metadata::BackupUser>>,
     /// The cluster that took the snapshot, if it is not this cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other_cluster: Option<String>,

@@ -313,7 +313,8 @@ spec:
                   podSecurityContext:
                     description: >-
                       Pod security context, as in a Pod, with the same restrictions. `fsGroup`
-                      defaults to 65532.
+                      defaults to 65532. On a PVC that has data, a restore sets only the `fsGroup` in its own
+                      `spec.mover`.
                     nullable: true
                     properties:
                       appArmorProfile:
@@ -488,8 +489,9 @@ spec:
                   securityContext:
                     description: >-
                       Container security context, as in a Pod. Defaults to UID and GID 65532 without
-                      privileges. Root and other elevated settings are allowed only for backups and
-                      restores, in namespaces that allow privileged movers.
+                      privileges; a restore prefers the application's user. Root and other elevated
+                      settings are allowed only for backups and restores, in namespaces that allow
+                      privileged movers.
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:

@@ -245,7 +245,8 @@ spec:
                   podSecurityContext:
                     description: >-
                       Pod security context, as in a Pod, with the same restrictions. `fsGroup`
-                      defaults to 65532.
+                      defaults to 65532. On a PVC that has data, a restore sets only the `fsGroup` in its own
+                      `spec.mover`.
                     nullable: true
                     properties:
                       appArmorProfile:
@@ -421,8 +422,9 @@ spec:
                   securityContext:
                     description: >-
                       Container security context, as in a Pod. Defaults to UID and GID 65532 without
-                      privileges. Root and other elevated settings are allowed only for backups and
-                      restores, in namespaces that allow privileged movers.
+                      privileges; a restore prefers the application's user. Root and other elevated
+                      settings are allowed only for backups and restores, in namespaces that allow
+                      privileged movers.
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:
@@ -976,8 +978,51 @@ spec:
             description: Observed state of a restore.
             nullable: true
             properties:
+              access:
+                description: >-
+                  Permission problems that earlier Jobs found before writing. They determine the
+                  next Job's user and groups.
+                nullable: true
+                properties:
+                  repositoryUnreadable:
+                    description: >-
+                      The application's user cannot read the repository, so the repository's user
+                      restores the files.
+                    type: boolean
+                  targetEmpty:
+                    description: The existing target PVC is empty, so the Job sets `fsGroup`.
+                    type: boolean
+                  targetOwner:
+                    description: The owner of a target directory that the Job could not write to.
+                    nullable: true
+                    properties:
+                      fsGroup:
+                        description: The pod's `fsGroup`.
+                        format: int64
+                        nullable: true
+                        type: integer
+                      gid:
+                        description: Group ID.
+                        format: int64
+                        nullable: true
+                        type: integer
+                      supplementalGroups:
+                        description: The pod's `supplementalGroups`.
+                        items:
+                          format: int64
+                          type: integer
+                        type: array
+                      uid:
+                        description: User ID.
+                        format: int64
+                        nullable: true
+                        type: integer
+                    type: object
+                type: object
               attempts:
-                description: Attempts that failed because the repository was unreachable.
+                description: >-
+                  Number of Jobs that were replaced, for example because the repository was
+                  unreachable.
                 minimum: 0.0
                 nullable: true
                 type: integer
@@ -1133,6 +1178,34 @@ spec:
                 description: Snapshot selected for this restore.
                 nullable: true
                 properties:
+                  applicationUser:
+                    description: >-
+                      The user and groups of the pod that used the source PVC, if the snapshot
+                      records them.
+                    nullable: true
+                    properties:
+                      fsGroup:
+                        description: The pod's `fsGroup`.
+                        format: int64
+                        nullable: true
+                        type: integer
+                      gid:
+                        description: Group ID.
+                        format: int64
+                        nullable: true
+                        type: integer
+                      supplementalGroups:
+                        description: The pod's `supplementalGroups`.
+                        items:
+                          format: int64
+                          type: integer
+                        type: array
+                      uid:
+                        description: User ID.
+                        format: int64
+                        nullable: true
+                        type: integer
+                    type: object
                   backupUser:
                     description: >-
                       The user and groups that the backup ran with, if the repository was queried and
@@ -1149,6 +1222,12 @@ spec:
                         format: int64
                         nullable: true
                         type: integer
+                      supplementalGroups:
+                        description: The pod's `supplementalGroups`.
+                        items:
+                          format: int64
+                          type: integer
+                        type: array
                       uid:
                         description: User ID.
                         format: int64

@@ -367,7 +367,8 @@ impl Reason {
                 "TargetNotEmpty",
                 Failed,
                 "The target already contains files, so nothing was written. Set \
-                 `spec.options.overwriteFiles`, `skipExisting` or `enableFileDeletion`.",
+                 `spec.options.overwriteFiles`, `skipExisting` or `enableFileDeletion`. After an \
+                 unfinished restore, `skipExisting` is rejected because it would keep incomplete files.",
             ),
             Self::TargetIsRepository => (
                 "TargetIsRepository",

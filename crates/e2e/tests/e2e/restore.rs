@@ -1,5 +1,7 @@
 //! Tests restoring into existing, new and populated PVCs, into a new namespace, and while deletions are held.
 
+mod application;
+
 use anyhow::{Context, Result};
 use holdfast_api::restore::{Resolution, RestorePhase, RestoreStatus};
 use holdfast_api::{Restore, conditions, names};

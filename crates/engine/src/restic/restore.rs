@@ -426,12 +426,18 @@ fn for_each_conflict(
             && node.meta.links <= 1
             && found.is_file()
             && found.nlink() == 1
-            && found.mode() & 0o200 != 0;
+            && found.mode() & 0o200 != 0
+            && (is_unchanged(&node, &found) || fs::OpenOptions::new().write(true).open(&path).is_ok());
         if !can_overwrite {
             remove(&path).map_err(|cause| EngineError::target(&path, cause))?;
         }
     }
     Ok(())
+}
+
+/// Whether a file probably needs no write, so that it can keep an owner that the mover could not set again.
+fn is_unchanged(node: &Node, found: &Metadata) -> bool {
+    found.len() == node.meta.size && node.meta.mtime.map(whole_seconds) == Some(found.mtime())
 }
 
 /// rustic ignores failed deletions, which would leave a rolled-back database with its newer logs.

@@ -46,6 +46,7 @@ impl Fixture {
 pub fn restore_item(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing) -> RestoreItem {
     RestoreItem {
         listing: None,
+        checks: Default::default(),
         uid: "restore-uid".to_owned(),
         snapshot_id: taken.snapshot_id.clone(),
         source: source(),

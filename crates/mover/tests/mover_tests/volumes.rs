@@ -1,12 +1,12 @@
-//! Tests non-root movers on volumes with root-owned directories, on both engines.
+//! Tests non-root movers on volumes with root-owned directories or unfinished restores, on both engines.
 
 use crate::restores::{restore_item, result};
-use crate::support::{Fixture, batch, member};
+use crate::support::{Fixture, Run, batch, member};
 use holdfast_protocol::outcome::{FailureClass, TakenSnapshot};
-use holdfast_protocol::restore::{Existing, RestoreResult};
+use holdfast_protocol::restore::{AccessProblem, Existing, Rejection, RestoreItem, RestoreResult};
 use holdfast_protocol::work::{Effort, EngineKind, Operation, Ownership};
 use std::fs;
-use std::os::unix::fs::{MetadataExt as _, chown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 
 macro_rules! on_both_engines {
     ($($case:ident),* $(,)?) => {$(
@@ -33,7 +33,12 @@ on_both_engines!(
     inaccessible_lost_and_found_is_tolerated,
     restores_root_owner_and_mode,
     overwrites_read_only_directories,
-    unwritable_target_is_not_a_backend_error,
+    unwritable_directory_is_reported_before_writing,
+    overwrites_another_users_file_in_a_writable_directory,
+    unreadable_repository_is_reported_before_writing,
+    empty_target_without_the_applications_group_is_reported,
+    skip_existing_is_rejected_until_an_unfinished_restore_is_replaced,
+    marker_in_a_snapshot_is_restored_with_its_files,
     undeletable_extra_file_fails_restore,
     file_server_snapshots_are_never_deleted,
 );
@@ -98,6 +103,11 @@ fn undeletable_extra_file_fails_restore(fixture: &Fixture, taken: &TakenSnapshot
         "{}",
         run.message
     );
+    assert_eq!(
+        markers(fixture, "target"),
+        1,
+        "deleting extra files must not remove the marker"
+    );
 }
 
 fn file_server_snapshots_are_never_deleted(fixture: &Fixture, taken: &TakenSnapshot) {
@@ -131,23 +141,171 @@ fn overwrites_read_only_directories(fixture: &Fixture, _: &TakenSnapshot) {
     }
 }
 
-fn unwritable_target_is_not_a_backend_error(fixture: &Fixture, taken: &TakenSnapshot) {
-    fixture.directory("target/sub", 0o755);
-    let item = restore_item(fixture, taken, Existing::Keep);
+fn markers(fixture: &Fixture, directory: &str) -> usize {
+    let names = fs::read_dir(fixture.path(directory))
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name());
+    names
+        .filter(|name| name.to_string_lossy().starts_with(".holdfast-restore-"))
+        .count()
+}
+
+/// The item of a Restore with this UID.
+fn named(
+    fixture: &Fixture,
+    taken: &TakenSnapshot,
+    uid: &str,
+    existing: Existing,
+    paths: &[&str],
+) -> RestoreItem {
+    RestoreItem {
+        uid: uid.to_owned(),
+        paths: paths.iter().map(|&path| path.to_owned()).collect(),
+        ..restore_item(fixture, taken, existing)
+    }
+}
+
+#[track_caller]
+fn succeed(fixture: &Fixture, item: RestoreItem) {
     let run = fixture.run_as(1000, Operation::Restore { item });
+    assert_eq!((run.code, run.class()), (Some(0), None), "{}", run.message);
+}
+
+/// Runs a restore that must fail without touching the target's root directory.
+#[track_caller]
+fn fail_without_writing(fixture: &Fixture, item: RestoreItem) -> Run {
+    let modified = || fs::metadata(fixture.path("target")).unwrap().modified().unwrap();
+    let before = modified();
+    let run = fixture.run_as(1000, Operation::Restore { item });
+    assert!(run.message.contains("Nothing was written"), "{}", run.message);
     assert_eq!(
-        run.class(),
-        Some(FailureClass::OperationFailed),
-        "{}",
-        run.message
+        (run.class(), modified()),
+        (Some(FailureClass::OperationFailed), before)
     );
-    assert!(
-        run.message
-            .contains("ermission denied. Check that the target volume")
-            || run
-                .message
-                .contains("(os error 13). Check that the target volume"),
-        "{}",
-        run.message
+    run
+}
+
+fn unwritable_directory_is_reported_before_writing(fixture: &Fixture, taken: &TakenSnapshot) {
+    fixture.directory("target/sub", 0o755);
+    chown(fixture.path("target/sub"), Some(7), Some(8)).unwrap();
+    let run = fail_without_writing(fixture, named(fixture, taken, "r", Existing::Replace, &[]));
+    let problem = AccessProblem::Target {
+        empty: false,
+        uid: 7,
+        gid: 8,
+    };
+    assert_eq!(
+        (run.code, result(&run)),
+        (Some(0), &RestoreResult::NoAccess(problem))
     );
+    succeed(fixture, named(fixture, taken, "r", Existing::Replace, &["a"]));
+}
+
+fn overwrites_another_users_file_in_a_writable_directory(fixture: &Fixture, taken: &TakenSnapshot) {
+    fs::write(fixture.path("target/a"), "root's").unwrap();
+    succeed(fixture, named(fixture, taken, "r", Existing::Replace, &[]));
+    assert_eq!(fs::read(fixture.path("target/a")).unwrap().len(), 1000);
+}
+
+fn unreadable_repository_is_reported_before_writing(fixture: &Fixture, taken: &TakenSnapshot) {
+    let mut item = named(fixture, taken, "r", Existing::Replace, &[]);
+    item.checks.repository = true;
+    succeed(fixture, item.clone());
+    let files = crate::privileged::walk(&fixture.path("repository"));
+    let of_backup = files
+        .iter()
+        .find(|path| path.is_file() && fs::metadata(path).unwrap().uid() == 1050);
+    fs::set_permissions(of_backup.unwrap(), fs::Permissions::from_mode(0o600)).unwrap();
+    let run = fail_without_writing(fixture, item);
+    assert_eq!(result(&run), &RestoreResult::NoAccess(AccessProblem::Repository));
+}
+
+fn empty_target_without_the_applications_group_is_reported(fixture: &Fixture, taken: &TakenSnapshot) {
+    let problem = RestoreResult::NoAccess(AccessProblem::Target {
+        empty: true,
+        uid: 0,
+        gid: 0,
+    });
+    for (mode, group) in [(0o755, None), (0o777, Some(2000))] {
+        fixture.directory("target", mode);
+        let mut item = named(fixture, taken, "r", Existing::Reject, &[]);
+        item.checks.empty_target_group = group;
+        assert_eq!(result(&fail_without_writing(fixture, item)), &problem);
+    }
+}
+
+/// Leaves a damaged `a` and the marker of a failed restore in the target.
+fn interrupt_restore(fixture: &Fixture, taken: &TakenSnapshot) {
+    fixture.directory("target/extra", 0o755);
+    fs::write(fixture.path("target/extra/undeletable"), "").unwrap();
+    let run = fixture.run_as(1000, replacing(fixture, taken, true));
+    assert_eq!(result(&run), &RestoreResult::Incomplete, "{}", run.message);
+    fs::remove_dir_all(fixture.path("target/extra")).unwrap();
+    fs::write(fixture.path("target/a"), [0; 1000]).unwrap();
+    chown(fixture.path("target/a"), Some(1000), None).unwrap();
+}
+
+fn skip_existing_is_rejected_until_an_unfinished_restore_is_replaced(
+    fixture: &Fixture,
+    taken: &TakenSnapshot,
+) {
+    interrupt_restore(fixture, taken);
+    let rejected = RestoreResult::Rejected {
+        why: Rejection::TargetNotEmpty,
+    };
+    for (existing, paths) in [
+        (Existing::Reject, &[][..]),
+        (Existing::Keep, &[]),
+        (Existing::Keep, &["a"]),
+    ] {
+        let run = fail_without_writing(fixture, named(fixture, taken, "next", existing, paths));
+        assert_eq!(result(&run), &rejected);
+        assert!(
+            run.message.contains("unfinished") && !run.message.contains("skipExisting"),
+            "{}",
+            run.message
+        );
+    }
+    succeed(
+        fixture,
+        named(fixture, taken, "part", Existing::Replace, &["sub"]),
+    );
+    assert_eq!(
+        markers(fixture, "target"),
+        1,
+        "the selection does not include `a`"
+    );
+
+    fs::remove_file(fixture.path("source/a")).unwrap();
+    let items = vec![fixture.item("without-a")];
+    let other = fixture
+        .run_as(1000, Operation::Backup { items })
+        .taken()
+        .remove(0);
+    succeed(fixture, named(fixture, &other, "other", Existing::Replace, &[]));
+    assert_eq!(
+        markers(fixture, "target"),
+        1,
+        "the other snapshot does not include `a`"
+    );
+
+    succeed(fixture, named(fixture, taken, "whole", Existing::Replace, &[]));
+    assert_eq!(markers(fixture, "target"), 0);
+    assert_eq!(fs::read(fixture.path("target/a")).unwrap(), [b'a'; 1000]);
+}
+
+fn marker_in_a_snapshot_is_restored_with_its_files(fixture: &Fixture, taken: &TakenSnapshot) {
+    interrupt_restore(fixture, taken);
+    let mut backup = fixture.item("half-restored");
+    backup.read_from = fixture.path("target").display().to_string();
+    let half = fixture
+        .run_as(1000, Operation::Backup { items: vec![backup] })
+        .taken()
+        .remove(0);
+    for (snapshot, expected) in [(&half, 1), (taken, 0)] {
+        let mut item = named(fixture, snapshot, "rollback", Existing::Replace, &[]);
+        item.options.delete_extra = true;
+        succeed(fixture, item);
+        assert_eq!(markers(fixture, "target"), expected);
+    }
 }

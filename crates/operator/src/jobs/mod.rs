@@ -12,6 +12,7 @@
 //! Mover pods have no Kubernetes API access and a read-only root filesystem. They run as non-root without
 //! capabilities unless their namespace opts in (see [`privileged`]).
 
+mod application;
 mod backend;
 pub mod backup;
 mod blocked;
@@ -28,6 +29,7 @@ mod prerequisites;
 pub mod privileged;
 pub mod projection;
 pub mod replica;
+pub mod restore_user;
 pub mod security;
 pub mod server;
 mod source;

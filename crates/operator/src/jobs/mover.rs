@@ -336,6 +336,9 @@ impl Mover {
         if self.privileged {
             privileged::elevate(self, &mut pod);
         }
+        if self.target.is_some() {
+            super::restore_user::limit_fs_group(self, &mut pod);
+        }
         pod
     }
 

@@ -1,15 +1,17 @@
 //! Determines the security contexts of a Job that accesses a repository. Later layers win: hardened defaults, the
 //! repository's `moverDefaults`, the user and groups inherited from a workload, and the object's own `spec.mover`.
+//! [`super::restore_user`] completes the result for a restore.
 
 use super::mover::MOVER_UID;
-use super::{StartError, blocked, colocation};
+use super::{StartError, application, blocked, colocation};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use holdfast_api::mover::{InheritSecurityContext, MoverDefaults, MoverSpec};
+use holdfast_api::restore::RecordedUser;
 use holdfast_api::{Restore, SnapshotPolicy};
 use holdfast_core::reasons::BackupReason;
 use holdfast_core::restore::Reason as RestoreReason;
-use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
+use holdfast_protocol::metadata::{BackupMetadata, BackupUser, GROUPS_LIMIT};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSecurityContext, PodSpec};
 use kube::ResourceExt;
 use serde_json::{Value, json};
@@ -80,9 +82,16 @@ pub async fn restore_settings(
     inherit(spec, found).ok_or_else(|| blocked(RestoreReason::SecurityContextNotInherited, message))
 }
 
-/// The snapshot tag that records the PVC and the user of a backup. `spec` is the result of [`backup_settings`].
-#[must_use]
-pub fn metadata_tag(pvc: &str, spec: &MoverSpec, repository: &RepositoryView) -> (String, String) {
+/// The snapshot tag that records the PVC, its application's user and the user of a backup. `spec` is the result of
+/// [`backup_settings`].
+pub async fn metadata_tag(
+    ctx: &Context,
+    namespace: &str,
+    pvc: &str,
+    spec: &MoverSpec,
+    repository: &RepositoryView,
+) -> Result<(String, String), Error> {
+    let application = application::find(ctx, namespace, pvc).await?;
     let settings = spec.over(&repository.mover_defaults());
     let uid = if spec.requests_privileges() {
         Some(0)
@@ -95,8 +104,21 @@ pub fn metadata_tag(pvc: &str, spec: &MoverSpec, repository: &RepositoryView) ->
         fs_group: settings
             .pod_security_context
             .and_then(|pod| pod.fs_group?.try_into().ok()),
+        supplemental_groups: Vec::new(),
     };
-    BackupMetadata::tag(pvc, user, spec.inherit_security_context_from.is_some())
+    let inherited = spec.inherit_security_context_from.is_some();
+    Ok(BackupMetadata::tag(pvc, user, inherited, application.map(to_tag)))
+}
+
+fn to_tag(user: RecordedUser) -> BackupUser {
+    let id = |id: i64| i32::try_from(id).ok();
+    let groups = user.supplemental_groups.into_iter().filter_map(id);
+    BackupUser {
+        uid: user.uid.and_then(id),
+        gid: user.gid.and_then(id),
+        fs_group: user.fs_group.and_then(id),
+        supplemental_groups: groups.take(GROUPS_LIMIT).collect(),
+    }
 }
 
 fn recorded_user(restore: &Restore) -> Option<PodSecurityContext> {

@@ -42,6 +42,7 @@ mod quota_first_start;
 mod reappeared;
 mod regressions;
 mod replication;
+mod restore_user;
 mod restores;
 mod schedule_deleted;
 mod schedules;

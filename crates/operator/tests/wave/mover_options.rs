@@ -209,10 +209,11 @@ async fn restore_inherits_the_user_recorded_with_the_snapshot() {
         let job = fixture.server.get(&format!("{JOBS}/back-restore"));
         assert_eq!(job.is_some(), expected == "Restoring");
         if let Some(job) = job {
+            assert!(contexts(&job)["podSecurityContext"]["fsGroup"].is_null());
             let container = json!({ "runAsUser": 5, "runAsGroup": 6 });
             assert_applied(
                 &job,
-                &json!({ "securityContext": container, "podSecurityContext": { "fsGroup": 7 } }),
+                &json!({ "securityContext": container, "podSecurityContext": { "supplementalGroups": [7, 65532] } }),
             );
         }
     }

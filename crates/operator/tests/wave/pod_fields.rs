@@ -65,7 +65,7 @@ pub fn policy_path() -> String {
     snapshot_path("p").replace("/snapshots/", "/snapshotpolicies/")
 }
 
-fn restore_path() -> String {
+pub fn restore_path() -> String {
     snapshot_path("back").replace("/snapshots/", "/restores/")
 }
 
@@ -205,7 +205,14 @@ async fn policy_mover_settings_reach_pod() {
 async fn restore_mover_settings_reach_pod() {
     let fixture = Fixture::new(10);
     fixture.restore_of(json!({ "mover": mover_settings() }));
-    assert_mover_settings(&fixture.writing_job().await);
+    assert_restore_settings(fixture.writing_job().await, json!([1053, 65532]));
+}
+
+/// A restore adds the repository's groups to the configured supplemental groups.
+fn assert_restore_settings(mut job: Value, groups: Value) {
+    let actual = &mut job["spec"]["template"]["spec"]["securityContext"]["supplementalGroups"];
+    assert_eq!(std::mem::replace(actual, json!([1053])), groups);
+    assert_mover_settings(&job);
 }
 
 /// Kopia cache settings with non-default values.
@@ -308,7 +315,10 @@ async fn repository_mover_defaults_reach_pod() {
         r["spec"]["moverDefaults"] = mover_settings();
     });
     fixture.restore_of(json!({}));
-    assert_mover_settings(&fixture.writing_job().await);
+    fixture.server.edit(&restore_path(), |r| {
+        r["spec"]["target"] = json!({ "pvc": { "name": "new" } })
+    });
+    assert_restore_settings(fixture.writing_job().await, json!([1053]));
 }
 
 #[tokio::test]

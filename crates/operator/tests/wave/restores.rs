@@ -128,6 +128,7 @@ async fn own_identity_is_restored_from_another_cluster_without_annotation() {
     let source = json!({ "username": "p", "hostname": "backup.lab", "path": "/pvc/data" });
     let found = ResolvedSnapshot {
         backup_user: None,
+        application_user: None,
         snapshot_id: "s".into(),
         source: serde_json::from_value(source).unwrap(),
         start_time: jiff::Timestamp::UNIX_EPOCH,

@@ -229,12 +229,12 @@ impl Benchmark<'_> {
         Ok(due)
     }
 
-    /// Creates a Restore in the busiest namespace and returns the seconds until its Job exists.
+    /// Creates a Restore in the busiest namespace and returns the seconds until its first Job exists.
     async fn start_restore(&self) -> Result<f64> {
         let Scenario { lab, namespace } = self.tenants.get(0);
         let source = json!({ "snapshotRef": { "name": self.tenants.original } });
         let target = json!({ "pvcRef": { "name": RESTORE_PVC } });
-        let selector = ListParams::default().labels(&format!("{}={}", names::OP_LABEL, names::OP_RESTORE));
+        let selector = ListParams::default().labels(&format!("{}={}", names::OP_LABEL, names::OP_RESOLVE));
         let started = Instant::now();
         lab.create(restores::restore(
             namespace,

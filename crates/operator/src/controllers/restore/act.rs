@@ -7,8 +7,10 @@ use super::{credentials, finish, job, report};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
-use crate::jobs::{self, Mover, MoverJob, Owner, StartError, colocation, privileged};
-use holdfast_api::restore::{PvcIdentity, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus};
+use crate::jobs::{self, Mover, MoverJob, Owner, StartError, colocation, privileged, restore_user};
+use holdfast_api::restore::{
+    AccessFindings, PvcIdentity, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus,
+};
 use holdfast_api::snapshot::{JobStatus, Timing};
 use holdfast_api::{conditions, names};
 use holdfast_core::backoff;
@@ -63,6 +65,7 @@ pub async fn apply(ctx: &Context, facts: &Facts, step: Step, now: Timestamp) -> 
         }
         Step::Running(job) => monitor(ctx, facts, &job, now).await,
         Step::Retry(reason, cause, next) => retry(ctx, facts, reason, &cause, next, now).await,
+        Step::ChangeUser(findings) => change_user(ctx, facts, findings, now).await,
         Step::Written(written) => finish::written(ctx, facts, &written, now).await,
         Step::Rebind(volume, pvc) => finish::rebind(ctx, facts, &volume, &pvc, now).await,
     }
@@ -215,14 +218,13 @@ async fn start(
     now: Timestamp,
 ) -> Result<Next, Error> {
     let mut mover = job::mover(ctx, &facts.view, repository, operation, target.clone());
-    if target.is_some()
-        && let Err(blocked) = StartError::split(inherit_user(ctx, facts, &mut mover).await)?
-    {
-        return report_blocked(ctx, facts, blocked.reason, &blocked.message, now).await;
-    }
+    let user = match StartError::split(set_user(ctx, facts, &mut mover).await)? {
+        Ok(user) => user,
+        Err(blocked) => return report_blocked(ctx, facts, blocked.reason, &blocked.message, now).await,
+    };
     let (key, status) = (mover.key(), facts.view.status.clone().unwrap_or_default());
     if status.job.is_none_or(|job| job.name != key.name) {
-        report::write(ctx, facts, |s| set_started(s, facts, &key, target, now)).await?;
+        report::write(ctx, facts, |s| set_started(s, facts, &key, target, &user, now)).await?;
         return Ok(Next::Settled);
     }
     let id = job::progress_id(&facts.view);
@@ -237,14 +239,19 @@ async fn start(
     }
 }
 
-async fn inherit_user(ctx: &Context, facts: &Facts, mover: &mut Mover) -> Result<(), StartError<Reason>> {
+/// Sets the Job's user and groups. For a Job that writes files, returns a description of them.
+async fn set_user(ctx: &Context, facts: &Facts, mover: &mut Mover) -> Result<String, StartError<Reason>> {
+    if mover.target.is_none() {
+        restore_user::keep_repository_group(mover);
+        return Ok(String::new());
+    }
     let settings = jobs::security::restore_settings(ctx, &facts.view).await?;
     if settings.needs_consent() {
         let key = ObjectKey::of(&*facts.view);
         privileged::check(ctx, "Restore", &key, Reason::PrivilegedMoverNotPermitted).await?;
     }
     mover.apply_inherited(&settings);
-    Ok(())
+    Ok(restore_user::apply(ctx, &facts.view, &settings, mover).await?)
 }
 
 fn set_started(
@@ -252,6 +259,7 @@ fn set_started(
     facts: &Facts,
     key: &ObjectKey,
     target: Option<String>,
+    user: &str,
     now: Timestamp,
 ) {
     let name = key.name.clone();
@@ -265,7 +273,7 @@ fn set_started(
     if facts.populates() {
         status.target.get_or_insert_default().pvc_prime = Some(job::prime(&facts.view));
     }
-    let message = format!("Job {key} is restoring to PVC {pvc}.");
+    let message = format!("Job {key} is restoring to PVC {pvc}. {user}");
     report::set_phase(status, facts, Reason::Restoring, &message, now);
 }
 
@@ -333,18 +341,42 @@ async fn retry(
         }
     };
     report::write(ctx, facts, |status| {
-        status.attempts = Some(attempts);
+        end_attempt(status);
         status.next_attempt_at = Some(next);
-        status.progress = None;
-        status.job = None;
-        if let Some(target) = &mut status.target {
-            target.pvc_prime = None;
-        }
         report::set_phase(status, facts, reason, &message, now);
     })
     .await?;
     delete_job(ctx, facts).await?;
     Ok(next.duration_since(now).into())
+}
+
+/// Deletes a Job that wrote nothing for lack of permissions. The next Job starts without a delay.
+async fn change_user(
+    ctx: &Context,
+    facts: &Facts,
+    findings: AccessFindings,
+    now: Timestamp,
+) -> Result<Next, Error> {
+    cleanup(ctx, facts).await?;
+    report::write(ctx, facts, |status| {
+        end_attempt(status);
+        status.access = Some(findings);
+        let message = "The Job needs another user or other groups and is replaced. See status.access.";
+        report::set_phase(status, facts, Reason::Restoring, message, now);
+    })
+    .await?;
+    delete_job(ctx, facts).await?;
+    Ok(Next::Settled)
+}
+
+/// Gives the next Job and its prime PVC new names.
+fn end_attempt(status: &mut RestoreStatus) {
+    status.attempts = Some(status.attempts.unwrap_or(0).saturating_add(1));
+    status.progress = None;
+    status.job = None;
+    if let Some(target) = &mut status.target {
+        target.pvc_prime = None;
+    }
 }
 
 /// Deletes the current Job and the prime PVC that it owns.

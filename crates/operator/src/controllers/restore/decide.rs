@@ -6,10 +6,10 @@ use super::pvcs::Pvc;
 use super::source::{Query, Source};
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
-use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
+use crate::jobs::{MoverJob, UNEXPECTED_RESULT, restore_user};
 use holdfast_api::names;
 use holdfast_api::repository::Engine;
-use holdfast_api::restore::{OnMissingSnapshot, Resolution, ResolvedRestore, RestorePhase};
+use holdfast_api::restore::{AccessFindings, OnMissingSnapshot, Resolution, ResolvedRestore, RestorePhase};
 use holdfast_api::shared::duration;
 use holdfast_core::backoff;
 use holdfast_core::restore::{Missing, OnMissing, Reason, may_restore, missing};
@@ -51,6 +51,8 @@ pub enum Step {
     Running(Box<MoverJob>),
     /// Retry with a new Job at the given time, or after the default backoff.
     Retry(Reason, String, Option<Timestamp>),
+    /// Record what the Job could not access, and replace it with one that has another user or other groups.
+    ChangeUser(AccessFindings),
     /// Record the statistics of the finished Job.
     Written(Box<Written>),
     /// Rebind the named PersistentVolume from the prime PVC to this PVC.
@@ -236,8 +238,16 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
     else {
         return job_failure(job);
     };
+    let found = found.map(|found| job::resolved(&found, query.repository.as_ref(), job, now));
+    // The restore Job also finds a known snapshot whose ID has changed.
+    if let Some(mut known) = query.known.clone() {
+        if let Some(found) = found {
+            (known.backup_user, known.application_user) = (found.backup_user, found.application_user);
+        }
+        return Step::Select(known);
+    }
     if let Some(found) = found {
-        return Step::Select(job::resolved(&found, query.repository.as_ref(), job, now).into());
+        return Step::Select(found.into());
     }
     if !paths.is_empty() {
         let paths = paths.join(", ");
@@ -319,6 +329,7 @@ fn no_snapshot(facts: &Facts, problem: &str, own: u64, others: &[String], now: T
             start_time: None,
             size_bytes: None,
             backup_user: None,
+            application_user: None,
             pinned_at: now,
         })),
     }
@@ -360,6 +371,12 @@ fn write(facts: &Facts, resolved: &ResolvedRestore) -> Step {
     match job_result(job) {
         // A rejection is final, so the Job's retries are not awaited.
         Some((RestoreResult::Rejected { why }, error)) => rejected(why, error.unwrap_or_default(), resolved),
+        Some((RestoreResult::NoAccess(problem), error)) => {
+            match restore_user::next_findings(&facts.view, problem) {
+                Some(findings) => Step::ChangeUser(findings),
+                None => Step::Fail(Reason::RestoreFailed, error.unwrap_or_default()),
+            }
+        }
         _ if !job.is_finished() => {
             // The Job owns the prime PVC and therefore has to exist first.
             if let Target::Populate(Populate { prime: None, .. }) = facts.target {
@@ -625,8 +642,12 @@ pub(super) fn done_message(facts: &Facts) -> String {
     } else {
         "files"
     };
+    let fallback = match status.access {
+        Some(access) if access.repository_unreadable => restore_user::REPOSITORY_UNREADABLE,
+        Some(_) | None => "",
+    };
     format!(
-        "Restored {} {files} ({}).{caveat}",
+        "Restored {} {files} ({}).{caveat}{fallback}",
         progress.files_restored,
         holdfast_core::units::bytes(progress.bytes_restored)
     )

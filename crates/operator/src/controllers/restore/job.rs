@@ -11,7 +11,8 @@ use holdfast_api::shared::Identity;
 use holdfast_api::{Restore, names};
 use holdfast_protocol::RESTORE_DIR;
 use holdfast_protocol::files::FileQuery;
-use holdfast_protocol::restore::{Existing, ResolvedSnapshot, RestoreItem, WriteOptions};
+use holdfast_protocol::metadata::BackupUser;
+use holdfast_protocol::restore::{AccessChecks, Existing, ResolvedSnapshot, RestoreItem, WriteOptions};
 use holdfast_protocol::work::{Operation, Source};
 use jiff::Timestamp;
 
@@ -199,6 +200,7 @@ pub fn item(restore: &Restore, resolved: &ResolvedRestore) -> RestoreItem {
             recursive: listing.recursive,
         }),
         options: write_options(restore.spec.options.as_ref()),
+        checks: AccessChecks::default(),
     }
 }
 
@@ -262,11 +264,17 @@ pub fn resolved(
         }),
         start_time: Some(found.start_time),
         size_bytes: found.size_bytes.map(|n| i64::try_from(n).unwrap_or(i64::MAX)),
-        backup_user: found.backup_user.map(|user| RecordedUser {
-            uid: user.uid.map(i64::from),
-            gid: user.gid.map(i64::from),
-            fs_group: user.fs_group.map(i64::from),
-        }),
+        backup_user: found.backup_user.as_deref().map(recorded_user),
+        application_user: found.application_user.as_deref().map(recorded_user),
         pinned_at: now,
+    }
+}
+
+fn recorded_user(user: &BackupUser) -> RecordedUser {
+    RecordedUser {
+        uid: user.uid.map(i64::from),
+        gid: user.gid.map(i64::from),
+        fs_group: user.fs_group.map(i64::from),
+        supplemental_groups: user.supplemental_groups.iter().copied().map(i64::from).collect(),
     }
 }

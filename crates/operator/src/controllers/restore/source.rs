@@ -34,6 +34,8 @@ pub enum Source {
 pub struct Query {
     pub repository: Option<RepositoryKey>,
     pub wanted: SnapshotQuery,
+    /// The snapshot, if it is already known and the query only reads its recorded users.
+    pub known: Option<Box<ResolvedRestore>>,
 }
 
 /// The field of `spec.source` that is set, for `status.sourceKind`.
@@ -73,7 +75,16 @@ pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<
     };
     let reference = restore.spec.repository.as_ref();
     let repository = reference.and_then(|r| keys::resolve(r, &namespace));
-    Ok(authorize(ctx, restore, &namespace, Query { repository, wanted }))
+    Ok(authorize(
+        ctx,
+        restore,
+        &namespace,
+        Query {
+            repository,
+            wanted,
+            known: None,
+        },
+    ))
 }
 
 fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPolicy) -> Source {
@@ -112,20 +123,28 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
         // If the policy was renamed, its old snapshots must prevent an empty volume.
         others: Some(others(ctx, repository.as_ref(), &policy)),
     };
-    authorize(ctx, restore, namespace, Query { repository, wanted })
+    authorize(
+        ctx,
+        restore,
+        namespace,
+        Query {
+            repository,
+            wanted,
+            known: None,
+        },
+    )
 }
 
-/// Only the repository records the user of a backup, so inheriting that user needs a query even for a known snapshot.
+/// Only the repository records the users of a backup and its application, so even a known snapshot needs a query.
 fn query_for_user(restore: &Restore, namespace: &str, source: &Source) -> Option<Source> {
-    let from = restore
-        .spec
-        .mover
-        .as_ref()?
-        .inherit_security_context_from
-        .as_ref()?;
-    let (Source::Known(known), Some(_)) = (source, &from.snapshot) else {
+    let Source::Known(known) = source else {
         return None;
     };
+    let mover = restore.spec.mover.as_ref();
+    let is_root = mover.is_some_and(|m| m.requests_privileges() && m.inherit_security_context_from.is_none());
+    if is_root || restore.spec.target.listing.is_some() {
+        return None;
+    }
     let identity = known.identity.clone()?;
     let wanted = SnapshotQuery {
         username: identity.username,
@@ -137,7 +156,11 @@ fn query_for_user(restore: &Restore, namespace: &str, source: &Source) -> Option
         others: None,
     };
     let repository = keys::resolve(known.repository.as_ref()?, namespace);
-    Some(Source::Query(Box::new(Query { repository, wanted })))
+    Some(Source::Query(Box::new(Query {
+        repository,
+        wanted,
+        known: Some(known.clone()),
+    })))
 }
 
 /// Chooses among a policy's sources and repositories, or explains what the Restore has to specify.
@@ -315,6 +338,7 @@ async fn snapshot(ctx: &Context, key: &ObjectKey, now: Timestamp) -> Result<Sour
             .and_then(|s| s.status?.stats)
             .map(|stats| stats.size_bytes),
         backup_user: None,
+        application_user: None,
         pinned_at: now,
     })))
 }

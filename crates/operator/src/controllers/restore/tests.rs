@@ -79,6 +79,7 @@ fn query() -> Source {
             as_of: None,
             others: None,
         },
+        known: None,
     }))
 }
 
@@ -158,6 +159,7 @@ fn snapshot_is_recorded_before_data_is_written() {
         OperationResult::Restore(RestoreResult::Resolved {
             found: Some(ResolvedSnapshot {
                 backup_user: None,
+                application_user: None,
                 snapshot_id: "s".into(),
                 source: SourceIdentity {
                     username: "p".into(),

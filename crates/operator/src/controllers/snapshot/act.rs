@@ -223,7 +223,8 @@ async fn start(
         .await?;
         return Ok(Next::Settled);
     }
-    let metadata = jobs::security::metadata_tag(inputs.source.pvc(), &inputs.mover, repository);
+    let (namespace, pvc) = (view.key().namespace, inputs.source.pvc());
+    let metadata = jobs::security::metadata_tag(ctx, &namespace, pvc, &inputs.mover, repository).await?;
     let items = vec![BackupItem {
         uid: view.uid().to_owned(),
         read_from: inputs.source.mount_path(),

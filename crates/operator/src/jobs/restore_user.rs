@@ -1,0 +1,387 @@
+//! Chooses the user and groups of a restore Job, so that the application can use the restored files (ADR 26).
+//!
+//! The kubelet applies a pod's `fsGroup` to every file of every writable volume before the pod starts. A restore
+//! therefore sets `fsGroup` only for a volume without data, and otherwise gets access through supplemental groups.
+//! IDs from pods, snapshot tags and the status are untrusted: user and group 0 are ignored.
+
+use super::mover::MOVER_UID;
+use super::{Mover, application};
+use crate::context::{Context, Error};
+use holdfast_api::Restore;
+use holdfast_api::mover::{MoverDefaults, MoverSpec};
+use holdfast_api::restore::{AccessFindings, RecordedUser};
+use holdfast_protocol::restore::{AccessChecks, AccessProblem};
+use holdfast_protocol::work::Operation;
+use kube::ResourceExt as _;
+use serde_json::{Value, json};
+
+/// Appended to a Restore's message after the fallback to the repository's user.
+pub const REPOSITORY_UNREADABLE: &str = " The application's user cannot read the repository, so the restored \
+    files belong to the repository's user. To keep their owners, run `chmod -R g+rX` on the repository or set \
+    spec.mover.privilegedMode.";
+const RUNS_AS_ROOT: &str = " The application runs as root, so the restored files may not keep their owners. To \
+    keep them, set spec.mover.privilegedMode.";
+
+/// What is known about the users of a restore.
+struct Inputs<'a> {
+    restore: &'a Restore,
+    /// `spec.mover` with `inheritSecurityContextFrom` resolved.
+    own: &'a MoverSpec,
+    /// The repository's `moverDefaults`.
+    defaults: MoverDefaults,
+    /// The pod that uses the target PVC.
+    consumer: Option<RecordedUser>,
+}
+
+#[derive(Debug)]
+struct Choice {
+    uid: i64,
+    gid: i64,
+    fs_group: Option<i64>,
+    supplemental_groups: Vec<i64>,
+    checks: AccessChecks,
+    /// Why owners will differ from the snapshot, or empty.
+    warning: &'static str,
+}
+
+fn non_root(id: Option<i64>) -> Option<i64> {
+    id.filter(|id| (1..=i64::from(i32::MAX)).contains(id))
+}
+
+fn fs_group(settings: &MoverDefaults) -> Option<i64> {
+    settings.pod_security_context.as_ref()?.fs_group
+}
+
+fn groups_of(user: &RecordedUser) -> impl Iterator<Item = i64> {
+    let supplemental = user.supplemental_groups.iter().copied().map(Some);
+    [user.gid, user.fs_group]
+        .into_iter()
+        .chain(supplemental)
+        .filter_map(non_root)
+}
+
+fn findings(restore: &Restore) -> AccessFindings {
+    let recorded = restore.status.as_ref().and_then(|status| status.access.clone());
+    recorded.unwrap_or_default()
+}
+
+/// Only a PVC that existed before the Restore can have data.
+fn may_have_data(restore: &Restore) -> bool {
+    restore.spec.target.pvc_ref.is_some() && !findings(restore).target_empty
+}
+
+fn choose(inputs: &Inputs<'_>) -> Choice {
+    let Inputs {
+        restore,
+        own,
+        defaults,
+        consumer,
+    } = inputs;
+    let (found, privileged) = (findings(restore), own.requests_privileges());
+    let resolved = restore
+        .status
+        .as_ref()
+        .and_then(|status| status.resolved.as_ref());
+    let backup = resolved.and_then(|resolved| resolved.backup_user.as_ref());
+    let recorded = resolved.and_then(|resolved| resolved.application_user.as_ref());
+    let applications = || consumer.iter().chain(recorded);
+    let known = || found.target_owner.iter().chain(applications()).chain(backup);
+    let application_fs_group = applications().find_map(|user| non_root(user.fs_group));
+
+    let default_uid = defaults.user().unwrap_or(MOVER_UID);
+    let configured = non_root(own.own.user());
+    let automatic = configured.is_none() && !privileged && !found.repository_unreadable;
+    // A backup that ran as the default user says nothing about the application.
+    let candidates = found.target_owner.iter().chain(applications());
+    let mut candidates = candidates.chain(backup.filter(|user| user.uid != Some(MOVER_UID)));
+    let user =
+        candidates.find(|user| non_root(user.uid).is_some_and(|uid| automatic || Some(uid) == configured));
+    // If only a group is known, its ID is the best guess at the user, and no worse than the default.
+    let owner_group = found.target_owner.as_ref().and_then(|owner| non_root(owner.gid));
+    let guess = application_fs_group
+        .or(owner_group)
+        .filter(|_| automatic && defaults.user().is_none());
+    let chosen = user.and_then(|user| user.uid).or(guess);
+    let user_gid = user.and_then(|user| non_root(user.gid).or(non_root(user.fs_group)));
+    let uid = configured.or(chosen).unwrap_or(default_uid);
+    let gid = own.own.group().or(user_gid).or(chosen.filter(|_| automatic));
+    let gid = gid.or(defaults.group()).unwrap_or(MOVER_UID);
+
+    // With the application's fsGroup on the root directory, `OnRootMismatch` leaves the restored modes alone.
+    let fs_group_if_empty = if privileged {
+        fs_group(&own.own).or(fs_group(defaults))
+    } else {
+        let of_user = user.and_then(|user| non_root(user.fs_group)).or(user_gid);
+        let preferred = fs_group(&own.own).or(application_fs_group).or(of_user);
+        preferred
+            .or(fs_group(defaults))
+            .or(non_root(Some(gid)))
+            .or(Some(MOVER_UID))
+    };
+    let explicit_fs_group = restore.spec.mover.as_ref().and_then(|mover| fs_group(&mover.own));
+    let pod_fs_group = if may_have_data(restore) {
+        explicit_fs_group
+    } else {
+        fs_group_if_empty
+    };
+
+    let mut supplemental_groups = own
+        .over(defaults)
+        .pod_security_context
+        .and_then(|pod| pod.supplemental_groups)
+        .unwrap_or_default();
+    let repository_groups = [defaults.group(), fs_group(defaults)].map(|group| group.unwrap_or(MOVER_UID));
+    for group in known()
+        .flat_map(groups_of)
+        .chain(fs_group(&own.own))
+        .chain(repository_groups)
+    {
+        if group != gid && Some(group) != pod_fs_group && !supplemental_groups.contains(&group) {
+            supplemental_groups.push(group);
+        }
+    }
+    let withheld = application_fs_group.filter(|_| pod_fs_group.is_none() && !privileged);
+    let is_root = applications().next().is_some_and(|user| user.uid == Some(0));
+    Choice {
+        uid,
+        gid,
+        fs_group: pod_fs_group,
+        supplemental_groups,
+        checks: AccessChecks {
+            repository: automatic && uid != default_uid,
+            empty_target_group: withheld.and_then(|group| group.try_into().ok()),
+        },
+        warning: match (found.repository_unreadable, is_root) {
+            (true, _) => REPOSITORY_UNREADABLE,
+            (false, true) => RUNS_AS_ROOT,
+            (false, false) => "",
+        },
+    }
+}
+
+/// Sets the user and groups of the Job that writes a Restore's files, and describes them for the status. `own` is the
+/// result of [`super::security::restore_settings`], already applied to `mover`.
+pub async fn apply(
+    ctx: &Context,
+    restore: &Restore,
+    own: &MoverSpec,
+    mover: &mut Mover,
+) -> Result<String, Error> {
+    // For a populator, this is the PVC that the application waits for, not the temporary one.
+    let pvc = restore
+        .status
+        .as_ref()
+        .and_then(|status| status.target.as_ref()?.pvc_ref.as_ref());
+    let consumer = match pvc {
+        Some(pvc) => application::find(ctx, &restore.namespace().unwrap_or_default(), &pvc.name).await?,
+        None => None,
+    };
+    let defaults = mover.repository.mover_defaults();
+    let choice = choose(&Inputs {
+        restore,
+        own,
+        defaults,
+        consumer,
+    });
+    let pod = mover.settings.pod_security_context.get_or_insert_default();
+    pod.fs_group = choice.fs_group;
+    pod.supplemental_groups = Some(choice.supplemental_groups).filter(|groups| !groups.is_empty());
+    if mover.privileged {
+        return Ok("It runs as root.".to_owned());
+    }
+    let container = mover.settings.security_context.get_or_insert_default();
+    (container.run_as_user, container.run_as_group) = (Some(choice.uid), Some(choice.gid));
+    if let Operation::Restore { item } = &mut mover.document.operation {
+        item.checks = choice.checks;
+    }
+    Ok(format!(
+        "It runs as user {} and group {}.{}",
+        choice.uid, choice.gid, choice.warning
+    ))
+}
+
+/// For a Restore's Job without a target: turns the Restore's `fsGroup` into a supplemental group, so that the
+/// kubelet does not apply it to a repository on a PVC.
+pub fn keep_repository_group(mover: &mut Mover) {
+    let repository_group = fs_group(&mover.repository.mover_defaults());
+    if let Some(pod) = &mut mover.settings.pod_security_context
+        && pod.fs_group != repository_group
+        && let Some(group) = std::mem::replace(&mut pod.fs_group, repository_group)
+    {
+        pod.supplemental_groups.get_or_insert_default().push(group);
+    }
+}
+
+/// Adds a Job's problem to `status.access`. Returns `None` if another Job would have the same problem.
+#[must_use]
+pub fn next_findings(restore: &Restore, problem: AccessProblem) -> Option<AccessFindings> {
+    let before = findings(restore);
+    let mut after = before.clone();
+    match problem {
+        AccessProblem::Repository => after.repository_unreadable = true,
+        AccessProblem::Target { empty: true, .. } if may_have_data(restore) => after.target_empty = true,
+        AccessProblem::Target { uid: 0, gid: 0, .. } => {}
+        AccessProblem::Target { uid, gid, .. } => {
+            after.target_owner.get_or_insert(RecordedUser {
+                uid: Some(uid.into()),
+                gid: Some(gid.into()),
+                ..RecordedUser::default()
+            });
+        }
+    }
+    (after != before).then_some(after)
+}
+
+/// Keeps the kubelet from applying the default `fsGroup` to a restore's target, and any `fsGroup` to its repository.
+pub(super) fn limit_fs_group(mover: &Mover, pod: &mut Value) {
+    let has_fs_group = fs_group(&mover.settings).is_some();
+    if !has_fs_group {
+        pod["securityContext"]["fsGroup"] = Value::Null;
+        pod["securityContext"]["fsGroupChangePolicy"] = Value::Null;
+    }
+    for volume in pod["volumes"].as_array_mut().into_iter().flatten() {
+        if volume["name"] == "repository"
+            && let Some(claim) = volume.get_mut("persistentVolumeClaim")
+        {
+            claim["readOnly"] = json!(true);
+        }
+        // Without an fsGroup, credentials belong to root's group. Only the mover's container mounts them.
+        for kind in ["secret", "projected"] {
+            if let Some(source) = volume
+                .get_mut(kind)
+                .filter(|_| !has_fs_group && !mover.privileged)
+            {
+                source["defaultMode"] = json!(0o444);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn restore(case: &Value) -> Restore {
+        let target = match case["new"].as_bool() {
+            Some(true) => json!({ "populator": {} }),
+            _ => json!({ "pvcRef": { "name": "data" } }),
+        };
+        let restore = json!({
+            "metadata": {},
+            "spec": { "source": {}, "target": target, "mover": case["mover"] },
+            "status": {
+                "access": case["access"],
+                "resolved": { "backupUser": case["backup"], "applicationUser": case["recorded"] },
+            },
+        });
+        serde_json::from_value(restore).unwrap()
+    }
+
+    fn choice(case: &Value) -> Choice {
+        let restore = restore(case);
+        let defaults: Option<_> = serde_json::from_value(case["defaults"].clone()).unwrap();
+        choose(&Inputs {
+            restore: &restore,
+            own: &restore.spec.mover.clone().unwrap_or_default(),
+            defaults: defaults.unwrap_or_default(),
+            consumer: serde_json::from_value(case["pod"].clone()).unwrap(),
+        })
+    }
+
+    /// `expected` is the UID, GID, fsGroup and supplemental groups.
+    #[track_caller]
+    fn assert_choice(case: Value, expected: Value) {
+        let choice = choice(&case);
+        let actual = json!([
+            choice.uid,
+            choice.gid,
+            choice.fs_group,
+            choice.supplemental_groups
+        ]);
+        assert_eq!(actual, expected, "{case}");
+    }
+
+    fn user(id: i64) -> Value {
+        json!({ "uid": id, "gid": id + 1, "fsGroup": id + 2 })
+    }
+
+    fn settings(id: i64) -> Value {
+        json!({ "podSecurityContext": { "runAsUser": id, "runAsGroup": id + 1, "fsGroup": id + 2 } })
+    }
+
+    #[test]
+    fn user_comes_from_the_spec_then_the_pod_then_the_snapshot_then_the_repository() {
+        let mut case = json!({
+            "new": true, "mover": settings(10), "pod": user(20), "recorded": user(30), "backup": user(40),
+            "defaults": settings(50),
+        });
+        for (source, id) in [
+            ("mover", 10),
+            ("pod", 20),
+            ("recorded", 30),
+            ("backup", 40),
+            ("defaults", 50),
+        ] {
+            let choice = choice(&case);
+            assert_eq!(
+                (choice.uid, choice.gid, choice.fs_group),
+                (id, id + 1, Some(id + 2)),
+                "{source}"
+            );
+            assert_eq!(choice.checks.repository, (20..50).contains(&id), "{source}");
+            case[source] = Value::Null;
+        }
+        assert_choice(case, json!([65532, 65532, 65532, []]));
+    }
+
+    #[test]
+    fn pvc_with_data_gets_only_the_restores_own_fs_group() {
+        assert_choice(json!({}), json!([65532, 65532, null, []]));
+        assert_choice(json!({ "pod": user(20) }), json!([20, 21, null, [22, 65532]]));
+        assert_choice(json!({ "defaults": settings(50) }), json!([50, 51, null, [52]]));
+        assert_choice(json!({ "mover": settings(10) }), json!([10, 11, 12, [65532]]));
+        let privileged = json!({ "mover": { "privilegedMode": true }, "defaults": settings(50) });
+        assert_eq!(choice(&privileged).fs_group, None);
+    }
+
+    #[test]
+    fn fs_group_of_a_new_volume_follows_the_application_or_the_mover() {
+        let mover = json!({ "securityContext": { "runAsUser": 10, "runAsGroup": 11 } });
+        assert_choice(
+            json!({ "new": true, "mover": mover }),
+            json!([10, 11, 11, [65532]]),
+        );
+        let case = json!({ "new": true, "mover": mover, "pod": user(20) });
+        assert_choice(case, json!([10, 11, 22, [21, 65532]]));
+        let case = json!({ "new": true, "pod": { "fsGroup": 7 }, "backup": { "uid": 65532, "gid": 65532 } });
+        assert_choice(case, json!([7, 7, 7, [65532]]));
+    }
+
+    #[test]
+    fn pods_tags_and_status_never_grant_root() {
+        let root = json!({ "uid": 0, "gid": 0, "fsGroup": 0, "supplementalGroups": [0, -1] });
+        let case = json!({ "new": true, "pod": root, "recorded": root, "backup": root, "access": { "targetOwner": root } });
+        assert_eq!(choice(&case).warning, RUNS_AS_ROOT);
+        assert_choice(case, json!([65532, 65532, 65532, []]));
+        assert_choice(
+            json!({ "pod": { "uid": 5, "gid": 0 } }),
+            json!([5, 5, null, [65532]]),
+        );
+    }
+
+    #[test]
+    fn each_access_problem_changes_the_job_once() {
+        let target = |empty, uid, gid| AccessProblem::Target { empty, uid, gid };
+        for (problem, expected) in [
+            (AccessProblem::Repository, json!([65532, 65532, null, [21, 22]])),
+            (target(true, 0, 0), json!([20, 21, 22, [65532]])),
+            (target(false, 0, 9), json!([20, 21, null, [9, 22, 65532]])),
+            (target(false, 8, 9), json!([8, 9, null, [21, 22, 65532]])),
+        ] {
+            let mut case = json!({ "pod": user(20) });
+            case["access"] = json!(next_findings(&restore(&case), problem));
+            assert_eq!(next_findings(&restore(&case), problem), None, "{problem:?}");
+            assert_choice(case, expected);
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Tests that a restore Job runs as the application's user and leaves other files alone.
+
+use crate::fixture::{Fixture, JOBS};
+use crate::pod_fields::{restore_path, work};
+use serde_json::{Value, json};
+
+const POD: &str = "/api/v1/namespaces/backup/pods/app";
+
+fn with_application() -> Fixture {
+    let fixture = Fixture::new(10);
+    let pod = json!({
+        "metadata": { "name": "app", "namespace": "backup" },
+        "spec": {
+            "securityContext": { "runAsUser": 1000, "runAsGroup": 1001, "fsGroup": 1002, "supplementalGroups": [0, 7] },
+            "containers": [{ "name": "app", "volumeMounts": [{ "name": "v", "mountPath": "/v" }] }],
+            "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "data" } }],
+        },
+        "status": { "phase": "Running" },
+    });
+    fixture.server.put(POD, pod);
+    fixture
+}
+
+/// The Job's UID, GID, fsGroup and supplemental groups.
+fn ids(job: &Value) -> Value {
+    let pod = &job["spec"]["template"]["spec"];
+    let (shared, own) = (&pod["securityContext"], &pod["containers"][0]["securityContext"]);
+    json!([
+        own["runAsUser"],
+        own["runAsGroup"],
+        shared["fsGroup"],
+        shared["supplementalGroups"]
+    ])
+}
+
+/// Ends the Restore's current Job with this result and returns the next Job, if any.
+async fn finish(fixture: &Fixture, result: Value) -> Option<Value> {
+    let current = || {
+        let restore = fixture.server.get(&restore_path()).unwrap();
+        format!("{JOBS}/{}", restore["status"]["job"]["name"].as_str().unwrap())
+    };
+    let ended = current();
+    let outcome = json!({ "version": 1, "uniqueId": "id", "result": { "restore": result } });
+    fixture.end(&ended, &outcome.to_string(), true);
+    fixture.reconcile_restore().await;
+    fixture.server.get(&current()).filter(|_| current() != ended)
+}
+
+fn ready(fixture: &Fixture) -> (String, String) {
+    let (_, reason, message) = fixture.condition(&fixture.server.get(&restore_path()).unwrap(), "Ready");
+    (reason, message)
+}
+
+#[tokio::test]
+async fn restore_into_a_used_pvc_applies_no_fs_group_to_any_volume() {
+    let fixture = with_application();
+    fixture.restore_of(json!({}));
+    let job = fixture.writing_job().await;
+    assert_eq!(ids(&job), json!([1000, 1001, null, [1002, 7, 65532]]));
+    let volumes = job["spec"]["template"]["spec"]["volumes"].as_array().unwrap();
+    let volume = |name: &str| volumes.iter().find(|volume| volume["name"] == name).unwrap();
+    assert_eq!(volume("repository")["persistentVolumeClaim"]["readOnly"], true);
+    assert_eq!(volume("secret")["secret"]["defaultMode"], 0o444);
+    let checks = &work(&job)["operation"]["restore"]["item"]["checks"];
+    assert_eq!(checks, &json!({ "repository": true, "emptyTargetGroup": 1002 }));
+}
+
+#[tokio::test]
+async fn restore_of_a_stopped_application_uses_the_user_recorded_by_the_backup() {
+    let fixture = with_application();
+    let backup = work(&fixture.backup_job(json!({}), json!({})).await);
+    let tag = backup["operation"]["backup"]["items"][0]["tags"]["kopiur-meta"]
+        .as_str()
+        .unwrap();
+    let tag: Value = serde_json::from_str(tag).unwrap();
+    fixture.complete_backup("a").await;
+    fixture.server.remove(POD);
+
+    fixture.restore_of(json!({}));
+    fixture.server.edit(&restore_path(), |r| {
+        r["spec"] = json!({ "source": { "snapshotRef": { "name": "a" } }, "target": { "pvc": { "name": "new" } } });
+    });
+    fixture.reconcile_restore().await;
+    let found = json!({
+        "snapshotId": "s", "startTime": "2026-01-01T00:00:00Z", "applicationUser": tag["application"],
+        "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
+    });
+    let job = finish(
+        &fixture,
+        json!({ "resolved": { "of_identity": 1, "found": found } }),
+    )
+    .await;
+    assert_eq!(ids(&job.unwrap()), json!([1000, 1001, 1002, [7, 65532]]));
+    let restore = fixture.server.get(&restore_path()).unwrap();
+    assert_eq!(restore["status"]["resolved"]["snapshotRef"]["name"], "a");
+}
+
+#[tokio::test]
+async fn unreadable_repository_is_restored_as_the_repository_user_with_a_warning() {
+    let fixture = with_application();
+    fixture.restore_of(json!({ "options": { "overwriteFiles": true } }));
+    fixture.writing_job().await;
+    let job = finish(&fixture, json!({ "noAccess": "repository" })).await;
+    assert_eq!(ids(&job.unwrap()), json!([65532, 65532, null, [1001, 1002, 7]]));
+    finish(
+        &fixture,
+        json!({ "restored": { "snapshot_id": "s1", "bytes": 1, "files": 1 } }),
+    )
+    .await;
+    let (reason, message) = ready(&fixture);
+    assert_eq!(reason, "RestoreSucceeded", "{message}");
+    assert!(message.contains("cannot read the repository"), "{message}");
+}
+
+#[tokio::test]
+async fn empty_pvc_gets_the_fs_group_once() {
+    let fixture = with_application();
+    fixture.restore_of(json!({}));
+    fixture.writing_job().await;
+    let problem = json!({ "noAccess": { "target": { "empty": true, "uid": 0, "gid": 0 } } });
+    let job = finish(&fixture, problem.clone()).await;
+    assert_eq!(ids(&job.unwrap()), json!([1000, 1001, 1002, [7, 65532]]));
+    assert_eq!(finish(&fixture, problem).await, None);
+    assert_eq!(ready(&fixture).0, "RestoreFailed");
+}
