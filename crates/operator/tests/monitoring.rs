@@ -321,6 +321,7 @@ fn dashboards_parse_and_use_exported_metrics() {
 fn docs_mention_only_exported_metrics() {
     let exported = exported();
     let mut pages = files("docs");
+    pages.extend(files("docs/design"));
     pages.extend(files("docs/reference"));
     pages.extend(files("docs/runbooks"));
     let mut found = 0;
