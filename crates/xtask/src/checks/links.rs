@@ -1,21 +1,40 @@
-//! Checks that every relative link in the Markdown documentation points to an existing file and heading.
+//! Checks that every relative link in the Markdown documentation, and every citation of a documentation heading
+//! in a source file, points to an existing file and heading.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 
+/// The files and directories that are checked.
+const ROOTS: [&str; 8] = [
+    "README.md",
+    "ARCHITECTURE.md",
+    "CONTRIBUTING.md",
+    "charts",
+    "crates",
+    "dev",
+    "docs",
+    "examples",
+];
+
 /// Fails with a list of the broken relative links.
 pub fn links_resolve(workspace: &Path) -> Result<()> {
     let mut files = Vec::new();
-    for root in ["README.md", "CONTRIBUTING.md", "docs", "examples", "charts"] {
-        markdown(&workspace.join(root), &mut files)?;
+    for root in ROOTS {
+        collect(&workspace.join(root), &mut files)?;
     }
     let mut broken = Vec::new();
     for file in files {
         let text = fs::read_to_string(&file)?;
-        for link in relative_links(&text) {
-            if !resolves(&file, link) {
+        let (links, base) = if file.extension().is_some_and(|extension| extension == "md") {
+            (relative_links(&text), file.clone())
+        } else {
+            // A citation is relative to the workspace, like a link in the README.
+            (citations(&text), workspace.join("README.md"))
+        };
+        for link in links {
+            if !resolves(&base, link) {
                 let relative = file.strip_prefix(workspace).unwrap_or(&file).display();
                 broken.push(format!("{link} in {relative}"));
             }
@@ -27,13 +46,14 @@ pub fn links_resolve(workspace: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Collects the Markdown files at or below `root`.
-fn markdown(root: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+/// Collects the Markdown and source files at or below `root`.
+fn collect(root: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+    let extension = root.extension().and_then(|extension| extension.to_str());
     if root.is_dir() {
         for entry in fs::read_dir(root)? {
-            markdown(&entry?.path(), files)?;
+            collect(&entry?.path(), files)?;
         }
-    } else if root.extension().is_some_and(|extension| extension == "md") {
+    } else if matches!(extension, Some("md" | "rs" | "yaml" | "tpl" | "sh")) {
         files.push(root.to_path_buf());
     }
     Ok(())
@@ -44,6 +64,14 @@ fn relative_links(text: &str) -> Vec<&str> {
     text.match_indices("](")
         .filter_map(|(start, open)| text[start + open.len()..].split([')', '\n']).next())
         .filter(|link| !link.contains(':') && !link.is_empty())
+        .collect()
+}
+
+/// The paths that start with `docs/` and name a heading.
+fn citations(text: &str) -> Vec<&str> {
+    text.split(|c: char| !c.is_alphanumeric() && !"/.#-_".contains(c))
+        .filter(|word| word.starts_with("docs/") && word.contains(".md#"))
+        .map(|word| word.trim_end_matches('.'))
         .collect()
 }
 
@@ -86,17 +114,23 @@ mod tests {
         fs::create_dir_all(directory.path().join("docs")).expect("made");
         let good = "# The `page`: one\n[a](page.md) [b](../docs/page.md#the-page-one) [c](#the-page-one) [d](https://x.y)";
         fs::write(&page, good).expect("written");
-        for other in ["README.md", "CONTRIBUTING.md", "examples.md", "charts.md"] {
+        for other in ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"] {
             fs::write(directory.path().join(other), "").expect("written");
         }
+        let source = directory.path().join("crates/lib.rs");
+        fs::create_dir_all(directory.path().join("crates")).expect("made");
+        let cite = |heading: &str| fs::write(&source, format!("// See {}#{heading}.", "docs/page.md"));
+        cite("the-page-one").expect("written");
         links_resolve(directory.path()).expect("no broken links");
         fs::write(&page, format!("{good} [e](gone.md) [f](#gone)")).expect("written");
+        cite("moved").expect("written");
         let error = links_resolve(directory.path())
-            .expect_err("two broken links")
+            .expect_err("three broken links")
             .to_string();
         assert!(
             error.contains("gone.md in docs/page.md, #gone in docs/page.md"),
             "{error}"
         );
+        assert!(error.contains("page.md#moved in crates/lib.rs"), "{error}");
     }
 }
