@@ -10,7 +10,7 @@
       summary: '{{ $value }} deletions are held in {{ $labels.repo_kind }} {{ $labels.repo_name }}'
       description: Pending snapshot deletions reached the repository's threshold (MassDeletionBreaker). Their data
         is kept until a user approves or rejects the deletions.
-      runbook_url: docs/runbooks/held-wave.md
+      runbook_url: docs/runbooks/deletions-held.md
   - alert: SnapshotPrunesHeld
     expr: max by (namespace, policy) (kopiur_policy_prune_held) > 0
     for: 1m

@@ -11,7 +11,7 @@
       description: No replica is the leader, or none is scraped. Without a leader, backups, deletions and quota
         accounting stop, and with quota.failurePolicy Fail every BackupJob is rejected.
       runbook_url: docs/runbooks/no-leader.md
-  - alert: HoldfastForeignManager
+  - alert: HoldfastConflictingOperator
     expr: max(holdfast_foreign_manager) == 1
     for: 5m
     labels:
@@ -20,4 +20,4 @@
       summary: Another operator manages Holdfast's resources
       description: Holdfast is paused because another operator for kopiur.home-operations.com is or may be running
         (ForeignManager).
-      runbook_url: docs/runbooks/foreign-manager.md
+      runbook_url: docs/runbooks/conflicting-operator.md

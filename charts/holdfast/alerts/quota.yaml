@@ -67,7 +67,7 @@
         Data left by deleted Backups is no longer counted, so usage is too low. The alert fires until the operator
         restarts.
       runbook_url: docs/runbooks/ledger-rebuilt.md
-  - alert: BackupLedgerNotComplete
+  - alert: BackupLedgerNotSynced
     expr: max(cozystack_backup_quota_ledger_complete) == 0
     for: 15m
     labels:
@@ -76,7 +76,7 @@
       summary: Backup quota usage is not up to date
       description: The initial sync is incomplete or a watch has stalled. BackupJobs in namespaces with a backup
         quota are rejected (NotYetCounted, LedgerStale).
-      runbook_url: docs/runbooks/ledger-not-current.md
+      runbook_url: docs/runbooks/quota-usage-unknown.md
   - alert: BackupLedgerBehind
     expr: min_over_time((max(cozystack_backup_quota_ledger_behind))[10m:1m]) > 0
     for: 5m
@@ -86,8 +86,8 @@
       summary: Backup quota accounting is falling behind
       description: Observed changes have been waiting to be recorded for ten minutes. BackupJobs in the affected
         namespaces may be rejected (LedgerStale).
-      runbook_url: docs/runbooks/ledger-not-current.md
-  - alert: BackupGateNotSure
+      runbook_url: docs/runbooks/quota-usage-unknown.md
+  - alert: BackupQuotaUsageUnknown
     expr: sum by (reason) (increase(cozystack_backup_quota_admissions_total{reason=~"NotYetCounted|LedgerStale|LimitUnreadable"}[15m]))
       > 0
     for: 15m
@@ -96,8 +96,8 @@
     annotations:
       summary: 'Backups cannot start: {{ $labels.reason }}'
       description: BackupJobs are rejected and Snapshots wait because the operator cannot determine usage or limits.
-      runbook_url: docs/runbooks/ledger-not-current.md
-  - alert: BackupFigureRefused
+      runbook_url: docs/runbooks/quota-usage-unknown.md
+  - alert: BackupQuotaStatusUpdateDenied
     expr: max by (namespace, quota) (cozystack_backup_quota_write_refused) == 1
     for: 5m
     labels:
@@ -106,7 +106,7 @@
       summary: Cannot write backup usage to ResourceQuota {{ $labels.namespace }}/{{ $labels.quota }}
       description: A webhook, admission policy or RBAC denies the status update (FigureRefused). Tenants see stale
         usage; enforcement is not affected.
-      runbook_url: docs/runbooks/figure-refused.md
+      runbook_url: docs/runbooks/quota-status-update-denied.md
   - alert: BackupBytesUnaccounted
     expr: max by (store) (cozystack_backup_store_unaccounted_bytes) > 1073741824
     for: 1d
@@ -117,17 +117,17 @@
       description: More than 1Gi of stored data has no known owner and is not charged. The usual cause is a layout
         that does not match the bucket's keys.
       runbook_url: docs/runbooks/bytes-unaccounted.md
-  - alert: BackupReleaseWaits
+  - alert: BackupsMissingFromStore
     expr: max by (store) (cozystack_backup_store_waiting_records) > 0
     for: 10m
     labels:
       severity: warning
     annotations:
-      summary: Releasing {{ $value }} Artifacts of BackupStore {{ $labels.store }} needs approval
+      summary: '{{ $value }} backups are missing from BackupStore {{ $labels.store }}'
       description: Unusually many backups are missing from the bucket listing (ReleaseWaits). They stay charged
-        until an administrator approves the release.
-      runbook_url: docs/runbooks/release-waits.md
-  - alert: BackupStoreNotListed
+        until an administrator approves freeing their quota.
+      runbook_url: docs/runbooks/backups-missing.md
+  - alert: BackupStoreListingFailing
     expr: sum by (store) (increase(cozystack_backup_store_listings_total{reason=~"ListingFailed|SecretUnusable|BadSpec"}[2d]))
       > 0 unless sum by (store) (increase(cozystack_backup_store_listings_total{reason=~"Listed|ReleaseWaits"}[2d]))
       > 0
@@ -138,4 +138,4 @@
       summary: BackupStore {{ $labels.store }} cannot be listed
       description: Every listing in the last two days failed (ListingFailed, SecretUnusable or BadSpec). Size changes
         and externally deleted backups go undetected.
-      runbook_url: docs/runbooks/store-not-listed.md
+      runbook_url: docs/runbooks/store-listing-failing.md
