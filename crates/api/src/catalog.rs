@@ -78,10 +78,10 @@ pub struct CatalogStatus {
     pub discovered_backup_count: Option<i64>,
     /// Snapshots that have no object because of `spec.catalog.retain`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub not_shown_count: Option<i64>,
+    pub over_limit_count: Option<i64>,
     /// Snapshots that have no object because their namespace is missing or may not use the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unplaced_count: Option<i64>,
+    pub without_namespace_count: Option<i64>,
     /// IDs of other clusters that have snapshots here, at most 16. Those snapshots are never pruned unless the
     /// `replaces-clusters` annotation lists the ID.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -97,13 +97,13 @@ pub struct CatalogStatus {
     pub scan_due: Option<ScanDue>,
     /// Time of the next scan that verifies that deleted snapshots are still absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub second_look_at: Option<Timestamp>,
+    pub next_verification_scan_at: Option<Timestamp>,
     /// Start time of the last complete scan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub looked_at: Option<Timestamp>,
+    pub last_scan_started_at: Option<Timestamp>,
     /// ConfigMaps that record retained snapshots. Used to detect their loss.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub kept_maps: Vec<String>,
+    pub journal_config_maps: Vec<String>,
     /// Progress of the running scan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<ScanProgress>,
@@ -130,7 +130,7 @@ pub struct ScanProgress {
     /// Snapshot objects created, updated or deleted so far.
     pub done: i64,
     /// Total number of objects to process.
-    pub of: i64,
+    pub total: i64,
 }
 
 #[cfg(test)]

@@ -167,7 +167,7 @@ pub struct MaintenanceStatus {
     pub stored_bytes: Option<i64>,
     /// UID of the Job whose result was recorded last, so that none is counted twice.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub recorded_job: Option<String>,
+    pub last_recorded_job_uid: Option<String>,
     /// Generation most recently observed by the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,

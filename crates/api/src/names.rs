@@ -16,7 +16,7 @@ pub const PRUNED_BY: &str = "kopiur.home-operations.com/pruned-by";
 /// Annotation on a Snapshot: when [`PRUNED_BY`] was set, RFC 3339 (`docs/design.md` 3.7).
 pub const PRUNED_AT: &str = "kopiur.home-operations.com/pruned-at";
 /// Annotation on a pruned Snapshot: comma-separated IDs of the snapshots that retention kept instead.
-pub const PRUNED_KEPT: &str = "kopiur.home-operations.com/pruned-kept";
+pub const KEPT_SNAPSHOT_IDS: &str = "kopiur.home-operations.com/kept-snapshot-ids";
 /// Annotation on a SnapshotPolicy: approves the held prune whose `MassPruneHeld` condition shows this value.
 pub const ALLOW_MASS_PRUNE: &str = "kopiur.home-operations.com/allow-mass-prune";
 /// Annotation on a SnapshotPolicy or repository: each new value approves one change of snapshot identity.
@@ -25,7 +25,7 @@ pub const ALLOW_IDENTITY_CHANGE: &str = "kopiur.home-operations.com/allow-identi
 pub const ALLOW_MASS_DELETION: &str = "kopiur.home-operations.com/allow-mass-deletion";
 /// Annotation on a repository: resumes adoption despite an incomplete journal. The value is the time shown by
 /// the KeptMemoryIncomplete condition.
-pub const ACCEPT_INCOMPLETE_MEMORY: &str = "kopiur.home-operations.com/accept-incomplete-memory";
+pub const ALLOW_INCOMPLETE_JOURNAL: &str = "kopiur.home-operations.com/allow-incomplete-journal";
 /// Annotation on a Snapshot: remove the finalizer without contacting the repository.
 pub const SKIP_SNAPSHOT_CLEANUP: &str = "kopiur.home-operations.com/skip-snapshot-cleanup";
 /// Annotation on a batch Job: sorted, comma-separated UIDs of the Snapshots it deletes.
@@ -33,15 +33,15 @@ pub const DELETE_MEMBERS: &str = "kopiur.home-operations.com/delete-members";
 /// Annotation on a batch Job: unique id of the physical repository it deletes from.
 pub const DELETE_UNIQUE_ID: &str = "kopiur.home-operations.com/delete-unique-id";
 /// Annotation on a deletion queue's Lease: the current batch Job, `<namespace>/<name>`.
-pub const QUEUE_JOB: &str = "kopiur.home-operations.com/lane-job";
+pub const QUEUE_JOB: &str = "kopiur.home-operations.com/active-delete-job";
 /// Annotation on a deletion queue's Lease during a hold: JSON with the newest held deletion time and the
 /// threshold of each repository object, including deleted ones.
-pub const QUEUE_LATCH: &str = "kopiur.home-operations.com/lane-latch";
+pub const QUEUE_LATCH: &str = "kopiur.home-operations.com/mass-deletion-hold";
 /// Annotation on the Lease that stores a repository's deletion state. Lists, separated by commas, the future
 /// timestamps already seen in `allow-mass-deletion`, so that applying them again approves no further deletions.
 pub const QUEUE_USED_ACKNOWLEDGEMENTS: &str = "kopiur.home-operations.com/used-acknowledgements";
 /// Annotation on a deletion queue's Lease: when recording a retained snapshot last failed, RFC 3339.
-pub const QUEUE_KEPT_INCOMPLETE: &str = "kopiur.home-operations.com/kept-memory-incomplete";
+pub const QUEUE_JOURNAL_WRITE_FAILED_AT: &str = "kopiur.home-operations.com/journal-write-failed-at";
 /// Label on a ConfigMap that stores operator state: the kind of record, such as `journal`.
 pub const RECORD_KIND_LABEL: &str = "kopiur.home-operations.com/record-kind";
 /// Label on a ConfigMap that stores operator state: hash of the group of records that are read together.
@@ -49,9 +49,9 @@ pub const RECORD_GROUP_LABEL: &str = "kopiur.home-operations.com/record-group";
 /// Annotation on a ConfigMap that stores operator state: when it was last written, RFC 3339.
 pub const WRITTEN_AT: &str = "kopiur.home-operations.com/written-at";
 /// Annotation on a deletion queue's Lease: when a batch started waiting for running backups, RFC 3339.
-pub const QUEUE_WAITING_SINCE: &str = "kopiur.home-operations.com/lane-waiting-since";
+pub const QUEUE_WAITING_SINCE: &str = "kopiur.home-operations.com/deletion-waiting-since";
 /// Annotation on a deletion queue's Lease: when the last batch ended, RFC 3339.
-pub const QUEUE_BATCH_ENDED: &str = "kopiur.home-operations.com/lane-batch-ended";
+pub const QUEUE_BATCH_FINISHED_AT: &str = "kopiur.home-operations.com/last-batch-finished-at";
 /// Annotation on the backup Job of a single-node volume: the node using the volume at Job creation, or empty.
 pub const SOURCE_NODE: &str = "kopiur.home-operations.com/source-node";
 /// Annotation on a backup Job: unique id of the physical repository it writes to.
@@ -218,7 +218,7 @@ pub const FOREIGN_LEASE: &str = "kopiur-leader";
 /// Name of the leader Lease.
 pub const LEADER_LEASE: &str = "holdfast-leader";
 /// Name prefix of the deletion queue Leases (`docs/design.md` 3.6).
-pub const QUEUE_LEASE_PREFIX: &str = "holdfast-lane-";
+pub const QUEUE_LEASE_PREFIX: &str = "holdfast-deletion-queue-";
 /// ServiceAccount of mover pods, one per namespace. It has no RBAC permissions.
 pub const MOVER_SERVICE_ACCOUNT: &str = "holdfast-mover";
 /// Default for `passwordSecretRef.key`.

@@ -284,7 +284,7 @@ pub struct SnapshotPolicyStatus {
     pub resolved: Option<PolicyResolved>,
     /// Snapshot identities in the other entries of `spec.repositories`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub also_resolved: Vec<PolicyResolved>,
+    pub resolved_in_other_repositories: Vec<PolicyResolved>,
     /// Status of retention.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<RetentionStatus>,
@@ -320,7 +320,7 @@ impl SnapshotPolicyStatus {
     #[must_use]
     pub fn resolved_in(&self, unique_id: Option<&str>) -> Option<&PolicyResolved> {
         let found = self
-            .also_resolved
+            .resolved_in_other_repositories
             .iter()
             .find(|entry| entry.unique_id.as_deref() == unique_id);
         found.or(self.resolved.as_ref())
@@ -367,7 +367,7 @@ pub struct ResolvedIdentity {
 pub struct AdoptionStatus {
     /// Start time of the adoption in progress. Pruning is paused while set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub under_way: Option<Timestamp>,
+    pub in_progress_since: Option<Timestamp>,
     /// With `spec.repositories`, the repositories from which snapshots are being adopted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repositories: Vec<String>,
@@ -379,7 +379,7 @@ pub struct AdoptionStatus {
     pub last_adopted_at: Option<Timestamp>,
     /// Identity and repository for which the initial scan has been requested or was not needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub looked_for: Option<String>,
+    pub scan_requested_for: Option<String>,
     /// Snapshots not adopted because retention would immediately prune the object and keep the data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped_by_retention: Option<i64>,

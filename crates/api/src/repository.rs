@@ -633,13 +633,13 @@ pub struct DeletionJobsStatus {
     pub next_attempt_at: Option<Timestamp>,
     /// UID of the last Job counted as failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub counted: Option<String>,
+    pub last_counted_job_uid: Option<String>,
     /// Consecutive Jobs at the current batch size that ended without a result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unanswered: Option<u32>,
+    pub jobs_without_result: Option<u32>,
     /// Reduced batch size, set after larger Jobs ended without a result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub most_members: Option<u32>,
+    pub max_batch_size: Option<u32>,
 }
 
 /// An acknowledgement as it was first seen.
@@ -687,5 +687,5 @@ pub struct ConnectionStatus {
     pub deadline_seconds: Option<i64>,
     /// Hash of the engine, backend and Secret version last used to connect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub inputs: Option<String>,
+    pub settings_hash: Option<String>,
 }

@@ -333,7 +333,7 @@ pub struct RunFailure {
 pub struct PinStatus {
     /// Whether Holdfast set a pin. Clearing `spec.pin` never removes another client's pin.
     #[serde(default)]
-    pub ours: bool,
+    pub set_by_operator: bool,
     /// Time the pin state was read from the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_at: Option<Timestamp>,
@@ -377,5 +377,5 @@ pub struct DeletionStatus {
     /// Time the operator renewed the `pruned-at` annotation on an already terminating Snapshot after an
     /// upgrade. If both match, the deletion counts as a prune regardless of its age.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub restamped_at: Option<Timestamp>,
+    pub prune_confirmed_at: Option<Timestamp>,
 }

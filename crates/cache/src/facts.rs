@@ -78,7 +78,7 @@ pub fn member(view: &SnapshotView, related: Related) -> MemberFacts {
         skip: view.annotation(names::SKIP_SNAPSHOT_CLEANUP).is_some(),
         pruned_by: pruned_by(view),
         pruned_at,
-        reannotated: pruned_at.is_some() && deletion.and_then(|d| d.restamped_at) == pruned_at,
+        reannotated: pruned_at.is_some() && deletion.and_then(|d| d.prune_confirmed_at) == pruned_at,
         policy: policy(view),
         cascade: effective_cascade(
             view.spec.on_schedule_delete.map(cascade),

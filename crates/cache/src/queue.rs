@@ -304,7 +304,10 @@ pub fn queue(
         },
         foreign_manager: false,
         crd_terminating: misses.crd_terminating,
-        most_members: repositories.values().filter_map(|view| most_members(view)).min(),
+        max_batch_size: repositories
+            .values()
+            .filter_map(|view| max_batch_size(view))
+            .min(),
         writers: uncached.writers.clone(),
         maintenance: is_maintained(cache, key),
         live_jobs_in_cluster: uncached
@@ -356,8 +359,8 @@ fn is_maintained(cache: &Cache, key: &QueueKey) -> bool {
     }
 }
 
-fn most_members(view: &RepositoryView) -> Option<usize> {
-    let most = view.protection().jobs?.most_members?;
+fn max_batch_size(view: &RepositoryView) -> Option<usize> {
+    let most = view.protection().jobs?.max_batch_size?;
     usize::try_from(most).ok()
 }
 

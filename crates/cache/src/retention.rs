@@ -357,7 +357,7 @@ fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String>
 #[must_use]
 pub fn is_adopting(policy: &SnapshotPolicy) -> bool {
     let adoption = policy.status.as_ref().and_then(|s| s.adoption.as_ref());
-    adoption.is_some_and(|adoption| adoption.under_way.is_some())
+    adoption.is_some_and(|adoption| adoption.in_progress_since.is_some())
 }
 
 /// Converts `spec.retention`.

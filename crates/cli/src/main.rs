@@ -4,6 +4,7 @@
 //! The plugin uses only the user's kubeconfig credentials, and asks before any write that can destroy data.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod approve;
 mod backup;
 mod cluster;
 mod completion;
@@ -21,7 +22,6 @@ mod prompt;
 mod quota;
 mod read;
 mod reject;
-mod release;
 mod restore;
 mod select;
 mod snapshots;
@@ -82,7 +82,7 @@ enum Command {
     /// Preview the effect of a deletion or of retention without changing anything.
     Forecast(forecast::Args),
     /// Approve held deletions and permanently delete their backup data. Requires the RBAC verb acknowledge.
-    Release(release::Args),
+    Approve(approve::Args),
     /// Reject held deletions: remove the Snapshot objects but keep their backup data.
     Reject(reject::Args),
     /// Show backup storage usage, quota limits and ways to free space.
@@ -127,7 +127,7 @@ async fn dispatch(cli: &Cli) -> Result<String> {
         Command::Waves(args) => waves::run(&connect().await?, args, style).await,
         Command::Why(args) => why::run(&connect().await?, args, style).await,
         Command::Forecast(args) => forecast::run(&connect().await?, args, style).await,
-        Command::Release(args) => release::run(&connect().await?, args, style).await,
+        Command::Approve(args) => approve::run(&connect().await?, args, style).await,
         Command::Reject(args) => reject::run(&connect().await?, args, style).await,
         Command::Quota(args) => quota::run(&connect().await?, args, style).await,
         Command::Resume(args) => suspend::run(&connect().await?, args, false).await,

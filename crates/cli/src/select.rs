@@ -1,4 +1,4 @@
-//! Selects the held mass deletion (wave) that `release` or `reject` acts on, and summarizes it for
+//! Selects the held mass deletion (wave) that `approve` or `reject` acts on, and summarizes it for
 //! confirmation.
 //!
 //! The repository argument may be omitted only if a single repository has held deletions.

@@ -54,7 +54,7 @@ impl Target {
 
     /// Reads `repository/NAME` or `clusterrepository/NAME`.
     pub fn repository(text: &str, namespace: &str) -> Result<RepositoryKey> {
-        // `release` deletes data, so a name that both kinds could have is never guessed.
+        // `approve` deletes data, so a name that both kinds could have is never guessed.
         if !text.contains('/') {
             bail!("{text:?} has no kind: use repository/{text} or clusterrepository/{text}");
         }

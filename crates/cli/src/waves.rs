@@ -237,7 +237,7 @@ impl Wave {
             .unwrap_or_default()
     }
 
-    /// The repository as arguments for `release` and `reject`.
+    /// The repository as arguments for `approve` and `reject`.
     pub fn object(&self) -> String {
         format!("{}/{}{}", self.kind.to_lowercase(), self.name, self.scope())
     }

@@ -182,12 +182,12 @@ fn paragraph(title: String, condition: &Condition, now: Timestamp) -> String {
 fn ends_hold(held: &Condition, snapshot: &Snapshot, style: Style) -> String {
     let metadata = &snapshot.metadata;
     let mut text = "The deletion stays held until you either\n".to_owned();
-    let release = release(snapshot).map_or_else(String::new, |command| {
+    let approve = approve(snapshot).map_or_else(String::new, |command| {
         format!("\n    {}\n  which is equivalent to:", style.strong(&command))
     });
     match command_in(&held.message) {
         Some(command) => text.push_str(&format!(
-            "  approve all deletions held so far on this repository:{release}\n    {}\n",
+            "  approve all deletions held so far on this repository:{approve}\n    {}\n",
             style.strong(&command)
         )),
         None => text.push_str("  approve the held deletions (`kubectl holdfast waves` shows the command),\n"),
@@ -209,8 +209,8 @@ fn ends_hold(held: &Condition, snapshot: &Snapshot, style: Style) -> String {
     text
 }
 
-/// The `release` command for the Snapshot's recorded repository.
-fn release(snapshot: &Snapshot) -> Option<String> {
+/// The `approve` command for the Snapshot's recorded repository.
+fn approve(snapshot: &Snapshot) -> Option<String> {
     let recorded = snapshot.status.as_ref()?.resolved.as_ref()?.repository.as_ref()?;
     let own = snapshot.metadata.namespace.as_ref();
     let scope = match recorded.kind {
@@ -219,7 +219,7 @@ fn release(snapshot: &Snapshot) -> Option<String> {
         RepositoryKind::Unknown => return None,
     };
     Some(format!(
-        "kubectl holdfast release {}/{}{scope}",
+        "kubectl holdfast approve {}/{}{scope}",
         recorded.kind.as_str().to_lowercase(),
         recorded.name
     ))

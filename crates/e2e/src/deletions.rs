@@ -1,7 +1,7 @@
 //! Test helpers that delete Snapshots and wait until the deletions are held or complete. Snapshots discovered
 //! by a catalog scan appear asynchronously and are ignored.
 
-use crate::scenario::{Scenario, describe_condition, release_command, shell};
+use crate::scenario::{Scenario, approve_command, describe_condition, shell};
 use crate::seed::Member;
 use crate::wait::{Poll, TIMEOUT, eventually, until};
 use anyhow::{Context, Result};
@@ -84,11 +84,11 @@ impl Scenario {
     }
 
     /// Approves held deletions by running the command in the repository's condition.
-    pub async fn release(&self) -> Result<()> {
+    pub async fn approve(&self) -> Result<()> {
         let reported = self
             .repository_condition(conditions::MASS_DELETION_HELD, |c| c.status == "True")
             .await?;
-        let line = release_command(&reported.message)?;
+        let line = approve_command(&reported.message)?;
         shell(&self.lab, &line, self.lab.kubeconfig.parent()).await?;
         Ok(())
     }

@@ -336,7 +336,7 @@ pub fn describe_condition(conditions: &[Condition], kind: &str) -> String {
 }
 
 /// Extracts the command that approves held deletions from a condition message.
-pub fn release_command(message: &str) -> Result<String> {
+pub fn approve_command(message: &str) -> Result<String> {
     let (_, rest) = message
         .split_once("To delete all of them: ")
         .with_context(|| format!("no command in the message: {message}"))?;

@@ -50,7 +50,7 @@ fn result(item: &PinItem, found: &SnapshotInfo) -> OperationResult {
         uid: item.uid.clone(),
         snapshot_id: found.id.clone(),
         pinned: found.pinned,
-        ours: found.pin_is_ours,
+        set_by_operator: found.pin_is_ours,
     }
 }
 
@@ -156,13 +156,13 @@ mod tests {
         Timestamp::new(1, 5).unwrap()
     }
 
-    fn snapshot(id: &str, (pinned, ours): (bool, bool)) -> SnapshotInfo {
+    fn snapshot(id: &str, (pinned, set_by_operator): (bool, bool)) -> SnapshotInfo {
         SnapshotInfo {
             start: start(),
             cluster: Some("here".to_owned()),
             snapshot_uid: Some("uid".to_owned()),
             pinned,
-            pin_is_ours: ours,
+            pin_is_ours: set_by_operator,
             ..test_support::snapshot(id, "/data")
         }
     }
@@ -231,10 +231,10 @@ mod tests {
                 uid,
                 snapshot_id,
                 pinned,
-                ours,
+                set_by_operator,
             }) => {
                 assert_eq!(uid, "uid");
-                Ok((snapshot_id, pinned, ours))
+                Ok((snapshot_id, pinned, set_by_operator))
             }
             Ok(other) => panic!("{other:?}"),
             Err(failed) => Err(failed.failure.message),

@@ -157,7 +157,7 @@ pub enum OperationResult {
         /// Whether any client pinned the snapshot.
         pinned: bool,
         /// Whether Holdfast's pin is set.
-        ours: bool,
+        set_by_operator: bool,
     },
     /// Maintenance was skipped because another client owns it.
     NotOwner {

@@ -69,7 +69,7 @@ label! {
         /// A RepositoryReplication.
         Replication = "RepositoryReplication",
         /// The pending deletions of a physical repository.
-        DeletionQueue = "Lane",
+        DeletionQueue = "DeletionQueue",
         /// An Artifact, which records a backup's storage usage.
         Artifact = "Artifact",
         /// The ResourceQuotas of a namespace.

@@ -851,7 +851,7 @@ spec:
                     nullable: true
                     type: string
                 type: object
-              recordedJob:
+              lastRecordedJobUid:
                 description: UID of the Job whose result was recorded last, so that none is counted twice.
                 nullable: true
                 type: string

@@ -2237,7 +2237,7 @@ spec:
                     description: Consecutive failed scans.
                     minimum: 0.0
                     type: integer
-                  keptMaps:
+                  journalConfigMaps:
                     description: ConfigMaps that record retained snapshots. Used to detect their loss.
                     items:
                       type: string
@@ -2251,12 +2251,12 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
-                  lookedAt:
+                  lastScanStartedAt:
                     description: Start time of the last complete scan.
                     format: date-time
                     nullable: true
                     type: string
-                  notShownCount:
+                  overLimitCount:
                     description: Snapshots that have no object because of `spec.catalog.retain`.
                     format: int64
                     nullable: true
@@ -2309,12 +2309,12 @@ spec:
                     description: Last handled value of the `catalog-scan-requested-at` annotation.
                     nullable: true
                     type: string
-                  secondLookAt:
+                  nextVerificationScanAt:
                     description: Time of the next scan that verifies that deleted snapshots are still absent.
                     format: date-time
                     nullable: true
                     type: string
-                  unplacedCount:
+                  withoutNamespaceCount:
                     description: >-
                       Snapshots that have no object because their namespace is missing or may not use
                       the repository.
@@ -2435,7 +2435,7 @@ spec:
                         description: Consecutive failures.
                         minimum: 0.0
                         type: integer
-                      mostMembers:
+                      maxBatchSize:
                         description: Reduced batch size, set after larger Jobs ended without a result.
                         minimum: 0.0
                         nullable: true

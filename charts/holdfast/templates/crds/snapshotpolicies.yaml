@@ -1383,7 +1383,7 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
-                  lookedFor:
+                  scanRequestedFor:
                     description: >-
                       Identity and repository for which the initial scan has been requested or was
                       not needed.
@@ -1408,13 +1408,13 @@ spec:
                     format: int64
                     nullable: true
                     type: integer
-                  underWay:
+                  inProgressSince:
                     description: Start time of the adoption in progress. Pruning is paused while set.
                     format: date-time
                     nullable: true
                     type: string
                 type: object
-              alsoResolved:
+              resolvedInOtherRepositories:
                 description: Snapshot identities in the other entries of `spec.repositories`.
                 items:
                   description: Snapshot identity in effect for a policy.

@@ -271,7 +271,7 @@ spec:
                     description: Result that the Job reported for this Snapshot.
                     nullable: true
                     type: string
-                  restampedAt:
+                  pruneConfirmedAt:
                     description: >-
                       Time the operator renewed the `pruned-at` annotation on an already terminating
                       Snapshot after an upgrade. If both match, the deletion counts as a prune

@@ -29,7 +29,7 @@ spec:
       expression: >-
         [[object, oldObject], [oldObject, object]].all(pair, pair[0].metadata.?annotations.orValue({}).all(key,
         key in ['kopiur.home-operations.com/allow-mass-deletion', 'kopiur.home-operations.com/allow-mass-prune',
-        'kopiur.home-operations.com/accept-incomplete-memory', 'kopiur.home-operations.com/replaces-clusters']
+        'kopiur.home-operations.com/allow-incomplete-journal', 'kopiur.home-operations.com/replaces-clusters']
         || pair[0].metadata.?annotations[?key] == pair[1].metadata.?annotations[?key]))
     - name: mayUpdate
       expression: >-

@@ -44,11 +44,11 @@ spec:
         : oldObject.metadata.?annotations[?'kopiur.home-operations.com/allow-mass-deletion'].orValue('')
     # Resumes adoption although a retained snapshot may lose its Retain policy or pin.
     - name: accepted
-      expression: "object.metadata.?annotations[?'kopiur.home-operations.com/accept-incomplete-memory'].orValue('')"
+      expression: "object.metadata.?annotations[?'kopiur.home-operations.com/allow-incomplete-journal'].orValue('')"
     - name: acceptedBefore
       expression: >-
         oldObject == null ? ''
-        : oldObject.metadata.?annotations[?'kopiur.home-operations.com/accept-incomplete-memory'].orValue('')
+        : oldObject.metadata.?annotations[?'kopiur.home-operations.com/allow-incomplete-journal'].orValue('')
     # Lets this cluster prune the snapshots of the listed clusters.
     - name: replaces
       expression: "object.metadata.?annotations[?'kopiur.home-operations.com/replaces-clusters'].orValue('')"
@@ -101,7 +101,7 @@ spec:
       message: resuming adoption with an incomplete record of retained snapshots needs the verb acknowledge
       messageExpression: >-
         request.userInfo.username + ' may not resume adoption on ' + variables.repository
-        + ': the annotation kopiur.home-operations.com/accept-incomplete-memory lets policies adopt and prune '
+        + ': the annotation kopiur.home-operations.com/allow-incomplete-journal lets policies adopt and prune '
         + 'snapshots that may have been retained deliberately, so it needs the verb acknowledge.' + variables.hint
     - expression: >-
         variables.threshold == variables.thresholdBefore

@@ -172,7 +172,7 @@ impl Problem<'_> {
             c::MASS_DELETION_HELD => (
                 format!("kubectl holdfast reject {this}   # keeps the data"),
                 Some(format!(
-                    "kubectl holdfast release {this}  # {DELETES} approves the held deletions"
+                    "kubectl holdfast approve {this}  # {DELETES} approves the held deletions"
                 )),
             ),
             c::MASS_PRUNE_HELD => (
@@ -182,7 +182,7 @@ impl Problem<'_> {
             c::KEPT_MEMORY_INCOMPLETE => (
                 self.scan(),
                 self.approval(
-                    names::ACCEPT_INCOMPLETE_MEMORY,
+                    names::ALLOW_INCOMPLETE_JOURNAL,
                     "retention can then prune the adopted snapshots",
                 ),
             ),
@@ -715,7 +715,7 @@ mod tests {
     fn approvals_are_rebuilt_marked_and_never_first() {
         for (reason, key) in [
             (c::MASS_PRUNE_HELD, names::ALLOW_MASS_PRUNE),
-            (c::KEPT_MEMORY_INCOMPLETE, names::ACCEPT_INCOMPLETE_MEMORY),
+            (c::KEPT_MEMORY_INCOMPLETE, names::ALLOW_INCOMPLETE_JOURNAL),
             ("SnapshotsMissing", names::ALLOW_MISSING_SNAPSHOTS),
         ] {
             let message =
@@ -727,7 +727,7 @@ mod tests {
         }
         let found = commands("Repository", c::MASS_DELETION_HELD, "", json!({}), json!({}));
         assert!(
-            found[1].contains(" release ") && found[1].contains(DELETES),
+            found[1].contains(" approve ") && found[1].contains(DELETES),
             "{found:?}"
         );
     }

@@ -13,7 +13,7 @@ mod summary;
 use anyhow::Result;
 use jiff::Timestamp;
 
-pub use outcome::{DecisionSummary, Outcome, to_release};
+pub use outcome::{DecisionSummary, Outcome, to_approve};
 pub use summary::{Forecast, after, forecast};
 
 use crate::connect::Connection;

@@ -162,14 +162,14 @@ fn uncertain_message(plan: &RepositoryPlan) -> String {
 }
 
 /// Instructions for approving or rejecting held deletions.
-pub fn to_release(key: &RepositoryKey) -> String {
+pub fn to_approve(key: &RepositoryKey) -> String {
     let scope = key
         .namespace()
         .map(|namespace| format!(" -n {namespace}"))
         .unwrap_or_default();
     let object = format!("{}/{}", key.kind().to_lowercase(), key.name());
     format!(
-        "To approve, a user with the verb acknowledge on {key} would run `kubectl holdfast release \
+        "To approve, a user with the verb acknowledge on {key} would run `kubectl holdfast approve \
          {object}{scope}`. To remove the Snapshots but keep their data, run `kubectl holdfast reject \
          {object}{scope}`."
     )

@@ -92,8 +92,8 @@ fn repository_section(part: &RepositoryForecast, style: Style) -> String {
             row.message
         ));
     }
-    if let Some(release) = &part.to_release {
-        text.push_str(&format!("  {release}\n"));
+    if let Some(approve) = &part.to_approve {
+        text.push_str(&format!("  {approve}\n"));
     }
     text
 }

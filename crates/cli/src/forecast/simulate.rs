@@ -180,7 +180,7 @@ fn children(cluster: &mut Cluster, namespace: &str, name: &str, now: Timestamp) 
         }
         uids.push(uid(meta).to_owned());
         let annotations = meta.annotations.get_or_insert_default();
-        for mark in [names::PRUNED_BY, names::PRUNED_AT, names::PRUNED_KEPT] {
+        for mark in [names::PRUNED_BY, names::PRUNED_AT, names::KEPT_SNAPSHOT_IDS] {
             annotations.remove(mark);
         }
         if !deletes {

@@ -9,7 +9,7 @@ use holdfast_core::deletion::RepositoryKey;
 use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
 
-use super::outcome::{DecisionSummary, Outcome, outcome, reason, to_release};
+use super::outcome::{DecisionSummary, Outcome, outcome, reason, to_approve};
 use super::simulate;
 use crate::cluster::{Cluster, Prediction};
 use crate::target::Target;
@@ -56,7 +56,7 @@ pub struct RepositoryForecast {
     pub already: Vec<Row>,
     /// Instructions for approving the held deletions.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub to_release: Option<String>,
+    pub to_approve: Option<String>,
 }
 
 /// The result of `forecast delete`.
@@ -224,7 +224,7 @@ impl<'a> SummaryBuilder<'a> {
                     .chain(&already)
                     .any(|row| row.outcome == Outcome::Held);
                 RepositoryForecast {
-                    to_release: key.as_ref().filter(|_| holds).map(to_release),
+                    to_approve: key.as_ref().filter(|_| holds).map(to_approve),
                     repository: key.map(|key| key.to_string()),
                     threshold: sums.threshold,
                     pending: sums.pending,

@@ -153,7 +153,7 @@ fn schedule_with_retain_keeps_all_data() {
         "{}",
         row.message
     );
-    assert_eq!(found.repositories[0].to_release, None);
+    assert_eq!(found.repositories[0].to_approve, None);
 }
 
 #[test]
@@ -162,10 +162,10 @@ fn schedule_with_delete_is_held_only_at_threshold() {
     assert_eq!(rows(&found), [(Outcome::Held, 10, "MassDeletionBreaker", 9)]);
     let part = &found.repositories[0];
     assert_eq!((part.threshold, part.pending), (Some(10), 10));
-    let release = part.to_release.clone().unwrap();
+    let approve = part.to_approve.clone().unwrap();
     assert!(
-        release.contains("kubectl holdfast release repository/main -n a"),
-        "{release}"
+        approve.contains("kubectl holdfast approve repository/main -n a"),
+        "{approve}"
     );
     assert!(
         !part.asked[0].message.contains("kubectl"),

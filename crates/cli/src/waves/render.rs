@@ -92,7 +92,7 @@ fn details(wave: &Wave, style: Style) -> String {
             "\n{title}\n  {}\n  To approve the deletions and delete the data, run:\n    {}\n  which \
              is equivalent to:\n    {}\n  To remove the Snapshots but keep their data, run:\n    {}\n",
             without_commands(&wave.message),
-            style.strong(&format!("kubectl holdfast release {}", wave.object())),
+            style.strong(&format!("kubectl holdfast approve {}", wave.object())),
             style.strong(command),
             style.strong(&format!("kubectl holdfast reject {}", wave.object()))
         ),

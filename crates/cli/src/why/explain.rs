@@ -28,7 +28,7 @@ pub struct Explanation {
     decision: Option<DecisionSummary>,
     /// Instructions for ending a hold.
     #[serde(skip_serializing_if = "Option::is_none")]
-    to_release: Option<String>,
+    to_approve: Option<String>,
     notes: Vec<String>,
 }
 
@@ -77,11 +77,11 @@ pub fn explain(mut cluster: Cluster, snapshot: &Snapshot, now: Timestamp) -> Res
                 partial_view,
                 view.schedule_owner().map(|(_, name)| name),
             );
-            explanation.to_release = decision
+            explanation.to_approve = decision
                 .repository
                 .as_ref()
                 .filter(|_| summary.outcome == Outcome::Held)
-                .map(forecast::to_release);
+                .map(forecast::to_approve);
             explanation.decision = Some(summary);
         }
     }
@@ -248,8 +248,8 @@ impl Explanation {
             if preview || summary.outcome != Outcome::Held {
                 text.push_str(&format!("  {}\n", summary.message));
             }
-            if let Some(release) = self.to_release.as_ref().filter(|_| preview) {
-                text.push_str(&format!("  {release}\n"));
+            if let Some(approve) = self.to_approve.as_ref().filter(|_| preview) {
+                text.push_str(&format!("  {approve}\n"));
             }
             text.push_str("Decision inputs:\n");
             for (name, value) in &self.facts {
@@ -289,7 +289,7 @@ pub fn json(snapshot: &Snapshot, explanation: &Explanation) -> serde_json::Value
         "deletedAt": metadata.deletion_timestamp,
         "facts": facts,
         "decision": explanation.decision,
-        "toRelease": explanation.to_release,
+        "toApprove": explanation.to_approve,
         "conditions": reported,
         "deletion": status.deletion,
         "notes": explanation.notes,

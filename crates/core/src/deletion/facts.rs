@@ -36,7 +36,7 @@ pub struct DeletionQueue {
     /// The Snapshot CRD is being deleted (`docs/design.md` 3.3 rule 2).
     pub crd_terminating: bool,
     /// Size limit of the next batch after delete Jobs crashed ([`crate::deletion::split`]).
-    pub most_members: Option<usize>,
+    pub max_batch_size: Option<usize>,
     /// Concurrent backups; `None` if the engine needs no exclusive access ([`crate::deletion::exclusive`]).
     pub writers: Option<super::exclusive::Writers>,
     /// A maintenance Job is running, which blocks delete Jobs for every engine ([`crate::maintenance`]).

@@ -48,10 +48,13 @@ pub fn repository_label(repository: &RepositoryKey) -> String {
     )
 }
 
-/// `holdfast-lane-<hash>`: the Lease that locks one physical repository (`docs/design.md` 3.6).
+/// `holdfast-deletion-queue-<hash>`: the Lease that locks one physical repository (`docs/design.md` 3.6).
 #[must_use]
-pub fn queue_lease_name(engine: &str, unique_id: &str) -> String {
-    format!("holdfast-lane-{}", short_hash([engine, unique_id].into_iter(), 8))
+pub fn queue_lease_name(unique_id: &str) -> String {
+    format!(
+        "holdfast-deletion-queue-{}",
+        short_hash([unique_id].into_iter(), 16)
+    )
 }
 
 /// Hex SHA-256 of the parts, truncated to `bytes` bytes. Parts are NUL-terminated to keep the input

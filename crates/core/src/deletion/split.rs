@@ -10,13 +10,13 @@
 /// Consecutive crashes after which the batch size is halved.
 const CRASHES_BEFORE_SPLIT: u32 = 2;
 
-/// Bisection state, stored in `status.deletionProtection.jobs.{unanswered,mostMembers}`.
+/// Bisection state, stored in `status.deletionProtection.jobs.{jobsWithoutResult,maxBatchSize}`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct SplitState {
     /// Consecutive crashes at the current size.
     pub times: u32,
     /// Size limit of the next batch; `None` uses the configured limit.
-    pub most_members: Option<u32>,
+    pub max_batch_size: Option<u32>,
 }
 
 /// The next step after a crash.
@@ -60,7 +60,7 @@ pub fn after_no_result(before: SplitState, members: usize, isolated: bool) -> Sp
     SplitStep::Halved(SplitState {
         times: 0,
         // Round up so that two batches cover the original.
-        most_members: Some(members.div_ceil(2)),
+        max_batch_size: Some(members.div_ceil(2)),
     })
 }
 

@@ -107,7 +107,7 @@ pub(super) struct QueueFacts<'a> {
     pub(super) crd_terminating: bool,
     pub(super) held_through: Option<Timestamp>,
     pub(super) job_cap_reached: bool,
-    pub(super) most_members: Option<usize>,
+    pub(super) max_batch_size: Option<usize>,
     pub(super) writers: Option<&'a Writers>,
     pub(super) maintenance: bool,
     pub(super) settings: &'a Settings,
@@ -158,7 +158,7 @@ impl<'a> QueueFacts<'a> {
                 .collect(),
             crd_terminating: queue.crd_terminating,
             job_cap_reached: settings.max_jobs != 0 && queue.live_jobs_in_cluster >= settings.max_jobs,
-            most_members: queue.most_members,
+            max_batch_size: queue.max_batch_size,
             writers: queue.writers.as_ref(),
             maintenance: queue.maintenance,
             threshold: breaker::strictest_threshold(&queue.repositories, settings),
@@ -394,7 +394,7 @@ impl<'a> QueueFacts<'a> {
                 }
             };
         }
-        let submit = batch::cut(&ready, self.settings, self.most_members)?;
+        let submit = batch::cut(&ready, self.settings, self.max_batch_size)?;
         let in_batch: HashSet<&str> = submit.members.iter().map(String::as_str).collect();
         for member in evaluations
             .iter_mut()

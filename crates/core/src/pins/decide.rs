@@ -9,7 +9,7 @@ pub struct Seen {
     /// The snapshot has a pin from any client.
     pub pinned: bool,
     /// The snapshot has Holdfast's pin.
-    pub ours: bool,
+    pub set_by_operator: bool,
 }
 
 /// Why the pin cannot be changed.
@@ -96,7 +96,7 @@ impl PinReason {
     /// The reason for an observed pin state.
     #[must_use]
     pub fn of(seen: Seen) -> Self {
-        match (seen.pinned, seen.ours) {
+        match (seen.pinned, seen.set_by_operator) {
             (_, true) => Self::Pinned,
             (true, false) => Self::PinnedInRepository,
             (false, false) => Self::NotPinned,
@@ -118,7 +118,11 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
         Some(Hold::NothingRecorded | Hold::Vanished) => return Step::Nothing,
         Some(Hold::Shared) | None => {}
     }
-    let matches_spec = if wanted { seen.pinned } else { !seen.ours };
+    let matches_spec = if wanted {
+        seen.pinned
+    } else {
+        !seen.set_by_operator
+    };
     if matches_spec {
         return Step::Settled(PinReason::of(seen));
     }
@@ -139,10 +143,19 @@ mod tests {
         Timestamp::from_second(second).expect("a time")
     }
 
-    fn step(wanted: bool, pinned: bool, ours: bool, hold: Option<Hold>, next: Option<i64>) -> Step {
+    fn step(
+        wanted: bool,
+        pinned: bool,
+        set_by_operator: bool,
+        hold: Option<Hold>,
+        next: Option<i64>,
+    ) -> Step {
         let facts = Facts {
             wanted,
-            seen: Seen { pinned, ours },
+            seen: Seen {
+                pinned,
+                set_by_operator,
+            },
             hold,
             next_attempt_at: next.map(at),
         };
@@ -175,13 +188,16 @@ mod tests {
 
     #[test]
     fn shared_or_missing_snapshot_is_not_modified() {
-        for (wanted, pinned, ours) in [(true, false, false), (false, true, true)] {
+        for (wanted, pinned, set_by_operator) in [(true, false, false), (false, true, true)] {
             assert_eq!(
-                step(wanted, pinned, ours, Some(Hold::Shared), None),
+                step(wanted, pinned, set_by_operator, Some(Hold::Shared), None),
                 Step::Settled(PinReason::SharedSnapshot)
             );
             for hold in [Hold::NothingRecorded, Hold::Vanished] {
-                assert_eq!(step(wanted, pinned, ours, Some(hold), None), Step::Nothing);
+                assert_eq!(
+                    step(wanted, pinned, set_by_operator, Some(hold), None),
+                    Step::Nothing
+                );
             }
         }
         assert_eq!(

@@ -157,7 +157,7 @@ async fn drain(installation: &Installation<'_>, scenario: &Scenario, size: usize
         .applied_objects()
         .boxed();
     let (mut recording, started) = (installation.record()?, Instant::now());
-    scenario.release().await?;
+    scenario.approve().await?;
     let job = tokio::time::timeout(TIMEOUT, jobs.try_next())
         .await
         .context("no delete Job was created")??;

@@ -24,7 +24,7 @@ fn wanted() -> Vec<(&'static str, Vec<String>)> {
             vec![
                 quoted(names::PRUNED_BY),
                 quoted(names::PRUNED_AT),
-                quoted(names::PRUNED_KEPT),
+                quoted(names::KEPT_SNAPSHOT_IDS),
                 "check('prune')".to_owned(),
             ],
         ),
@@ -32,7 +32,7 @@ fn wanted() -> Vec<(&'static str, Vec<String>)> {
             "holdfast-protection",
             vec![
                 quoted(names::ALLOW_MASS_DELETION),
-                quoted(names::ACCEPT_INCOMPLETE_MEMORY),
+                quoted(names::ALLOW_INCOMPLETE_JOURNAL),
                 quoted(names::REPLACES_CLUSTERS),
                 format!("? {} :", names::DEFAULT_THRESHOLD),
                 "check('acknowledge')".to_owned(),
@@ -130,7 +130,7 @@ fn wanted() -> Vec<(&'static str, Vec<String>)> {
             vec![
                 quoted(names::ALLOW_MASS_DELETION),
                 quoted(names::ALLOW_MASS_PRUNE),
-                quoted(names::ACCEPT_INCOMPLETE_MEMORY),
+                quoted(names::ALLOW_INCOMPLETE_JOURNAL),
                 quoted(names::REPLACES_CLUSTERS),
             ],
         ),

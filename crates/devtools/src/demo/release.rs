@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use holdfast_api::names;
 use holdfast_api::snapshot::Snapshot;
-use holdfast_e2e::scenario::{release_command, shell};
+use holdfast_e2e::scenario::{approve_command, shell};
 use holdfast_e2e::{Lab, Poll, until, until_every};
 use kube::api::{Api, ListParams};
 
@@ -24,7 +24,7 @@ const SINGLE: &str = "mail-1";
 pub async fn acknowledge(stage: &mut Stage, seeded: &Seeded, wave: &Wave) -> Result<()> {
     let (lab, total) = (stage.lab.clone(), seeded.size());
     let most_batches = total.div_ceil(BATCH);
-    let command = release_command(&wave.message)?;
+    let command = approve_command(&wave.message)?;
     print_line("\nd. Approve the held deletions with the command from the repository's condition:");
     print_line(format!("   $ {command}"));
     stage.watch.mark();

@@ -38,7 +38,7 @@ pub fn run(context: &Context) -> Result<()> {
 
     site.install(KOPIUR_NAMESPACE, &["--take-ownership", "--force-conflicts"])?;
     site.wait(NS, "kopiacrepo/nas", "is scanned", |s| {
-        s["catalog"]["lookedAt"].is_string()
+        s["catalog"]["lastScanStartedAt"].is_string()
     })?;
     let first = site.back_up(NS, "first", "photos")?;
     let stats = &first["stats"];

@@ -150,7 +150,7 @@ async fn acknowledged(scenario: &Scenario) -> Result<Option<String>> {
 }
 
 #[tokio::test]
-async fn forecast_matches_hold_and_release_deletes() -> Result<()> {
+async fn forecast_matches_hold_and_approval_deletes() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -204,30 +204,30 @@ async fn forecast_matches_hold_and_release_deletes() -> Result<()> {
         );
     }
 
-    // Release requires confirmation and the acknowledge verb.
+    // Approval requires confirmation and the acknowledge verb.
     let object = format!("repository/{REPOSITORY}");
-    let reported = admin.run(&["release", &object]).await?;
+    let reported = admin.run(&["approve", &object]).await?;
     assert_eq!(reported.code, Some(4), "{}{}", reported.out, reported.err);
     assert!(
         reported.err.contains("4 Snapshots") && reported.err.contains("--yes"),
         "{}",
         reported.err
     );
-    let reported = viewer.run(&["release", "--yes"]).await?;
+    let reported = viewer.run(&["approve", "--yes"]).await?;
     assert_eq!(reported.code, Some(3), "{}{}", reported.out, reported.err);
     assert!(reported.err.contains("holdfast-approver"), "{}", reported.err);
     assert_eq!(acknowledged(&scenario).await?, None);
 
     // Name the repository: an administrator also sees the ClusterRepositories of parallel tests.
-    let reported = admin.run(&["release", &object, "--yes", "-o", "json"]).await?;
+    let reported = admin.run(&["approve", &object, "--yes", "-o", "json"]).await?;
     assert_eq!(reported.code, Some(0), "{}", reported.err);
     let value = acknowledged(&scenario).await?.context("no acknowledgement")?;
     assert_eq!(reported.json()?["value"], value);
     assert!(message.contains(&format!("=\"{value}\"")), "{message}");
     all_gone(&scenario).await?;
     assert_eq!(scenario.count().await?, 0);
-    until("nothing more to release", TIMEOUT, || async {
-        let reported = admin.run(&["release", &object]).await?;
+    until("nothing more to approve", TIMEOUT, || async {
+        let reported = admin.run(&["approve", &object]).await?;
         Ok(
             if reported.out.contains("has no held deletions") && reported.code == Some(0) {
                 Poll::Ready(())

@@ -102,7 +102,7 @@ async fn full_maintenance_waits_for_verification_scan_then_marks_unused_data() -
     .await?;
     // Skip the ten-minute wait for the verification scan.
     let repositories: Api<Repository> = lab.api(ns);
-    let verified = Patch::Merge(json!({ "status": { "catalog": { "secondLookAt": null } } }));
+    let verified = Patch::Merge(json!({ "status": { "catalog": { "nextVerificationScanAt": null } } }));
     repositories
         .patch_status(REPOSITORY, &PatchParams::default(), &verified)
         .await?;

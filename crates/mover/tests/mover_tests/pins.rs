@@ -28,10 +28,10 @@ fn pin(fixture: &Fixture, taken: &TakenSnapshot, on: bool) -> (String, bool, boo
             uid,
             snapshot_id,
             pinned,
-            ours,
+            set_by_operator,
         } => {
             assert_eq!(*uid, taken.uid);
-            (snapshot_id.clone(), *pinned, *ours)
+            (snapshot_id.clone(), *pinned, *set_by_operator)
         }
         other => panic!("no pin: {other:?}"),
     }
@@ -52,8 +52,8 @@ fn member(taken: &TakenSnapshot) -> BatchMember {
 fn pin_and_delete_find_snapshot_by_stale_id() {
     for_each_engine(|fixture| {
         let taken = fixture.back_up(0..2);
-        let (id, pinned, ours) = pin(fixture, &taken[0], true);
-        assert!(pinned && ours);
+        let (id, pinned, set_by_operator) = pin(fixture, &taken[0], true);
+        assert!(pinned && set_by_operator);
         assert_ne!(id, taken[0].snapshot_id);
         // The operator crashed before recording the new id.
         assert_eq!(pin(fixture, &taken[0], true), (id.clone(), true, true));
@@ -73,7 +73,7 @@ fn pin_and_delete_find_snapshot_by_stale_id() {
         assert_eq!((run.result_codes(), run.code), ("D", Some(0)), "{}", run.stdout);
         // The other snapshot is unaffected.
         let (id, ..) = pin(fixture, &taken[1], true);
-        let (newer, pinned, ours) = pin(fixture, &taken[1], false);
-        assert!(!pinned && !ours && newer != id);
+        let (newer, pinned, set_by_operator) = pin(fixture, &taken[1], false);
+        assert!(!pinned && !set_by_operator && newer != id);
     });
 }

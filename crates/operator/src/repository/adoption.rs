@@ -42,7 +42,7 @@ pub fn mode(policy: &SnapshotPolicy, repository: &RepositoryView) -> AdoptionMod
 pub fn is_overdue(policy: &SnapshotPolicy, now: Timestamp) -> bool {
     let adoption = policy.status.as_ref().and_then(|s| s.adoption.as_ref());
     adoption
-        .and_then(|a| a.under_way)
+        .and_then(|a| a.in_progress_since)
         .is_some_and(|since| since + TIMEOUT <= now)
 }
 
@@ -64,7 +64,7 @@ pub async fn begin(
     let unchanged = |latest: &SnapshotPolicy| is_unchanged(policy, latest);
     update_policy(ctx, &ObjectKey::of(policy), unchanged, |status| {
         let adoption = status.adoption.get_or_insert_default();
-        adoption.under_way.get_or_insert(ctx.clock.now());
+        adoption.in_progress_since.get_or_insert(ctx.clock.now());
         let name = repository.to_string();
         if !policy.spec.repositories.is_empty() && !adoption.repositories.contains(&name) {
             adoption.repositories.push(name);
@@ -83,12 +83,12 @@ pub async fn finish(
 ) -> Result<(), Error> {
     let resume = |status: &mut SnapshotPolicyStatus| {
         let adoption = status.adoption.get_or_insert_default();
-        let (was_paused, count) = (adoption.under_way.is_some(), adoption.repositories.len());
+        let (was_paused, count) = (adoption.in_progress_since.is_some(), adoption.repositories.len());
         adoption
             .repositories
             .retain(|name| repository.is_some_and(|key| key.to_string() != *name));
         if adoption.repositories.is_empty() {
-            adoption.under_way = None;
+            adoption.in_progress_since = None;
         } else if adoption.repositories.len() == count {
             return;
         }

@@ -19,9 +19,6 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Part of the stored Lease name, for every engine.
-const ENGINE: &str = "Restic";
-
 /// The Lease of one repository, created on the first update. Updates fail with a conflict if it was modified elsewhere.
 #[derive(Debug, Clone)]
 pub struct DeletionLease {
@@ -50,7 +47,7 @@ impl DeletionLease {
 
     /// Reads the Lease without taking it over.
     pub async fn read(ctx: &Context, unique_id: &str) -> Result<Self, Error> {
-        let name = queue_lease_name(ENGINE, unique_id);
+        let name = queue_lease_name(unique_id);
         let api = ctx.api::<Lease>(&ctx.settings.namespace);
         let mut object = api.get_opt(&name).await?.unwrap_or_default();
         object.metadata.name = Some(name);
@@ -90,14 +87,17 @@ impl DeletionLease {
     /// Clears the Job and, if given, records when it finished.
     pub async fn clear_job(&mut self, ctx: &Context, finished: Option<Timestamp>) -> Result<(), Error> {
         let finished = finished.or(self.job_finished_at()).map(|at| at.to_string());
-        let changes = [(names::QUEUE_JOB, None), (names::QUEUE_BATCH_ENDED, finished)];
+        let changes = [
+            (names::QUEUE_JOB, None),
+            (names::QUEUE_BATCH_FINISHED_AT, finished),
+        ];
         self.update(ctx, changes).await
     }
 
     /// When the last delete Job finished. Recorded only if backups had to wait for it.
     #[must_use]
     pub fn job_finished_at(&self) -> Option<Timestamp> {
-        self.annotation(names::QUEUE_BATCH_ENDED)?.parse().ok()
+        self.annotation(names::QUEUE_BATCH_FINISHED_AT)?.parse().ok()
     }
 
     /// Since when the next delete Job has been waiting for other Jobs.
@@ -146,13 +146,16 @@ impl DeletionLease {
     /// When a retained snapshot last could not be written to the journal.
     #[must_use]
     pub fn journal_gap(&self) -> Option<Timestamp> {
-        self.annotation(names::QUEUE_KEPT_INCOMPLETE)?.parse().ok()
+        self.annotation(names::QUEUE_JOURNAL_WRITE_FAILED_AT)?
+            .parse()
+            .ok()
     }
 
     /// Records or clears a gap in the journal.
     pub async fn set_journal_gap(&mut self, ctx: &Context, at: Option<Timestamp>) -> Result<(), Error> {
         let at = at.map(|at| at.to_string());
-        self.update(ctx, [(names::QUEUE_KEPT_INCOMPLETE, at)]).await
+        self.update(ctx, [(names::QUEUE_JOURNAL_WRITE_FAILED_AT, at)])
+            .await
     }
 
     /// Future-dated acknowledgements that were clamped or rejected.
@@ -186,7 +189,7 @@ impl DeletionLease {
     pub fn has_durable_state(&self) -> bool {
         self.annotation(names::QUEUE_USED_ACKNOWLEDGEMENTS).is_some()
             || self.annotation(names::QUEUE_LATCH).is_some()
-            || self.annotation(names::QUEUE_KEPT_INCOMPLETE).is_some()
+            || self.annotation(names::QUEUE_JOURNAL_WRITE_FAILED_AT).is_some()
     }
 
     fn exists(&self) -> bool {

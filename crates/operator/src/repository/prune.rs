@@ -4,7 +4,7 @@
 
 use crate::cache::views::SnapshotView;
 use crate::context::Context;
-use holdfast_api::names::{PRUNED_AT, PRUNED_BY, PRUNED_KEPT};
+use holdfast_api::names::{KEPT_SNAPSHOT_IDS, PRUNED_AT, PRUNED_BY};
 use holdfast_runtime::write::WriteError;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -12,12 +12,12 @@ use serde_json::{Value, json};
 /// The patch that sets the prune annotations. `kept` lists the snapshot IDs that retention keeps instead.
 #[must_use]
 pub fn annotations(cause: &str, kept: Option<&str>, at: Timestamp) -> Value {
-    json!({ "metadata": { "annotations": { PRUNED_BY: cause, PRUNED_AT: at, PRUNED_KEPT: kept } } })
+    json!({ "metadata": { "annotations": { PRUNED_BY: cause, PRUNED_AT: at, KEPT_SNAPSHOT_IDS: kept } } })
 }
 
 /// Removes the prune annotations.
 pub async fn unmark(ctx: &Context, view: &SnapshotView) -> Result<SnapshotView, WriteError> {
-    let annotations = json!({ PRUNED_BY: null, PRUNED_AT: null, PRUNED_KEPT: null });
+    let annotations = json!({ PRUNED_BY: null, PRUNED_AT: null, KEPT_SNAPSHOT_IDS: null });
     let patch = json!({ "metadata": { "annotations": annotations } });
     ctx.writer.update(view, patch).await
 }

@@ -147,7 +147,10 @@ pub fn next_scan(
         Some(now)
     } else {
         // Every scan also verifies earlier deletions.
-        [due, catalog.second_look_at, rescan].into_iter().flatten().min()
+        [due, catalog.next_verification_scan_at, rescan]
+            .into_iter()
+            .flatten()
+            .min()
     };
     let Some(wanted_at) = wanted_at else {
         return NextScan::None;
@@ -226,8 +229,8 @@ pub fn after_scan(
             }
             catalog.last_refresh_at = Some(now);
             catalog.discovered_backup_count = i64::try_from(summary.discovered).ok();
-            catalog.not_shown_count = i64::try_from(summary.not_shown).ok().filter(|n| *n > 0);
-            catalog.unplaced_count = i64::try_from(summary.unplaced).ok().filter(|n| *n > 0);
+            catalog.over_limit_count = i64::try_from(summary.not_shown).ok().filter(|n| *n > 0);
+            catalog.without_namespace_count = i64::try_from(summary.unplaced).ok().filter(|n| *n > 0);
             catalog.last_error.clone_from(&summary.error);
             catalog.failures = 0;
             // A request made during the scan moved the due time and remains open.

@@ -88,7 +88,7 @@ pub fn pin_status(view: &SnapshotView) -> Option<&PinStatus> {
 pub fn observed_pin(view: &SnapshotView) -> Seen {
     Seen {
         pinned: view.status.as_ref().and_then(|s| s.pinned) == Some(true),
-        ours: pin_status(view).is_some_and(|pin| pin.ours),
+        set_by_operator: pin_status(view).is_some_and(|pin| pin.set_by_operator),
     }
 }
 
@@ -106,7 +106,7 @@ pub fn record_pin(
     }
     status.pinned = Some(observed.pinned);
     let pin = status.pin.get_or_insert_default();
-    pin.ours = observed.ours;
+    pin.set_by_operator = observed.set_by_operator;
     pin.read_at = Some(read_at);
     pin.result_lost_at = None;
     if pin.last_error.is_none() {

@@ -37,11 +37,11 @@ pub async fn postpone(
         Err(Error::Corrupt { .. }) => return Ok(None),
         result => result?,
     };
-    let last = view.status.catalog.as_ref().and_then(|c| c.looked_at);
+    let last = view.status.catalog.as_ref().and_then(|c| c.last_scan_started_at);
     let next = next_scan(ctx, view, &log, last, now).filter(|at| *at > now);
     if next.is_some() {
         status::update(ctx, view, |s| {
-            s.catalog.get_or_insert_default().second_look_at = next
+            s.catalog.get_or_insert_default().next_verification_scan_at = next
         })
         .await?;
     }

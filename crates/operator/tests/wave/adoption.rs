@@ -158,11 +158,11 @@ async fn every_source_adopts_and_retention_waits_for_every_repository() {
         .map(|s| &s["status"]["resolved"]["sources"][0]["pvc"]);
     assert_eq!(Vec::from_iter(pvcs), ["data", "logs"]);
     assert_eq!(fixture.events_with_reason("SnapshotsAdopted").len(), 1);
-    assert!(fixture.get_adopter()["status"]["adoption"]["underWay"].is_string());
+    assert!(fixture.get_adopter()["status"]["adoption"]["inProgressSince"].is_string());
     finish(&fixture.ctx, &key, Some(&far), Outcome::Complete)
         .await
         .unwrap();
-    assert!(fixture.get_adopter()["status"]["adoption"]["underWay"].is_null());
+    assert!(fixture.get_adopter()["status"]["adoption"]["inProgressSince"].is_null());
 }
 
 #[tokio::test]
@@ -451,7 +451,7 @@ async fn new_policy_requests_one_scan_if_snapshots_are_discovered() {
     assert!(due(&fixture)["at"].is_string());
     let policy = fixture.get_adopter();
     assert_eq!(
-        policy["status"]["adoption"]["lookedFor"],
+        policy["status"]["adoption"]["scanRequestedFor"],
         "p@backup:/pvc/data in id"
     );
     assert_eq!(fixture.events_with_reason("AdoptionScanRequested").len(), 1);
@@ -527,7 +527,7 @@ async fn retention_evaluates_an_adoption_as_a_whole() {
         assert_eq!(fixture.prune_writes(), 0, "{cut}: after adoption completes");
         assert_eq!(fixture.of_origin("adopted").len(), 12, "{cut}");
         let policy = fixture.get_adopter();
-        assert!(policy["status"]["adoption"]["underWay"].is_null(), "{cut}");
+        assert!(policy["status"]["adoption"]["inProgressSince"].is_null(), "{cut}");
         let (status, _, message) = fixture.condition(&policy, "MassPruneHeld");
         assert_eq!(status, "True", "{cut}");
         assert!(message.contains("12 Snapshots"), "{cut}: {message}");
@@ -569,7 +569,7 @@ async fn retention_on_stale_cache_stops_for_adoption() {
     // The cache does not have this update yet.
     let seen = fixture.ctx.cache.policy(&ObjectKey::new("backup", "p")).unwrap();
     fixture.server.edit(&policy_path(), |p| {
-        p["status"] = json!({ "adoption": { "underWay": Timestamp::now().to_string() } });
+        p["status"] = json!({ "adoption": { "inProgressSince": Timestamp::now().to_string() } });
     });
     let stale = Change::Set(Observed::Policy(Box::new(seen.as_ref().clone())));
     fixture.ctx.cache.apply(stale, Timestamp::now());
@@ -694,13 +694,13 @@ async fn name_collision_is_reported() {
     let policy = fixture.get_adopter();
     let adoption = &policy["status"]["adoption"];
     assert!(
-        adoption["underWay"].is_null(),
+        adoption["inProgressSince"].is_null(),
         "retention does not wait for an impossible adoption"
     );
 }
 
 const INCOMPLETE: &str = "KeptMemoryIncomplete";
-const QUEUE_INCOMPLETE: &str = "kopiur.home-operations.com/kept-memory-incomplete";
+const QUEUE_INCOMPLETE: &str = "kopiur.home-operations.com/journal-write-failed-at";
 
 impl Fixture {
     /// Marks the Snapshot CRD as terminating.

@@ -10,7 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-const QUEUE_JOB: &str = "kopiur.home-operations.com/lane-job";
+const QUEUE_JOB: &str = "kopiur.home-operations.com/active-delete-job";
 
 fn members(job: &Value) -> Vec<String> {
     let text = job["metadata"]["annotations"]["kopiur.home-operations.com/delete-members"].as_str();
@@ -382,15 +382,15 @@ async fn batch_waits_for_running_backups() {
     let a = fixture.server.get(&snapshot_path("a")).unwrap();
     let (status, reason, _) = fixture.condition(&a, "DeletionBlocked");
     assert_eq!((status.as_str(), reason.as_str()), ("True", "WritersRunning"));
-    let since = lease_time(&fixture, "lane-waiting-since").expect("the wait must survive a restart");
+    let since = lease_time(&fixture, "deletion-waiting-since").expect("the wait must survive a restart");
     fixture.reconcile().await;
-    assert_eq!(lease_time(&fixture, "lane-waiting-since"), Some(since));
+    assert_eq!(lease_time(&fixture, "deletion-waiting-since"), Some(since));
     fixture.server.edit(&path, |job| {
         job["status"] = json!({ "conditions": [{ "type": "Complete", "status": "True" }] });
     });
     fixture.reconcile().await;
     assert!(fixture.job().is_some());
-    assert_eq!(lease_time(&fixture, "lane-waiting-since"), None);
+    assert_eq!(lease_time(&fixture, "deletion-waiting-since"), None);
 }
 
 #[tokio::test]
@@ -403,7 +403,7 @@ async fn batch_runs_concurrently_after_ten_minutes() {
     let lease = fixture.lease_path();
     let long_ago = (Timestamp::now() - SignedDuration::from_mins(11)).to_string();
     fixture.server.edit(&lease, |l| {
-        l["metadata"]["annotations"]["kopiur.home-operations.com/lane-waiting-since"] = json!(long_ago);
+        l["metadata"]["annotations"]["kopiur.home-operations.com/deletion-waiting-since"] = json!(long_ago);
     });
     fixture.reconcile().await;
     assert!(fixture.job().is_some());
@@ -460,7 +460,7 @@ async fn backup_waits_for_batch_then_has_priority() {
     fixture.snapshot("b", json!({}));
     fixture.finish(&path, Some("D"), None);
     fixture.reconcile().await;
-    assert!(lease_time(&fixture, "lane-batch-ended").is_some());
+    assert!(lease_time(&fixture, "last-batch-finished-at").is_some());
     fixture.reconcile().await;
     assert!(fixture.job().is_none(), "the deferred backup has priority");
     let b = fixture.server.get(&snapshot_path("b")).unwrap();

@@ -214,7 +214,7 @@ async fn catalog_limits_are_applied_and_omissions_counted() {
     });
     scan(&fixture, &listing(5)).await;
     assert_eq!(fixture.server.under(SNAPSHOTS).len(), 2);
-    assert_eq!(catalog(&fixture)["notShownCount"], 3);
+    assert_eq!(catalog(&fixture)["overLimitCount"], 3);
     let fixture = Fixture::new(1);
     fixture.server.edit(&repository_path(), |r| {
         r["spec"]["catalog"] = json!({ "retain": { "maxAgeDays": 30 } });

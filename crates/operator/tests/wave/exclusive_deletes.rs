@@ -222,7 +222,7 @@ async fn backup_started_after_planning_is_not_suspended() {
     assert_eq!(blocked(&fixture, "a"), "WritersRunning");
 }
 
-const WAITING_SINCE: &str = "kopiur.home-operations.com/lane-waiting-since";
+const WAITING_SINCE: &str = "kopiur.home-operations.com/deletion-waiting-since";
 
 /// Rejects all writes to the backup Job.
 fn reject_job_writes(fixture: &Fixture) {
@@ -436,7 +436,7 @@ fn view(fixture: &Fixture) -> RepositoryView {
 
 fn due(fixture: &Fixture) -> Timestamp {
     let repository = fixture.server.get(&repository_path()).unwrap();
-    let at = &repository["status"]["catalog"]["secondLookAt"];
+    let at = &repository["status"]["catalog"]["nextVerificationScanAt"];
     at.as_str().unwrap().parse().unwrap()
 }
 
@@ -449,7 +449,7 @@ async fn first_verification_waits_for_overlapping_backup() {
     let lease = fixture.lease_path();
     let long_ago = (Timestamp::now() - SignedDuration::from_mins(11)).to_string();
     fixture.server.edit(&lease, |l| {
-        l["metadata"]["annotations"]["kopiur.home-operations.com/lane-waiting-since"] = json!(long_ago);
+        l["metadata"]["annotations"]["kopiur.home-operations.com/deletion-waiting-since"] = json!(long_ago);
     });
     fixture.reconcile().await;
     let (path, _) = fixture.job().expect("the batch starts after the timeout");
@@ -482,7 +482,7 @@ async fn first_verification_waits_for_overlapping_backup() {
         ] });
     });
     fixture.server.edit(&repository_path(), |r| {
-        r["status"]["catalog"]["lookedAt"] = Value::Null;
+        r["status"]["catalog"]["lastScanStartedAt"] = Value::Null;
     });
     let postponed = verification::postpone(&fixture.ctx, &view(&fixture), first)
         .await

@@ -81,7 +81,7 @@ async fn deletion_runs_job_removes_finalizer_and_cleans_up() {
     );
     let lease = fixture.lease().unwrap();
     assert_eq!(
-        lease["metadata"]["annotations"]["kopiur.home-operations.com/lane-job"],
+        lease["metadata"]["annotations"]["kopiur.home-operations.com/active-delete-job"],
         format!("backup/{name}")
     );
     assert_eq!(fixture.journals().len(), 1);
@@ -97,7 +97,8 @@ async fn deletion_runs_job_removes_finalizer_and_cleans_up() {
     assert!(fixture.job().is_none(), "the Job should be deleted");
     assert_eq!(writes() - before, 1, "only the finalizer is patched");
     assert!(
-        fixture.lease().unwrap()["metadata"]["annotations"]["kopiur.home-operations.com/lane-job"].is_null()
+        fixture.lease().unwrap()["metadata"]["annotations"]["kopiur.home-operations.com/active-delete-job"]
+            .is_null()
     );
     fixture.reconcile().await;
     assert_eq!(fixture.server.writes(&Method::POST, "/jobs").len(), 1);

@@ -124,7 +124,7 @@ async fn maintenance_waits_for_active_or_pending_delete_job() {
     // The verification scan comes first.
     assert_eq!(ready(&fixture), ("True".into(), "SecondLookDue".into()));
     fixture.server.edit(&repository_path(), |repository| {
-        repository["status"]["catalog"]["secondLookAt"] = Value::Null;
+        repository["status"]["catalog"]["nextVerificationScanAt"] = Value::Null;
     });
     reconcile(&fixture).await;
     assert!(run(&fixture.server).is_some());

@@ -75,7 +75,8 @@ fn pair(status: &str, reason: &str) -> (String, String) {
 }
 
 fn pin_result(name: &str, id: &str, pinned: bool, ours: bool) -> String {
-    let pin_result = json!({ "uid": format!("u-{name}"), "snapshotId": id, "pinned": pinned, "ours": ours });
+    let pin_result =
+        json!({ "uid": format!("u-{name}"), "snapshotId": id, "pinned": pinned, "setByOperator": ours });
     json!({ "version": 1, "uniqueId": "id", "result": { "pinned": pin_result } }).to_string()
 }
 
@@ -128,7 +129,7 @@ async fn pin_and_unpin_record_new_snapshot_id() {
         write.body["status"]["pinned"], true,
         "ID and pin state are written together"
     );
-    assert_eq!(status(&fixture, "a")["pin"]["ours"], true);
+    assert_eq!(status(&fixture, "a")["pin"]["setByOperator"], true);
     assert!(status(&fixture, "a")["pin"]["job"].is_null());
     assert_eq!(pinned_condition(&fixture, "a"), pair("True", "Pinned"));
     assert!(job(&fixture).is_none(), "the Job should be deleted");
@@ -161,7 +162,7 @@ async fn external_pin_never_starts_pin_job() {
         add_snapshot(&fixture, name, |s| {
             s["spec"]["pin"] = json!(pin);
             s["status"]["pinned"] = json!(true);
-            s["status"]["pin"] = json!({ "ours": false });
+            s["status"]["pin"] = json!({ "setByOperator": false });
         });
         for _ in 0..3 {
             fixture.reconcile_snapshot(name).await;
@@ -616,7 +617,7 @@ async fn scan_records_external_pin_and_new_id() {
     let a = fixture.server.get(&snapshot_path("a")).unwrap();
     assert_eq!(a["status"]["snapshot"]["kopiaSnapshotID"], "id-by-hand");
     assert_eq!(
-        (&a["status"]["pinned"], &a["status"]["pin"]["ours"]),
+        (&a["status"]["pinned"], &a["status"]["pin"]["setByOperator"]),
         (&json!(true), &json!(false))
     );
     assert_eq!(

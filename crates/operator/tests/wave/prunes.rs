@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 const BY: &str = "kopiur.home-operations.com/pruned-by";
 const AT: &str = "kopiur.home-operations.com/pruned-at";
-const KEPT: &str = "kopiur.home-operations.com/pruned-kept";
+const KEPT: &str = "kopiur.home-operations.com/kept-snapshot-ids";
 
 impl Fixture {
     /// Creates a Snapshot that retention pruned a minute ago. `kept` lists the snapshot IDs that justify the
@@ -542,7 +542,7 @@ async fn legacy_prune_is_reannotated_and_not_held() {
         assert_eq!(fixture.annotation(name, KEPT), "id-new");
         let snapshot = fixture.server.get(&snapshot_path(name)).unwrap();
         assert_eq!(
-            snapshot["status"]["deletion"]["restampedAt"],
+            snapshot["status"]["deletion"]["pruneConfirmedAt"],
             fixture.annotation(name, AT)
         );
     }
@@ -633,7 +633,7 @@ async fn rejected_reannotation_does_not_block_other_legacy_prunes() {
     fixture.retention().await;
     let reannotated = |name: &str| {
         let s = fixture.server.get(&snapshot_path(name)).unwrap();
-        !s["status"]["deletion"]["restampedAt"].is_null()
+        !s["status"]["deletion"]["pruneConfirmedAt"].is_null()
     };
     assert_eq!(["a", "b", "c"].map(reannotated), [false, true, true]);
 }

@@ -113,7 +113,7 @@ async fn batch_journals_deletions_and_schedules_verification() {
     assert_eq!(maps.len(), 1);
     assert_eq!(record(&maps[0].1)["confirmed"], json!(["u-s00", "u-s01"]));
     assert!(!record(&maps[0].1)["confirmedAt"].is_null());
-    let at: Timestamp = repository(&fixture)["status"]["catalog"]["secondLookAt"]
+    let at: Timestamp = repository(&fixture)["status"]["catalog"]["nextVerificationScanAt"]
         .as_str()
         .unwrap()
         .parse()
@@ -142,7 +142,7 @@ async fn batch_journals_deletions_and_schedules_verification() {
     assert!(journal < finalizer && journal < status);
     // Nothing reappeared, so the next scan is the final one, shortly before the journal expires.
     verify(&fixture, &[]).await;
-    let at: Timestamp = repository(&fixture)["status"]["catalog"]["secondLookAt"]
+    let at: Timestamp = repository(&fixture)["status"]["catalog"]["nextVerificationScanAt"]
         .as_str()
         .unwrap()
         .parse()
@@ -304,7 +304,8 @@ async fn lock_for_missing_job_is_cleared() {
         .edit(&repository_path(), |r| r["spec"]["suspend"] = json!(true));
     fixture.reconcile().await;
     assert!(
-        fixture.lease().unwrap()["metadata"]["annotations"]["kopiur.home-operations.com/lane-job"].is_null()
+        fixture.lease().unwrap()["metadata"]["annotations"]["kopiur.home-operations.com/active-delete-job"]
+            .is_null()
     );
 }
 
@@ -324,24 +325,25 @@ async fn garbage_collection_removes_leftovers_without_changing_metrics() {
     );
     // A lock of a deleted repository, left by a crash after its Job was deleted.
     let mut left = fixture.server.under(LEASES)[0].1.clone();
-    left["metadata"]["name"] = json!("holdfast-lane-left");
+    left["metadata"]["name"] = json!("holdfast-deletion-queue-left");
     left["metadata"]["annotations"] = json!({
-        "kopiur.home-operations.com/delete-unique-id": "gone", "kopiur.home-operations.com/lane-job": "backup/snapdel-gone",
+        "kopiur.home-operations.com/delete-unique-id": "gone", "kopiur.home-operations.com/active-delete-job": "backup/snapdel-gone",
     });
     fixture
         .server
-        .put(&format!("{LEASES}/holdfast-lane-left"), left.clone());
+        .put(&format!("{LEASES}/holdfast-deletion-queue-left"), left.clone());
     // A lock whose Job still exists, and an unrelated Lease.
     let job = format!("{JOBS}/snapdel-there");
     fixture.server.put(
         &job,
         json!({ "metadata": { "name": "snapdel-there", "namespace": "backup" } }),
     );
-    left["metadata"]["name"] = json!("holdfast-lane-busy");
-    left["metadata"]["annotations"]["kopiur.home-operations.com/lane-job"] = json!("backup/snapdel-there");
+    left["metadata"]["name"] = json!("holdfast-deletion-queue-busy");
+    left["metadata"]["annotations"]["kopiur.home-operations.com/active-delete-job"] =
+        json!("backup/snapdel-there");
     fixture
         .server
-        .put(&format!("{LEASES}/holdfast-lane-busy"), left.clone());
+        .put(&format!("{LEASES}/holdfast-deletion-queue-busy"), left.clone());
     left["metadata"]["name"] = json!("holdfast-leader");
     fixture.server.put(&format!("{LEASES}/holdfast-leader"), left);
     let labels = json!({ "kopiur.home-operations.com/op": "snapshot-delete-batch" });
@@ -362,7 +364,7 @@ async fn garbage_collection_removes_leftovers_without_changing_metrics() {
         .iter()
         .map(|(_, l)| l["metadata"]["name"].as_str().unwrap().to_owned())
         .collect();
-    assert_eq!(names, ["holdfast-lane-busy", "holdfast-leader"]);
+    assert_eq!(names, ["holdfast-deletion-queue-busy", "holdfast-leader"]);
     assert_eq!(fixture.server.under(MAPS).len(), 1, "journals are kept for a day");
     assert!(fixture.server.get(&orphan).is_some());
     collect_garbage(&fixture.ctx, now + SignedDuration::from_hours(25))

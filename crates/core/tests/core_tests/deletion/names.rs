@@ -66,9 +66,8 @@ fn an_empty_set_has_no_name() {
 }
 
 #[test]
-fn lease_name_depends_on_engine_and_unique_id() {
-    let name = queue_lease_name("Restic", "abc");
-    assert!(is_dns_label(&name) && name.starts_with("holdfast-lane-"));
-    assert_ne!(name, queue_lease_name("Kopia", "abc"));
-    assert_ne!(name, queue_lease_name("Restic", "abd"));
+fn lease_name_depends_on_unique_id() {
+    let name = queue_lease_name("abc");
+    assert!(is_dns_label(&name) && name.starts_with("holdfast-deletion-queue-"));
+    assert_ne!(name, queue_lease_name("abd"));
 }

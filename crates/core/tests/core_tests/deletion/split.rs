@@ -12,7 +12,7 @@ fn simulate(count: usize, poison: usize) -> (u32, Vec<usize>) {
     let (mut crashes, mut sizes) = (0, Vec::new());
     let (mut isolated, mut first) = (false, false);
     while waiting != [poison] || !isolated {
-        let limit = record.most_members.map_or(200, |limit| limit as usize).min(200);
+        let limit = record.max_batch_size.map_or(200, |limit| limit as usize).min(200);
         // An isolated Snapshot no longer joins other batches.
         let batch: Vec<usize> = if isolated {
             waiting
@@ -66,14 +66,14 @@ fn crashing_snapshot_is_isolated_and_others_are_deleted() {
 fn two_consecutive_results_reset_batch_size() {
     let small = SplitState {
         times: 1,
-        most_members: Some(50),
+        max_batch_size: Some(50),
     };
     let kept = after_result(small, true);
     assert_eq!(
         kept,
         SplitState {
             times: 0,
-            most_members: Some(50)
+            max_batch_size: Some(50)
         }
     );
     assert_eq!(after_result(kept, false), SplitState::default());
@@ -86,7 +86,7 @@ fn batch_size_is_halved_after_two_crashes() {
         first,
         SplitStep::Retry(SplitState {
             times: 1,
-            most_members: None
+            max_batch_size: None
         })
     );
     let second = after_no_result(first.record(), 200, false);
@@ -94,32 +94,32 @@ fn batch_size_is_halved_after_two_crashes() {
         second,
         SplitStep::Halved(SplitState {
             times: 0,
-            most_members: Some(100)
+            max_batch_size: Some(100)
         })
     );
     let odd = after_no_result(
         SplitState {
             times: 1,
-            most_members: Some(3),
+            max_batch_size: Some(3),
         },
         3,
         false,
     );
-    assert_eq!(odd.record().most_members, Some(2), "halving rounds up");
+    assert_eq!(odd.record().max_batch_size, Some(2), "halving rounds up");
 }
 
 #[test]
 fn single_snapshot_is_blamed_after_two_crashes_or_if_isolated() {
     let small = SplitState {
         times: 0,
-        most_members: Some(1),
+        max_batch_size: Some(1),
     };
     let once = after_no_result(small, 1, false);
     assert_eq!(
         once,
         SplitStep::Retry(SplitState {
             times: 1,
-            most_members: Some(1)
+            max_batch_size: Some(1)
         })
     );
     assert!(matches!(
@@ -135,9 +135,9 @@ fn single_snapshot_is_blamed_after_two_crashes_or_if_isolated() {
 #[test]
 fn batch_respects_size_limit_and_isolation() {
     let mut queue = queue(members(5, 100));
-    queue.most_members = Some(2);
+    queue.max_batch_size = Some(2);
     assert_eq!(submitted(&decide(&queue)), ["m0000", "m0001"]);
-    queue.most_members = None;
+    queue.max_batch_size = None;
     queue.members[0].isolated = true;
     let plan = decide(&queue);
     assert_eq!(submitted(&plan), ["m0000"]);

@@ -399,7 +399,7 @@ pub fn build(point: &Point) -> (DeletionQueue, Settings) {
         thresholds: thresholds.iter().map(|(name, n)| (key(name), *n)).collect(),
     };
     let queue = DeletionQueue {
-        most_members: None,
+        max_batch_size: None,
         writers: None,
         maintenance: false,
         repositories,

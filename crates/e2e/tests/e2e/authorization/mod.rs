@@ -35,7 +35,7 @@ async fn prune_annotations_require_the_prune_verb() -> Result<()> {
             names::GROUP,
             fixture.namespace
         );
-        for key in [names::PRUNED_BY, names::PRUNED_AT, names::PRUNED_KEPT] {
+        for key in [names::PRUNED_BY, names::PRUNED_AT, names::KEPT_SNAPSHOT_IDS] {
             let response = editor.annotate("Snapshot", NAME, key, json!("retention")).await;
             rejected(key, response, &[&editor.name, "verb prune", &command])?;
             let response = editor.create(snapshot("new", json!({ key: "retention" }))).await;

@@ -40,7 +40,7 @@ async fn later_deletions_stay_held() -> Result<()> {
         assert_eq!(carried, uids(first));
         assert_eq!(scenario.count().await?, 3);
 
-        scenario.release().await?;
+        scenario.approve().await?;
         scenario.left(&[]).await?;
         assert_eq!(scenario.count().await?, 0);
         Ok(())

@@ -5,7 +5,7 @@ use anyhow::Result;
 use holdfast_api::conditions;
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::Watch;
-use holdfast_e2e::scenario::{Scenario, release_command, shell};
+use holdfast_e2e::scenario::{Scenario, approve_command, shell};
 use holdfast_e2e::{Lab, Poll, TIMEOUT, until};
 use k8s_openapi::api::events::v1::Event;
 use kube::api::{Api, ListParams};
@@ -68,7 +68,7 @@ async fn deletions_are_held_until_acknowledged() -> Result<()> {
 
     shell(
         &lab,
-        &release_command(&reported.message)?,
+        &approve_command(&reported.message)?,
         lab.kubeconfig.parent(),
     )
     .await?;

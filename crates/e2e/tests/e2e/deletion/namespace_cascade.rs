@@ -6,7 +6,7 @@ use holdfast_api::{ClusterRepository, Repository, conditions, names};
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::scenario::{
-    DATA_PVC, POLICY, REPOSITORY, SECRET, Scenario, VAULT_PVC, describe_condition, release_command,
+    DATA_PVC, POLICY, REPOSITORY, SECRET, Scenario, VAULT_PVC, approve_command, describe_condition,
     remove_namespace, shell, suffix,
 };
 use holdfast_e2e::seed::{self, Location, Member, Set};
@@ -135,7 +135,7 @@ async fn cascade_to_cluster_repository_is_opt_in() -> Result<()> {
         "a delete Job existed"
     );
     assert_eq!(count::files(&lab, ns, &vault).await?, 6);
-    shell(&lab, &release_command(&reported)?, lab.kubeconfig.parent()).await?;
+    shell(&lab, &approve_command(&reported)?, lab.kubeconfig.parent()).await?;
     remove_namespace(&lab, &many).await?;
     assert_eq!(count::files(&lab, ns, &vault).await?, 2);
     let jobs = watch.with_member_of(&uids(&wave));

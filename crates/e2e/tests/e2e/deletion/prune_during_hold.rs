@@ -35,7 +35,7 @@ async fn retention_continues_during_a_hold() -> Result<()> {
         );
         assert_eq!(scenario.count().await?, 4);
 
-        scenario.release().await?;
+        scenario.approve().await?;
         scenario.left(&["run-3"]).await?;
         assert_eq!(scenario.count().await?, 1);
         Ok(())

@@ -29,7 +29,7 @@ async fn hold_persists_below_the_threshold() -> Result<()> {
         assert!(watch.all().is_empty(), "a delete Job existed");
         assert_eq!(scenario.count().await?, 12);
 
-        scenario.release().await?;
+        scenario.approve().await?;
         scenario.left(&[]).await?;
         let carried: std::collections::BTreeSet<String> =
             watch.all().into_iter().flat_map(|b| b.members).collect();

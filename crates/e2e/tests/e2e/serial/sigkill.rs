@@ -10,7 +10,7 @@ use holdfast_api::{Snapshot, conditions};
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::kill::{self, KillMethod, Leader, Leaders};
 use holdfast_e2e::progress::{State, Wave};
-use holdfast_e2e::scenario::{Scenario, release_command, shell};
+use holdfast_e2e::scenario::{Scenario, approve_command, shell};
 use holdfast_e2e::seed::CONCURRENCY;
 use holdfast_e2e::{Lab, Poll, TIMEOUT, tier, until};
 use kube::api::{Api, DeleteParams};
@@ -175,7 +175,7 @@ impl Run {
         kill::rolled_out(&self.lab).await?;
         shell(
             &self.lab,
-            &release_command(&reported.message)?,
+            &approve_command(&reported.message)?,
             self.lab.kubeconfig.parent(),
         )
         .await?;

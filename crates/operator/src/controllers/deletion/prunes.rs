@@ -82,7 +82,7 @@ impl Justifications {
 }
 
 fn kept_when_pruned(view: &SnapshotView) -> Vec<&str> {
-    let ids = view.annotation(names::PRUNED_KEPT).unwrap_or_default();
+    let ids = view.annotation(names::KEPT_SNAPSHOT_IDS).unwrap_or_default();
     ids.split(',').filter(|id| !id.is_empty()).collect()
 }
 
@@ -111,7 +111,7 @@ fn evaluate(ctx: &Context, queue: &QueueKey, view: &SnapshotView, currently_kept
     let repositories = ctx.cache.repositories_of(queue);
     let last_scan = repositories
         .iter()
-        .filter_map(|r| r.status.catalog.as_ref()?.looked_at)
+        .filter_map(|r| r.status.catalog.as_ref()?.last_scan_started_at)
         .max();
     let id_is_uncertain = |view: &Arc<SnapshotView>| {
         pin_result_lost_at(view).is_some() && !last_scan.is_some_and(|at| pin_is_older_than(view, at))

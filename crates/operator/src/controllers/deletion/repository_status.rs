@@ -123,7 +123,7 @@ impl Reconciler<'_> {
         message: &str,
     ) -> Result<(), Error> {
         let before = view.protection().jobs.unwrap_or_default();
-        if job_uid.is_some() && before.counted.as_deref() == job_uid {
+        if job_uid.is_some() && before.last_counted_job_uid.as_deref() == job_uid {
             return Ok(());
         }
         // A smaller batch size resets the backoff.
@@ -141,9 +141,9 @@ impl Reconciler<'_> {
             status.deletion_protection.get_or_insert_default().jobs = Some(DeletionJobsStatus {
                 failures,
                 next_attempt_at: Some(backoff::REPOSITORY.next(backoff_step, now)),
-                counted: job_uid.map(str::to_owned).or(before.counted),
-                unanswered: Some(crashes.times).filter(|times| *times > 0),
-                most_members: crashes.most_members,
+                last_counted_job_uid: job_uid.map(str::to_owned).or(before.last_counted_job_uid),
+                jobs_without_result: Some(crashes.times).filter(|times| *times > 0),
+                max_batch_size: crashes.max_batch_size,
             });
             let (list, generation) = (&mut status.conditions, view.metadata.generation);
             conditions::set(list, kind, true, reason, message, generation, now);
@@ -166,17 +166,18 @@ impl Reconciler<'_> {
         self.update_repository(view, |status| {
             if deleted_any {
                 let catalog = status.catalog.get_or_insert_default();
-                catalog.second_look_at = Some(verification::scheduled(catalog.second_look_at, now));
+                catalog.next_verification_scan_at =
+                    Some(verification::scheduled(catalog.next_verification_scan_at, now));
             }
             // Once per Job, because two consecutive results restore the full batch size.
             if let Some(protection) = &mut status.deletion_protection
                 && let Some(jobs) = &protection.jobs
-                && jobs.counted.as_deref() != Some(job_uid)
+                && jobs.last_counted_job_uid.as_deref() != Some(job_uid)
             {
                 let crashes = split::after_result(crash_history(jobs), jobs.failures > 0);
-                protection.jobs = crashes.most_members.map(|limit| DeletionJobsStatus {
-                    counted: Some(job_uid.to_owned()),
-                    most_members: Some(limit),
+                protection.jobs = crashes.max_batch_size.map(|limit| DeletionJobsStatus {
+                    last_counted_job_uid: Some(job_uid.to_owned()),
+                    max_batch_size: Some(limit),
                     ..DeletionJobsStatus::default()
                 });
             }
@@ -193,7 +194,7 @@ impl Reconciler<'_> {
 /// The number of Jobs that crashed without a result, and the resulting batch size limit.
 pub fn crash_history(jobs: &DeletionJobsStatus) -> SplitState {
     SplitState {
-        times: jobs.unanswered.unwrap_or_default(),
-        most_members: jobs.most_members,
+        times: jobs.jobs_without_result.unwrap_or_default(),
+        max_batch_size: jobs.max_batch_size,
     }
 }

@@ -209,7 +209,7 @@ impl Reconciler<'_> {
                 .iter()
                 .any(|view| deletion_status(view).is_some_and(|d| d.outcome.as_deref() == Some(NO_RESULT)));
             let next = crashed.then(|| split::after_no_result(history, size, crashed_before));
-            isolated = if jobs.counted.as_deref() == uid {
+            isolated = if jobs.last_counted_job_uid.as_deref() == uid {
                 // An interrupted reconcile already counted this Job; isolating a Snapshot resets the history.
                 crashed && size == 1 && history == SplitState::default()
             } else {
@@ -217,7 +217,7 @@ impl Reconciler<'_> {
             };
             let mut message = message.to_owned();
             if let Some(SplitStep::Halved(history)) = next
-                && let Some(limit) = history.most_members
+                && let Some(limit) = history.max_batch_size
             {
                 message +=
                     &format!(" The next Jobs delete at most {limit} snapshots each, to isolate the cause.");

@@ -101,7 +101,7 @@ impl Reconciler<'_> {
                 match self.update_repository(&view, |s| journal::track(s, names)).await {
                     result @ (Ok(()) | Err(Error::NotLeader | Error::Conflict)) => result?,
                     Err(error) => {
-                        tracing::warn!(repository = %view.key, %error, "cannot update status.catalog.keptMaps")
+                        tracing::warn!(repository = %view.key, %error, "cannot update status.catalog.journalConfigMaps")
                     }
                 }
             }

@@ -149,7 +149,7 @@ async fn queue(ctx: &Context, repository: &RepositoryView, now: Timestamp) -> Re
     let objects = ctx.cache.repositories_of(&ctx.cache.queue_of(&repository.key));
     let verifications = objects
         .iter()
-        .filter_map(|view| view.status.catalog.as_ref()?.second_look_at);
+        .filter_map(|view| view.status.catalog.as_ref()?.next_verification_scan_at);
     let held = |view: &RepositoryView| {
         view.protection().held_through.is_some()
             || conditions::is_true(&view.status.conditions, conditions::MASS_DELETION_HELD)

@@ -184,7 +184,7 @@ fn mark_handled(status: &mut MaintenanceStatus, effort: Effort, now: Timestamp) 
 
 pub async fn record(ctx: &Context, observed: &Observed, job: &MoverJob, now: Timestamp) -> Result<(), Error> {
     let before = observed.view.status.clone().unwrap_or_default();
-    if before.recorded_job.as_deref() != Some(job.job.uid()) {
+    if before.last_recorded_job_uid.as_deref() != Some(job.job.uid()) {
         publish(ctx, observed, job, now).await?;
     }
     jobs::delete(ctx, &job.job, PropagationPolicy::Background).await
@@ -216,7 +216,7 @@ async fn publish(ctx: &Context, observed: &Observed, job: &MoverJob, now: Timest
     let uid = job.job.uid().to_owned();
     report::write(ctx, observed, reason, &message, now, |status| {
         apply(status, &parameters, &run_result, now);
-        status.recorded_job = Some(uid);
+        status.last_recorded_job_uid = Some(uid);
         if let Some(ours) = owned {
             let (owned_reason, text) = if ours {
                 (

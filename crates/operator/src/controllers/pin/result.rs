@@ -95,11 +95,17 @@ fn parse_result(view: &SnapshotView, output: &Output) -> Result<(String, Seen), 
         uid,
         snapshot_id,
         pinned,
-        ours,
+        set_by_operator,
     } = outcome.result.clone()
         && uid == view.uid()
     {
-        return Ok((snapshot_id, Seen { pinned, ours }));
+        return Ok((
+            snapshot_id,
+            Seen {
+                pinned,
+                set_by_operator,
+            },
+        ));
     }
     Err(UNEXPECTED_RESULT.to_owned())
 }

@@ -201,7 +201,7 @@ async fn is_current(ctx: &Context, policy: &SnapshotPolicy) -> Result<bool, Erro
 /// Annotates a Snapshot that is already terminating. The same time goes into the status first, which tenants cannot forge.
 async fn annotate_terminating(ctx: &Context, view: &SnapshotView, kept: &str) -> Result<(), WriteError> {
     let now = ctx.clock.now();
-    let status = json!({ "deletion": { "restampedAt": now } });
+    let status = json!({ "deletion": { "pruneConfirmedAt": now } });
     let view = ctx.writer.update_status(view, status).await?;
     let patch = prune::annotations("retention", Some(kept), now);
     ctx.writer.update(&view, patch).await.map(drop)

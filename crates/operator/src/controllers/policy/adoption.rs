@@ -33,7 +33,7 @@ enum Action {
     Forget,
 }
 
-/// One line of `status.adoption.lookedFor`.
+/// One line of `status.adoption.scanRequestedFor`.
 fn describe(source: &Source, unique_id: &str) -> String {
     format!(
         "{}@{}:{} in {unique_id}",
@@ -43,7 +43,7 @@ fn describe(source: &Source, unique_id: &str) -> String {
 
 fn decide(policy: &SnapshotPolicy, source: Option<&Source>, repository: &RepositoryView) -> Action {
     let adoption = policy.status.as_ref().and_then(|s| s.adoption.as_ref());
-    let known = adoption.and_then(|adoption| adoption.looked_for.as_deref());
+    let known = adoption.and_then(|adoption| adoption.scan_requested_for.as_deref());
     if adoption::mode(policy, repository) != AdoptionMode::Adopt {
         let skipped = adoption.and_then(|adoption| adoption.skipped_by_retention);
         return if known.is_some() || skipped.is_some() {
@@ -72,8 +72,8 @@ fn decide(policy: &SnapshotPolicy, source: Option<&Source>, repository: &Reposit
 fn has_unowned_snapshots(catalog: &CatalogStatus) -> bool {
     [
         catalog.discovered_backup_count,
-        catalog.not_shown_count,
-        catalog.unplaced_count,
+        catalog.over_limit_count,
+        catalog.without_namespace_count,
     ]
     .into_iter()
     .flatten()
@@ -105,7 +105,7 @@ pub async fn request_scan(
     if !holdfast_api::validate::policy(&policy.spec).is_empty() {
         return Ok(false);
     }
-    let (mut actions, mut looked_for, mut to_scan) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let (mut actions, mut scan_requested_for, mut to_scan) = (Vec::new(), Vec::new(), BTreeMap::new());
     for target in targets::of(policy) {
         let Some(repository) = repositories
             .iter()
@@ -119,7 +119,7 @@ pub async fn request_scan(
             to_scan.insert(&repository.key, repository);
         }
         if adoption::mode(policy, repository) == AdoptionMode::Adopt {
-            looked_for.extend(
+            scan_requested_for.extend(
                 source
                     .zip(repository.unique_id())
                     .map(|(source, id)| describe(&source, id)),
@@ -148,9 +148,9 @@ pub async fn request_scan(
         .iter()
         .any(|a| matches!(a, Action::Scan(_) | Action::NoScan(_)))
     {
-        json!({ "adoption": { "lookedFor": looked_for.join("\n") } })
+        json!({ "adoption": { "scanRequestedFor": scan_requested_for.join("\n") } })
     } else if !actions.is_empty() && actions.iter().all(|a| *a == Action::Forget) {
-        json!({ "adoption": { "lookedFor": null, "skippedByRetention": null } })
+        json!({ "adoption": { "scanRequestedFor": null, "skippedByRetention": null } })
     } else {
         return Ok(false);
     };
@@ -175,14 +175,14 @@ mod tests {
     use jiff::SignedDuration;
     use serde_json::{Value, json};
 
-    fn policy(adoption: Value, looked_for: Value) -> SnapshotPolicy {
+    fn policy(adoption: Value, scan_requested_for: Value) -> SnapshotPolicy {
         serde_json::from_value(json!({
             "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "SnapshotPolicy",
             "metadata": { "name": "p", "namespace": "a" },
             "spec": {
                 "repository": { "name": "r" }, "sources": [{ "pvc": { "name": "data" } }], "adoption": adoption,
             },
-            "status": { "adoption": { "lookedFor": looked_for } },
+            "status": { "adoption": { "scanRequestedFor": scan_requested_for } },
         }))
         .unwrap()
     }
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn scan_is_requested_once_and_only_for_unowned_snapshots() {
-        for left in ["discoveredBackupCount", "notShownCount", "unplacedCount"] {
+        for left in ["discoveredBackupCount", "overLimitCount", "withoutNamespaceCount"] {
             let repository = repository(Value::Null, json!({ "lastRefreshAt": AT, left: 3 }));
             let new = policy(Value::Null, Value::Null);
             assert_eq!(decide(&new, &repository), Action::Scan(WANTED.into()), "{left}");
@@ -245,7 +245,7 @@ mod tests {
         assert!(!is_overdue(&adopting, now));
         let since = |minutes| now - SignedDuration::from_mins(minutes);
         for (minutes, left) in [(1, false), (59, false), (60, true), (600, true)] {
-            let status = json!({ "adoption": { "underWay": since(minutes).to_string() } });
+            let status = json!({ "adoption": { "inProgressSince": since(minutes).to_string() } });
             adopting.status = serde_json::from_value(status).unwrap();
             assert_eq!(is_overdue(&adopting, now), left, "{minutes}");
         }

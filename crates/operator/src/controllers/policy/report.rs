@@ -38,7 +38,7 @@ pub async fn update(
     }
     let mut identities = identities(facts, &before).into_iter();
     status.resolved = identities.next();
-    status.also_resolved = identities.collect();
+    status.resolved_in_other_repositories = identities.collect();
     set_conditions(&mut status.conditions, facts, decision, now);
     let Some(patch) = diff::merge_patch(&before, &status) else {
         return Ok(());
@@ -85,7 +85,11 @@ fn identities(facts: &Facts, before: &SnapshotPolicyStatus) -> Vec<PolicyResolve
     }
     // Any earlier entry may belong to a repository that is unavailable now.
     if entries.len() < facts.policy.spec.repository_refs().count().max(1) {
-        for old in before.resolved.iter().chain(&before.also_resolved) {
+        for old in before
+            .resolved
+            .iter()
+            .chain(&before.resolved_in_other_repositories)
+        {
             if entries.iter().all(|entry| entry.unique_id != old.unique_id) {
                 entries.push(old.clone());
             }

@@ -154,7 +154,7 @@ async fn record_connection(
             next_attempt_at: None,
             // A slow repository keeps its extended deadline.
             deadline_seconds: status.connection.as_ref().and_then(|c| c.deadline_seconds),
-            inputs: Some(facts.inputs.clone()),
+            settings_hash: Some(facts.inputs.clone()),
         });
         health::reached(status, view, now);
         object_lock::record(status, view, connection.protected_until);
@@ -203,7 +203,7 @@ async fn record_failure(
             failures,
             next_attempt_at: Some(retry_at),
             deadline_seconds: (deadline > access::initial_deadline(view)).then_some(deadline),
-            inputs: Some(facts.inputs.clone()),
+            settings_hash: Some(facts.inputs.clone()),
         });
         health::not_reached(status, view, (reason, message), now);
     })

@@ -39,7 +39,7 @@ impl Facts {
     /// Whether the last connection attempt used the current settings and Secrets.
     pub fn inputs_unchanged(&self) -> bool {
         let connection = self.view.status.connection.as_ref();
-        connection.and_then(|c| c.inputs.as_ref()) == Some(&self.inputs)
+        connection.and_then(|c| c.settings_hash.as_ref()) == Some(&self.inputs)
     }
 
     /// Whether connecting now is only a health probe, which leaves the conditions alone until it has a result.

@@ -207,7 +207,7 @@ fn failure_classes_map_to_reasons_and_are_retried() {
 #[test]
 fn changed_secret_skips_the_backoff() {
     let status = json!({ "connection": {
-        "failures": 3, "inputs": "in", "nextAttemptAt": "1970-01-12T13:47:40Z",
+        "failures": 3, "settingsHash": "in", "nextAttemptAt": "1970-01-12T13:47:40Z",
     } });
     let waiting = decide(&facts(json!({}), status.clone()), now());
     assert!(
@@ -222,7 +222,7 @@ fn changed_secret_skips_the_backoff() {
 #[test]
 fn implausible_next_attempt_time_is_ignored() {
     let status = json!({ "connection": {
-        "failures": 3, "inputs": "in", "nextAttemptAt": "2050-01-01T00:00:00Z",
+        "failures": 3, "settingsHash": "in", "nextAttemptAt": "2050-01-01T00:00:00Z",
     } });
     assert!(matches!(
         decide(&facts(json!({}), status), now()),
@@ -243,7 +243,7 @@ fn missing_result_is_a_failed_connection() {
 #[test]
 fn each_scan_request_causes_one_scan() {
     let mut connected = json!({
-        "uniqueId": "u1", "connection": { "failures": 0, "inputs": "in" },
+        "uniqueId": "u1", "connection": { "failures": 0, "settingsHash": "in" },
         "health": { "lastProbeAt": "1970-01-12T13:46:39Z" },
     });
     let first = decide(&facts(json!({}), connected.clone()), now());
@@ -319,7 +319,7 @@ fn connected(health: Value) -> Facts {
         json!({ "health": { "probe": health } }),
         json!({
             "uniqueId": "u1", "phase": "Ready",
-            "connection": { "failures": 0, "inputs": "in" },
+            "connection": { "failures": 0, "settingsHash": "in" },
             "catalog": { "lastRefreshAt": "1970-01-01T00:00:00Z" },
             "health": { "lastProbeAt": "1970-01-12T13:46:39Z" },
             "conditions": [{

@@ -57,7 +57,7 @@ impl<'a> Journal<'a> {
         let (latest, found) = (latest.as_ref(), entries.names());
         let catalog = latest.and_then(|view| view.status.catalog.as_ref());
         let since = latest.and_then(|view| incomplete_since(&view.status));
-        let token = latest.and_then(|view| view.annotation(names::ACCEPT_INCOMPLETE_MEMORY));
+        let token = latest.and_then(|view| view.annotation(names::ALLOW_INCOMPLETE_JOURNAL));
         let accepted = since.filter(|since| token == Some(&acceptance_token(*since)));
         // Condition times are truncated to seconds.
         let accepted_until = accepted.map(|at| at + SignedDuration::from_secs(1));
@@ -66,7 +66,7 @@ impl<'a> Journal<'a> {
             repository,
             reported: latest.is_none() || (since.is_some() && accepted.is_none()),
             write_failed: write_failed.filter(|at| accepted_until.is_none_or(|until| *at >= until)),
-            lost: catalog.is_some_and(|c| c.kept_maps.iter().any(|name| !found.contains(name))),
+            lost: catalog.is_some_and(|c| c.journal_config_maps.iter().any(|name| !found.contains(name))),
             accepted_until,
         })
     }
@@ -98,7 +98,7 @@ impl<'a> Journal<'a> {
         let found = self.entries.names();
         if self.lost {
             set_incomplete(status, self.repository, "MemoryLost", LOST, now);
-            let tracked = &mut status.catalog.get_or_insert_default().kept_maps;
+            let tracked = &mut status.catalog.get_or_insert_default().journal_config_maps;
             tracked.retain(|name| found.contains(name));
         } else if let Some(at) = self.write_failed.filter(|_| !self.reported) {
             report_write_failure(status, self.repository, at);
@@ -132,7 +132,7 @@ impl<'a> Journal<'a> {
 
 /// Adds ConfigMap names to the repository's status, so that their loss is detected.
 pub fn track(status: &mut RepositoryStatus, config_maps: &[String]) {
-    let tracked = &mut status.catalog.get_or_insert_default().kept_maps;
+    let tracked = &mut status.catalog.get_or_insert_default().journal_config_maps;
     tracked.extend_from_slice(config_maps);
     tracked.sort();
     tracked.dedup();
@@ -168,7 +168,7 @@ fn set_incomplete(
             .unwrap_or_default(),
         view.key.kind().to_lowercase(),
         view.key.name(),
-        names::ACCEPT_INCOMPLETE_MEMORY,
+        names::ALLOW_INCOMPLETE_JOURNAL,
         acceptance_token(at),
     );
     // Re-created so that its time is that of the latest gap, which earlier scans and acceptances do not cover.

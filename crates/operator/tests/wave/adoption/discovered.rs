@@ -32,8 +32,9 @@ async fn concurrent_edit_is_inherited_before_retention_resumes() {
     fixture.scanned(&all).await;
     assert_eq!(fixture.of_origin("adopted").len(), 2);
     assert_eq!(fixture.of_origin("discovered").len(), 2, "they were edited");
-    let under_way = |fixture: &Fixture| fixture.get_adopter()["status"]["adoption"]["underWay"].clone();
-    assert!(under_way(&fixture).is_string(), "retention waits");
+    let in_progress_since =
+        |fixture: &Fixture| fixture.get_adopter()["status"]["adoption"]["inProgressSince"].clone();
+    assert!(in_progress_since(&fixture).is_string(), "retention waits");
     // Deliver the watch events.
     for (path, _) in fixture.server.under(SNAPSHOTS) {
         fixture.server.edit(&path, |_| {});
@@ -42,5 +43,5 @@ async fn concurrent_edit_is_inherited_before_retention_resumes() {
     assert!(fixture.of_origin("discovered").is_empty());
     let kept = (json!("Retain"), json!(true));
     assert_eq!(fixture.adopted_settings(), [kept.clone(), kept]);
-    assert!(under_way(&fixture).is_null());
+    assert!(in_progress_since(&fixture).is_null());
 }

@@ -247,7 +247,7 @@ async fn user_can_accept_incomplete_journal() {
     fixture.server.on_write(|_, _| None);
     fixture.recreate_policy();
     let found = [listed("id-a", long_ago())];
-    let key = "kopiur.home-operations.com/accept-incomplete-memory";
+    let key = "kopiur.home-operations.com/allow-incomplete-journal";
     let accept = |value: &str| {
         fixture.server.edit(&repository_path(), |r| {
             r["metadata"]["annotations"][key] = json!(value);

@@ -56,7 +56,7 @@ async fn policy_is_reread_after_scan_request() {
             return None;
         }
         objects.edit(&policy_path(), |p| {
-            p["status"]["adoption"] = json!({ "underWay": Timestamp::now().to_string() });
+            p["status"]["adoption"] = json!({ "inProgressSince": Timestamp::now().to_string() });
         });
         let now = serde_json::from_value(objects.by_path[&policy_path()].clone()).unwrap();
         cache.apply(Change::Set(Observed::Policy(Box::new(now))), Timestamp::now());
@@ -89,14 +89,15 @@ async fn retention_resumes_only_when_adopted_snapshots_are_cached() {
     });
     let all = listing(12);
     fixture.scanned(&all).await;
-    let under_way = |fixture: &Fixture| fixture.get_adopter()["status"]["adoption"]["underWay"].clone();
-    assert!(under_way(&fixture).is_string());
+    let in_progress_since =
+        |fixture: &Fixture| fixture.get_adopter()["status"]["adoption"]["inProgressSince"].clone();
+    assert!(in_progress_since(&fixture).is_string());
     *hidden.lock().unwrap() = false;
     for (path, _) in fixture.server.under(SNAPSHOTS) {
         fixture.server.edit(&path, |_| {});
     }
     fixture.scanned(&all).await;
-    assert!(under_way(&fixture).is_null());
+    assert!(in_progress_since(&fixture).is_null());
 }
 
 #[tokio::test]

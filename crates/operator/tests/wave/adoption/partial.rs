@@ -26,7 +26,7 @@ impl Fixture {
     fn waits_for_an_hour(&self) {
         self.server.edit(&policy_path(), |p| {
             let since = Timestamp::now() - SignedDuration::from_hours(1);
-            p["status"]["adoption"]["underWay"] = json!(since.to_string());
+            p["status"]["adoption"]["inProgressSince"] = json!(since.to_string());
         });
     }
 }
@@ -40,7 +40,7 @@ async fn fully_rejected_adoption_does_not_affect_retention() {
     for _ in 0..3 {
         fixture.scanned(&listing(1)).await;
         let adoption = fixture.adoption();
-        assert!(adoption["underWay"].is_null() && adoption["lastAdoptedAt"].is_null());
+        assert!(adoption["inProgressSince"].is_null() && adoption["lastAdoptedAt"].is_null());
         let retention = fixture.get_adopter()["status"]["retention"].clone();
         assert_eq!(retention["completedGeneration"], 1, "nothing was adopted");
     }
@@ -61,7 +61,7 @@ async fn uncertain_adoption_pauses_retention() {
         status.then_some(StatusCode::GATEWAY_TIMEOUT)
     });
     fixture.scanned(&listing(1)).await;
-    assert!(fixture.adoption()["underWay"].is_string());
+    assert!(fixture.adoption()["inProgressSince"].is_string());
 }
 
 /// Under an object quota, each prune would make room for another adoption, pruning everything gradually.
@@ -73,12 +73,12 @@ async fn partial_adoption_holds_any_prune() {
     fixture.quota(3);
     fixture.scanned(&all).await;
     fixture.reconcile_adopter().await;
-    assert!(fixture.adoption()["underWay"].is_string());
+    assert!(fixture.adoption()["inProgressSince"].is_string());
     fixture.waits_for_an_hour();
     fixture.quota(0);
     fixture.scanned(&all).await;
     let adoption = fixture.adoption();
-    assert!(adoption["underWay"].is_null(), "the pause times out");
+    assert!(adoption["inProgressSince"].is_null(), "the pause times out");
     assert_eq!(adoption["partial"], true);
     for _ in 0..2 {
         fixture.reconcile_adopter().await;
@@ -111,7 +111,7 @@ async fn stalled_adoption_times_out_after_an_hour() {
         fixture.waits_for_an_hour();
         fixture.server.edit(&repository_path(), |r| {
             r["status"]["catalog"] = if progress {
-                json!({ "progress": { "done": 500, "of": 5_000 } })
+                json!({ "progress": { "done": 500, "total": 5_000 } })
             } else {
                 json!({ "failures": 7 })
             };
@@ -121,7 +121,11 @@ async fn stalled_adoption_times_out_after_an_hour() {
         }
         fixture.reconcile_adopter().await;
         let adoption = fixture.adoption();
-        assert_eq!(adoption["underWay"].is_null(), resumes, "{exists} {progress}");
+        assert_eq!(
+            adoption["inProgressSince"].is_null(),
+            resumes,
+            "{exists} {progress}"
+        );
         if resumes {
             assert_eq!(adoption["partial"], true, "any prune now needs approval");
             assert!(fixture.get_adopter()["status"]["retention"]["completedGeneration"].is_null());
@@ -136,7 +140,7 @@ async fn policy_status_is_not_updated_during_adoption() {
     fixture.full_policy();
     fixture.reconcile_adopter().await;
     fixture.server.edit(&policy_path(), |p| {
-        p["status"]["adoption"]["underWay"] = json!(Timestamp::now().to_string());
+        p["status"]["adoption"]["inProgressSince"] = json!(Timestamp::now().to_string());
     });
     fixture.reconcile_adopter().await;
     let before = fixture.written();

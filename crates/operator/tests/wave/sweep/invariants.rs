@@ -8,7 +8,7 @@
 
 use super::model::Model;
 use super::setup::{
-    ALLOW, FINALIZER, GROUP, MEMBERS, OP, ORIGIN, PRUNED_AT, PRUNED_BY, PRUNED_KEPT, SKIP, UNIQUE_ID,
+    ALLOW, FINALIZER, GROUP, KEPT_SNAPSHOT_IDS, MEMBERS, OP, ORIGIN, PRUNED_AT, PRUNED_BY, SKIP, UNIQUE_ID,
     is_true, repository_path, schedule_path,
 };
 use crate::server::objects::Objects;
@@ -134,7 +134,7 @@ fn kept(objects: &Objects, snapshot: &Value) -> Option<&'static str> {
         (!fresh && kept_by_cascade(objects, snapshot), "cascade"),
         (keeps_by_policy(snapshot), "policy"),
         (
-            fresh && annotated(snapshot, PRUNED_KEPT).is_null(),
+            fresh && annotated(snapshot, KEPT_SNAPSHOT_IDS).is_null(),
             "prune without kept snapshots",
         ),
         (shared_with_live(objects, snapshot), "shared"),

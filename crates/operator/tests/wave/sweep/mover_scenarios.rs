@@ -54,7 +54,7 @@ pub fn all() -> Vec<Scenario> {
                         o.by_path.iter().any(|(path, lease)| {
                             path.contains("/leases/")
                                 && !lease["metadata"]["annotations"]
-                                    ["kopiur.home-operations.com/lane-waiting-since"]
+                                    ["kopiur.home-operations.com/deletion-waiting-since"]
                                     .is_null()
                         })
                     }),

@@ -2,7 +2,7 @@
 
 use super::cluster::Step;
 use super::setup::{
-    ALLOW, OP, PRUNED_KEPT, SKIP, Setup, at, condition, delete, is_true, mark_pruned, repository_path,
+    ALLOW, KEPT_SNAPSHOT_IDS, OP, SKIP, Setup, at, condition, delete, is_true, mark_pruned, repository_path,
     snapshot_path,
 };
 use super::{cause_scenarios, mover_scenarios};
@@ -210,7 +210,7 @@ fn breaker() -> Vec<Scenario> {
             s.snapshot("s0", |o| {
                 mark_pruned(o, 0);
                 let annotations = o["metadata"]["annotations"].as_object_mut().unwrap();
-                annotations.remove(PRUNED_KEPT);
+                annotations.remove(KEPT_SNAPSHOT_IDS);
             });
         }),
         with_steps(

@@ -13,13 +13,13 @@ pub const SKIP: &str = "kopiur.home-operations.com/skip-snapshot-cleanup";
 pub const ALLOW: &str = "kopiur.home-operations.com/allow-mass-deletion";
 pub const PRUNED_BY: &str = "kopiur.home-operations.com/pruned-by";
 pub const PRUNED_AT: &str = "kopiur.home-operations.com/pruned-at";
-pub const PRUNED_KEPT: &str = "kopiur.home-operations.com/pruned-kept";
+pub const KEPT_SNAPSHOT_IDS: &str = "kopiur.home-operations.com/kept-snapshot-ids";
 pub const FINALIZER: &str = "kopiur.home-operations.com/snapshot-cleanup";
 pub const ORIGIN: &str = "kopiur.home-operations.com/origin";
 pub const OP: &str = "kopiur.home-operations.com/op";
 pub const UNIQUE_ID: &str = "kopiur.home-operations.com/delete-unique-id";
 pub const MEMBERS: &str = "kopiur.home-operations.com/delete-members";
-const QUEUE_JOB: &str = "kopiur.home-operations.com/lane-job";
+const QUEUE_JOB: &str = "kopiur.home-operations.com/active-delete-job";
 
 /// Start time of every scenario, in Unix seconds.
 pub const BEGIN: i64 = 1_800_000_000;
@@ -214,7 +214,7 @@ pub fn mark_pruned(snapshot: &mut Value, second: i64) {
     delete(snapshot, second);
     snapshot["metadata"]["annotations"][PRUNED_BY] = json!("retention");
     snapshot["metadata"]["annotations"][PRUNED_AT] = json!(at(second));
-    snapshot["metadata"]["annotations"][PRUNED_KEPT] = json!("id-kept");
+    snapshot["metadata"]["annotations"][KEPT_SNAPSHOT_IDS] = json!("id-kept");
 }
 
 /// Returns the status and reason of a condition.
@@ -254,11 +254,11 @@ pub fn end(objects: &Objects, model: &Model) -> Value {
                 // A future acknowledgement is clamped to when it was first seen, which a crash can delay.
                 "effective": protection["acknowledgement"]["effective"] == protection["acknowledgement"]["value"],
                 "scan": !object["status"]["catalog"]["scanDue"].is_null(),
-                "look": !object["status"]["catalog"]["secondLookAt"].is_null(),
+                "look": !object["status"]["catalog"]["nextVerificationScanAt"].is_null(),
                 "invalid": protection["invalidAcknowledgement"],
                 "held": condition(object, "MassDeletionHeld"),
                 "failing": condition(object, "DeletionJobsFailing").map(|c| c.0),
-                "most": protection["jobs"]["mostMembers"],
+                "most": protection["jobs"]["maxBatchSize"],
             }),
             // A crash can leave the name of a deleted Job on the Lease. That does not hold the lock.
             "leases" => {

@@ -130,7 +130,7 @@ fn recorded(
         origin: Some(Origin::Adopted),
         pinned: listed.pinned.then_some(true),
         pin: adoptee.listed.pin_is_ours.then(|| PinStatus {
-            ours: true,
+            set_by_operator: true,
             ..PinStatus::default()
         }),
         conditions: list,

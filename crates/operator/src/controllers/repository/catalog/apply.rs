@@ -188,9 +188,9 @@ impl Progress {
                 break;
             }
             if total > PROGRESS_INTERVAL && done % PROGRESS_INTERVAL == 0 {
-                let (done, of) = (done as i64, total as i64);
+                let (done, total) = (done as i64, total as i64);
                 status::update_latest(ctx, view, |status| {
-                    status.catalog.get_or_insert_default().progress = Some(ScanProgress { done, of });
+                    status.catalog.get_or_insert_default().progress = Some(ScanProgress { done, total });
                 })
                 .await?;
             }

@@ -131,8 +131,8 @@ async fn synchronize(
         record_scan(status, request, Ok(summary.clone()), now);
         let catalog = status.catalog.get_or_insert_default();
         catalog.other_clusters.clone_from(&other_clusters);
-        catalog.second_look_at = verification::next_scan(ctx, view, &log, Some(started), now);
-        catalog.looked_at = Some(started);
+        catalog.next_verification_scan_at = verification::next_scan(ctx, view, &log, Some(started), now);
+        catalog.last_scan_started_at = Some(started);
         journal.report(status, all_recorded_at, now);
     })
     .await?;
@@ -185,7 +185,11 @@ fn storage_stats(status: &RepositoryStatus, listing: &[ListedSnapshot], now: Tim
 
 /// Warns only when the number changes, because other clusters' snapshots may never have a namespace here.
 async fn warn_unplaced(ctx: &Context, view: &RepositoryView, count: usize) {
-    let before = view.status.catalog.as_ref().and_then(|c| c.unplaced_count);
+    let before = view
+        .status
+        .catalog
+        .as_ref()
+        .and_then(|c| c.without_namespace_count);
     if count > 0 && before != i64::try_from(count).ok() && view.allowed.is_some() {
         let note = format!(
             "{count} snapshots have no Snapshot object because the namespace named by their hostname does \

@@ -88,7 +88,7 @@ fn differs(view: &SnapshotView, listed: &ListedSnapshot) -> bool {
 fn listed_pin(listed: &ListedSnapshot) -> Seen {
     Seen {
         pinned: listed.pinned,
-        ours: listed.pin_is_ours,
+        set_by_operator: listed.pin_is_ours,
     }
 }
 

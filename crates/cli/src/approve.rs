@@ -1,4 +1,4 @@
-//! `kubectl holdfast release`: approves a repository's held deletions by setting the `allow-mass-deletion`
+//! `kubectl holdfast approve`: approves a repository's held deletions by setting the `allow-mass-deletion`
 //! annotation.
 //!
 //! The timestamp is copied from the `MassDeletionHeld` condition, so later deletions are not approved.
@@ -21,7 +21,7 @@ use crate::style::Style;
 use crate::waves::Wave;
 use crate::{MANAGER, prompt, select};
 
-/// Arguments of `release`.
+/// Arguments of `approve`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The repository. Optional if only one repository has held deletions.
@@ -35,11 +35,11 @@ pub struct Args {
     output: Output,
 }
 
-/// The result of `release`.
+/// The result of `approve`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Released<'a> {
-    released: bool,
+struct Approved<'a> {
+    approved: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     repository: Option<String>,
     /// The value of the acknowledgement.
@@ -50,7 +50,7 @@ struct Released<'a> {
     notes: &'a [String],
 }
 
-/// Runs `release`.
+/// Runs `approve`.
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
     let found = select::find_wave(connection, args.object.as_deref()).await?;
     let Some(wave) = found.waves.first() else {
@@ -60,8 +60,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
                 &connection.namespace,
                 &found.notes,
             )),
-            Output::Json | Output::Yaml => args.output.serialize(&Released {
-                released: false,
+            Output::Json | Output::Yaml => args.output.serialize(&Approved {
+                approved: false,
                 repository: None,
                 value: None,
                 wave: None,
@@ -84,8 +84,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     write(connection, wave, &value).await?;
     match args.output {
         Output::Table | Output::Wide => Ok(render(wave, &value, style)),
-        Output::Json | Output::Yaml => args.output.serialize(&Released {
-            released: true,
+        Output::Json | Output::Yaml => args.output.serialize(&Approved {
+            approved: true,
             repository: Some(wave.title()),
             value: Some(&value),
             wave: Some(wave),
@@ -188,7 +188,7 @@ fn render(wave: &Wave, value: &str, style: Style) -> String {
     format!(
         "{} {}: deletions requested up to {value} are approved and their data is being deleted.\nTo \
          watch progress:\n    {}\n    {}\n",
-        style.good("Released"),
+        style.good("Approved"),
         wave.title(),
         style.strong(&format!("kubectl holdfast waves{}", wave.scope())),
         style.strong(&format!(
