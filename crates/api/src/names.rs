@@ -1,7 +1,7 @@
 //! Well-known API groups, annotations, labels, finalizers and object names.
 //!
-//! Manifests, alerts and stored objects depend on these values, so they must not change (`docs/design.md`
-//! sections 1 and 7).
+//! Manifests, alerts and stored objects depend on these values, so they must not change
+//! (`docs/design.md#stable-names`).
 
 /// API group of the backup resources.
 pub const GROUP: &str = "kopiur.home-operations.com";
@@ -13,7 +13,8 @@ pub const API_VERSION: &str = "kopiur.home-operations.com/v1alpha1";
 /// Annotation on a Snapshot: why the operator pruned it (`retention`, `failed-history`). Any other deletion
 /// is external.
 pub const PRUNED_BY: &str = "kopiur.home-operations.com/pruned-by";
-/// Annotation on a Snapshot: when [`PRUNED_BY`] was set, RFC 3339 (`docs/design.md` 3.7).
+/// Annotation on a Snapshot: when [`PRUNED_BY`] was set, RFC 3339
+/// (`docs/design/retention.md#prune-annotations`).
 pub const PRUNED_AT: &str = "kopiur.home-operations.com/pruned-at";
 /// Annotation on a pruned Snapshot: comma-separated IDs of the snapshots that retention kept instead.
 pub const KEPT_SNAPSHOT_IDS: &str = "kopiur.home-operations.com/kept-snapshot-ids";
@@ -21,7 +22,8 @@ pub const KEPT_SNAPSHOT_IDS: &str = "kopiur.home-operations.com/kept-snapshot-id
 pub const ALLOW_MASS_PRUNE: &str = "kopiur.home-operations.com/allow-mass-prune";
 /// Annotation on a SnapshotPolicy or repository: each new value approves one change of snapshot identity.
 pub const ALLOW_IDENTITY_CHANGE: &str = "kopiur.home-operations.com/allow-identity-change";
-/// Annotation on repositories: acknowledgement of a held wave, RFC 3339 (`docs/design.md` 3.4).
+/// Annotation on repositories: acknowledgement of a held wave, RFC 3339
+/// (`docs/design/deletion.md#acknowledgement`).
 pub const ALLOW_MASS_DELETION: &str = "kopiur.home-operations.com/allow-mass-deletion";
 /// Annotation on a repository: resumes adoption despite an incomplete journal. The value is the time shown by
 /// the KeptMemoryIncomplete condition.
@@ -217,7 +219,7 @@ pub const OPERATOR_NAMESPACE: &str = "holdfast-system";
 pub const FOREIGN_LEASE: &str = "kopiur-leader";
 /// Name of the leader Lease.
 pub const LEADER_LEASE: &str = "holdfast-leader";
-/// Name prefix of the deletion queue Leases (`docs/design.md` 3.6).
+/// Name prefix of the deletion queue Leases (`docs/design/deletion.md#delete-jobs`).
 pub const QUEUE_LEASE_PREFIX: &str = "holdfast-deletion-queue-";
 /// ServiceAccount of mover pods, one per namespace. It has no RBAC permissions.
 pub const MOVER_SERVICE_ACCOUNT: &str = "holdfast-mover";
@@ -242,7 +244,7 @@ pub const APPLICATION_GROUP: &str = "apps.cozystack.io";
 pub const QUOTA_SIZE: &str = "backups.cozystack.io/size";
 /// ResourceQuota key: number of stored artifacts.
 pub const QUOTA_COUNT: &str = "backups.cozystack.io/count";
-/// Annotation on a strategy: its driver's capabilities, JSON (`docs/design.md` 4.2).
+/// Annotation on a strategy: its driver's capabilities, JSON (`docs/design/quota.md#driver-capabilities`).
 pub const CAPABILITIES: &str = "ledger.backups.cozystack.io/capabilities";
 /// Annotation on a ResourceQuota: breakdown of the published usage, JSON.
 pub const BREAKDOWN: &str = "ledger.backups.cozystack.io/breakdown";

@@ -168,7 +168,8 @@ pub struct PolicySource {
 }
 
 impl PolicySource {
-    /// The path recorded with the snapshots (`docs/design.md` 3.7). `None` if the source names no PVC.
+    /// The path recorded with the snapshots (`docs/identity.md#override-the-source-path`). `None` if the
+    /// source names no PVC.
     #[must_use]
     pub fn path(&self) -> Option<String> {
         let default = format!("/pvc/{}", self.pvc.as_ref()?.name);

@@ -457,7 +457,7 @@ pub enum OnProbeFailure {
     Unknown,
 }
 
-/// Settings of the mass-deletion breaker (`docs/design.md` 3.4).
+/// Settings of the mass-deletion breaker (`docs/design/deletion.md#breaker`).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletionProtection {
@@ -603,7 +603,7 @@ pub struct StorageStats {
     pub last_observed_at: Option<Timestamp>,
 }
 
-/// State of the breaker, persisted before the operator acts on it (`docs/design.md` 3.4).
+/// State of the breaker, persisted before the operator acts on it (`docs/design/deletion.md#latch`).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletionProtectionStatus {
@@ -621,7 +621,8 @@ pub struct DeletionProtectionStatus {
     pub jobs: Option<DeletionJobsStatus>,
 }
 
-/// Delete Job failures attributed to the repository rather than to a Snapshot (`docs/design.md` 3.6).
+/// Delete Job failures attributed to the repository rather than to a Snapshot
+/// (`docs/design/deletion.md#failures`).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletionJobsStatus {

@@ -59,7 +59,7 @@ pub enum CascadePolicy {
     Unknown,
 }
 
-/// Effect of deleting a namespace on its Snapshots' data (`docs/design.md` 3.3, rule 4).
+/// Effect of deleting a namespace on its Snapshots' data (`docs/design/deletion.md#terminating-namespace`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum NamespaceDeletePolicy {
     /// The data is kept.

@@ -327,7 +327,7 @@ pub struct RunFailure {
     pub message: String,
 }
 
-/// Status of pinning a snapshot in its repository (`docs/design.md` 3.6).
+/// Status of pinning a snapshot in its repository (`docs/design/retention.md#pins`).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PinStatus {
@@ -355,7 +355,7 @@ pub struct PinStatus {
     pub result_lost_at: Option<Timestamp>,
 }
 
-/// Status of deleting a Snapshot's data (`docs/design.md` 3.5, 3.6).
+/// Status of deleting a Snapshot's data (`docs/design/deletion.md#batches`).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletionStatus {

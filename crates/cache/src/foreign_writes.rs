@@ -1,6 +1,7 @@
 //! Detects objects that the Kopiur operator, which serves the same CRDs, has recently written, using `managedFields`.
 //!
-//! Such a write pauses only that object, because any tenant can choose a field manager name (`docs/design.md` 3.8).
+//! Such a write pauses only that object, because any tenant can choose a field manager name
+//! (`docs/design/runtime.md#other-operators`).
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectMeta};

@@ -395,7 +395,8 @@ fn allowed_by(policy: &SnapshotPolicy, view: Option<&RepositoryView>) -> Option<
     })
 }
 
-/// The source path recorded with the policy's snapshots (`docs/design.md` 3.7), if the policy has a PVC.
+/// The source path recorded with the policy's snapshots (`docs/identity.md#override-the-source-path`), if the
+/// policy has a PVC.
 #[must_use]
 pub fn path(policy: &SnapshotPolicy) -> Option<String> {
     policy.spec.sources.first()?.path()
@@ -447,7 +448,7 @@ fn has_snapshots_at(
         })
 }
 
-/// The source under which the policy's PVC is backed up (`docs/design.md` 3.7).
+/// The source under which the policy's PVC is backed up (`docs/identity.md#snapshot-identity`).
 #[must_use]
 pub fn source_of(named: &SourceIdentity, policy: &SnapshotPolicy) -> Source {
     Source {

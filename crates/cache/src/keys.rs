@@ -75,7 +75,7 @@ pub fn reference_to(key: &RepositoryKey) -> RepositoryRef {
 }
 
 /// Identifies a deletion queue: the pending Snapshot deletions of one physical repository, which several
-/// Repository and ClusterRepository objects may point to (`docs/design.md` 3.1).
+/// Repository and ClusterRepository objects may point to (`docs/design/deletion.md#deletion-queues`).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum QueueKey {
     /// A connected repository, identified by `status.uniqueId`.

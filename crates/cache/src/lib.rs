@@ -4,7 +4,7 @@
 //! The operator fills the cache from watches and the kubectl plugin fills it from lists. Both derive
 //! retention and deletion decisions from it with the code in this crate, so the plugin's previews match the
 //! operator's behaviour. This crate performs no I/O, and the cache can always be rebuilt from the API server
-//! (`docs/design.md` section 7).
+//! (`docs/design/runtime.md#cache`).
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -328,7 +328,8 @@ impl Cache {
         self.snapshots_with([Term::Schedule(uid)])
     }
 
-    /// A Snapshot other than `except` that still references this snapshot ID (`docs/design.md` 3.3 rule 8).
+    /// A Snapshot other than `except` that still references this snapshot ID
+    /// (`docs/design/deletion.md#shared-snapshots-and-unknown-repositories`).
     #[must_use]
     pub fn other_reference(
         &self,

@@ -381,8 +381,8 @@ pub fn keep(retention: &Retention) -> Keep {
     }
 }
 
-/// After an upgrade from Kopiur, finds its unfinished prunes that this policy agrees with (`docs/design.md`
-/// 3.7). Only Snapshots that are not terminating can justify them.
+/// After an upgrade from Kopiur, finds its unfinished prunes that this policy agrees with
+/// (`docs/design/retention.md#prune-annotations`). Only Snapshots that are not terminating can justify them.
 fn inherited_prunes(facts: &Facts, live: &[Completed], keep: Option<&Keep>, now: Timestamp) -> Vec<Prune> {
     let inherited: Vec<&Arc<SnapshotView>> = facts
         .snapshots

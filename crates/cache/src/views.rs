@@ -304,7 +304,8 @@ impl SnapshotView {
             .is_some_and(|c| c.status == "False")
     }
 
-    /// Whether the snapshot was found to be missing from the repository (`docs/design.md` 3.7).
+    /// Whether the snapshot was found to be missing from the repository
+    /// (`docs/design/retention.md#vanished-snapshots`).
     #[must_use]
     pub fn is_vanished(&self) -> bool {
         let list = self.status.as_ref().map(|s| s.conditions.as_slice());
@@ -436,7 +437,7 @@ impl RepositoryView {
     }
 
     /// The namespace for repository-wide Jobs: the Repository's own, or the operator's for a
-    /// ClusterRepository (`docs/design.md` 3.6).
+    /// ClusterRepository (`docs/design/deletion.md#delete-jobs`).
     #[must_use]
     pub fn job_namespace<'a>(&'a self, operator_namespace: &'a str) -> &'a str {
         self.key.namespace().unwrap_or(operator_namespace)

@@ -1,5 +1,5 @@
 //! Exponential backoff for retrying failed deletions, repository connections and maintenance runs
-//! (`docs/design.md` 3.6).
+//! (`docs/design/deletion.md#failures`).
 //!
 //! Each Snapshot and each repository object has its own failure counter.
 

@@ -1,6 +1,6 @@
 //! Decides which mover Jobs (backup, pin, maintenance, delete) may run on one repository at the same time
-//! (`docs/design.md` 3.6). Restores, scans, connection checks, verification, replication and the web UI take no
-//! lock and are not listed here.
+//! (`docs/design/deletion.md#repository-lock`). Restores, scans, connection checks, verification, replication
+//! and the web UI take no lock and are not listed here.
 
 /// An operation that modifies a repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

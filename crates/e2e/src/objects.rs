@@ -53,7 +53,8 @@ pub fn engine() -> Engine {
     })
 }
 
-/// Whether the engine needs exclusive repository access to delete snapshots (`docs/design.md` 3.6).
+/// Whether the engine needs exclusive repository access to delete snapshots
+/// (`docs/design/deletion.md#repository-lock`).
 #[must_use]
 pub fn deletes_need_exclusive_access() -> bool {
     match engine() {

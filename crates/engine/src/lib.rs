@@ -27,10 +27,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// Tag with the id of the cluster that took the snapshot (`docs/design.md` 3.7).
+/// Tag with the id of the cluster that took the snapshot (`docs/design/retention.md#other-clusters`).
 pub const TAG_CLUSTER: &str = "holdfast-cluster";
 
-/// Tag with the UID of the Snapshot object (`docs/design.md` 3.7).
+/// Tag with the UID of the Snapshot object (`docs/design/retention.md#other-clusters`).
 pub const TAG_SNAPSHOT: &str = "holdfast-snapshot";
 
 /// Name of the Kopia pin that [`Repository::pin`] sets. No other pin is ever removed.

@@ -1,4 +1,5 @@
-//! The delete operation: deletes a batch of snapshots and verifies that they are gone (`docs/design.md` 3.6).
+//! The delete operation: deletes a batch of snapshots and verifies that they are gone
+//! (`docs/design/deletion.md#results`).
 //!
 //! Normally this is one engine call. After an error the batch is bisected until each id is deleted or has
 //! failed alone. Results come only from a listing made after the last deletion; if that fails, nothing is

@@ -1,4 +1,5 @@
-//! The list operation: posts all snapshots in the repository to the operator (`docs/design.md` section 7).
+//! The list operation: posts all snapshots in the repository to the operator
+//! (`docs/design/backups.md#mover-protocol`).
 //!
 //! An unreadable snapshot fails the operation, because omitting it would make it look deleted.
 

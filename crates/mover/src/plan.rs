@@ -1,5 +1,5 @@
-//! Decides which snapshots a delete Job may delete, and which deletions are confirmed (`docs/design.md` 3.6,
-//! 3.7). Pure functions.
+//! Decides which snapshots a delete Job may delete, and which deletions are confirmed
+//! (`docs/design/deletion.md#results`, `docs/design/retention.md#prune-justification`). Pure functions.
 //!
 //! - A snapshot is deleted only if it is readable, matches the recorded source and start time (to the
 //!   second), and was not taken by another cluster. `clusters` holds this cluster and those that it replaces.

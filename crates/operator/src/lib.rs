@@ -2,7 +2,7 @@
 //! backup storage quota of [`holdfast_quota`].
 //!
 //! Each reconciler observes the [`cache`], decides with `holdfast_core`, and then acts. Imports go one way:
-//! [`controllers`], [`jobs`], [`repository`], [`holdfast_runtime`] (`docs/design.md` section 7).
+//! [`controllers`], [`jobs`], [`repository`], [`holdfast_runtime`] (`docs/design/runtime.md`).
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub use holdfast_cache as cache;

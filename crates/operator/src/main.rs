@@ -137,7 +137,7 @@ fn init_logging(format: LogFormat) {
     }
 }
 
-/// Reads the UID of `kube-system`, which identifies the cluster (`docs/design.md` 3.7).
+/// Reads the UID of `kube-system`, which identifies the cluster (`docs/design/retention.md#other-clusters`).
 async fn cluster_uid(client: &Client) -> anyhow::Result<String> {
     let api: Api<PartialObjectMeta<Namespace>> = Api::all(client.clone());
     loop {

@@ -57,7 +57,8 @@ pub struct Settings {
     /// Namespaces in which the hooks of SnapshotPolicies may run, or `*` for all. Requires RBAC for `pods/exec`.
     #[arg(long, env = "HOLDFAST_HOOK_NAMESPACES", value_delimiter = ',')]
     pub hook_namespaces: Vec<String>,
-    /// For tests: deletions require exclusive repository access with every engine (`docs/design.md` 3.6).
+    /// For tests: deletions require exclusive repository access with every engine
+    /// (`docs/design/deletion.md#repository-lock`).
     #[arg(long, env = "HOLDFAST_TEST_EXCLUSIVE_DELETES", default_value_t = false, action = clap::ArgAction::Set, hide = true)]
     pub exclusive_deletes: bool,
     /// For tests: seconds that each mover waits before it connects.

@@ -5,7 +5,8 @@
 //! are posted in [`chunks`].
 //!
 //! The job spec is a pod template annotation read through the downward API, so it is created atomically with
-//! the Job (`docs/design.md` section 7). It contains no secrets; credentials are mounted as files.
+//! the Job (`docs/design/backups.md#mover-protocol`). It contains no secrets; credentials are mounted as
+//! files.
 
 pub mod chunks;
 pub mod files;
@@ -62,7 +63,7 @@ pub const TOKEN_AUDIENCE: &str = "holdfast-results";
 /// Maximum termination message size in bytes. The kubelet truncates at 4,096.
 pub const MESSAGE_LIMIT: usize = 3_500;
 
-/// Maximum job spec size in bytes. Delete batches are split to fit (`docs/design.md` 3.6).
+/// Maximum job spec size in bytes. Delete batches are split to fit (`docs/design/deletion.md#batches`).
 pub const WORK_LIMIT: usize = 128 * 1024;
 /// Start of the log line in which a running backup reports the source bytes processed, for the kubectl plugin.
 pub const BACKUP_PROGRESS_PREFIX: &str = "bytes processed: ";

@@ -1,5 +1,5 @@
 //! Per-snapshot results of a delete Job, encoded as one character each to fit the pod's termination message
-//! (`docs/design.md` 3.6).
+//! (`docs/design/deletion.md#results`).
 //!
 //! A string of the wrong length or with an unknown character confirms no deletion.
 

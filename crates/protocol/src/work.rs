@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 pub struct MoverJobSpec {
     /// Must equal [`crate::VERSION`].
     pub version: u32,
-    /// Cluster id: the UID of the `kube-system` namespace (`docs/design.md` 3.7).
+    /// Cluster id: the UID of the `kube-system` namespace (`docs/design/retention.md#other-clusters`).
     pub cluster: String,
     /// IDs of former clusters whose snapshots this cluster may delete and pin.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -197,12 +197,12 @@ pub enum Operation {
         /// The sources to back up. A Snapshot's backup Job has exactly one.
         items: Vec<BackupItem>,
     },
-    /// Delete snapshots and verify that they are gone (`docs/design.md` 3.6).
+    /// Delete snapshots and verify that they are gone (`docs/design/deletion.md#results`).
     DeleteBatch {
         /// The deletions, in the order of the result codes.
         members: Vec<BatchMember>,
         /// Groups of short ids ([`short_id`]) that retention kept. Prunes refer to a group by index to keep the
-        /// spec small (`docs/design.md` 3.7).
+        /// spec small (`docs/design/retention.md#prune-justification`).
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         kept: Vec<Vec<String>>,
         /// Ids that belong to other Snapshots and must not be mistaken for a rewritten id of a deleted one.
@@ -214,7 +214,7 @@ pub enum Operation {
         /// The snapshot and its desired pin state.
         item: PinItem,
     },
-    /// List every snapshot and post it in chunks (`docs/design.md` section 7).
+    /// List every snapshot and post it in chunks (`docs/design/backups.md#mover-protocol`).
     List {},
     /// Find the snapshot to restore. Read-only.
     Resolve {

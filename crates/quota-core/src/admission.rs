@@ -1,5 +1,5 @@
 //! Decides whether a BackupJob fits within the backup limits of its namespace's ResourceQuotas
-//! (`docs/design.md` 4.4).
+//! (`docs/design/quota.md#admission-webhook`).
 //!
 //! - Count: stored artifacts, running backups and the new job must not exceed the limit.
 //! - Size: stored bytes plus estimates for running backups must be below the limit. The new job's size is

@@ -2,8 +2,8 @@
 //! it.
 //!
 //! Capabilities come from a built-in table, and an administrator can override them with an annotation on the
-//! strategy object (`docs/design.md` 4.2). An invalid annotation is ignored as a whole. Unknown drivers get
-//! conservative values that never free quota.
+//! strategy object (`docs/design/quota.md#driver-capabilities`). An invalid annotation is ignored as a whole.
+//! Unknown drivers get conservative values that never free quota.
 
 use super::string_enum;
 use serde_json::Value;

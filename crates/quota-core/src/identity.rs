@@ -2,7 +2,7 @@
 //!
 //! Two Backups share an artifact only if namespace, strategy kind, bucket and key all match. A Backup without
 //! a key is its own artifact. Record names are stable across releases. Tenants must not be allowed to write
-//! Backups (`docs/design.md` 4.1).
+//! Backups (`docs/design/quota.md#artifact-identity`).
 
 use holdfast_core::deletion::names::label_part;
 use sha2::{Digest, Sha256};
@@ -47,7 +47,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Name of the record: `<kind>-<16 hex of SHA-256 of the identity>` (`docs/design.md` section 7).
+    /// Name of the record: `<kind>-<16 hex of SHA-256 of the identity>`
+    /// (`docs/design/quota.md#artifact-identity`).
     #[must_use]
     pub fn record_name(&self) -> String {
         let (tag, place, key) = match &self.artifact_id {

@@ -1,5 +1,5 @@
 //! Pure logic for backup storage quota: how much each namespace uses and which BackupJobs to admit
-//! (`docs/design.md` section 4).
+//! (`docs/design/quota.md`).
 //!
 //! Usage comes from the ledger, which holds one [`record`] per artifact (the stored data of a backup) or
 //! running backup. Deleting a Kubernetes object never lowers usage. Only a confirmed deletion, a smaller

@@ -1,4 +1,4 @@
-//! Computes when a BackupStore's bucket is listed next (`docs/design.md` 4.5).
+//! Computes when a BackupStore's bucket is listed next (`docs/design/quota.md#inventory`).
 //!
 //! Failures are retried with exponential backoff, capped at the regular interval. A manual request triggers
 //! one immediate listing. A clock that jumps backwards delays a listing by at most one interval.

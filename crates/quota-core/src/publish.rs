@@ -2,7 +2,7 @@
 //!
 //! Only backup keys present in `spec.hard` are written to `status.used`, and only when their numeric value
 //! changes. Scoped quotas are skipped. Each write carries all keys, because server-side apply removes omitted
-//! ones (`docs/design.md` 4.3).
+//! ones (`docs/design/quota.md#publishing-usage`).
 
 use super::admission::Quota;
 use super::amount::{MAX_QUANTITY, bytes, clamp, count_text, same};

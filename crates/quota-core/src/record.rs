@@ -1,5 +1,5 @@
 //! The quota ledger's record of one stored or running backup, persisted as an Artifact object
-//! (`docs/design.md` 4.1).
+//! (`docs/design/quota.md#ledger`).
 //!
 //! Sizes reported in a Backup's status are untrusted: they are bounded and can only raise the charge. Only a
 //! measurement of the storage can lower a size.

@@ -4,7 +4,7 @@
 //! A later admission plugin may still reject the job, so a reservation expires after 90 seconds, but only if
 //! the BackupJob watch was healthy long enough to have delivered it. Reservations live in the leader's memory
 //! and use a monotonic clock. After a failover, the new leader waits for admitted jobs to appear
-//! (`docs/design.md` 4.4).
+//! (`docs/design/quota.md#reservations`).
 
 use super::record::Application;
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,7 +7,7 @@
 //! - A run that may have written data is charged even without a Backup.
 //!
 //! A Backup has its BackupJob's name and is created before the job succeeds, but the two watches may deliver
-//! them in either order (`docs/design.md` 4.1).
+//! them in either order (`docs/design/quota.md#running-backups`).
 
 use super::capability::{EffectiveCapabilities, IdentityKind, built_in};
 use super::identity::{ArtifactId, Identity, Location, StrategyKind};

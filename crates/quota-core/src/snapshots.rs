@@ -1,5 +1,5 @@
 //! Charges Holdfast's own Snapshots to a namespace's backup quota, and decides whether a new backup fits
-//! (`docs/design.md` 4.6).
+//! (`docs/design/quota.md#holdfast-snapshots`).
 //!
 //! The ledger (the quota accounting records) has one record per repository and snapshot ID, however many Snapshot
 //! objects refer to that snapshot. Only a confirmed deletion or a complete repository listing frees a record.

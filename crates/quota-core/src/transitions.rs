@@ -1,5 +1,5 @@
 //! The state machine of quota ledger records: how Backup events, deletion results, write-offs and timeouts
-//! change the storage charged to a namespace (`docs/design.md` 4.1).
+//! change the storage charged to a namespace (`docs/design/quota.md#ledger`).
 //!
 //! Transitions are idempotent and accept events in any order. A new record is written before the one it
 //! replaces is removed, and deleting a Backup never frees quota by itself. [`missing_backups`] finds missed

@@ -1,4 +1,5 @@
-//! Sums, across all BackupStores, the stored bytes that belong to no known backup (`docs/design.md` 4.5).
+//! Sums, across all BackupStores, the stored bytes that belong to no known backup
+//! (`docs/design/quota.md#inventory`).
 //!
 //! A store's status lists only the namespaces with the most such bytes. For a namespace omitted from a
 //! truncated list, the total is unknown rather than zero.

@@ -1,5 +1,5 @@
-//! Detects stalled Kubernetes watches, so that quota admission does not rely on stale data (`docs/design.md`
-//! 4.4).
+//! Detects stalled Kubernetes watches, so that quota admission does not rely on stale data
+//! (`docs/design/quota.md#admission-webhook`).
 //!
 //! Watch requests have a short timeout, so even an idle watch gets regular responses from the API server. A
 //! watch with no successful response for two timeouts is stalled. Times come from a monotonic clock.

@@ -1,7 +1,7 @@
 //! Backup storage quota: tracks how much each namespace stores and enforces ResourceQuota limits on it.
 //!
 //! Usage comes from the ledger, a set of cluster-scoped Artifact objects that outlive the Backups they
-//! describe (`docs/design.md` section 4).
+//! describe (`docs/design/quota.md`).
 //!
 //! - [`watch`] feeds the [`cache`].
 //! - [`ledger`] maintains the Artifacts, and [`inventory`] corrects them from bucket listings.

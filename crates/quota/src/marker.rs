@@ -1,5 +1,5 @@
 //! Detects the loss of Artifact objects, which record the backup data charged to each namespace's quota, by
-//! keeping their count in the `holdfast-ledger` ConfigMap (`docs/design.md` 4.1).
+//! keeping their count in the `holdfast-ledger` ConfigMap (`docs/design/quota.md#startup`).
 //!
 //! If a new leader finds fewer Artifacts than the ConfigMap records, it emits a Warning event and a metric.
 //! Existing Backups are recorded again, but the data of deleted Backups no longer counts against any quota.

@@ -1,4 +1,5 @@
-//! Writes each namespace's backup usage into `status.used` of its ResourceQuotas (`docs/design.md` 4.3).
+//! Writes each namespace's backup usage into `status.used` of its ResourceQuotas
+//! (`docs/design/quota.md#publishing-usage`).
 //!
 //! Updates use server-side apply as `holdfast-quota`, are debounced, and are sent only when a value changes.
 //! Edits by other clients are reverted, and denied writes are retried with backoff; both produce an event.

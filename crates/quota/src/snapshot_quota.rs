@@ -1,6 +1,6 @@
 //! The interface through which the backup controllers use quota. They import nothing else from this crate.
 //!
-//! `main` connects the two when both are enabled (`docs/design.md` 4.6).
+//! `main` connects the two when both are enabled (`docs/design/quota.md#holdfast-snapshots`).
 
 use futures::future::BoxFuture;
 use holdfast_quota_core::Location;

@@ -1,5 +1,5 @@
 //! Maintains the Artifact objects that charge Holdfast's own Snapshots to a namespace's quota, and tells the backup
-//! controllers whether a new backup fits (`docs/design.md` 4.6).
+//! controllers whether a new backup fits (`docs/design/quota.md#holdfast-snapshots`).
 //!
 //! A Snapshot event only queues its namespace, so a burst of events costs one comparison. A quota check reads
 //! only the Snapshots that are running or have changed since the last comparison.

@@ -1,5 +1,5 @@
 //! Detects another operator that manages the same CRDs: Kopiur, or a second Holdfast installation
-//! (`docs/design.md` 3.8).
+//! (`docs/design/runtime.md#other-operators`).
 //!
 //! An active leader Lease in a trusted namespace pauses everything except restores. So does startup, until the Leases
 //! have been read. Other namespaces are ignored, because tenants can create Leases there.

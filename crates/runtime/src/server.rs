@@ -3,7 +3,7 @@
 //!
 //! Clients, including the API server, reuse open connections. The HTTPS server therefore closes its
 //! connections when the replica loses leadership or responds as a standby, so that clients reconnect to the
-//! leader (`docs/design.md` 4.4). Handlers must still check leadership themselves.
+//! leader (`docs/design/quota.md#leader-changes`). Handlers must still check leadership themselves.
 
 use super::foreign::Foreign;
 use super::leader::{Leadership, Role};

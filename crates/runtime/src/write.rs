@@ -194,8 +194,9 @@ impl Writer {
         self.update(object, patch).await
     }
 
-    /// Removes a finalizer (`docs/design.md` 3.6). Succeeds if the object does not exist, and fails with
-    /// [`WriteError::Conflict`] if the object was re-created or the finalizer has moved within the list.
+    /// Removes a finalizer (`docs/design/deletion.md#results`). Succeeds if the object does not exist, and
+    /// fails with [`WriteError::Conflict`] if the object was re-created or the finalizer has moved within the
+    /// list.
     pub async fn remove_finalizer<K: Namespaced>(&self, object: &K, finalizer: &str) -> Result<()> {
         let Some(index) = object.finalizers().iter().position(|f| f == finalizer) else {
             return Ok(());

@@ -1,5 +1,5 @@
 //! Cozystack's Backup resource, which records a completed backup. Quota accounting reads its location and
-//! size (`docs/design.md` 4.1).
+//! size (`docs/design/quota.md#sizes-and-usage`).
 
 use super::{FreeForm, NameRef, TypedRef, empty_is_absent};
 use jiff::Timestamp;

@@ -1,5 +1,5 @@
 //! Cozystack's BackupJob resource, which requests one backup. The quota admission webhook admits or rejects
-//! it (`docs/design.md` 4.4).
+//! it (`docs/design/quota.md#admission-webhook`).
 
 use super::{NameRef, TypedRef, empty_is_absent};
 use jiff::Timestamp;

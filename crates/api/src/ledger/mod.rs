@@ -1,5 +1,5 @@
 //! Resources of the ledger, Holdfast's record of the backup storage that each namespace uses
-//! (`ledger.backups.cozystack.io/v1alpha1`, `docs/design.md` 4.1).
+//! (`ledger.backups.cozystack.io/v1alpha1`, `docs/design/quota.md#ledger`).
 //!
 //! Artifact and BackupStore are cluster-scoped, so they outlive tenant namespaces and tenants need no access
 //! to them.

@@ -1,5 +1,5 @@
 //! The BackupStore resource: an S3 bucket that the operator lists to measure backup sizes and detect deleted
-//! backups (`docs/design.md` 4.5).
+//! backups (`docs/design/quota.md#inventory`).
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;

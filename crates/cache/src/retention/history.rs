@@ -1,5 +1,5 @@
 //! Applies the safeguards that limit a SnapshotPolicy's retention: the daily limit on lost history, the exemption after
-//! a source shrinks, and the repository's minimum age (`docs/design.md` 3.7).
+//! a source shrinks, and the repository's minimum age (`docs/design/retention.md#pruning`).
 
 use super::{Decision, Facts, counts, decide, ended_at, group};
 use crate::facts::deletes_data;

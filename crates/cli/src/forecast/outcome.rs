@@ -47,7 +47,7 @@ impl Outcome {
 pub struct DecisionSummary {
     /// The effect on the data.
     pub outcome: Outcome,
-    /// Number of the rule that decides; 0 before rule 1.
+    /// Number of the rule that decides; 0 before rule 1 (`docs/design/deletion.md#deletion-rules`).
     pub rule: u8,
     /// Name of that rule.
     pub rule_name: &'static str,

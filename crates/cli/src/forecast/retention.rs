@@ -2,8 +2,8 @@
 //! the others.
 //!
 //! `--keep-*` flags simulate replacing `spec.retention`, including the approval that a large prune after an
-//! edit needs (`docs/design.md` 3.7). The cluster is not changed. The preview assumes that no backup finishes
-//! meanwhile, and does not know about the prunes of the last 24 hours.
+//! edit needs (`docs/design/retention.md#mass-prunes`). The cluster is not changed. The preview assumes that
+//! no backup finishes meanwhile, and does not know about the prunes of the last 24 hours.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -26,7 +26,7 @@ pub struct Row {
     pub bytes: i64,
     /// Number of Snapshots of unknown size.
     pub unknown_size: usize,
-    /// Number of the rule that decides; 0 before rule 1.
+    /// Number of the rule that decides; 0 before rule 1 (`docs/design/deletion.md#deletion-rules`).
     pub rule: u8,
     /// Name of that rule.
     pub rule_name: &'static str,

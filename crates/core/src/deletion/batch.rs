@@ -1,5 +1,5 @@
-//! Selects the pending snapshot deletions that go into the next delete Job, called a batch (`docs/design.md`
-//! 3.5, 3.6).
+//! Selects the pending snapshot deletions that go into the next delete Job, called a batch
+//! (`docs/design/deletion.md#batches`).
 //!
 //! Only deletions known to be eligible are included, oldest first with ties broken by UID; callers pass
 //! candidates in that order, without duplicates. New, unacknowledged deletions first wait for a short quiet

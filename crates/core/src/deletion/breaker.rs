@@ -1,5 +1,5 @@
 //! The mass-deletion circuit breaker: holds snapshot deletions for user approval when too many are pending
-//! (`docs/design.md` 3.3 rule 9, 3.4).
+//! (`docs/design/deletion.md#breaker`).
 //!
 //! An unacknowledged deletion is held if the threshold is not 0 and the pending count reaches the threshold,
 //! a sliding window is exceeded, or the deletion is latched (was already part of a hold). A lower count, a

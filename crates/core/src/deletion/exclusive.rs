@@ -1,5 +1,5 @@
 //! Alternates delete Jobs and backup Jobs on repositories whose engine needs exclusive access to delete
-//! safely (`docs/design.md` 3.6).
+//! safely (`docs/design/deletion.md#repository-lock`).
 //!
 //! A delete Job waits up to ten minutes for running backups, then runs concurrently. While it runs, new
 //! backup Jobs are deferred or suspended; afterwards they have priority for five minutes, so neither side

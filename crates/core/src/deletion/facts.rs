@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// The pending deletions (members) of one physical repository, and the repository objects that point to it
-/// (`docs/design.md` 3.1). A queue without repository objects contains Snapshots whose repository cannot be
-/// resolved; their data is never deleted.
+/// (`docs/design/deletion.md#deletion-queues`). A queue without repository objects contains Snapshots whose
+/// repository cannot be resolved; their data is never deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DeletionQueue {
     /// Repository objects with the same unique ID. An object whose ID is unknown has its own queue.
@@ -18,7 +18,7 @@ pub struct DeletionQueue {
     /// Terminating Snapshots of this repository that still have the Holdfast finalizer.
     pub members: Vec<MemberFacts>,
     /// Snapshots with no recorded repository that may belong here but are decided in another queue. They
-    /// count toward the threshold (`docs/design.md` 3.4) but get no [`crate::deletion::Decision`].
+    /// count toward the threshold (`docs/design/deletion.md#count`) but get no [`crate::deletion::Decision`].
     pub unplaced: Vec<MemberFacts>,
     /// The queue's delete Job, until it is cleaned up.
     pub live: Option<LiveBatch>,
@@ -31,9 +31,10 @@ pub struct DeletionQueue {
     pub protected_until: BTreeMap<String, Timestamp>,
     /// Whether the caches behind these facts have synced.
     pub cache: CacheSync,
-    /// Another operator manages this API group, so nothing is decided (`docs/design.md` 3.8).
+    /// Another operator manages this API group, so nothing is decided
+    /// (`docs/design/runtime.md#other-operators`).
     pub foreign_manager: bool,
-    /// The Snapshot CRD is being deleted (`docs/design.md` 3.3 rule 2).
+    /// The Snapshot CRD is being deleted (`docs/design/deletion.md#crd-deletion`).
     pub crd_terminating: bool,
     /// Size limit of the next batch after delete Jobs crashed ([`crate::deletion::split`]).
     pub max_batch_size: Option<usize>,
@@ -46,7 +47,7 @@ pub struct DeletionQueue {
 }
 
 /// Hold state that outlives repository objects, so deleting an object removes neither the latch nor its
-/// threshold (`docs/design.md` 3.4).
+/// threshold (`docs/design/deletion.md#latch`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct QueueLatch {
     /// Latest held `deletionTimestamp` across the queue's repository objects, including deleted ones.
@@ -64,7 +65,8 @@ pub struct SubmittedDeletion {
     pub at: Timestamp,
 }
 
-/// `spec.deletionProtection.slidingWindow`: makes recent deletions count too (`docs/design.md` 3.4).
+/// `spec.deletionProtection.slidingWindow`: makes recent deletions count too
+/// (`docs/design/deletion.md#sliding-window-and-minimum-age`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SlidingWindow {
     /// Length of the window. At most one day, after which deletion records expire.
@@ -73,7 +75,8 @@ pub struct SlidingWindow {
     pub threshold: u32,
 }
 
-/// Cache sync state. An unsynced cache is treated as unknown, never as empty (`docs/design.md` 3.4).
+/// Cache sync state. An unsynced cache is treated as unknown, never as empty
+/// (`docs/design/deletion.md#count`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum CacheSync {
     /// Every watch has delivered its initial list.
@@ -153,7 +156,8 @@ pub struct RepositoryFacts {
     pub suspend: bool,
     /// The object forbids writes. Other objects for the same storage may still delete their own snapshots.
     pub read_only: bool,
-    /// `status.uniqueId` is set. No delete Job is created before that (`docs/design.md` 3.1).
+    /// `status.uniqueId` is set. No delete Job is created before that
+    /// (`docs/design/deletion.md#deletion-queues`).
     pub connected: bool,
     /// The annotation `…/allow-mass-deletion` as written, unparsed.
     pub acknowledgement: Option<String>,
@@ -163,7 +167,8 @@ pub struct RepositoryFacts {
     pub rejected_acknowledgement: Option<String>,
     /// `status.deletionProtection.heldThrough`: the latch.
     pub held_through: Option<Timestamp>,
-    /// Earliest time for the next Job after one failed to start or connect (`docs/design.md` 3.6).
+    /// Earliest time for the next Job after one failed to start or connect
+    /// (`docs/design/deletion.md#failures`).
     pub backoff_until: Option<Timestamp>,
 }
 
@@ -189,7 +194,7 @@ pub enum OnNamespaceDelete {
     Unknown,
 }
 
-/// Facts about one Snapshot that is being deleted (`docs/design.md` 3.2).
+/// Facts about one Snapshot that is being deleted (`docs/design/deletion.md#decision-inputs`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberFacts {
     /// UID of the object.
@@ -209,7 +214,8 @@ pub struct MemberFacts {
     /// The annotation `…/pruned-at`, when readable.
     pub pruned_at: Option<Timestamp>,
     /// Retention annotated the Snapshot while it was already terminating but not held (upgrade,
-    /// `docs/design.md` 3.7). Such an annotation never expires and never ends a latch.
+    /// `docs/design/retention.md#prune-annotations`). Such an annotation never expires and never ends a
+    /// latch.
     pub reannotated: bool,
     /// Result of [`crate::deletion::guard::effective_policy`]; may differ from `spec.deletionPolicy`.
     pub policy: Policy,
@@ -251,7 +257,7 @@ pub enum PrunedBy {
     /// Pruned by retention.
     Retention,
     /// Pruned by retention, but the snapshots kept in its place are missing, so the prune is cancelled
-    /// (`docs/design.md` 3.7).
+    /// (`docs/design/retention.md#prune-justification`).
     Unjustified,
     /// Pruned by `failedJobsHistoryLimit`.
     FailedHistory,

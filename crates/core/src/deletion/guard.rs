@@ -1,5 +1,5 @@
 //! Per-Snapshot rules that decide whether deleting a Snapshot object keeps or deletes its backup data
-//! (`docs/design.md` 3.3, rules 1 to 8).
+//! (`docs/design/deletion.md#deletion-rules`, rules 1 to 8).
 //!
 //! The rules run in order, before the mass-deletion threshold is checked, and the first match wins. An
 //! unknown input leads to waiting or keeping the data. Snapshots in a delete Job that may have started bypass
@@ -12,8 +12,8 @@ use super::facts::{
 use super::verdict::{OrphanReason, ReleaseReason, RetainReason, Rule, Verdict, Wait};
 use jiff::SignedDuration;
 
-/// Maximum difference between `pruned-at` and `deletionTimestamp`, in either direction (`docs/design.md`
-/// 3.7).
+/// Maximum difference between `pruned-at` and `deletionTimestamp`, in either direction
+/// (`docs/design/retention.md#prune-annotations`).
 pub const PRUNE_ANNOTATION_TTL: SignedDuration = SignedDuration::from_secs(60);
 
 /// Rule inputs that do not come from the Snapshot.
@@ -228,7 +228,7 @@ fn shared_or_unknown(member: &MemberFacts, context: &Context) -> Option<(Verdict
 }
 
 /// Whether the deletion is external and destructive for some value of its unknown inputs, and therefore
-/// counts toward the threshold (`docs/design.md` 3.4).
+/// counts toward the threshold (`docs/design/deletion.md#count`).
 #[must_use]
 pub fn could_be_destructive(member: &MemberFacts, context: &Context) -> bool {
     let certain = member.skip
@@ -276,8 +276,9 @@ pub fn is_own_prune(member: &MemberFacts, latched: bool) -> bool {
         && matches!(member.pruned_by, PrunedBy::Retention | PrunedBy::FailedHistory)
 }
 
-/// Whether the prune annotation was written close to the deletion (`docs/design.md` 3.7). A stale annotation
-/// must not let a later deletion bypass the breaker.
+/// Whether the prune annotation was written close to the deletion
+/// (`docs/design/retention.md#prune-annotations`). A stale annotation must not let a later deletion bypass
+/// the breaker.
 #[must_use]
 pub fn prune_annotation_is_fresh(member: &MemberFacts) -> bool {
     let Some(pruned_at) = member.pruned_at else {
@@ -296,8 +297,8 @@ pub fn prune_annotation_is_fresh(member: &MemberFacts) -> bool {
 }
 
 /// Returns the stricter of the Snapshot's and the schedule's `onScheduleDelete`, so that an edit protects
-/// data before it has propagated (`docs/design.md` 3.2). `own` defaults to Retain. `schedule` is `None` if no
-/// schedule has the recorded UID.
+/// data before it has propagated (`docs/design/deletion.md#schedule-cascade-guard`). `own` defaults to
+/// Retain. `schedule` is `None` if no schedule has the recorded UID.
 #[must_use]
 pub fn effective_cascade(own: Option<Cascade>, schedule: Option<Cascade>) -> Cascade {
     match (own.unwrap_or(Cascade::Retain), schedule) {
@@ -339,8 +340,8 @@ impl Origin {
     }
 }
 
-/// Returns the effective deletion policy (`docs/design.md` 3.2). A discovered, conflicting or unrecognized
-/// origin forces Retain; otherwise `spec` applies and defaults to Delete.
+/// Returns the effective deletion policy (`docs/design/deletion.md#decision-inputs`). A discovered,
+/// conflicting or unrecognized origin forces Retain; otherwise `spec` applies and defaults to Delete.
 #[must_use]
 pub fn effective_policy(spec: Option<Policy>, label: Option<Origin>, status: Option<Origin>) -> Policy {
     let forced = |origin: Option<Origin>| match origin {

@@ -1,5 +1,5 @@
 //! Decides whether deleting Snapshot objects also deletes their backup data, and holds mass deletions for
-//! user approval (`docs/design.md` 3.1 to 3.6).
+//! user approval (`docs/design/deletion.md`).
 //!
 //! The entry point, [`wave()`], plans all pending deletions of one physical repository (a deletion queue).
 //! When an input is unknown, the deletion counts toward the threshold but is not carried out. The caller

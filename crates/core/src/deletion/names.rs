@@ -13,7 +13,7 @@ pub const MAX_NAME: usize = 63;
 #[error("cannot name a delete Job that has no Snapshots; this is a bug in Holdfast")]
 pub struct EmptyBatch;
 
-/// `snapdel-<repository>-<hash of the sorted UIDs>` (`docs/design.md` 3.6).
+/// `snapdel-<repository>-<hash of the sorted UIDs>` (`docs/design/deletion.md#delete-jobs`).
 ///
 /// # Errors
 /// [`EmptyBatch`] when there are no members.
@@ -48,7 +48,8 @@ pub fn repository_label(repository: &RepositoryKey) -> String {
     )
 }
 
-/// `holdfast-deletion-queue-<hash>`: the Lease that locks one physical repository (`docs/design.md` 3.6).
+/// `holdfast-deletion-queue-<hash>`: the Lease that locks one physical repository
+/// (`docs/design/deletion.md#delete-jobs`).
 #[must_use]
 pub fn queue_lease_name(unique_id: &str) -> String {
     format!(

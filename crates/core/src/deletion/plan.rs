@@ -84,7 +84,7 @@ pub struct Decision {
     pub pinned: bool,
     /// Whether the data is deleted, kept or held.
     pub verdict: Verdict,
-    /// The rule of `docs/design.md` 3.3 that matched.
+    /// The rule of `docs/design/deletion.md#deletion-rules` that matched.
     pub rule: Rule,
     /// Why the verdict is deferred. `None` means act now; for Delete, the Snapshot is in the submitted batch.
     pub deferred_by: Option<Wait>,

@@ -2,7 +2,7 @@
 
 use jiff::SignedDuration;
 
-/// Deletion settings. [`Default`] gives the values of `docs/design.md` 3.6.
+/// Deletion settings. [`Default`] gives the values of `docs/design/deletion.md#batches`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     /// How long a new deletion waits to be grouped with others.

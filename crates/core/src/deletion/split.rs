@@ -1,5 +1,5 @@
 //! Bisects delete Jobs that crash without a result, so that one bad Snapshot cannot block the deletion of
-//! others (`docs/design.md` 3.6).
+//! others (`docs/design/deletion.md#failures`).
 //!
 //! After two consecutive crashes the number of Snapshots per Job is halved, until two consecutive Jobs report
 //! a result. Jobs take the oldest deletions first, so the cause is in one of those two halves. A Snapshot

@@ -310,7 +310,7 @@ impl Wait {
     }
 }
 
-/// The rule that decided (`docs/design.md` 3.3).
+/// The rule that decided (`docs/design/deletion.md#deletion-rules`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Rule {
     /// Precondition: another operator is running, or the caches have not synced.
@@ -356,7 +356,7 @@ impl Rule {
         }
     }
 
-    /// The rule's number in `docs/design.md` 3.3; 0 for preconditions.
+    /// The rule's number in `docs/design/deletion.md#deletion-rules`; 0 for preconditions.
     #[must_use]
     pub fn number(self) -> u8 {
         match self {

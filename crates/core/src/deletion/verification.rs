@@ -1,4 +1,5 @@
-//! Schedules repository scans that verify that deleted snapshots stay deleted (`docs/design.md` 3.6).
+//! Schedules repository scans that verify that deleted snapshots stay deleted
+//! (`docs/design/deletion.md#verification-scans`).
 //!
 //! Each delete Job is verified ten minutes after it and any concurrent backup have finished, and again within
 //! a day. Jobs share scans, so there is about one scan per ten minutes. A scan verifies only deletions

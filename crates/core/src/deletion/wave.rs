@@ -177,7 +177,7 @@ impl<'a> QueueFacts<'a> {
         }
     }
 
-    /// Applies the in-flight check and rules 1 to 8.
+    /// Applies the in-flight check and rules 1 to 8 (`docs/design/deletion.md#deletion-rules`).
     fn guard(&self, member: &'a MemberFacts) -> Evaluation<'a> {
         let repository = match &member.repository {
             Resolution::Resolved(key) => self

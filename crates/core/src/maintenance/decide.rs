@@ -46,7 +46,7 @@ pub enum Repository {
     Unusable(Reason),
 }
 
-/// Deletion activity on the physical repository (`docs/design.md` 3.1).
+/// Deletion activity on the physical repository (`docs/design/deletion.md#deletion-queues`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DeletionQueue {
     /// The chart's `deletions.paused`.

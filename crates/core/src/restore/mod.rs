@@ -15,7 +15,8 @@ pub use other_identities::{SearchScope, other_names};
 pub use reason::{Reason, ReasonClass};
 
 /// Whether `namespace` may restore snapshots with this hostname. A Repository's namespace owns all its
-/// snapshots; in a ClusterRepository the hostname identifies the owner (`docs/design.md` 3.7).
+/// snapshots; in a ClusterRepository the hostname identifies the owner
+/// (`docs/design/backups.md#access-to-snapshots`).
 #[must_use]
 pub fn may_restore(cluster_scoped: bool, hostname: &str, namespace: &str) -> bool {
     !cluster_scoped || hostname == namespace

@@ -1,5 +1,5 @@
 //! Decides whether a SnapshotPolicy adopts a snapshot found in its repository, which makes the snapshot
-//! subject to the policy's retention (`docs/design.md` 3.7).
+//! subject to the policy's retention (`docs/design/retention.md#adoption`).
 //!
 //! A snapshot is not adopted if:
 //! - it belongs to another live cluster, namespace or identity, or a Snapshot object already records it;

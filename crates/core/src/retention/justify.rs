@@ -1,5 +1,5 @@
-//! Checks before a prune that the snapshots which retention kept in its place still exist (`docs/design.md`
-//! 3.7).
+//! Checks before a prune that the snapshots which retention kept in its place still exist
+//! (`docs/design/retention.md#prune-justification`).
 //!
 //! If a kept snapshot has vanished from the repository, the prune is cancelled. Kept snapshots whose objects
 //! were deleted since are ignored; if none remain, the currently kept snapshots are used. If there are none

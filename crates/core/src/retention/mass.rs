@@ -1,5 +1,6 @@
 //! Holds retention for user approval when it would delete too much of one source's backup history within 24 hours,
-//! whatever the cause: a policy edit, many small edits, an adoption or a flood of backups (`docs/design.md` 3.7).
+//! whatever the cause: a policy edit, many small edits, an adoption or a flood of backups
+//! (`docs/design/retention.md#mass-prunes`).
 //!
 //! Three losses are compared with the repository's threshold: prunes that no new backup replaces, past hours that lose
 //! their last snapshot and that no backup in a new hour replaces, and past days that lose their last snapshot. A backup

@@ -1,4 +1,5 @@
-//! Decides which Snapshots retention and the failed-run history limit prune (`docs/design.md` 3.7).
+//! Decides which Snapshots retention and the failed-run history limit prune
+//! (`docs/design/retention.md#pruning`).
 //!
 //! Pinned snapshots are always kept. A missing or empty retention policy prunes nothing, so a mistake cannot
 //! empty a repository. Callers omit terminating and discovered Snapshots.

@@ -1,5 +1,5 @@
 //! Detects stale `pruned-by` annotations on Snapshots that retention marked but never deleted
-//! (`docs/design.md` 3.7).
+//! (`docs/design/retention.md#prune-annotations`).
 //!
 //! They are removed so that a later deletion by a user is not mistaken for a prune and exempted from
 //! mass-deletion protection.

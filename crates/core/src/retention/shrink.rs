@@ -1,5 +1,6 @@
 //! Exempts a snapshot from retention when a later backup of the same source is less than a tenth of its size, so that
-//! backups of an accidentally emptied volume cannot displace the last snapshot with data (`docs/design.md` 3.7).
+//! backups of an accidentally emptied volume cannot displace the last snapshot with data
+//! (`docs/design/retention.md#sources-that-shrink`).
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,5 @@
-//! Tests which snapshots found in a repository a SnapshotPolicy may adopt (`docs/design.md` 3.7).
+//! Tests which snapshots found in a repository a SnapshotPolicy may adopt
+//! (`docs/design/retention.md#adoption`).
 use holdfast_core::deletion::Policy;
 use holdfast_core::retention::adopt::{
     Adopter, Adoption, Found, Identity, JournalEntry, Recorded, SkipReason, Tagged, adopt,

@@ -1,5 +1,5 @@
-//! Model check of the snapshot deletion controller's safety invariants (`docs/design.md` section 8, numbers 1
-//! to 4).
+//! Model check of the snapshot deletion controller's safety invariants (`docs/design.md#invariants`, numbers
+//! 1 to 4).
 //!
 //! The checker explores every interleaving of deletions, acknowledgements, threshold edits, schedule
 //! recreation, stale caches, crashes, writes from a former leader, killed Jobs and deletions that the engine

@@ -1,5 +1,5 @@
-//! Defines, independently of the production code, which deletions the model may carry out (`docs/design.md`
-//! section 8).
+//! Defines, independently of the production code, which deletions the model may carry out
+//! (`docs/design.md#invariants`).
 //!
 //! The oracle runs just before a Job is submitted, on the cached Snapshots. A Snapshot that changed since
 //! then causes a conflict and is not assigned.

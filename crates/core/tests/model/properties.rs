@@ -1,7 +1,7 @@
 //! The safety, liveness and reachability properties that the deletion model is checked against.
 //!
-//! A leading number refers to an invariant in `docs/design.md` section 8; 0 means that state is stored before
-//! it is acted on.
+//! A leading number refers to an invariant in `docs/design.md#invariants`; 0 means that state is stored
+//! before it is acted on.
 
 use super::drain;
 use super::model::Model;

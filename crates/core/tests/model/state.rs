@@ -284,7 +284,7 @@ pub struct Budget {
     pub stale: u8,
 }
 
-/// Bit set of the violated invariants of `docs/design.md` section 8.
+/// Bit set of the violated invariants of `docs/design.md#invariants`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Violations(pub u8);
 

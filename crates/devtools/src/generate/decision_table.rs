@@ -158,7 +158,8 @@ fn outcome(part: &Part, scenario: &Scenario) -> Outcome {
         .map(|decision| (decision.verdict, decision.rule));
     match decided {
         Some((verdict, rule)) => {
-            // A prune allowed by rule 5 is still subject to rule 8 and, if latched, the breaker.
+            // A prune allowed by rule 5 is still subject to rule 8 and, if latched, the breaker
+            // (`docs/design/deletion.md#deletion-rules`).
             let passed = rule == Rule::OwnStamp && verdict.deletes();
             if rule.number() >= part.until || (passed && part.until < 10) {
                 Outcome::Continues(part.until)

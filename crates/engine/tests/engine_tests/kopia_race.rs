@@ -1,5 +1,5 @@
-//! Tests that a lock prevents kopia from losing deletions during concurrent backups (`docs/design.md` 3.6).
-//! Requires `KOPIA_BIN`.
+//! Tests that a lock prevents kopia from losing deletions during concurrent backups
+//! (`docs/design/deletion.md#repository-lock`). Requires `KOPIA_BIN`.
 //!
 //! The lock mirrors the operator's: deletions wait for running backups and block new ones. Without it, kopia
 //! has reported success while all forty snapshots remained.

@@ -1,5 +1,5 @@
-//! Schedules a backup pod on the node where its ReadWriteOnce source PVC is in use (`docs/design.md` section
-//! 7).
+//! Schedules a backup pod on the node where its ReadWriteOnce source PVC is in use
+//! (`docs/design/backups.md#source-volumes`).
 //!
 //! The scheduler ignores this constraint, and a pod on another node would wait for the volume until its
 //! deadline. User-defined affinity still applies. Other mover pods are ignored because they exit on their

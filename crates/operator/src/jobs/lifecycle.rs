@@ -1,4 +1,4 @@
-//! Creates, suspends and deletes the Jobs that access backup repositories (`docs/design.md` section 7).
+//! Creates, suspends and deletes the Jobs that access backup repositories (`docs/design/backups.md#movers`).
 //!
 //! An existing Job is never overwritten, so repeating a start is harmless.
 
@@ -192,8 +192,9 @@ pub(super) async fn ensure_service_account(ctx: &Context, namespace: &str) -> Re
     }
 }
 
-/// Suspends a Job permanently, which stops its pod (`docs/design.md` 3.3 rule 3). A Job whose pod has already
-/// succeeded is left alone, because the Job controller would delete the pod and its result.
+/// Suspends a Job permanently, which stops its pod (`docs/design/deletion.md#no-recorded-snapshot`). A Job
+/// whose pod has already succeeded is left alone, because the Job controller would delete the pod and its
+/// result.
 pub async fn suspend(ctx: &Context, job: &JobView) -> Result<(), Error> {
     if let Output::Reported { exit_ok: true, .. } = output::read(&ctx.client, job).await? {
         return Ok(());

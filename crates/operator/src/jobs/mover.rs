@@ -129,7 +129,8 @@ impl Mover {
 
     fn base(repository: &RepositoryView, mut owner: Owner, name: String, operation: Operation) -> Self {
         let (op, lock) = classify(&operation);
-        // Deleting a repository object must not garbage-collect a running delete Job (`docs/design.md` 3.6).
+        // Deleting a repository object must not garbage-collect a running delete Job
+        // (`docs/design/deletion.md#delete-jobs`).
         owner.controls &= op != names::OP_DELETE_BATCH;
         Self {
             document: MoverJobSpec {

@@ -1,5 +1,5 @@
 //! Pauses a SnapshotPolicy's retention while a repository scan creates Snapshot objects for the existing snapshots that
-//! the policy adopts, so that retention never evaluates only some of them (`docs/design.md` 3.7).
+//! the policy adopts, so that retention never evaluates only some of them (`docs/design/retention.md#adoption`).
 //!
 //! The pause is recorded in the policy's status before the first object is created. It ends when all objects are in the
 //! cache, or after an hour; in that case the next prune needs a user's approval.

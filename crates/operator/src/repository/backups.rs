@@ -1,5 +1,5 @@
 //! Suspends and resumes backup Jobs around a delete Job, for engines such as kopia where a concurrent backup can bring
-//! deleted snapshots back (`docs/design.md` 3.6).
+//! deleted snapshots back (`docs/design/deletion.md#repository-lock`).
 //!
 //! Running backups are waited for; only Jobs whose containers have not started are suspended. An annotation on the Job
 //! records the suspension, so that the Job is resumed even after an operator restart.

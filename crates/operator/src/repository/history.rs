@@ -1,7 +1,7 @@
 //! Stores each backup source's recent prunes and backup sizes, from which retention detects an unusual loss of history.
 //!
 //! There is one ConfigMap per source and repository in the operator's namespace, so that tenants cannot edit the state
-//! and re-creating a SnapshotPolicy does not reset it (`docs/design.md` 3.7).
+//! and re-creating a SnapshotPolicy does not reset it (`docs/design/retention.md#mass-prunes`).
 
 use crate::cache::retention::history::{Histories, History, key};
 use crate::cache::views::SnapshotView;

@@ -1,5 +1,5 @@
 //! Stores a repository's deletion state in a Lease in the operator's namespace, where it survives restarts and the
-//! re-creation of the Repository object (`docs/design.md` 3.4, 3.6).
+//! re-creation of the Repository object (`docs/design/deletion.md#latch`, `docs/design/deletion.md#delete-jobs`).
 //!
 //! Annotations name the current delete Job and record mass deletions that await approval (the latch). Every update
 //! carries the resourceVersion, and a new leader rewrites the Lease first, so a former leader's updates fail with a

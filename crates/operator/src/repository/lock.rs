@@ -1,5 +1,5 @@
 //! Prevents conflicting Jobs (backup, pin, maintenance, delete) from starting on the same repository
-//! (`docs/design.md` 3.6). The table of conflicts is [`holdfast_core::lock::rule`].
+//! (`docs/design/deletion.md#repository-lock`). The table of conflicts is [`holdfast_core::lock::rule`].
 //!
 //! A running Job is itself the durable lock. An in-process mutex per repository covers only the time between looking
 //! for conflicting Jobs on the API server and creating the new Job, so that of two contenders the second sees the first.

@@ -1,6 +1,7 @@
 //! Deletes Snapshot objects on the operator's own initiative, first recording the cause in the `pruned-by` annotation.
 //!
-//! Mass-deletion protection uses the annotation to distinguish these deletions from external ones (`docs/design.md` 3.7).
+//! Mass-deletion protection uses the annotation to distinguish these deletions from external ones
+//! (`docs/design/retention.md#prune-annotations`).
 
 use crate::cache::views::SnapshotView;
 use crate::context::Context;

@@ -1,5 +1,5 @@
-//! Reports Snapshots, confirmed deletions and repository listings to quota accounting (`docs/design.md` 4.6).
-//! Does nothing if quota is disabled.
+//! Reports Snapshots, confirmed deletions and repository listings to quota accounting
+//! (`docs/design/quota.md#holdfast-snapshots`). Does nothing if quota is disabled.
 
 use crate::cache::Cache;
 use crate::cache::keys::ObjectKey;

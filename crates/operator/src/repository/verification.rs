@@ -1,5 +1,5 @@
 //! Schedules the scans that verify that deleted snapshots stay deleted. A kopia backup that overlaps a delete Job can
-//! bring them back (`docs/design.md` 3.6).
+//! bring them back (`docs/design/deletion.md#batches`).
 
 use super::batch_log::{Batch, BatchLog};
 use super::{lock, status};

@@ -1,5 +1,5 @@
-//! Tests delete Jobs (`docs/design.md` 3.6): rejected writes, forged results, crashes, the Job limit and
-//! ordering with backups.
+//! Tests delete Jobs (`docs/design/deletion.md#batches`): rejected writes, forged results, crashes, the Job
+//! limit and ordering with backups.
 
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};

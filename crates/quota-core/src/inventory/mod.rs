@@ -1,5 +1,6 @@
 //! Updates the quota ledger (one record per stored backup) from a complete bucket listing: measures sizes,
-//! charges tenants for the rest of their directories, and frees the quota of deleted data (`docs/design.md` 4.5).
+//! charges tenants for the rest of their directories, and frees the quota of deleted data
+//! (`docs/design/quota.md#inventory`).
 //!
 //! - Bytes that no backup names, such as WAL, are charged through one prefix record per directory.
 //! - A backup without a usable key exists as long as its application's directory holds objects from its time.

@@ -2,7 +2,8 @@
 //!
 //! Only the leader answers. Each request is decided by [`decide`] and its quota reserved under one lock, so
 //! concurrent requests cannot exceed a limit. The reservation lasts until the job is recorded as an Artifact.
-//! Dry runs reserve nothing. Restores, Backups and deletions are never checked (`docs/design.md` 4.4).
+//! Dry runs reserve nothing. Restores, Backups and deletions are never checked
+//! (`docs/design/quota.md#admission-webhook`).
 //!
 //! The HTTPS server must close its connections when leadership is lost, so that requests reach the new
 //! leader.

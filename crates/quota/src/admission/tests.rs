@@ -266,7 +266,7 @@ async fn failed_name_lookup_returns_error() {
     assert!(error.to_string().contains("try again"), "{error}");
 }
 
-/// Invariant 9 (`docs/design.md` section 8): a stalled watch does not prove that a job is absent.
+/// Invariant 9 (`docs/design.md#invariants`): a stalled watch does not prove that a job is absent.
 #[tokio::test(start_paused = true)]
 async fn reservation_expires_only_after_stalled_watch_recovers() {
     let fixture = fixture("1", Server::default());

@@ -1,7 +1,8 @@
 //! The BackupStore controller: periodically lists S3 buckets to measure backups and detect deleted data.
 //!
 //! Only the leader lists, with one task per store, and never during admission. A failed or partial listing
-//! does not change usage. Decisions are made in [`holdfast_quota_core::inventory`] (`docs/design.md` 4.5).
+//! does not change usage. Decisions are made in [`holdfast_quota_core::inventory`]
+//! (`docs/design/quota.md#inventory`).
 
 pub mod bucket;
 pub mod listing;

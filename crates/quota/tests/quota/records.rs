@@ -319,7 +319,7 @@ async fn run_record_is_replaced_by_backup_and_outlives_its_job() {
     tenant.end().await;
 }
 
-/// Invariant 7 (`docs/design.md` section 8): deleting an object never lowers usage.
+/// Invariant 7 (`docs/design.md#invariants`): deleting an object never lowers usage.
 #[tokio::test]
 async fn externally_deleted_artifact_is_recreated() {
     let Some(tenant) = Tenant::new("stolen").await else {

@@ -1,4 +1,5 @@
-//! Tests how a real API server and controller manager treat custom ResourceQuota keys (`docs/design.md` 4.3).
+//! Tests how a real API server and controller manager treat custom ResourceQuota keys
+//! (`docs/design/quota.md#publishing-usage`).
 //!
 //! Holdfast relies on this undocumented behaviour, so these tests must pass on every supported Kubernetes
 //! version. The controller manager needs a quota resync period of ten seconds.

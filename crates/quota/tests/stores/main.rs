@@ -1,5 +1,5 @@
-//! Tests bucket listing against an in-process S3 server, and its effect on quota usage (`docs/design.md`
-//! 4.5).
+//! Tests bucket listing against an in-process S3 server, and its effect on quota usage
+//! (`docs/design/quota.md#inventory`).
 
 mod scripted;
 

@@ -62,7 +62,7 @@ fn repositories() -> [Resolution; 3] {
     ]
 }
 
-/// Calls `check` with every input combination of rules 1 to 8.
+/// Calls `check` with every input combination of rules 1 to 8 (`docs/design/deletion.md#deletion-rules`).
 fn every_combination(skips: &[bool], owners: &[Owner], mut check: impl FnMut(&MemberFacts, &Context)) {
     let recorded = member("a", 100).snapshot;
     let snapshots = [

@@ -1,4 +1,5 @@
-//! Tests the per-Snapshot rules that keep or delete backup data (`docs/design.md` 3.3, rules 1 to 8).
+//! Tests the per-Snapshot rules that keep or delete backup data (`docs/design/deletion.md#deletion-rules`,
+//! rules 1 to 8).
 
 use crate::deletion::support::*;
 use holdfast_core::deletion::guard::{Origin, effective_cascade, effective_policy};

@@ -1,6 +1,6 @@
 //! Tests of the snapshot deletion decision.
 //!
-//! `invariant_N` refers to the invariants in `docs/design.md` section 8.
+//! `invariant_N` refers to the invariants in `docs/design.md#invariants`.
 
 mod ack;
 mod active_job;

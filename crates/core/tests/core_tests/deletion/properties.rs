@@ -1,4 +1,4 @@
-//! Property tests of the snapshot deletion invariants (`docs/design.md` section 8) on random inputs.
+//! Property tests of the snapshot deletion invariants (`docs/design.md#invariants`) on random inputs.
 
 use crate::deletion::support::*;
 use holdfast_core::deletion::*;

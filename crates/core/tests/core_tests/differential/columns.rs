@@ -1,5 +1,5 @@
 //! Reduces a Snapshot's deletion inputs to the independent columns of the reference decision table
-//! (`docs/design.md` 3.2, 3.4, 3.7).
+//! (`docs/design/deletion.md#decision-inputs`).
 
 use holdfast_core::deletion::{
     Cascade, DeletionQueue, HeldCondition, JobNamespace, MemberFacts, NamespaceState, OnNamespaceDelete,

@@ -1,5 +1,5 @@
 //! Differential test of the snapshot deletion decision against an independent reference implementation of
-//! `docs/design.md` 3.3 and 3.4.
+//! `docs/design/deletion.md#deletion-rules`.
 //!
 //! The production code is an ordered chain of rules. The reference is an unordered table ([`rows`]) with a
 //! count and a list of wait reasons ([`reference`]), and shares only types with it. [`space`] defines the

@@ -1,5 +1,5 @@
-//! Reference implementation of the snapshot deletion decision (`docs/design.md` 3.3 to 3.6). It never calls
-//! the production decision code.
+//! Reference implementation of the snapshot deletion decision (`docs/design/deletion.md`). It never calls the
+//! production decision code.
 
 use super::columns::{Columns, NamespaceEffect, Requester, certain, covered, latched, resolved};
 use super::rows::{Outcome, matching_row};

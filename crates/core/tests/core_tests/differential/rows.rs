@@ -1,4 +1,4 @@
-//! The snapshot deletion rules (`docs/design.md` 3.3) as an unordered reference table.
+//! The snapshot deletion rules (`docs/design/deletion.md#deletion-rules`) as an unordered reference table.
 //!
 //! Every input matches exactly one alternative of one row. Columns that a row does not mention can have any
 //! value.

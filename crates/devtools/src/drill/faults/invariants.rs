@@ -64,7 +64,8 @@ fn usage_matches(workload: &Workload<'_>, count: usize) -> Result<()> {
     let (site, namespace) = (&workload.env.site, &workload.namespace);
     let mut next_scan = Instant::now() + MINUTE / 4;
     eventually("quota usage equals a recount", || {
-        // Only a scan finds the snapshot of a Job that lost its result (docs/design.md 4.6).
+        // Only a scan finds the snapshot of a Job that lost its result
+        // (`docs/design/quota.md#holdfast-snapshots`).
         if Instant::now() > next_scan {
             next_scan += MINUTE;
             print_line("usage differs from the recount; requesting catalog scans");

@@ -122,7 +122,7 @@ const NAMESPACE: Column = Column {
     ],
 };
 
-/// The namespace states that pass rule 4.
+/// The namespace states that pass rule 4 (`docs/design/deletion.md#deletion-rules`).
 const TEARDOWN: Column = Column {
     name: "namespace",
     values: &[

@@ -1,6 +1,6 @@
-//! Tests the chart's ValidatingAdmissionPolicies (`docs/design.md` 3.8): marking a Snapshot as pruned,
-//! approving a mass deletion, weakening deletion protection and creating delete Jobs need dedicated
-//! permissions. Other edits and deletions are unaffected.
+//! Tests the chart's ValidatingAdmissionPolicies (`docs/design/runtime.md#authorization`): marking a Snapshot
+//! as pruned, approving a mass deletion, weakening deletion protection and creating delete Jobs need
+//! dedicated permissions. Other edits and deletions are unaffected.
 
 mod fixture;
 mod hooks;

@@ -1,4 +1,4 @@
-//! Tests how delete Jobs and backups share a repository (`docs/design.md` 3.6).
+//! Tests how delete Jobs and backups share a repository (`docs/design/deletion.md#repository-lock`).
 //!
 //! On kopia a delete Job needs exclusive access: it waits for running backups, while pending backups are
 //! suspended and new ones deferred. On restic both run concurrently.

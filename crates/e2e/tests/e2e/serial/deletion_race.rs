@@ -1,8 +1,9 @@
 //! Races 40 snapshot deletions against 24 backups on one repository, and checks that no deletion or backup is
 //! lost.
 //!
-//! Without exclusive access, kopia can report success and still keep the snapshots (`docs/design.md` 3.6).
-//! Runs one round on restic and two on kopia (ten in the full tier), or `HOLDFAST_E2E_RACE_ROUNDS`.
+//! Without exclusive access, kopia can report success and still keep the snapshots
+//! (`docs/design/deletion.md#repository-lock`). Runs one round on restic and two on kopia (ten in the full
+//! tier), or `HOLDFAST_E2E_RACE_ROUNDS`.
 
 use anyhow::{Context, Result, ensure};
 use holdfast_api::{Snapshot, conditions, names};

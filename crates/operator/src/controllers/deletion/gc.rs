@@ -1,5 +1,5 @@
 //! Periodically cleans up after snapshot deletions: removes expired log ConfigMaps, abandoned delete Jobs and idle Leases,
-//! and resumes suspended backup Jobs whose Repository is gone (`docs/design.md` 3.6).
+//! and resumes suspended backup Jobs whose Repository is gone (`docs/design/deletion.md#garbage-collection`).
 //!
 //! Runs on the leader. Nothing is deleted while another operator manages the same API group.
 

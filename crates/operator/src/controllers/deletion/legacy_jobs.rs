@@ -1,5 +1,5 @@
 //! Finds delete Jobs left running by Kopiur, the operator that Holdfast replaces, so that two delete Jobs
-//! never run on one repository during a migration (`docs/design.md` 3.6).
+//! never run on one repository during a migration (`docs/design/deletion.md#failures`).
 //!
 //! A Job that deletes a pending Snapshot blocks until it finishes. A Job that only might use the same
 //! repository blocks for ten minutes from its creation. Results are not read: Holdfast's own delete Job

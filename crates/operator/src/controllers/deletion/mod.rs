@@ -1,5 +1,5 @@
 //! The deletion controller decides whether the data of each terminating Snapshot is deleted, retained or held for
-//! approval, runs the delete Jobs, and removes the finalizers (`docs/design.md` 3.1 to 3.6).
+//! approval, runs the delete Jobs, and removes the finalizers (`docs/design/deletion.md`).
 //!
 //! One reconcile covers all terminating Snapshots of one repository (its deletion queue), so that a mass deletion is seen
 //! as a whole. The decision is the pure function [`wave`]; it runs on the cache, and again on uncached reads before a
@@ -190,7 +190,7 @@ impl Reconciler<'_> {
 }
 
 /// While another operator manages the same API group, only resumes backups that Holdfast suspended and reports the pause
-/// once on each terminating Snapshot (`docs/design.md` 3.8).
+/// once on each terminating Snapshot (`docs/design/runtime.md#other-operators`).
 async fn pause_for_other_operator(ctx: &Context, key: &QueueKey, evidence: &str) -> Result<Next, Error> {
     let mut observed = observe_cache(ctx, key);
     let mut done = observed.views.is_empty();

@@ -1,5 +1,5 @@
 //! Re-reads from the API server everything that a deletion depends on, just before the delete Job is created, so that a
-//! stale cache cannot cause data loss (`docs/design.md` 3.5).
+//! stale cache cannot cause data loss (`docs/design/deletion.md#submitting-a-batch`).
 //!
 //! This covers the repository objects and the Snapshots' schedules, policies and namespaces. Snapshots are too many to
 //! list for every Job, so the controller instead waits until the cache shows a write that it has just made (ADR 22).

@@ -1,5 +1,5 @@
 //! Ensures that retention deletes (prunes) a snapshot only while the snapshots that it kept instead still exist
-//! (`docs/design.md` 3.7).
+//! (`docs/design/retention.md#prune-justification`).
 //!
 //! The kept IDs are passed to the delete Job, which looks for them in the repository first. If one has vanished, the prune
 //! is cancelled: the Snapshot object is removed but its data is retained. If a kept Snapshot was deleted through

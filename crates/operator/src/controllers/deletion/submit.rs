@@ -1,5 +1,5 @@
 //! Creates the Job that deletes a batch of snapshots from a repository. This is the only place where the operator starts
-//! deleting backup data (`docs/design.md` 3.5, 3.6).
+//! deleting backup data (`docs/design/deletion.md#submitting-a-batch`).
 //!
 //! Under the repository lock, the decision is repeated on uncached reads. The intent is then written ahead, in this
 //! order: the Lease names the Job, each Snapshot's status names the Job, a ConfigMap logs the batch, and the Job is

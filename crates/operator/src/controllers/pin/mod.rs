@@ -1,5 +1,5 @@
 //! Applies a Snapshot's `spec.pin` to the repository with a Job. A pinned snapshot is exempt from retention, and
-//! storing the pin in the repository lets it survive the loss of the cluster (`docs/design.md` 3.6).
+//! storing the pin in the repository lets it survive the loss of the cluster (`docs/design/retention.md#pins`).
 //!
 //! - Pinning changes the snapshot's ID. The new ID and the result are recorded in one status update. If the result
 //!   is lost, later Jobs and scans find the snapshot by its source and start time.

@@ -1,4 +1,5 @@
-//! Finalizes a deleted SnapshotPolicy by deleting its Snapshot objects (`docs/design.md` 3.3 rule 5).
+//! Finalizes a deleted SnapshotPolicy by deleting its Snapshot objects
+//! (`docs/design/deletion.md#deletions-by-the-operator`).
 //!
 //! With `onPolicyDelete: Retain` they are first annotated so that their data is kept. With `Delete` they carry no prune
 //! annotation, so mass-deletion protection counts them. The policy does not wait for the deletions to finish.

@@ -1,7 +1,7 @@
 //! The SnapshotPolicy controller: applies retention by deleting the Snapshot objects that the policy no longer keeps.
 //!
 //! The deletion controller then removes their data. A policy without `spec.retention` never prunes, and an unusual
-//! loss of history waits for approval (`docs/design.md` 3.7).
+//! loss of history waits for approval (`docs/design/retention.md#pruning`).
 
 mod act;
 mod adoption;

@@ -1,5 +1,5 @@
-//! Deletes a SnapshotSchedule's oldest failed Snapshots beyond `failedJobsHistoryLimit` (`docs/design.md`
-//! 3.7).
+//! Deletes a SnapshotSchedule's oldest failed Snapshots beyond `failedJobsHistoryLimit`
+//! (`docs/design/retention.md#pruning`).
 
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};

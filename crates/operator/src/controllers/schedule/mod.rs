@@ -1,7 +1,7 @@
 //! The SnapshotSchedule controller: creates Snapshot objects on a cron schedule, as a CronJob creates Jobs.
 //!
 //! Each scheduled time (slot) is recorded in the status first and determines the Snapshot's name, so a crash cannot cause a
-//! duplicate run (`docs/design.md` 3.7).
+//! duplicate run (`docs/design/backups.md#schedules`).
 
 mod act;
 mod cleanup;

@@ -1,7 +1,8 @@
 //! Implements `concurrencyPolicy: Replace` by deleting a schedule's running Snapshots once the new one
 //! exists.
 //!
-//! The deletion controller stops their Jobs and keeps any data that they wrote (`docs/design.md` 3.3 rule 5).
+//! The deletion controller stops their Jobs and keeps any data that they wrote
+//! (`docs/design/deletion.md#deletions-by-the-operator`).
 
 use super::observe::Observed;
 use crate::cache::views::SnapshotView;

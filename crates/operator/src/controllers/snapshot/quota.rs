@@ -1,4 +1,5 @@
-//! Makes a backup wait while its namespace's backup quota is used up (`docs/design.md` 4.6).
+//! Makes a backup wait while its namespace's backup quota is used up
+//! (`docs/design/quota.md#snapshot-admission`).
 //!
 //! Retention prunes only after a new backup succeeds. The snapshots that the backup will replace therefore do not count
 //! against it; otherwise a policy that exactly fills its quota would never run again.

@@ -1,5 +1,5 @@
 //! Marks Snapshots as `Vanished` when a backup reports that their data disappeared from the repository while
-//! it ran (`docs/design.md` 3.7).
+//! it ran (`docs/design/retention.md#vanished-snapshots`).
 //!
 //! This happens before the backup's own result is recorded, so a crash repeats it. Nothing is deleted. A
 //! later repository scan clears the condition if the data is listed again.

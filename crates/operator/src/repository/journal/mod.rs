@@ -1,5 +1,6 @@
 //! The journal records the deletion policy and pin of each Snapshot object that was deleted while its data was retained,
-//! so that a SnapshotPolicy that later adopts the data cannot weaken them (`docs/design.md` 3.7).
+//! so that a SnapshotPolicy that later adopts the data cannot weaken them
+//! (`docs/design/retention.md#journal-of-retained-snapshots`).
 //!
 //! The deletion controller calls [`record`] before it removes a finalizer, and repository scans read a [`Journal`].
 //! Entries are stored in ConfigMaps. If a write failed (noted in the repository's Lease) or a ConfigMap named in the

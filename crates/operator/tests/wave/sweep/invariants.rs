@@ -264,7 +264,7 @@ impl Invariants {
         }
     }
 
-    /// Checks invariants 1 and 2 at Job creation.
+    /// Checks invariants 1 and 2 at Job creation (`docs/design.md#invariants`).
     fn check_member(&self, objects: &Objects, queue: &str, uid: &str) -> Result<(), String> {
         let found = of(objects, "snapshots").find(|(_, s)| s["metadata"]["uid"] == uid);
         let (_, snapshot) = found.ok_or("Snapshot not found")?;

@@ -49,7 +49,7 @@ impl Simulation {
         let runs = in_flight(&self.ledger, &self.reservations, namespace_name);
         let decision = decide(DIMENSIONS, &request, &[quota], &ledger_state, &runs);
         let Decision::Admit(_) = decision else { return };
-        // Invariant 9, checked against the simulation's own counts.
+        // Invariant 9, checked against the simulation's own counts (`docs/design.md#invariants`).
         let (size, count) = charged(&self.written, namespace_name);
         let in_progress = self.in_progress(namespace_name);
         assert!(

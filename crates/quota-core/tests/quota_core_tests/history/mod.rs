@@ -1,7 +1,7 @@
 //! Property tests of quota accounting over random event sequences, with operator crashes between any two
 //! writes.
 //!
-//! After each step they check invariants 7 to 9 of `docs/design.md` section 8: usage drops only with
+//! After each step they check invariants 7 to 9 of `docs/design.md#invariants`: usage drops only with
 //! evidence, equals a recount, and admission respects the limits. The simulation tracks the true state
 //! independently of the code under test.
 

@@ -163,7 +163,8 @@ impl Simulation {
         }
     }
 
-    /// Invariant 7: a write lowers usage only for data that is deleted, measured or written off.
+    /// Invariant 7 (`docs/design.md#invariants`): a write lowers usage only for data that is deleted,
+    /// measured or written off.
     pub fn assert_decrease_justified(&self, old: Option<&Record>, new: Option<&Record>) {
         let bytes = |record: Option<&Record>| {
             record

@@ -2,8 +2,8 @@
 //!
 //! A snapshot without an object is either adopted by the SnapshotPolicy that backs up the same source, or shown as a
 //! read-only Snapshot with origin `discovered`. An object whose snapshot is missing is marked Vanished
-//! (`docs/design.md` 3.7). A scan never deletes data, a failed scan changes no Snapshot, and the next scan completes
-//! whatever an interrupted one began.
+//! (`docs/design/retention.md#catalog`). A scan never deletes data, a failed scan changes no Snapshot, and the next
+//! scan completes whatever an interrupted one began.
 
 mod adopt;
 #[cfg(test)]
