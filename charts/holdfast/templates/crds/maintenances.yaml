@@ -763,6 +763,10 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              lastRecordedJobUid:
+                description: UID of the Job whose result was recorded last, so that none is counted twice.
+                nullable: true
+                type: string
               manualRun:
                 description: Last run requested with the `run-requested` annotation.
                 nullable: true
@@ -851,10 +855,6 @@ spec:
                     nullable: true
                     type: string
                 type: object
-              lastRecordedJobUid:
-                description: UID of the Job whose result was recorded last, so that none is counted twice.
-                nullable: true
-                type: string
               storedBytes:
                 description: Size of the repository after the last run, in bytes.
                 format: int64

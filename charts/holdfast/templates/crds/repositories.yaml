@@ -2256,11 +2256,11 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
-                  overLimitCount:
-                    description: Snapshots that have no object because of `spec.catalog.retain`.
-                    format: int64
+                  nextVerificationScanAt:
+                    description: Time of the next scan that verifies that deleted snapshots are still absent.
+                    format: date-time
                     nullable: true
-                    type: integer
+                    type: string
                   otherClusters:
                     description: >-
                       IDs of other clusters that have snapshots here, at most 16. Those snapshots are
@@ -2268,6 +2268,11 @@ spec:
                     items:
                       type: string
                     type: array
+                  overLimitCount:
+                    description: Snapshots that have no object because of `spec.catalog.retain`.
+                    format: int64
+                    nullable: true
+                    type: integer
                   progress:
                     description: Progress of the running scan.
                     nullable: true
@@ -2276,13 +2281,13 @@ spec:
                         description: Snapshot objects created, updated or deleted so far.
                         format: int64
                         type: integer
-                      of:
+                      total:
                         description: Total number of objects to process.
                         format: int64
                         type: integer
                     required:
                     - done
-                    - of
+                    - total
                     type: object
                   scanDue:
                     description: Scan scheduled to rediscover data whose Snapshot objects were removed.
@@ -2307,11 +2312,6 @@ spec:
                     type: string
                   scanRequestHonored:
                     description: Last handled value of the `catalog-scan-requested-at` annotation.
-                    nullable: true
-                    type: string
-                  nextVerificationScanAt:
-                    description: Time of the next scan that verifies that deleted snapshots are still absent.
-                    format: date-time
                     nullable: true
                     type: string
                   withoutNamespaceCount:
@@ -2379,13 +2379,13 @@ spec:
                     description: Consecutive failures.
                     minimum: 0.0
                     type: integer
-                  inputs:
-                    description: Hash of the engine, backend and Secret version last used to connect.
-                    nullable: true
-                    type: string
                   nextAttemptAt:
                     description: When the next attempt is due.
                     format: date-time
+                    nullable: true
+                    type: string
+                  settingsHash:
+                    description: Hash of the engine, backend and Secret version last used to connect.
                     nullable: true
                     type: string
                 type: object
@@ -2426,15 +2426,20 @@ spec:
                     description: Recent failures of delete Jobs.
                     nullable: true
                     properties:
-                      counted:
-                        description: UID of the last Job counted as failed.
-                        nullable: true
-                        type: string
                       failures:
                         default: 0
                         description: Consecutive failures.
                         minimum: 0.0
                         type: integer
+                      jobsWithoutResult:
+                        description: Consecutive Jobs at the current batch size that ended without a result.
+                        minimum: 0.0
+                        nullable: true
+                        type: integer
+                      lastCountedJobUid:
+                        description: UID of the last Job counted as failed.
+                        nullable: true
+                        type: string
                       maxBatchSize:
                         description: Reduced batch size, set after larger Jobs ended without a result.
                         minimum: 0.0
@@ -2445,41 +2450,6 @@ spec:
                         format: date-time
                         nullable: true
                         type: string
-                      unanswered:
-                        description: Consecutive Jobs at the current batch size that ended without a result.
-                        minimum: 0.0
-                        nullable: true
-                        type: integer
-                    type: object
-                  reappeared:
-                    description: Snapshots that reappeared after their deletion was confirmed.
-                    nullable: true
-                    properties:
-                      attempts:
-                        description: Consecutive failed attempts to delete them again.
-                        minimum: 0.0
-                        nullable: true
-                        type: integer
-                      count:
-                        description: Number of snapshots.
-                        minimum: 0.0
-                        type: integer
-                      foundAt:
-                        description: Time they were found.
-                        format: date-time
-                        type: string
-                      held:
-                        default: false
-                        description: Whether deleting them again requires acknowledgement.
-                        type: boolean
-                      nextAttemptAt:
-                        description: Earliest time of the next retry.
-                        format: date-time
-                        nullable: true
-                        type: string
-                    required:
-                    - count
-                    - foundAt
                     type: object
                 type: object
               health:

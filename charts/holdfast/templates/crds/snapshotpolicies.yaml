@@ -1378,15 +1378,14 @@ spec:
                 description: Status of adopting discovered snapshots.
                 nullable: true
                 properties:
-                  lastAdoptedAt:
-                    description: Time a snapshot was last adopted.
+                  inProgressSince:
+                    description: Start time of the adoption in progress. Pruning is paused while set.
                     format: date-time
                     nullable: true
                     type: string
-                  scanRequestedFor:
-                    description: >-
-                      Identity and repository for which the initial scan has been requested or was
-                      not needed.
+                  lastAdoptedAt:
+                    description: Time a snapshot was last adopted.
+                    format: date-time
                     nullable: true
                     type: string
                   partial:
@@ -1401,6 +1400,12 @@ spec:
                     items:
                       type: string
                     type: array
+                  scanRequestedFor:
+                    description: >-
+                      Identity and repository for which the initial scan has been requested or was
+                      not needed.
+                    nullable: true
+                    type: string
                   skippedByRetention:
                     description: >-
                       Snapshots not adopted because retention would immediately prune the object and
@@ -1408,54 +1413,7 @@ spec:
                     format: int64
                     nullable: true
                     type: integer
-                  inProgressSince:
-                    description: Start time of the adoption in progress. Pruning is paused while set.
-                    format: date-time
-                    nullable: true
-                    type: string
                 type: object
-              resolvedInOtherRepositories:
-                description: Snapshot identities in the other entries of `spec.repositories`.
-                items:
-                  description: Snapshot identity in effect for a policy.
-                  properties:
-                    allowedIdentityChange:
-                      description: Last consumed value of this policy's `allow-identity-change` annotation.
-                      nullable: true
-                      type: string
-                    allowedIdentityChangeOfRepository:
-                      description: Last consumed value of the repository's `allow-identity-change` annotation.
-                      nullable: true
-                      type: string
-                    identity:
-                      description: Username and hostname in effect.
-                      nullable: true
-                      properties:
-                        hostname:
-                          description: Hostname recorded with each snapshot.
-                          type: string
-                        username:
-                          description: Username recorded with each snapshot.
-                          type: string
-                      required:
-                      - hostname
-                      - username
-                      type: object
-                    otherSourcePaths:
-                      description: Paths of the other entries of `spec.sources`.
-                      items:
-                        type: string
-                      type: array
-                    sourcePath:
-                      description: Source path recorded with each snapshot.
-                      nullable: true
-                      type: string
-                    uniqueId:
-                      description: Unique ID of the repository that the identity applies to.
-                      nullable: true
-                      type: string
-                  type: object
-                type: array
               conditions:
                 description: >-
                   Latest observations of the object's state, including Ready, Reconciling and
@@ -1624,6 +1582,48 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              resolvedInOtherRepositories:
+                description: Snapshot identities in the other entries of `spec.repositories`.
+                items:
+                  description: Snapshot identity in effect for a policy.
+                  properties:
+                    allowedIdentityChange:
+                      description: Last consumed value of this policy's `allow-identity-change` annotation.
+                      nullable: true
+                      type: string
+                    allowedIdentityChangeOfRepository:
+                      description: Last consumed value of the repository's `allow-identity-change` annotation.
+                      nullable: true
+                      type: string
+                    identity:
+                      description: Username and hostname in effect.
+                      nullable: true
+                      properties:
+                        hostname:
+                          description: Hostname recorded with each snapshot.
+                          type: string
+                        username:
+                          description: Username recorded with each snapshot.
+                          type: string
+                      required:
+                      - hostname
+                      - username
+                      type: object
+                    otherSourcePaths:
+                      description: Paths of the other entries of `spec.sources`.
+                      items:
+                        type: string
+                      type: array
+                    sourcePath:
+                      description: Source path recorded with each snapshot.
+                      nullable: true
+                      type: string
+                    uniqueId:
+                      description: Unique ID of the repository that the identity applies to.
+                      nullable: true
+                      type: string
+                  type: object
+                type: array
               retention:
                 description: Status of retention.
                 nullable: true

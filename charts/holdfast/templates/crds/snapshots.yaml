@@ -499,12 +499,6 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
-                  ours:
-                    default: false
-                    description: >-
-                      Whether Holdfast set a pin. Clearing `spec.pin` never removes another client's
-                      pin.
-                    type: boolean
                   readAt:
                     description: Time the pin state was read from the repository.
                     format: date-time
@@ -517,6 +511,12 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
+                  setByOperator:
+                    default: false
+                    description: >-
+                      Whether Holdfast set a pin. Clearing `spec.pin` never removes another client's
+                      pin.
+                    type: boolean
                 type: object
               pinned:
                 description: >-
