@@ -1,7 +1,7 @@
 //! The RepositoryReplication resource, which copies a kopia repository to a second location on a schedule.
 
+use crate::backend::Backend;
 use crate::mover::MoverSpec;
-use crate::repository::Backend;
 use crate::shared::{RepositoryRef, UnsupportedValue};
 use crate::verification::VerificationSchedule;
 use jiff::Timestamp;

@@ -2,11 +2,12 @@
 //! controllers need. Omitting the large fields lets a small process cache 100,000 Snapshots.
 
 use super::keys::{self, ObjectKey, RepositoryKey};
+use holdfast_api::backend::Storage;
 use holdfast_api::mover::MoverDefaults;
 use holdfast_api::policy::SnapshotPolicySpec;
 use holdfast_api::repository::{
-    AllowedNamespaces, Backend, ClusterRepository, DeletionProtectionStatus, Engine, FilesystemBackend, Mode,
-    Repository, RepositorySpec, RepositoryStatus, S3Backend,
+    AllowedNamespaces, ClusterRepository, DeletionProtectionStatus, Engine, Mode, Repository, RepositorySpec,
+    RepositoryStatus,
 };
 use holdfast_api::schedule::ScheduleDeletion;
 use holdfast_api::shared::{CascadePolicy, DeletionPolicy, LocalRef, Origin, PolicyRef, RepositoryRef};
@@ -443,18 +444,10 @@ impl RepositoryView {
         self.key.namespace().unwrap_or(operator_namespace)
     }
 
-    /// The directory of a filesystem backend, and its volume.
+    /// The storage that `spec.backend` selects.
     #[must_use]
-    pub fn filesystem(&self) -> Option<&FilesystemBackend> {
-        let Backend { filesystem, .. } = &self.spec.backend;
-        filesystem.as_ref()
-    }
-
-    /// The PVC name of a filesystem backend.
-    #[must_use]
-    pub fn pvc_name(&self) -> Option<&str> {
-        let volume = &self.filesystem()?.volume;
-        volume.pvc.as_ref().map(|pvc| pvc.name.as_str())
+    pub fn storage(&self) -> Storage<'_> {
+        self.spec.backend.storage()
     }
 
     /// `spec.moverDefaults`, or its default.
@@ -463,19 +456,10 @@ impl RepositoryView {
         self.spec.mover_defaults.clone().unwrap_or_default()
     }
 
-    /// The name of the field that is set in `spec.backend`.
-    #[must_use]
-    pub fn backend_name(&self) -> &'static str {
-        match self.s3() {
-            Some(_) => "s3",
-            None => "filesystem",
-        }
-    }
-
     /// Whether `spec.mode` or `spec.backend.s3.pointInTime` forbids writes through this object.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        self.spec.mode == Mode::ReadOnly || self.s3().is_some_and(|s3| s3.point_in_time.is_some())
+        self.spec.mode == Mode::ReadOnly || self.storage().point_in_time().is_some()
     }
 
     /// Checks that Jobs may write through this object.
@@ -490,12 +474,6 @@ impl RepositoryView {
             ));
         }
         Ok(())
-    }
-
-    /// The bucket of an S3 backend.
-    #[must_use]
-    pub fn s3(&self) -> Option<&S3Backend> {
-        self.spec.backend.s3.as_ref()
     }
 
     /// One message for each policy option that the repository's engine does not support.

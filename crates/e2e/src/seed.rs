@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_api::repository::Engine;
 use holdfast_api::{Snapshot, names};
+use holdfast_protocol::backend::BackendAccess;
 use holdfast_protocol::outcome::TakenSnapshot;
 use holdfast_protocol::work::{BackupItem, EngineKind, MoverJobSpec, Operation, RepositoryAccess, Source};
 use holdfast_protocol::{REPOSITORY_DIR, SECRET_DIR, SOURCE_DIR, WORK_ANNOTATION, WORK_LIMIT, WORK_PATH};
@@ -215,8 +216,9 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
                 Some("Kopia") | None => EngineKind::Kopia,
                 Some(other) => anyhow::bail!("the repository has the engine {other}"),
             },
-            path: REPOSITORY_DIR.to_owned(),
-            bucket: None,
+            backend: BackendAccess::Filesystem {
+                path: REPOSITORY_DIR.to_owned(),
+            },
             password_key: key.clone(),
             unique_id: Some(unique_id.context("the repository is not connected")?),
             user: None,

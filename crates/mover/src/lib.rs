@@ -49,7 +49,7 @@ Exits with 0 if the Job needs no retry, and with 1 otherwise.
 Environment (defaults in parentheses):
   HOLDFAST_WORK_PATH                  Job spec (/etc/holdfast/work/work.json)
   HOLDFAST_SECRET_DIR                 Directory with the repository password (/etc/holdfast/secret)
-  HOLDFAST_BACKEND_DIR                Directory with the S3 credentials (/etc/holdfast/backend)
+  HOLDFAST_BACKEND_DIR                Directory with the backend's credentials (/etc/holdfast/backend)
   HOLDFAST_CACHE_DIR                  kopia cache, if the job spec configures one (/cache)
   HOLDFAST_TOKEN_PATH                 Token for posting to the operator (/var/run/secrets/holdfast/token)
   HOLDFAST_TERMINATION_PATH           Termination message (/dev/termination-log)

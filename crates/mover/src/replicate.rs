@@ -8,9 +8,10 @@ use crate::location;
 use crate::resolve::source_of;
 use crate::run::{Failed, failure, log};
 use holdfast_engine::kopia::{Connection, Replica};
-use holdfast_engine::{Listing, Location, Password, Repository, SnapshotInfo};
+use holdfast_engine::{Listing, Password, Repository, SnapshotInfo};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::replication::{DeleteExtra, Replicated, Replication, digest, snapshot_key};
+use holdfast_protocol::work::EngineKind;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -20,10 +21,7 @@ pub(crate) fn run(
     password: &Password,
 ) -> Result<OperationResult, Failed> {
     let mount = Path::new(&request.mount);
-    let at = match request.destination.bucket {
-        Some(_) => location::resolve(&request.destination, mount)?,
-        None => Location::Directory(location::directory(&request.destination, mount)),
-    };
+    let at = location::resolve(&request.destination, EngineKind::Kopia, mount, mount)?;
     let replica = Replica::open(source, &at, password)?;
     if request.must_exist && replica.existing.is_empty() {
         let message = format!("{at} has no repository. Check spec.destination, or unset spec.sync.mustExist");

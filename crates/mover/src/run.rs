@@ -130,7 +130,8 @@ fn try_perform(settings: &Settings, unique_id: &mut Option<String>) -> Result<Op
     }
     let password = read_password(&settings.secrets, &spec.repository.password_key)?;
     let engine = engine(&spec.repository, settings);
-    let at = location::resolve(&spec.repository, &settings.backend)?;
+    let (access, volume) = (&spec.repository, Path::new(holdfast_protocol::REPOSITORY_DIR));
+    let at = location::resolve(&access.backend, access.engine, volume, &settings.backend)?;
     log(&format!(
         "holdfast-mover {}: opening {at}",
         env!("CARGO_PKG_VERSION")
@@ -178,8 +179,7 @@ fn engine(repository: &RepositoryAccess, settings: &Settings) -> Box<dyn Engine>
                 blob_retention,
                 extend_locks_seconds: _,
             } = repository.kopia.clone().unwrap_or_default();
-            let point_in_time = repository.bucket.as_ref().and_then(|bucket| bucket.point_in_time);
-            Box::new(kopia.with_point_in_time(point_in_time).with_format(Format {
+            Box::new(kopia.with_format(Format {
                 encryption,
                 splitter,
                 hash,

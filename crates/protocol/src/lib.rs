@@ -8,6 +8,7 @@
 //! the Job (`docs/design/backups.md#mover-protocol`). It contains no secrets; credentials are mounted as
 //! files.
 
+pub mod backend;
 pub mod chunks;
 pub mod files;
 pub mod metadata;

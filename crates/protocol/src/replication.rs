@@ -1,12 +1,13 @@
 //! Input and result of the Job that copies a kopia repository to a second location.
 
-use crate::work::{RepositoryAccess, Source};
+use crate::backend::BackendAccess;
+use crate::work::Source;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 
-/// Mount path of the destination's volume, or of its S3 credentials and CA bundle.
+/// Mount path of the destination's volume, or of its credentials and CA bundle.
 pub const DESTINATION_DIR: &str = "/destination";
 
 /// Maximum size of [`DeleteExtra::deleted`], to fit [`crate::WORK_LIMIT`].
@@ -16,8 +17,8 @@ pub const DELETED_LIMIT: usize = 8_000;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Replication {
-    /// The destination. Only its path or bucket differs from the source.
-    pub destination: RepositoryAccess,
+    /// The storage of the copy, which has the same password as the source.
+    pub destination: BackendAccess,
     /// Directory with the destination's volume or credentials, normally [`DESTINATION_DIR`].
     pub mount: String,
     /// Number of blobs copied at the same time.

@@ -2,6 +2,7 @@
 //!
 //! Decoding rejects unknown versions, operations and fields. All paths are container paths.
 
+use crate::backend::BackendAccess;
 use crate::restore::{RestoreItem, SnapshotQuery};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -33,11 +34,8 @@ pub struct MoverJobSpec {
 pub struct RepositoryAccess {
     /// The repository format.
     pub engine: EngineKind,
-    /// Directory of the repository inside the container (below [`crate::REPOSITORY_DIR`]); empty with `bucket`.
-    pub path: String,
-    /// S3 settings; absent for a filesystem repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bucket: Option<BucketAccess>,
+    /// Where the repository is stored.
+    pub backend: BackendAccess,
     /// Key of the mounted Secret that holds the password.
     pub password_key: String,
     /// The unique id recorded when the repository was first connected. Absent only for a bootstrap that may
@@ -143,35 +141,6 @@ pub struct KopiaFormat {
     /// Also lock all existing data for a full period from now, spending at most this many seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extend_locks_seconds: Option<u32>,
-}
-
-/// An S3 bucket. The credentials are files in [`crate::BACKEND_DIR`], named after the Secret's keys.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct BucketAccess {
-    /// Bucket name.
-    pub name: String,
-    /// Object key prefix.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub prefix: String,
-    /// `host` or `host:port`; absent for AWS.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub endpoint: Option<String>,
-    /// Region.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub region: Option<String>,
-    /// Use plain HTTP.
-    #[serde(default)]
-    pub disable_tls: bool,
-    /// Do not check the server's certificate.
-    #[serde(default)]
-    pub insecure_skip_verify: bool,
-    /// Trust the CA bundle in [`crate::BACKEND_CA`].
-    #[serde(default)]
-    pub private_ca: bool,
-    /// Open the bucket read-only, as it was at this time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub point_in_time: Option<Timestamp>,
 }
 
 /// The supported backup engines.

@@ -7,9 +7,10 @@
 mod schema;
 
 use self::schema::SpecSchema;
+use crate::backend::{Backend, Storage};
 use crate::crd::{self, rules};
 use crate::mover::MoverDefaults;
-use crate::repository::{Backend, IdentityDefaults};
+use crate::repository::IdentityDefaults;
 use crate::shared::duration;
 use crate::{
     ClusterRepositorySpec, MaintenanceSpec, RepositoryReplicationSpec, RepositorySpec, RestoreSpec,
@@ -154,17 +155,10 @@ pub fn replication(spec: &RepositoryReplicationSpec, namespace: Option<&str>) ->
     violations.check_affinity("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
     violations.check_backend("spec.destination", &spec.destination);
     violations.check_namespace("spec.sourceRef", spec.source_ref.namespace.as_deref(), namespace);
-    if let Some(secret) = spec
-        .destination
-        .s3
-        .as_ref()
-        .and_then(|s3| s3.auth.secret_ref.as_ref())
-    {
-        violations.check_namespace(
-            "spec.destination.s3.auth.secretRef",
-            secret.namespace.as_deref(),
-            namespace,
-        );
+    let storage = spec.destination.storage();
+    if let Some(secret) = storage.secret() {
+        let path = format!("spec.destination.{}.auth.secretRef", storage.name());
+        violations.check_namespace(&path, secret.reference.namespace.as_deref(), namespace);
     }
     violations.0
 }
@@ -228,7 +222,7 @@ impl Violations {
     }
 
     fn check_backend(&mut self, path: &str, backend: &Backend) {
-        if let Some(filesystem) = &backend.filesystem
+        if let Storage::Filesystem(filesystem) = backend.storage()
             && (!filesystem.path.starts_with('/') || filesystem.path.split('/').any(|part| part == ".."))
         {
             self.add(format!(

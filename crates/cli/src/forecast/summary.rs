@@ -288,7 +288,7 @@ fn volume_warnings(before: &Cluster, target: &Target) -> Vec<String> {
         .iter()
         .filter(|view| view.key.namespace() == Some(namespace.as_str()))
         .filter_map(|view| {
-            let claim = view.pvc_name()?;
+            let claim = view.storage().pvc_name()?;
             Some(format!(
                 "The {} is stored on PVC {claim}, which would be deleted with the namespace. Check \
                  the PersistentVolume's reclaim policy, or all backups on it may be lost.",

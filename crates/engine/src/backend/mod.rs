@@ -1,137 +1,125 @@
-//! The location of a repository: a local directory or an S3 bucket. `Debug` and `Display` never print
-//! secrets.
+//! The storage of a repository. Only this module tells the backends apart: the engines distinguish just a local
+//! directory from remote storage. `Debug` and `Display` never print secrets.
 
 pub(crate) mod auth;
 pub(crate) mod lock;
-pub(crate) mod object_lock;
+mod object_lock;
+mod s3;
 
-use crate::Password;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
-use object_store::list::{PaginatedListOptions, PaginatedListStore};
-use object_store::{Certificate, ClientOptions, RetryConfig};
-use std::fmt;
+use crate::{EngineError, ErrorClass, Password};
+use holdfast_protocol::backend::BackendAccess;
+use jiff::Timestamp;
+use object_store::ObjectStore;
+pub use s3::{Bucket, S3Credentials};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fmt, fs, io};
 
-/// Where a repository is stored.
+type Error = Box<dyn std::error::Error>;
+
+/// Where a repository is stored, with the credentials for it.
 #[derive(Debug, Clone)]
 pub enum Location {
     /// A directory.
     Directory(PathBuf),
     /// A prefix in an S3 bucket.
-    Bucket(Bucket),
+    S3(Bucket),
 }
 
-/// Connection settings for an S3 bucket.
-#[derive(Debug, Clone)]
-pub struct Bucket {
-    /// Name of the bucket.
-    pub name: String,
-    /// Object key prefix, possibly empty. Kopia prepends it verbatim; Restic treats it as a directory.
-    pub prefix: String,
-    /// `host` or `host:port`; `None` for AWS.
-    pub endpoint: Option<String>,
-    /// `None` uses the server's default region.
-    pub region: Option<String>,
-    /// Use plain HTTP.
-    pub disable_tls: bool,
-    /// Do not check the server's certificate.
-    pub insecure_skip_verify: bool,
-    /// PEM CA bundle to trust instead of the system's.
-    pub ca_bundle: Option<String>,
-    /// Credentials for the bucket.
-    pub keys: S3Credentials,
+/// What the kopia CLI needs to reach a location.
+#[derive(Default)]
+pub(crate) struct KopiaStorage {
+    /// The storage type and its flags, for `repository connect`, `create` and `sync-to`. Never secret.
+    pub(crate) arguments: Vec<OsString>,
+    pub(crate) environment: Vec<(&'static str, String)>,
+    /// Environment variables whose values are redacted from kopia's output.
+    pub(crate) secrets: Vec<(&'static str, Password)>,
 }
 
-/// S3 credentials.
-#[derive(Debug, Clone)]
-pub struct S3Credentials {
-    /// `AWS_ACCESS_KEY_ID`.
-    pub id: String,
-    /// `AWS_SECRET_ACCESS_KEY`.
-    pub secret: Password,
-    /// `AWS_SESSION_TOKEN`.
-    pub session: Option<Password>,
-}
-
-/// Per request, long enough for a pack over a slow link.
-const TIMEOUT: Duration = Duration::from_secs(300);
-
-impl Bucket {
-    /// The region to sign requests for. Self-hosted servers accept any.
-    pub(crate) fn signing_region(&self) -> &str {
-        self.region.as_deref().unwrap_or("us-east-1")
+impl Location {
+    /// Combines a job spec's backend with the credentials and CA bundle in the directory `mount`.
+    ///
+    /// # Errors
+    /// [`ErrorClass::Unreachable`] if a required file is missing, or a file is empty or not UTF-8.
+    pub fn load(access: &BackendAccess, mount: &Path) -> Result<Self, EngineError> {
+        let files = |backend| MountedFiles { mount, backend };
+        Ok(match access {
+            BackendAccess::Filesystem { path } => Self::Directory(path.into()),
+            BackendAccess::S3(bucket) => Self::S3(Bucket::load(bucket, &files("s3"))?),
+        })
     }
 
-    pub(crate) fn url(&self) -> String {
-        let scheme = if self.disable_tls { "http" } else { "https" };
-        match &self.endpoint {
-            Some(endpoint) => format!("{scheme}://{endpoint}"),
-            None => format!("https://s3.{}.amazonaws.com", self.signing_region()),
+    /// The local directory; `None` for remote storage.
+    #[must_use]
+    pub fn directory(&self) -> Option<&Path> {
+        match self {
+            Self::Directory(path) => Some(path),
+            Self::S3(_) => None,
         }
     }
 
-    pub(crate) fn store(&self) -> Result<AmazonS3, String> {
-        let options = self.client_options()?;
-        let mut builder = AmazonS3Builder::new()
-            .with_bucket_name(&self.name)
-            .with_region(self.signing_region())
-            .with_endpoint(self.url())
-            .with_access_key_id(&self.keys.id)
-            .with_secret_access_key(self.keys.secret.expose())
-            .with_virtual_hosted_style_request(false)
-            .with_client_options(options)
-            .with_retry(RetryConfig {
-                max_retries: 5,
-                retry_timeout: Duration::from_secs(120),
-                ..RetryConfig::default()
-            });
-        if let Some(session) = &self.keys.session {
-            builder = builder.with_token(session.expose());
-        }
-        builder.build().map_err(|cause| cause.to_string())
-    }
-
-    /// The key of any object under the exact prefix, other than the prefix's own directory marker.
-    pub(crate) fn any_key(&self) -> Result<Option<String>, Box<dyn std::error::Error>> {
-        let (store, mut page_token) = (self.store()?, None);
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        loop {
-            let options = PaginatedListOptions {
-                page_token,
-                ..PaginatedListOptions::default()
-            };
-            let page = runtime.block_on(store.list_paginated(Some(&self.prefix), options))?;
-            let mut objects = page.result.objects.into_iter();
-            let found =
-                objects.find(|o| o.size > 0 || o.location.as_ref() != self.prefix.trim_end_matches('/'));
-            page_token = page.page_token;
-            if found.is_some() || page_token.is_none() {
-                return Ok(found.map(|object| object.location.to_string()));
-            }
+    /// The text that precedes the name of every remote object.
+    pub(crate) fn prefix(&self) -> &str {
+        match self {
+            Self::Directory(_) => "",
+            Self::S3(bucket) => &bucket.access.prefix,
         }
     }
 
-    pub(crate) fn client_options(&self) -> Result<ClientOptions, String> {
-        let options = ClientOptions::new()
-            .with_allow_http(self.disable_tls)
-            .with_allow_invalid_certificates(self.insecure_skip_verify)
-            .with_timeout(TIMEOUT)
-            .with_connect_timeout(Duration::from_secs(15));
-        let Some(pem) = &self.ca_bundle else {
-            return Ok(options);
-        };
-        let certificates = Certificate::from_pem_bundle(pem.as_bytes())
-            .map_err(|cause| format!("cannot parse the CA bundle: {cause}"))?;
-        if certificates.is_empty() {
-            return Err("the CA bundle contains no certificate".to_owned());
+    /// The past time at which the storage is opened, read-only.
+    pub(crate) fn point_in_time(&self) -> Option<Timestamp> {
+        match self {
+            Self::Directory(_) => None,
+            Self::S3(bucket) => bucket.access.point_in_time,
         }
-        Ok(certificates.into_iter().fold(
-            options.with_no_system_certificates(true),
-            ClientOptions::with_root_certificate,
-        ))
+    }
+
+    /// Writes the files that kopia's arguments refer to into the private directory `home`.
+    pub(crate) fn kopia_storage(&self, home: &Path) -> io::Result<KopiaStorage> {
+        match self {
+            Self::Directory(root) => Ok(KopiaStorage {
+                arguments: vec![
+                    "filesystem".into(),
+                    path_flag("--path=", root),
+                    // kopia's default modes exclude the group, which would lock out movers that run as other users.
+                    "--file-mode=0660".into(),
+                    "--dir-mode=0770".into(),
+                ],
+                ..KopiaStorage::default()
+            }),
+            Self::S3(bucket) => bucket.kopia_storage(home),
+        }
+    }
+
+    /// The client through which the Restic engine reaches remote storage. Sends no request.
+    pub(crate) fn object_store(&self) -> Result<Box<dyn ObjectStore>, Error> {
+        match self {
+            Self::Directory(_) => Err("a directory is not an object store".into()),
+            Self::S3(bucket) => Ok(Box::new(bucket.store()?)),
+        }
+    }
+
+    /// The name of any object in remote storage. `None` only if the location is known to be empty.
+    pub(crate) fn any_object(&self) -> Result<Option<String>, Error> {
+        match self {
+            Self::Directory(_) => Err("a directory is not an object store".into()),
+            Self::S3(bucket) => bucket.any_key(),
+        }
+    }
+
+    /// Locks the named objects until at least `until`. Never shortens a lock.
+    pub(crate) fn extend_locks(
+        &self,
+        names: &[String],
+        mode: &str,
+        until: Timestamp,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        match self {
+            Self::Directory(_) => Err("the backend has no object locks".into()),
+            Self::S3(bucket) => object_lock::extend(bucket, names, mode, until, timeout),
+        }
     }
 }
 
@@ -145,46 +133,101 @@ impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Directory(path) => path.display().fmt(f),
-            Self::Bucket(bucket) => bucket.fmt(f),
+            Self::S3(bucket) => bucket.fmt(f),
         }
     }
 }
 
-impl fmt::Display for Bucket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "s3 bucket {}", self.name)?;
-        if !self.prefix.is_empty() {
-            write!(f, ", prefix {}", self.prefix)?;
+/// Appends a path, which need not be UTF-8, to `flag`.
+pub(crate) fn path_flag(flag: &str, path: &Path) -> OsString {
+    OsString::from_iter([flag.as_ref(), path.as_os_str()])
+}
+
+/// The keys of a backend's Secret and its CA bundle, one file each.
+struct MountedFiles<'a> {
+    mount: &'a Path,
+    /// The field of `spec.backend`.
+    backend: &'static str,
+}
+
+impl MountedFiles<'_> {
+    fn required(&self, name: &str) -> Result<String, EngineError> {
+        self.optional(name)?
+            .ok_or_else(|| self.invalid(name, "the key is missing"))
+    }
+
+    /// Reads a file without trailing newlines; `None` if it does not exist.
+    fn optional(&self, name: &str) -> Result<Option<String>, EngineError> {
+        let bytes = match fs::read(self.mount.join(name)) {
+            Ok(bytes) => bytes,
+            Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(cause) => return Err(self.invalid(name, &cause.kind().to_string())),
+        };
+        let text = String::from_utf8(bytes).map_err(|_| self.invalid(name, "the value is not UTF-8"))?;
+        match text.trim_end_matches(['\n', '\r']) {
+            "" => Err(self.invalid(name, "the value is empty")),
+            value => Ok(Some(value.to_owned())),
         }
-        match &self.endpoint {
-            Some(endpoint) => write!(f, ", on {endpoint}"),
-            None => Ok(()),
-        }
+    }
+
+    fn invalid(&self, name: &str, why: &str) -> EngineError {
+        let (context, backend) = ("cannot load the backend's credentials or CA bundle", self.backend);
+        let advice = format!(
+            "Check the repository's spec.backend.{backend} and the Secret and ConfigMap it references"
+        );
+        EngineError::new(
+            ErrorClass::Unreachable,
+            context,
+            format!("{why} (`{name}`)"),
+            &advice,
+        )
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_protocol::BACKEND_CA;
 
     #[test]
-    fn credentials_are_never_printed() {
-        let bucket = Bucket {
-            name: "backups".to_owned(),
-            prefix: "a/".to_owned(),
-            endpoint: Some("s3.example.org".to_owned()),
-            region: None,
-            disable_tls: false,
-            insecure_skip_verify: false,
-            ca_bundle: None,
-            keys: S3Credentials {
-                id: "id".to_owned(),
-                secret: Password::new("hidden"),
-                session: Some(Password::new("hidden too")),
-            },
+    fn credentials_are_read_from_mounted_files_and_never_printed() {
+        let access = serde_json::json!({ "s3": {
+            "name": "backups", "prefix": "a/", "endpoint": "s3.example.org", "privateCa": true,
+        } });
+        let access = serde_json::from_value(access).expect("a backend");
+        let dir = tempfile::tempdir().expect("a directory");
+        let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).expect("written");
+        let load = || Location::load(&access, dir.path());
+        for (name, text) in [
+            ("AWS_ACCESS_KEY_ID", "id\n"),
+            ("AWS_SECRET_ACCESS_KEY", ""),
+            (BACKEND_CA, "PEM"),
+        ] {
+            let error = load().expect_err(name);
+            assert_eq!(error.class(), ErrorClass::Unreachable);
+            assert!(error.to_string().contains("spec.backend.s3"), "{error}");
+            write(name, text);
+        }
+        let message = load().expect_err("empty").to_string();
+        assert!(
+            message.contains("the value is empty (`AWS_SECRET_ACCESS_KEY`)"),
+            "{message}"
+        );
+        write("AWS_SECRET_ACCESS_KEY", "hidden\n");
+        let bucket = || match load().expect("a location") {
+            Location::S3(bucket) => bucket,
+            other => panic!("{other}"),
         };
-        let location = Location::Bucket(bucket);
-        assert!(!format!("{location:?}").contains("hidden"));
+        let Bucket { keys, ca_bundle, .. } = bucket();
+        assert_eq!((keys.id.as_str(), keys.secret.expose()), ("id", "hidden"));
+        assert_eq!(ca_bundle.as_deref(), Some("PEM"));
+        assert!(keys.session.is_none());
+        write("AWS_SESSION_TOKEN", "hidden too");
+        assert_eq!(bucket().keys.session.expect("a token").expose(), "hidden too");
+
+        let location = load().expect("a location");
+        let arguments = location.kopia_storage(dir.path()).expect("arguments").arguments;
+        assert!(!format!("{location:?} {arguments:?}").contains("hidden"));
         assert_eq!(
             location.to_string(),
             "s3 bucket backups, prefix a/, on s3.example.org"

@@ -2,7 +2,7 @@
 //!
 //! kopia extends locks only during full maintenance, which also deletes data and therefore cannot always run.
 
-use super::Bucket;
+use super::{Bucket, Error};
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
@@ -13,10 +13,8 @@ use std::time::Duration;
 const PARALLEL_REQUESTS: usize = 32;
 const RETRIES: u64 = 3;
 
-type Error = Box<dyn std::error::Error>;
-
 /// Locks the named objects under the bucket's prefix until at least `until`. Never shortens a lock.
-pub(crate) fn extend(
+pub(super) fn extend(
     bucket: &Bucket,
     names: &[String],
     mode: &str,
@@ -92,7 +90,10 @@ impl Client<'_> {
     }
 
     async fn send(&self, method: &str, name: &str, body: String) -> Result<String, Error> {
-        let path = percent_encode(&format!("{}/{}{name}", self.bucket.name, self.bucket.prefix));
+        let path = percent_encode(&format!(
+            "{}/{}{name}",
+            self.bucket.access.name, self.bucket.access.prefix
+        ));
         let checksum = (!body.is_empty()).then(|| base64(&Sha256::digest(&body)));
         let mut request = HttpRequest::new(body.into());
         *request.method_mut() = method.parse()?;

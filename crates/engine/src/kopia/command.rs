@@ -1,16 +1,16 @@
 //! Runs the kopia CLI as a child process with an isolated environment.
 //!
-//! - The password and S3 credentials are passed in the environment, never as arguments. kopia also writes the
-//!   S3 credentials to its config file, in a private temporary directory that is removed with the session.
+//! - The password and the backend's credentials are passed in the environment, never as arguments. kopia also writes the
+//!   credentials to its config file, in a private temporary directory that is removed with the session.
 //! - Only proxy, CA and path variables are inherited. Update checks, keyrings and notifications are off.
 //! - Captured stderr is bounded. The child is killed on timeout or drop, and with the container, where the
 //!   caller is PID 1.
 
 use super::progress;
-use crate::{Bucket, EngineError, ErrorClass, Location, Password};
+use crate::backend::{KopiaStorage, path_flag};
+use crate::{EngineError, ErrorClass, Location, Password};
 use std::env;
 use std::ffi::OsString;
-use std::fs;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -100,14 +100,9 @@ pub(super) struct Session {
     binary: PathBuf,
     home: TempDir,
     pub(super) cache: PathBuf,
-    /// Secret environment variables for the child.
-    secrets: Vec<(&'static str, Password)>,
+    /// Its secrets include the repository password.
+    pub(super) storage: KopiaStorage,
 }
-
-const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
-
-/// Name of the CA bundle in the session directory.
-const CA_BUNDLE: &str = "authorities.pem";
 
 /// Output of a finished command.
 #[derive(Debug)]
@@ -196,61 +191,24 @@ impl Session {
         };
         let home = tempfile::Builder::new().prefix("holdfast-kopia-").tempdir();
         let home = home.map_err(failed)?;
-        let mut secrets = vec![("KOPIA_PASSWORD", password.clone())];
-        if let Location::Bucket(bucket) = at {
-            secrets.push((KEY_ID, Password::new(bucket.keys.id.as_str())));
-            secrets.push(("AWS_SECRET_ACCESS_KEY", bucket.keys.secret.clone()));
-            if let Some(session) = &bucket.keys.session {
-                secrets.push(("AWS_SESSION_TOKEN", session.clone()));
-            }
-            if let Some(pem) = &bucket.ca_bundle {
-                fs::write(home.path().join(CA_BUNDLE), pem).map_err(failed)?;
-            }
-        }
+        let mut storage = at.kopia_storage(home.path()).map_err(failed)?;
+        storage.secrets.push(("KOPIA_PASSWORD", password.clone()));
         Ok(Self {
             binary,
             cache: cache.unwrap_or_else(|| home.path().join("cache")),
             home,
-            secrets,
+            storage,
         })
-    }
-
-    /// Arguments of `repository connect s3` and `create s3`, without credentials.
-    pub(super) fn bucket(&self, bucket: &Bucket) -> Vec<OsString> {
-        let mut arguments = vec![format!("--bucket={}", bucket.name).into()];
-        if !bucket.prefix.is_empty() {
-            arguments.push(format!("--prefix={}", bucket.prefix).into());
-        }
-        if let Some(endpoint) = &bucket.endpoint {
-            arguments.push(format!("--endpoint={endpoint}").into());
-        }
-        if let Some(region) = &bucket.region {
-            arguments.push(format!("--region={region}").into());
-        }
-        if bucket.disable_tls {
-            arguments.push("--disable-tls".into());
-        }
-        if bucket.insecure_skip_verify {
-            arguments.push("--disable-tls-verification".into());
-        }
-        if bucket.ca_bundle.is_some() {
-            let mut file = OsString::from("--root-ca-pem-path=");
-            file.push(self.home.path().join(CA_BUNDLE));
-            arguments.push(file);
-        }
-        arguments
     }
 
     /// The flag with which another session uses this session's connection.
     pub(super) fn config_flag(&self, access: Access) -> OsString {
-        let mut flag = OsString::from("--config-file=");
-        flag.push(self.home.path().join(access.config()));
-        flag
+        path_flag("--config-file=", &self.home.path().join(access.config()))
     }
 
     /// Passes another secret environment variable to every later command.
     pub(super) fn add_secret(&mut self, name: &'static str, value: Password) {
-        self.secrets.push((name, value));
+        self.storage.secrets.push((name, value));
     }
 
     pub(super) fn connected(&self, access: Access) -> bool {
@@ -272,7 +230,13 @@ impl Session {
         }
         command
             .env("HOME", home)
-            .envs(self.secrets.iter().map(|(name, value)| (name, value.expose())))
+            .envs(self.storage.environment.iter().cloned())
+            .envs(
+                self.storage
+                    .secrets
+                    .iter()
+                    .map(|(name, value)| (name, value.expose())),
+            )
             .env("KOPIA_CONFIG_PATH", home.join(call.access.config()))
             .env("KOPIA_LOG_DIR", home.join("logs"))
             .env("KOPIA_CHECK_FOR_UPDATES", "false")
@@ -368,9 +332,9 @@ impl Session {
 
     /// Skips very short secrets: replacing them would garble the error message.
     fn redact(&self, text: &str) -> String {
-        // The access key id is not secret and may be a common word.
-        let secrets = self.secrets.iter().filter(|(name, _)| *name != KEY_ID);
-        secrets
+        self.storage
+            .secrets
+            .iter()
             .map(|(_, value)| value.expose())
             .filter(|value| value.len() >= 4)
             .fold(text.to_owned(), |text, value| text.replace(value, "(secret)"))

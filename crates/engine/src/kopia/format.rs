@@ -3,8 +3,7 @@
 use super::Connection;
 use super::classify::Phase;
 use super::command::{Access, Call};
-use crate::backend::object_lock;
-use crate::{EngineError, ErrorClass, Location};
+use crate::{EngineError, ErrorClass};
 use jiff::Timestamp;
 use std::time::Duration;
 
@@ -144,7 +143,7 @@ impl Connection {
 
     pub(super) fn lock_blobs(&self, timeout: Duration) -> Result<Option<Timestamp>, EngineError> {
         const CONTEXT: &str = "cannot extend the object locks";
-        let (Location::Bucket(bucket), Some((mode, period))) = (&self.at, &self.format.blob_retention) else {
+        let Some((mode, period)) = &self.format.blob_retention else {
             return Ok(None);
         };
         let advice = "Check spec.backend.s3.region and the s3:PutObjectRetention permission";
@@ -156,7 +155,8 @@ impl Connection {
             .map_err(|cause| failed(cause.to_string()))?;
         let names = self.ids(CONTEXT, "blob")?.into_iter().map(|blob| blob.id);
         let names: Vec<String> = names.filter(|name| needs_lock(name)).collect();
-        object_lock::extend(bucket, &names, mode, until, timeout)
+        self.at
+            .extend_locks(&names, mode, until, timeout)
             .map_err(|cause| failed(cause.to_string()))?;
         Ok(Some(until))
     }

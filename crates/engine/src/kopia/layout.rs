@@ -104,11 +104,11 @@ pub(super) fn listings(at: &Location) -> Vec<Option<&'static str>> {
         "--prefix=s",
         "--prefix=x",
     ];
-    match at {
-        Location::Directory(root) if SYSTEM_DIRECTORIES.iter().any(|name| root.join(name).exists()) => {
+    match at.directory() {
+        Some(root) if SYSTEM_DIRECTORIES.iter().any(|name| root.join(name).exists()) => {
             KINDS.map(Some).into()
         }
-        Location::Directory(_) | Location::Bucket(_) => vec![None],
+        Some(_) | None => vec![None],
     }
 }
 

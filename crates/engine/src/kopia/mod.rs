@@ -69,7 +69,6 @@ pub struct Kopia {
     /// `None` uses kopia's default sizes.
     cache: Option<Cache>,
     format: Format,
-    point_in_time: Option<Timestamp>,
     throttle_flags: Vec<String>,
 }
 
@@ -88,15 +87,6 @@ impl Kopia {
     pub fn with_cache(self, cache: Cache) -> Self {
         Self {
             cache: Some(cache),
-            ..self
-        }
-    }
-
-    /// Opens versioned S3 buckets read-only, as they were at this time.
-    #[must_use]
-    pub fn with_point_in_time(self, point_in_time: Option<Timestamp>) -> Self {
-        Self {
-            point_in_time,
             ..self
         }
     }
@@ -124,7 +114,6 @@ pub struct Connection {
     session: Session,
     cache: Option<Cache>,
     format: Format,
-    point_in_time: Option<Timestamp>,
     throttle_flags: Vec<String>,
     at: Location,
     unique_id: String,
@@ -143,7 +132,7 @@ impl Engine for Kopia {
 
     fn open(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
         const CONTEXT: &str = "cannot open the repository";
-        if let Location::Directory(path) = at {
+        if let Some(path) = at.directory() {
             check_directory(CONTEXT, path)?;
         }
         let mut connection = Connection::new(self, at, password)?;
@@ -155,8 +144,8 @@ impl Engine for Kopia {
     fn initialize(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
         const CONTEXT: &str = "cannot create the repository";
         let mut connection = Connection::new(self, at, password)?;
-        let _lock = match at {
-            Location::Directory(path) => {
+        let _lock = match at.directory() {
+            Some(path) => {
                 // Checked before anything is written, and again under the lock.
                 layout::inspect(path)?;
                 let lock = crate::backend::lock::creation(CONTEXT, path)?;
@@ -164,20 +153,17 @@ impl Engine for Kopia {
                 Some(lock)
             }
             // kopia itself rejects a non-empty prefix.
-            Location::Bucket(_) => None,
+            None => None,
         };
         let mut storage = connection.storage("create", Access::ReadWrite);
         storage.extend(connection.format.flags());
         let call = Call::new(CONTEXT, Access::ReadWrite, storage);
         let result = connection.session.run(&call)?;
         if !result.success {
-            return Err(match at {
-                Location::Bucket(bucket) if result.stderr.contains(NOT_EMPTY) => {
-                    prefix_not_empty(CONTEXT, at, &bucket.prefix)
-                }
-                Location::Bucket(_) | Location::Directory(_) => {
-                    classify::failed(CONTEXT, Phase::Connecting, &result)
-                }
+            return Err(if at.directory().is_none() && result.stderr.contains(NOT_EMPTY) {
+                prefix_not_empty(CONTEXT, at)
+            } else {
+                classify::failed(CONTEXT, Phase::Connecting, &result)
             });
         }
         connection.open(CONTEXT, Access::ReadOnly, Phase::Connecting)?;
@@ -191,8 +177,8 @@ const NOT_EMPTY: &str = "found existing data in storage location";
 
 /// The prefix has objects but no repository. Only a user can tell an interrupted creation (kopia writes
 /// `kopia.blobcfg` first and `kopia.repository` last) from a repository that lost its format blob.
-fn prefix_not_empty(context: &str, at: &Location, prefix: &str) -> EngineError {
-    let why = format!("{at} already contains objects");
+fn prefix_not_empty(context: &str, at: &Location) -> EngineError {
+    let (why, prefix) = (format!("{at} already contains objects"), at.prefix());
     let advice = format!(
         "List the objects: if `{prefix}kopia.blobcfg` is the only one, an earlier creation was \
          interrupted and you can delete it. Otherwise delete nothing: restore \
@@ -237,12 +223,12 @@ impl Connection {
     }
 
     fn new(engine: &Kopia, at: &Location, password: &Password) -> Result<Self, EngineError> {
-        let at = match at {
-            Location::Directory(path) => Location::Directory(std::path::absolute(path).map_err(|cause| {
+        let at = match at.directory() {
+            Some(path) => Location::Directory(std::path::absolute(path).map_err(|cause| {
                 let context = "cannot open the repository";
                 EngineError::new(ErrorClass::Failed, context, cause, "Check the repository's path")
             })?),
-            Location::Bucket(bucket) => Location::Bucket(bucket.clone()),
+            None => at.clone(),
         };
         let binary = engine.binary.clone().map_or_else(command::find, Ok)?;
         let cache_dir = engine.cache.as_ref().and_then(|cache| cache.directory.clone());
@@ -250,7 +236,6 @@ impl Connection {
             session: Session::new(binary, password, &at, cache_dir)?,
             cache: engine.cache.clone(),
             format: engine.format.clone(),
-            point_in_time: engine.point_in_time,
             throttle_flags: engine.throttle_flags.clone(),
             at,
             unique_id: String::new(),
@@ -274,24 +259,7 @@ impl Connection {
 
     fn location_arguments(&self, verb: &str) -> Vec<OsString> {
         let mut arguments: Vec<OsString> = ["repository", verb].map(Into::into).into();
-        match &self.at {
-            Location::Directory(root) => {
-                let mut path = OsString::from("--path=");
-                path.push(root);
-                arguments.extend(["filesystem".into(), path]);
-                // kopia's default modes exclude the group, which would lock out movers that run as other
-                // users.
-                arguments.extend(["--file-mode=0660", "--dir-mode=0770"].map(Into::into));
-            }
-            Location::Bucket(bucket) => {
-                arguments.push("s3".into());
-                arguments.extend(self.session.bucket(bucket));
-                arguments.extend(
-                    self.point_in_time
-                        .map(|time| format!("--point-in-time={time}").into()),
-                );
-            }
-        }
+        arguments.extend_from_slice(&self.session.storage.arguments);
         arguments
     }
 
@@ -310,15 +278,12 @@ impl Connection {
 
     /// Fails fast on a missing directory, where kopia would retry for minutes.
     fn require_repository(&self) -> Result<(), EngineError> {
-        match &self.at {
-            Location::Directory(root) => layout::require_repository(root),
-            Location::Bucket(_) => Ok(()),
-        }
+        self.at.directory().map_or(Ok(()), layout::require_repository)
     }
 
     /// Connects for writing, once.
     fn writable(&self, context: &str) -> Result<(), EngineError> {
-        if self.point_in_time.is_some() {
+        if self.at.point_in_time().is_some() {
             return Err(EngineError::new(
                 ErrorClass::Failed,
                 context,
@@ -335,7 +300,7 @@ impl Connection {
     fn status(&self, context: &str, phase: Phase) -> Result<String, EngineError> {
         let id = self.full_status(context, phase)?.unique_id;
         // A past state gets its own id. Otherwise its listing would be applied to the live repository's Snapshots.
-        Ok(match self.point_in_time {
+        Ok(match self.at.point_in_time() {
             Some(time) => format!("{id}-{}", time.as_second()),
             None => id,
         })

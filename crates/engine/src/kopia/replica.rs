@@ -75,17 +75,17 @@ impl<'a> Replica<'a> {
         };
         replica.repository.unique_id.clone_from(&source.unique_id);
         let exists = replica.connect()?;
-        let foreign = match at {
-            Location::Directory(root) => {
+        let foreign = match at.directory() {
+            Some(root) => {
                 foreign_entry(root, exists).map_err(|cause| EngineError::unreadable(root, &cause))?
             }
-            Location::Bucket(_) if exists => None,
-            Location::Bucket(bucket) => bucket.any_key().map_err(|cause| {
+            None if exists => None,
+            None => at.any_object().map_err(|cause| {
                 EngineError::new(
                     ErrorClass::Unreachable,
                     CONTEXT,
                     cause,
-                    "Check spec.destination.s3, including the region",
+                    "Check spec.destination, including a bucket's region",
                 )
             })?,
         };
@@ -115,7 +115,7 @@ impl<'a> Replica<'a> {
     fn connect(&self) -> Result<bool, EngineError> {
         let copy = &self.repository;
         let connect = || {
-            if let Location::Directory(root) = &copy.at {
+            if let Some(root) = copy.at.directory() {
                 check_directory(CONTEXT, root)?;
             }
             copy.open(CONTEXT, Access::ReadOnly, Phase::Connecting)?;
@@ -146,11 +146,11 @@ impl<'a> Replica<'a> {
     /// Copies the blobs that the replica lacks. After an error, the next call continues where this one stopped.
     /// With `times`, blobs keep their modification times if the storage supports that.
     pub fn copy(&self, parallel: u32, times: bool) -> Result<(), EngineError> {
-        if let Location::Directory(root) = &self.copier.at {
+        if let Some(root) = self.copier.at.directory() {
             fs::create_dir_all(root).map_err(|cause| EngineError::unreadable(root, &cause))?;
         }
         let mut arguments = self.copier.location_arguments("sync-to");
-        // The config file has the source's S3 credentials, and the environment has the replica's.
+        // The config file has the source's credentials, and the environment has the replica's.
         arguments.push(self.source.session.config_flag(Access::ReadOnly));
         arguments.extend([
             "--no-update".into(),

@@ -1,6 +1,6 @@
 //! Converts between rustic's snapshot and error types and this crate's.
 
-use super::s3::class_of;
+use super::bucket::class_of;
 use crate::{
     BackupRequest, EngineError, ErrorClass, PIN, Sizes, SnapshotInfo, SourceIdentity, TAG_CLUSTER, TAG_PIN,
     TAG_SNAPSHOT, backend::auth, request,

@@ -3,6 +3,7 @@
 //! Nothing is cached on disk. The unique id is the id in the repository's config file. Concurrent pruning is
 //! safe only if it marks packs before deleting them (rustic without `instant_delete`).
 
+mod bucket;
 mod convert;
 mod files;
 mod layout;
@@ -12,7 +13,6 @@ mod maintenance;
 mod memory_limit;
 mod restore;
 mod root_dir;
-mod s3;
 mod source_errors;
 mod storage;
 mod tree;

@@ -1,8 +1,8 @@
-//! Dispatches the Restic engine's storage operations to a local directory or an S3 bucket.
+//! Dispatches the Restic engine's storage operations to a local directory or an object store.
 
+use super::bucket::{Client, StrictBucket};
 use super::layout::{self, Contents};
 use super::local::{self, StrictLocal};
-use super::s3::{Client, StrictBucket};
 use super::source_errors::SourceErrors;
 use crate::{EngineError, ErrorClass, Location};
 use rustic_core::{RusticResult, WriteBackend};
@@ -18,9 +18,9 @@ pub(super) enum Storage {
 
 impl Storage {
     pub(super) fn at(context: &str, location: &Location) -> Result<Self, EngineError> {
-        Ok(match location {
-            Location::Directory(path) => Self::Directory(path.clone()),
-            Location::Bucket(bucket) => Self::Bucket(Arc::new(Client::new(context, bucket)?)),
+        Ok(match location.directory() {
+            Some(path) => Self::Directory(path.to_owned()),
+            None => Self::Bucket(Arc::new(Client::new(context, location)?)),
         })
     }
 
@@ -53,7 +53,7 @@ impl Storage {
                 Ok(Some(lock))
             }
             Self::Bucket(client) => {
-                layout::require_empty(client.inspect(context)?, client.bucket())?;
+                layout::require_empty(client.inspect(context)?, &client.at)?;
                 client.remove_stale_keys(context)?;
                 Ok(None)
             }

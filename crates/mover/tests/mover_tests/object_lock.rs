@@ -7,9 +7,10 @@ use crate::restores::restore_item;
 use crate::support::{Fixture, Run};
 use client::{Client, SECRET};
 use holdfast_devcluster::seaweed::Seaweed;
+use holdfast_protocol::backend::{BackendAccess, BucketAccess};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::Existing;
-use holdfast_protocol::work::{BucketAccess, EngineKind, KopiaFormat, Operation};
+use holdfast_protocol::work::{EngineKind, KopiaFormat, Operation};
 use jiff::{SignedDuration, Timestamp};
 use std::fs;
 use std::thread::sleep;
@@ -42,7 +43,7 @@ impl LockedBucket {
     fn run(&self, operation: Operation, kopia: Option<KopiaFormat>) -> Run {
         let mut spec = self.fixture.spec(operation);
         spec.repository.kopia = kopia;
-        spec.repository.bucket = Some(BucketAccess {
+        spec.repository.backend = BackendAccess::S3(BucketAccess {
             name: "locked".to_owned(),
             prefix: "a/".to_owned(),
             endpoint: Some(self.server.address.to_string()),

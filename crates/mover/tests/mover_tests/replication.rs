@@ -24,12 +24,9 @@ fn run(fixture: &Fixture, delete_extra: Option<DeleteExtra>) -> Run {
 }
 
 fn run_with(fixture: &Fixture, change: impl FnOnce(&mut Replication)) -> Run {
-    let mut destination = fixture.spec(Operation::List {}).repository;
-    destination.path = fixture.path("copy").display().to_string();
-    let mount = destination.path.clone();
     let mut request = Replication {
-        destination,
-        mount,
+        destination: fixture.backend("copy"),
+        mount: fixture.path("copy").display().to_string(),
         parallel: 4,
         times: false,
         must_exist: false,
@@ -64,7 +61,7 @@ fn assert_copy_restores(fixture: &Fixture, taken: &TakenSnapshot) {
     let mut spec = fixture.spec(Operation::Restore {
         item: restore_item(fixture, taken, Existing::Reject),
     });
-    spec.repository.path = fixture.path("copy").display().to_string();
+    spec.repository.backend = fixture.backend("copy");
     let run = fixture.run_spec(&spec);
     assert_eq!(run.class(), None, "{}", run.message);
     assert_eq!(

@@ -1,5 +1,6 @@
 //! Runs the built mover as a Job would, with every mounted file in a temporary directory.
 
+use holdfast_protocol::backend::BackendAccess;
 use holdfast_protocol::outcome::{FailureClass, OperationResult, Outcome, TakenSnapshot};
 use holdfast_protocol::work::{
     BackupItem, BatchMember, EngineKind, MoverJobSpec, Operation, RepositoryAccess, ResultsEndpoint, Source,
@@ -98,6 +99,11 @@ impl Fixture {
         self.dir.path().join(name)
     }
 
+    pub fn backend(&self, directory: &str) -> BackendAccess {
+        let path = self.path(directory).display().to_string();
+        BackendAccess::Filesystem { path }
+    }
+
     pub fn spec(&self, operation: Operation) -> MoverJobSpec {
         MoverJobSpec {
             version: holdfast_protocol::VERSION,
@@ -105,8 +111,7 @@ impl Fixture {
             replaced_clusters: Vec::new(),
             repository: RepositoryAccess {
                 engine: self.engine,
-                path: self.path("repository").to_str().unwrap().to_owned(),
-                bucket: None,
+                backend: self.backend("repository"),
                 password_key: "KOPIA_PASSWORD".to_owned(),
                 unique_id: self.unique_id.clone(),
                 user: self.user,

@@ -1,89 +1,64 @@
-//! Maps a repository's storage backend (PVC, NFS or S3) to the connection parameters, volume, Secret keys and CA
-//! bundle that a Job needs. Credentials are mounted as files and never passed in environment variables.
+//! Maps a repository's storage to the connection parameters and the volume that a Job needs. Credentials are mounted
+//! as files and never passed in environment variables.
 
+use super::BuildError;
 use crate::cache::views::RepositoryView;
-use holdfast_api::repository::{Engine, NfsVolume, S3Backend};
-use holdfast_protocol::work::{BucketAccess, EngineKind, RepositoryAccess, Throttle};
+use holdfast_api::backend::{Location, S3Backend, Storage};
+use holdfast_api::repository::Engine;
+use holdfast_protocol::backend::{BackendAccess, BucketAccess};
+use holdfast_protocol::work::{EngineKind, RepositoryAccess, Throttle};
 use holdfast_protocol::{BACKEND_CA, BACKEND_DIR, REPOSITORY_DIR};
 use serde_json::{Value, json};
 
-/// The Kubernetes resources that give a pod access to a backend.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Backend {
-    /// A directory on the PVC with this name.
-    Pvc(String),
-    /// An NFS export. The `restricted` Pod Security level rejects this volume type.
-    Nfs(NfsVolume),
-    /// A network service.
-    Remote(Remote),
-}
-
-/// The files that authenticate a connection to a network service.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Remote {
-    pub secret: String,
-    pub required_keys: &'static [&'static str],
-    pub optional_keys: &'static [&'static str],
-    /// ConfigMap name and key.
-    pub ca_bundle: Option<(String, String)>,
-}
-
-impl Backend {
-    pub fn of(view: &RepositoryView) -> Self {
-        if let Some(s3) = view.s3() {
-            let ca = s3.tls.as_ref().and_then(|tls| tls.ca_bundle_ref.as_ref());
-            return Self::Remote(Remote {
-                secret: s3.auth.secret_name().to_owned(),
-                required_keys: &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
-                optional_keys: &["AWS_SESSION_TOKEN"],
-                ca_bundle: ca.map(|ca| (ca.config_map_name.clone(), ca.key.clone())),
-            });
+/// Returns the pod volume with the data or the credentials, and its mount. `secret` replaces the Secret's name.
+pub fn volume(storage: Storage<'_>, secret: Option<&str>) -> Result<(Value, Value), BuildError> {
+    let volume = match storage.location().ok_or(BuildError::InvalidBackend)? {
+        Location::Pvc(name) => {
+            json!({ "name": "repository", "persistentVolumeClaim": { "claimName": name } })
         }
-        match view.filesystem().and_then(|f| f.volume.nfs.as_ref()) {
-            Some(nfs) => Self::Nfs(nfs.clone()),
-            None => Self::Pvc(view.pvc_name().unwrap_or_default().to_owned()),
-        }
-    }
-
-    /// Returns the pod volume and its mount.
-    pub fn volume(&self) -> (Value, Value) {
-        let volume = match self {
-            Self::Pvc(name) => {
-                json!({ "name": "repository", "persistentVolumeClaim": { "claimName": name } })
-            }
-            Self::Nfs(nfs) => json!({ "name": "repository", "nfs": nfs }),
-            Self::Remote(remote) => return remote.volume(),
-        };
-        (
-            volume,
-            json!({ "name": "repository", "mountPath": REPOSITORY_DIR }),
-        )
-    }
+        Location::Nfs(nfs) => json!({ "name": "repository", "nfs": nfs }),
+        Location::Remote(_) => return Ok(credentials(storage, secret)),
+    };
+    Ok((
+        volume,
+        json!({ "name": "repository", "mountPath": REPOSITORY_DIR }),
+    ))
 }
 
-impl Remote {
-    fn volume(&self) -> (Value, Value) {
-        let items = |keys: &[&str]| Value::from_iter(keys.iter().map(|k| json!({ "key": k, "path": k })));
-        let name = &self.secret;
-        let mut sources = vec![json!({ "secret": { "name": name, "items": items(self.required_keys) } })];
-        for key in self.optional_keys {
+fn credentials(storage: Storage<'_>, name: Option<&str>) -> (Value, Value) {
+    let items = |keys: &[&str]| Value::from_iter(keys.iter().map(|k| json!({ "key": k, "path": k })));
+    let mut sources = Vec::new();
+    if let Some(secret) = storage.secret() {
+        let name = name.unwrap_or(&secret.reference.name);
+        sources.push(json!({ "secret": { "name": name, "items": items(secret.required_keys) } }));
+        for key in secret.optional_keys {
             sources.push(json!({ "secret": { "name": name, "items": items(&[key]), "optional": true } }));
         }
-        if let Some((name, key)) = &self.ca_bundle {
-            let items = json!([{ "key": key, "path": BACKEND_CA }]);
-            sources.push(json!({ "configMap": { "name": name, "items": items } }));
-        }
-        (
-            json!({ "name": "backend", "projected": { "defaultMode": 0o440, "sources": sources } }),
-            json!({ "name": "backend", "mountPath": BACKEND_DIR, "readOnly": true }),
-        )
     }
+    if let Some(ca) = storage.ca_bundle() {
+        let items = json!([{ "key": ca.key, "path": BACKEND_CA }]);
+        sources.push(json!({ "configMap": { "name": ca.config_map_name, "items": items } }));
+    }
+    (
+        json!({ "name": "backend", "projected": { "defaultMode": 0o440, "sources": sources } }),
+        json!({ "name": "backend", "mountPath": BACKEND_DIR, "readOnly": true }),
+    )
 }
 
-fn repository_path(path: &str) -> String {
-    match path.trim_matches('/') {
-        "" => REPOSITORY_DIR.to_owned(),
-        relative => format!("{REPOSITORY_DIR}/{relative}"),
+/// Describes the storage to a mover that has its volume, if any, mounted at `mount`.
+#[must_use]
+pub fn backend_access(storage: Storage<'_>, mount: &str) -> BackendAccess {
+    let directory = |path: &str| BackendAccess::Filesystem {
+        path: match path.trim_matches('/') {
+            "" => mount.to_owned(),
+            relative => format!("{mount}/{relative}"),
+        },
+    };
+    match storage {
+        Storage::Filesystem(filesystem) => directory(&filesystem.path),
+        Storage::S3(s3) => BackendAccess::S3(bucket(s3)),
+        // No mover reads this, because `volume` fails.
+        Storage::Invalid => directory(""),
     }
 }
 
@@ -96,11 +71,7 @@ pub fn access(view: &RepositoryView) -> RepositoryAccess {
             // Validation rejects unknown engines before a Job is created.
             Engine::Restic | Engine::Unknown => EngineKind::Restic,
         },
-        path: match view.s3() {
-            None => repository_path(view.filesystem().map_or("/", |f| f.path.as_str())),
-            Some(_) => String::new(),
-        },
-        bucket: view.s3().map(bucket),
+        backend: backend_access(view.storage(), REPOSITORY_DIR),
         password_key: view.spec.encryption.password_secret_ref.key.clone(),
         unique_id: view.unique_id().map(str::to_owned),
         user: None,

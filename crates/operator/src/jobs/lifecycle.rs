@@ -5,7 +5,7 @@
 use super::output::{self, Output};
 use super::projection::ProjectedSecret;
 use super::stuck;
-use super::{BlockReason, Blocked, Mover, StartError, blocked};
+use super::{BlockReason, Blocked, BuildError, Mover, StartError, blocked};
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::repository::lock;
@@ -112,7 +112,14 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
             .check_writable()
             .map_err(|message| blocked(BlockReason::JobRefused, message))?;
     }
-    let (mut job, key) = (mover.job()?, mover.key());
+    let key = mover.key();
+    let mut job = mover.job().map_err(|error| match error {
+        BuildError::InvalidBackend => blocked(
+            BlockReason::JobRefused,
+            format!("Cannot create Job {key}: {error}"),
+        ),
+        BuildError::TooLarge(_) | BuildError::Json(_) => error.into(),
+    })?;
     let hash = stuck::settings_hash(
         &ctx.settings.mover_image,
         &mover.repository,

@@ -4,7 +4,6 @@
 //! The copy is refreshed before each Job and garbage-collected with the ClusterRepository. Jobs in tenant namespaces
 //! never use it; see [`super::projection`].
 
-use super::backend::Backend;
 use super::prerequisites::Credentials;
 use super::{BlockReason, Mover, Owner, StartError, blocked, managed_metadata};
 use crate::cache::views::RepositoryView;
@@ -27,8 +26,9 @@ pub(super) fn secret_namespaces<'a>(
     let password = view.spec.encryption.password_secret_ref.namespace.as_deref();
     let password = password.filter(|n| !n.is_empty()).unwrap_or(namespace);
     let backend = view
-        .s3()
-        .and_then(|s3| s3.auth.secret_ref.as_ref()?.namespace.as_deref());
+        .storage()
+        .secret()
+        .and_then(|secret| secret.reference.namespace.as_deref());
     [password, backend.filter(|n| !n.is_empty()).unwrap_or(password)]
 }
 
@@ -55,9 +55,9 @@ pub(super) async fn apply(ctx: &Context, mover: &Mover) -> Result<(), StartError
     let mut written = ctx.writer.create(&api, &secret).await.map(drop);
     if matches!(written, Err(WriteError::Conflict)) {
         let mut data = json!(secret.data);
-        if let Backend::Remote(remote) = Backend::of(&mover.repository) {
+        if let Some(original) = mover.repository.storage().secret() {
             // A null removes an optional key that the original no longer has.
-            for key in remote.optional_keys {
+            for key in original.optional_keys {
                 data[*key] = data[*key].take();
             }
         }

@@ -1,8 +1,7 @@
 //! Builds the Kubernetes Job that runs a mover, the short-lived container that accesses a backup repository.
 
-use super::backend::{self, Backend};
 use super::projection::ProjectedSecret;
-use super::{Owner, cache_volume, privileged};
+use super::{Owner, backend, cache_volume, privileged};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
@@ -93,6 +92,9 @@ pub enum BuildError {
     /// The mover's input exceeds the size limit of its pod annotation. Holds the size in bytes.
     #[error("the Job's input is {0} bytes, but the limit is {WORK_LIMIT}; reduce the batch size")]
     TooLarge(usize),
+    /// The repository's spec is invalid.
+    #[error("spec.backend must set exactly one supported backend. Check the repository's conditions.")]
+    InvalidBackend,
     /// Serialization failed.
     #[error("cannot serialize the Job: {0}")]
     Json(#[from] serde_json::Error),
@@ -257,7 +259,7 @@ impl Mover {
                 ]},
                 "template": {
                     "metadata": { "labels": pod_labels, "annotations": pod_annotations },
-                    "spec": self.pod(),
+                    "spec": self.pod()?,
                 },
             },
         }))?)
@@ -299,10 +301,10 @@ impl Mover {
         }
     }
 
-    fn pod(&self) -> Value {
+    fn pod(&self) -> Result<Value, BuildError> {
         let all = [
             self.runtime_volumes(),
-            self.data_volumes(),
+            self.data_volumes()?,
             self.extra_volumes.clone(),
         ]
         .concat();
@@ -340,7 +342,7 @@ impl Mover {
         if self.target.is_some() {
             super::restore_user::limit_fs_group(self, &mut pod);
         }
-        pod
+        Ok(pod)
     }
 
     /// The input, password, token, temporary directory and cache, each with its mount.
@@ -371,12 +373,8 @@ impl Mover {
     }
 
     /// The backend, backup sources and restore target, each with its mount.
-    fn data_volumes(&self) -> Vec<(Value, Value)> {
-        let mut backend = Backend::of(&self.repository);
-        if let (Backend::Remote(remote), Some(name)) = (&mut backend, self.projected_secret()) {
-            remote.secret = name;
-        }
-        let mut repository = backend.volume();
+    fn data_volumes(&self) -> Result<Vec<(Value, Value)>, BuildError> {
+        let mut repository = backend::volume(self.repository.storage(), self.projected_secret().as_deref())?;
         let only_reads = matches!(
             self.document.operation,
             Operation::Replicate(_) | Operation::Serve { read_only: true, .. }
@@ -402,7 +400,7 @@ impl Mover {
             volume["name"] = json!("target");
             volumes.push(mount(volume, RESTORE_DIR));
         }
-        volumes
+        Ok(volumes)
     }
 }
 
@@ -476,8 +474,8 @@ pub(super) mod tests {
         mover
     }
 
-    fn storage(backend: Value) -> Backend {
-        Backend::of(&mover(backend, json!({})).repository)
+    fn storage(backend: Value) -> (Value, Value) {
+        backend::volume(mover(backend, json!({})).repository.storage(), None).unwrap()
     }
 
     #[test]
@@ -517,21 +515,19 @@ pub(super) mod tests {
 
     #[test]
     fn backend_volume_exposes_only_the_required_keys() {
-        let (volume, mount) =
-            storage(json!({ "filesystem": { "volume": { "pvc": { "name": "nas" } } } })).volume();
+        let (volume, mount) = storage(json!({ "filesystem": { "volume": { "pvc": { "name": "nas" } } } }));
         assert_eq!(volume["persistentVolumeClaim"]["claimName"], "nas");
         assert_eq!(mount["mountPath"], REPOSITORY_DIR);
 
         let export = json!({ "server": "nas.example.internal", "path": "/tank/backups" });
-        let (volume, mount) = storage(json!({ "filesystem": { "volume": { "nfs": export } } })).volume();
+        let (volume, mount) = storage(json!({ "filesystem": { "volume": { "nfs": export } } }));
         assert_eq!(volume, json!({ "name": "repository", "nfs": export }));
         assert_eq!(mount["mountPath"], REPOSITORY_DIR);
 
         let (volume, mount) = storage(json!({ "s3": {
             "bucket": "b", "auth": { "secretRef": { "name": "keys" } },
             "tls": { "caBundleRef": { "configMapName": "internal", "key": "root.pem" } },
-        } }))
-        .volume();
+        } }));
         assert_eq!(
             mount,
             json!({ "name": "backend", "mountPath": BACKEND_DIR, "readOnly": true })
@@ -545,6 +541,20 @@ pub(super) mod tests {
             sources[2],
             json!({ "configMap": { "name": "internal", "items": [{ "key": "root.pem", "path": BACKEND_CA }] } })
         );
+    }
+
+    #[test]
+    fn invalid_backend_gets_no_job() {
+        let mut both = pvc_backend();
+        both["s3"] = json!({ "bucket": "b", "auth": { "secretRef": { "name": "keys" } } });
+        for backend in [
+            json!({ "azure": {} }),
+            json!({ "filesystem": { "volume": {} } }),
+            both,
+        ] {
+            let built = mover(backend.clone(), json!({})).job();
+            assert!(matches!(built, Err(BuildError::InvalidBackend)), "{backend}");
+        }
     }
 
     /// kopia removes a placeholder next to the restored directory, which fails on a read-only filesystem.

@@ -1,9 +1,9 @@
 //! Checks that the Secrets, PVC and CA bundle that a Job needs to reach its repository exist.
 
-use super::backend::{Backend, Remote};
 use super::{BlockReason, Blocked, StartError, blocked, projection};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
+use holdfast_api::backend::{ConfigMapKeyRef, Storage};
 use holdfast_api::conditions::{SECRET_KEY_PHRASE, SECRET_MISSING_PHRASE, secret_forbidden};
 use holdfast_api::names;
 use holdfast_runtime::read::find;
@@ -39,7 +39,7 @@ async fn check(
     let version = Credentials::read(ctx, repository, secret_namespace)
         .await?
         .version;
-    check_volume(ctx, Backend::of(repository), namespace, version).await
+    check_volume(ctx, repository.storage(), namespace, version).await
 }
 
 /// Checks that a Secret has a value for each key, and returns its resourceVersion.
@@ -57,33 +57,30 @@ pub(super) async fn require_secret(
 /// Checks a backend's PVC or CA bundle, and appends the bundle's resourceVersion to `version`.
 pub(super) async fn check_volume(
     ctx: &Context,
-    backend: Backend,
+    storage: Storage<'_>,
     namespace: &str,
     version: String,
 ) -> Result<String, StartError> {
-    match backend {
-        // The name is empty if the spec is invalid, which validation reports.
-        Backend::Pvc(name) if !name.is_empty() => {
-            require_pvc(ctx, namespace, &name, BlockReason::MissingRepositoryClaim).await?;
-        }
-        Backend::Remote(Remote {
-            ca_bundle: Some((name, key)),
-            ..
-        }) => {
-            let map = find(&ctx.api::<ConfigMap>(namespace), &name).await?;
-            let Some(map) = map.filter(|map| map.data.iter().any(|data| data.contains_key(&key))) else {
-                let message = format!(
-                    "ConfigMap {namespace}/{name} does not exist or has no key {key}. Create it, \
-                     or correct the repository's tls.caBundleRef."
-                );
-                return Err(blocked(BlockReason::MissingCaBundle, message));
-            };
-            let ca_version = map.metadata.resource_version.unwrap_or_default();
-            return Ok(format!("{version}|{ca_version}"));
-        }
-        Backend::Pvc(_) | Backend::Nfs(_) | Backend::Remote(_) => {}
+    if let Some(name) = storage.pvc_name() {
+        require_pvc(ctx, namespace, name, BlockReason::MissingRepositoryClaim).await?;
     }
-    Ok(version)
+    let Some(ConfigMapKeyRef {
+        config_map_name: name,
+        key,
+    }) = storage.ca_bundle()
+    else {
+        return Ok(version);
+    };
+    let map = find(&ctx.api::<ConfigMap>(namespace), name).await?;
+    let Some(map) = map.filter(|map| map.data.iter().any(|data| data.contains_key(key))) else {
+        let message = format!(
+            "ConfigMap {namespace}/{name} does not exist or has no key {key}. Create it, or correct the \
+             repository's tls.caBundleRef."
+        );
+        return Err(blocked(BlockReason::MissingCaBundle, message));
+    };
+    let ca_version = map.metadata.resource_version.unwrap_or_default();
+    Ok(format!("{version}|{ca_version}"))
 }
 
 /// Blocks with `reason` if the PVC is missing or terminating.
@@ -126,11 +123,11 @@ impl Credentials {
         let mut data = all.load(&api, &password.name, &[&password.key]).await?;
         let value = data.remove(&password.key).unwrap_or_default();
         all.data.insert(names::PASSWORD_KEY.to_owned(), value);
-        if let Backend::Remote(remote) = Backend::of(repository) {
+        if let Some(secret) = repository.storage().secret() {
             let mut data = all
-                .load(&backend_api, &remote.secret, remote.required_keys)
+                .load(&backend_api, &secret.reference.name, secret.required_keys)
                 .await?;
-            for key in [remote.required_keys, remote.optional_keys].concat() {
+            for key in [secret.required_keys, secret.optional_keys].concat() {
                 all.data.extend(data.remove_entry(key));
             }
         }

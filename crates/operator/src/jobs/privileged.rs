@@ -5,11 +5,11 @@
 //! nor the operator can grant it. Repository files keep their
 //! usual owner.
 
-use super::backend::Backend;
 use super::mover::MOVER_UID;
 use super::{Mover, StartError, blocked};
 use crate::cache::keys::ObjectKey;
 use crate::context::Context;
+use holdfast_api::backend::Location;
 use holdfast_api::{conditions, names};
 use holdfast_runtime::condition_set::ConditionSet;
 use holdfast_runtime::read::find;
@@ -53,10 +53,10 @@ fn configured_user(mover: &Mover) -> i64 {
 /// The UID that a privileged mover switches to before it opens the repository. Other movers could not delete files
 /// written by root, and NFS servers squash root.
 pub(super) fn repository_user(mover: &Mover) -> Option<i64> {
-    let switches = match Backend::of(&mover.repository) {
-        Backend::Pvc(_) => mover.target.is_none(),
-        Backend::Nfs(_) => true,
-        Backend::Remote(_) => false,
+    let switches = match mover.repository.storage().location()? {
+        Location::Pvc(_) => mover.target.is_none(),
+        Location::Nfs(_) => true,
+        Location::Remote(_) => false,
     };
     (mover.privileged && switches).then(|| configured_user(mover))
 }

@@ -1,12 +1,11 @@
 //! Describes the Job that copies a repository to the destination of a RepositoryReplication.
 
-use super::backend::{self, Backend};
+use super::backend;
 use super::prerequisites::{check_volume, require_secret};
 use super::{Mover, Owner, StartError, check_prerequisites, job_name, short_hash};
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use holdfast_api::{RepositoryReplication, names};
-use holdfast_protocol::REPOSITORY_DIR;
 use holdfast_protocol::replication::{DESTINATION_DIR, DeleteExtra, Replication};
 use holdfast_protocol::work::Operation;
 use serde_json::json;
@@ -22,20 +21,16 @@ pub async fn mover(
     delete_extra: Option<DeleteExtra>,
 ) -> Result<Mover, StartError> {
     let (owner, spec) = (Owner::of(replication), &replication.spec);
-    let mut copy = Box::new(source.clone());
-    copy.spec.backend = spec.destination.clone();
-    let (storage, namespace) = (Backend::of(&copy), &owner.key.namespace);
-    let (mut volume, mut mount) = storage.volume();
+    let (storage, namespace) = (spec.destination.storage(), &owner.key.namespace);
+    let (mut volume, mut mount) = backend::volume(storage, None)?;
     check_prerequisites(ctx, source, namespace, false).await??;
-    if let Backend::Remote(remote) = &storage {
-        require_secret(ctx, namespace, &remote.secret, remote.required_keys).await?;
+    if let Some(secret) = storage.secret() {
+        require_secret(ctx, namespace, &secret.reference.name, secret.required_keys).await?;
     }
     check_volume(ctx, storage, namespace, String::new()).await?;
 
-    let mut destination = backend::access(&copy);
-    destination.path = destination.path.replacen(REPOSITORY_DIR, DESTINATION_DIR, 1);
     let operation = Operation::Replicate(Box::new(Replication {
-        destination,
+        destination: backend::backend_access(storage, DESTINATION_DIR),
         mount: DESTINATION_DIR.to_owned(),
         parallel: spec.sync.as_ref().and_then(|sync| sync.parallel).unwrap_or(1),
         times: spec.sync.iter().any(|sync| sync.times == Some(true)),

@@ -91,17 +91,11 @@ pub fn exceeded_message(view: &SnapshotView) -> Option<&str> {
 
 /// Tells a repository from its replicas, which have the same unique ID.
 fn storage(repository: &RepositoryView) -> Option<String> {
-    if let Some(s3) = repository.s3() {
-        return Some(format!("s3://{}/{}", s3.bucket, s3.prefix));
-    }
-    Some(match &repository.filesystem()?.volume.nfs {
-        Some(nfs) => format!("nfs://{}{}", nfs.server, nfs.path),
-        None => format!("pvc://{}", repository.pvc_name()?),
-    })
+    Some(repository.storage().location()?.to_string())
 }
 
 fn shows_the_past(repository: &RepositoryView) -> bool {
-    repository.s3().is_some_and(|s3| s3.point_in_time.is_some())
+    repository.storage().point_in_time().is_some()
 }
 
 /// Reports that a delete Job confirmed the deletion of a Snapshot's data from the repository `unique_id`.

@@ -390,7 +390,7 @@ async fn point_in_time_is_passed_to_mover_and_disables_maintenance() {
     });
     fixture.reconcile_repository().await;
     let spec = crate::pod_fields::work(&fixture.connecting().expect("a bootstrap Job"));
-    assert_eq!(spec["repository"]["bucket"]["pointInTime"], LONG_AGO);
+    assert_eq!(spec["repository"]["backend"]["s3"]["pointInTime"], LONG_AGO);
     assert_eq!(
         fixture.condition(&fixture.nas(), "MaintenanceConfigured").1,
         "MaintenanceDisabled"

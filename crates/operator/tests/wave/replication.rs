@@ -160,7 +160,10 @@ async fn volume_destination_is_mounted() {
         reconcile(&fixture).await;
         expected["name"] = json!("destination");
         assert_eq!(destination_volume(&fixture), expected);
-        assert_eq!(input(&fixture)["destination"]["path"], "/destination/a");
+        assert_eq!(
+            input(&fixture)["destination"]["filesystem"]["path"],
+            "/destination/a"
+        );
         assert!(input(&fixture)["deleteExtra"].is_null());
     }
 }
@@ -189,7 +192,7 @@ async fn bucket_destination_has_its_own_credentials() {
             );
         }
         assert_eq!(reconcile(&fixture).await, "Replicating");
-        let bucket = input(&fixture)["destination"]["bucket"].take();
+        let bucket = input(&fixture)["destination"]["s3"].take();
         assert_eq!(
             json!(["name", "prefix", "endpoint", "region", flag].map(|key| &bucket[key])),
             json!(["b", "p", "e", "r", true])

@@ -45,7 +45,7 @@ async fn filesystem_backend_is_mounted() {
         |volume: Value| json!({ "backend": { "filesystem": { "path": "/deep/down", "volume": volume } } });
     let job = backup(filesystem(json!({ "pvc": { "name": "shelf" } }))).await;
     assert!(volumes(&job).contains(r#""claimName":"shelf""#), "{job}");
-    let path = work(&job)["repository"]["path"].to_string();
+    let path = work(&job)["repository"]["backend"]["filesystem"]["path"].to_string();
     assert!(path.contains("/deep/down"), "{path}");
     let job = backup(filesystem(
         json!({ "nfs": { "server": "nas.example.internal", "path": "/tank" } }),
@@ -69,7 +69,7 @@ async fn s3_backend_is_passed_to_mover() {
         json!({ "caBundleRef": { "configMapName": "ca", "key": "root.pem" } }),
     ))
     .await;
-    let bucket = &work(&job)["repository"]["bucket"];
+    let bucket = &work(&job)["repository"]["backend"]["s3"];
     assert_eq!(bucket["name"], "b");
     assert_eq!(bucket["prefix"], "cluster-a/");
     assert_eq!(bucket["endpoint"], "s3.example.internal:9001");
@@ -89,7 +89,7 @@ async fn s3_backend_is_passed_to_mover() {
         ("disableTls", "insecureSkipVerify"),
         ("insecureSkipVerify", "disableTls"),
     ] {
-        let bucket = &work(&backup(s3(json!({ field: true }))).await)["repository"]["bucket"];
+        let bucket = &work(&backup(s3(json!({ field: true }))).await)["repository"]["backend"]["s3"];
         assert_eq!(bucket[field], true);
         assert_eq!(
             (&bucket[other], &bucket["privateCa"]),

@@ -123,14 +123,17 @@ impl<'a> Repository<'a> {
     }
 
     fn run_mover(&mut self, home: &Path, operation: Value) -> Result<Usage> {
-        let bucket = self.setup.s3.as_ref().map(|server| {
-            json!({ "name": BUCKET, "prefix": self.prefix(), "endpoint": server.address, "disableTls": true })
-        });
+        let backend = match &self.setup.s3 {
+            Some(server) => json!({ "s3": {
+                "name": BUCKET, "prefix": self.prefix(), "endpoint": server.address, "disableTls": true,
+            } }),
+            None => json!({ "filesystem": { "path": self.directory.path() } }),
+        };
         let spec = json!({
             "version": holdfast_protocol::VERSION,
             "cluster": "benchmark",
             "repository": {
-                "engine": self.setup.engine, "path": self.directory.path(), "bucket": bucket,
+                "engine": self.setup.engine, "backend": backend,
                 "passwordKey": "KOPIA_PASSWORD", "uniqueId": self.unique_id,
             },
             "operation": operation,

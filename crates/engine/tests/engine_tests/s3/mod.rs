@@ -10,6 +10,7 @@ use holdfast_engine::restic::Restic;
 use holdfast_engine::{
     Bucket, Engine, EngineError, ErrorClass, Location, Password, Repository, S3Credentials,
 };
+use holdfast_protocol::backend::BucketAccess;
 use holdfast_testkit::s3::{self, ErrorInjector};
 use holdfast_testkit::tls;
 use std::collections::BTreeMap;
@@ -74,12 +75,16 @@ fn with_tls(inner: SocketAddr) -> (SocketAddr, String) {
 
 fn bucket(server: SocketAddr, name: &str, prefix: &str) -> Bucket {
     Bucket {
-        name: name.to_owned(),
-        prefix: prefix.to_owned(),
-        endpoint: Some(server.to_string()),
-        region: None,
-        disable_tls: true,
-        insecure_skip_verify: false,
+        access: BucketAccess {
+            name: name.to_owned(),
+            prefix: prefix.to_owned(),
+            endpoint: Some(server.to_string()),
+            region: None,
+            disable_tls: true,
+            insecure_skip_verify: false,
+            private_ca: false,
+            point_in_time: None,
+        },
         ca_bundle: None,
         keys: S3Credentials {
             id: "key-id".to_owned(),
@@ -110,7 +115,7 @@ impl<'a> InBuckets<'a> {
     }
 
     fn bucket(&self, directory: &Path) -> Location {
-        Location::Bucket((self.location)(directory))
+        Location::S3((self.location)(directory))
     }
 }
 
@@ -126,7 +131,7 @@ impl Engine for InBuckets<'_> {
     fn open(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
         match at {
             Location::Directory(directory) => self.engine.open(&self.bucket(directory), password),
-            Location::Bucket(_) => self.engine.open(at, password),
+            Location::S3(_) => self.engine.open(at, password),
         }
     }
 
@@ -137,7 +142,7 @@ impl Engine for InBuckets<'_> {
                 fs::create_dir_all(directory).unwrap();
                 self.engine.initialize(&self.bucket(directory), password)
             }
-            Location::Bucket(_) => self.engine.initialize(at, password),
+            Location::S3(_) => self.engine.initialize(at, password),
         }
     }
 }
@@ -209,7 +214,7 @@ fn class<T>(result: Result<T, EngineError>) -> (ErrorClass, String) {
 #[test]
 fn two_prefixes_of_one_bucket_are_two_repositories() {
     for_each_engine(|engine, fixture, server| {
-        let at = |prefix| Location::Bucket(bucket(server, "repository", prefix));
+        let at = |prefix| Location::S3(bucket(server, "repository", prefix));
         let mut first = engine.initialize(&at("cluster-a/"), &password()).unwrap();
         let second = engine.initialize(&at("cluster-b/nested/"), &password()).unwrap();
         assert_ne!(first.unique_id(), second.unique_id());
@@ -235,7 +240,7 @@ fn two_prefixes_of_one_bucket_are_two_repositories() {
 #[test]
 fn unreadable_bucket_is_not_empty() {
     for_each_engine(|engine, fixture, server| {
-        let at = Location::Bucket(bucket(server, "repository", ""));
+        let at = Location::S3(bucket(server, "repository", ""));
         let mut repository = engine.initialize(&at, &password()).unwrap();
         back_up(fixture, repository.as_mut(), &["one"]);
         let aside = fixture.repository().with_extension("aside");
@@ -252,7 +257,7 @@ fn wrong_credentials_are_classified() {
     for_each_engine(|engine, fixture, server| {
         let present = bucket(server, "repository", "there/");
         let mut repository = engine
-            .initialize(&Location::Bucket(present.clone()), &password())
+            .initialize(&Location::S3(present.clone()), &password())
             .unwrap();
         back_up(fixture, repository.as_mut(), &["one"]);
         let mut secret = present.clone();
@@ -260,9 +265,9 @@ fn wrong_credentials_are_classified() {
         let mut id = present.clone();
         id.keys.id = "another-id".to_owned();
         let mut empty_prefix = secret.clone();
-        empty_prefix.prefix = "not-there/".to_owned();
+        empty_prefix.access.prefix = "not-there/".to_owned();
         for wrong in [secret, id, empty_prefix] {
-            let at = Location::Bucket(wrong);
+            let at = Location::S3(wrong);
             for (class, text) in [
                 class(engine.open(&at, &password())),
                 class(engine.initialize(&at, &password())),
@@ -291,7 +296,7 @@ fn denied_request_never_means_absent() {
                 path.contains(part).then_some(code)
             }),
         );
-        let at = Location::Bucket(bucket(server, "repository", ""));
+        let at = Location::S3(bucket(server, "repository", ""));
         let mut repository = engine.initialize(&at, &password()).unwrap();
         let taken = back_up(fixture, repository.as_mut(), &["one"]);
         for code in [
@@ -332,16 +337,16 @@ fn private_ca_is_trusted_only_when_configured() {
     for_each_engine(|engine, fixture, server| {
         let (server, ca) = with_tls(server);
         let mut location = bucket(server, "repository", "");
-        location.disable_tls = false;
-        let rejected = class(engine.initialize(&Location::Bucket(location.clone()), &password()));
+        location.access.disable_tls = false;
+        let rejected = class(engine.initialize(&Location::S3(location.clone()), &password()));
         assert_eq!(rejected.0, ErrorClass::Unreachable, "{}", rejected.1);
         location.ca_bundle = Some(ca);
-        let at = Location::Bucket(location.clone());
+        let at = Location::S3(location.clone());
         let mut repository = engine.initialize(&at, &password()).unwrap();
         back_up(fixture, repository.as_mut(), &["one"]);
         location.ca_bundle = None;
-        location.insecure_skip_verify = true;
-        let again = engine.open(&Location::Bucket(location), &password()).unwrap();
+        location.access.insecure_skip_verify = true;
+        let again = engine.open(&Location::S3(location), &password()).unwrap();
         assert_eq!(again.list().unwrap().snapshots.len(), 1);
     });
 }
@@ -351,7 +356,7 @@ fn damaged_snapshot_object_counts_as_present() {
     let fixture = Fixture::new();
     fs::create_dir(fixture.repository()).unwrap();
     let server = serve(fixture.repository().parent().unwrap());
-    let at = Location::Bucket(bucket(server, "repository", "deep/er"));
+    let at = Location::S3(bucket(server, "repository", "deep/er"));
     let mut repository = Restic.initialize(&at, &password()).unwrap();
     let taken = back_up(&fixture, repository.as_mut(), &["one", "two"]);
     let record = fixture.repository().join("deep/er/snapshots").join(&taken[0].id);
@@ -367,7 +372,7 @@ fn listed_but_missing_object_counts_as_present() {
     let fixture = Fixture::new();
     fs::create_dir(fixture.repository()).unwrap();
     let server = serve(fixture.repository().parent().unwrap());
-    let at = Location::Bucket(bucket(server, "repository", "deep/er"));
+    let at = Location::S3(bucket(server, "repository", "deep/er"));
     let mut repository = Restic.initialize(&at, &password()).unwrap();
     let taken = back_up(&fixture, repository.as_mut(), &["one", "two"]);
     let record = fixture.repository().join("deep/er/snapshots").join(&taken[0].id);
@@ -386,7 +391,7 @@ fn keys_of_recent_creation_are_kept() {
     let keys = fixture.repository().join("keys");
     fs::create_dir_all(&keys).unwrap();
     let server = serve(fixture.repository().parent().unwrap());
-    let at = Location::Bucket(bucket(server, "repository", ""));
+    let at = Location::S3(bucket(server, "repository", ""));
     let name = "ab".repeat(32);
     fs::write(keys.join(&name), "a key").unwrap();
     let (rejected, text) = class(Restic.initialize(&at, &password()));
@@ -409,7 +414,7 @@ fn interrupted_kopia_creation_is_reported_not_cleaned() {
     let fixture = Fixture::new();
     fs::create_dir(fixture.repository()).unwrap();
     let server = serve(fixture.repository().parent().unwrap());
-    let at = Location::Bucket(bucket(server, "repository", "a/"));
+    let at = Location::S3(bucket(server, "repository", "a/"));
     kopia.initialize(&at, &password()).unwrap();
     let directory = fixture.repository().join("a");
     for object in fs::read_dir(&directory).unwrap() {
@@ -456,13 +461,13 @@ fn ca_bundle_replaces_system_cas() {
     let (server, system_ca) = with_tls(serve(fixture.repository().parent().unwrap()));
     fs::write(system, system_ca).unwrap();
     let mut location = bucket(server, "repository", "");
-    location.disable_tls = false;
+    location.access.disable_tls = false;
     Restic
-        .initialize(&Location::Bucket(location.clone()), &password())
+        .initialize(&Location::S3(location.clone()), &password())
         .unwrap();
     let (_, another) = with_tls(server);
     location.ca_bundle = Some(another);
-    let rejected = class(Restic.open(&Location::Bucket(location), &password()));
+    let rejected = class(Restic.open(&Location::S3(location), &password()));
     assert_eq!(rejected.0, ErrorClass::Unreachable, "{}", rejected.1);
 }
 
@@ -473,10 +478,7 @@ fn kopia_prefix_without_slash_is_used_as_written() {
     fs::create_dir(fixture.repository()).unwrap();
     let server = serve(fixture.repository().parent().unwrap());
     let mut repository = kopia
-        .initialize(
-            &Location::Bucket(bucket(server, "repository", "backup")),
-            &password(),
-        )
+        .initialize(&Location::S3(bucket(server, "repository", "backup")), &password())
         .unwrap();
     back_up(&fixture, repository.as_mut(), &["one"]);
     assert!(fixture.repository().join("backupkopia.repository").is_file());
@@ -505,12 +507,9 @@ fn kopia_replicates_between_servers_with_different_credentials() {
         secret: Password::new("far-secret"),
         session: None,
     };
-    let at = Location::Bucket(Bucket {
-        keys,
-        disable_tls: false,
-        ca_bundle: Some(ca),
-        ..bucket(server, "copy", "a-")
-    });
+    let mut copy = bucket(server, "copy", "a-");
+    (copy.keys, copy.ca_bundle, copy.access.disable_tls) = (keys, Some(ca), false);
+    let at = Location::S3(copy);
     let source = &*repository.as_kopia().unwrap();
     let open = || Replica::open(source, &at, &password());
     let assert_foreign_object_is_rejected = || {

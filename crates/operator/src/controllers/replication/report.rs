@@ -161,15 +161,7 @@ pub async fn write(
         .set_state(state, reason, message);
     status.phase = Some(phase.to_owned());
     status.observed_generation = replication.metadata.generation;
-    status.destination_backend = Some(
-        replication
-            .spec
-            .destination
-            .s3
-            .as_ref()
-            .map_or("filesystem", |_| "s3")
-            .to_owned(),
-    );
+    status.destination_backend = Some(replication.spec.destination.storage().name().to_owned());
     match activity {
         Activity::Scheduled(at) => status.next_scheduled_at = Some(*at),
         Activity::Suspended => status.next_scheduled_at = None,

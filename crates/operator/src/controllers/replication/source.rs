@@ -6,9 +6,8 @@ use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::jobs::blocked;
 use crate::repository::access;
-use holdfast_api::repository::{Backend, Engine, RepositoryPhase};
+use holdfast_api::repository::{Engine, RepositoryPhase};
 use holdfast_api::{RepositoryReplication, validate};
-use std::path::Path;
 use std::sync::Arc;
 
 pub fn resolve(ctx: &Context, replication: &RepositoryReplication) -> Checked<Arc<RepositoryView>> {
@@ -28,9 +27,9 @@ pub fn resolve(ctx: &Context, replication: &RepositoryReplication) -> Checked<Ar
     let problem = if source.spec.engine != Engine::Kopia {
         "spec.sourceRef: RepositoryReplication requires engine Kopia. Use spec.repositories in the \
          SnapshotPolicy for a second Restic repository."
-    } else if source.s3().is_some_and(|s3| s3.point_in_time.is_some()) {
+    } else if source.storage().point_in_time().is_some() {
         "spec.sourceRef: a repository with pointInTime cannot be replicated. Name the live repository."
-    } else if overlap(&source.spec.backend, &spec.destination) {
+    } else if source.storage().overlaps(spec.destination.storage()) {
         "spec.destination overlaps with the source. Use another volume, bucket or prefix."
     } else {
         return Ok(source);
@@ -47,21 +46,4 @@ pub fn check_ready(source: &RepositoryView) -> Checked<()> {
         "RepositoryNotReady",
         format!("Waiting for {} to become Ready.", source.key),
     ))
-}
-
-fn overlap(first: &Backend, second: &Backend) -> bool {
-    if let (Some(a), Some(b)) = (&first.s3, &second.s3) {
-        let nested = a.prefix.starts_with(&b.prefix) || b.prefix.starts_with(&a.prefix);
-        return nested && a.bucket == b.bucket && a.endpoint == b.endpoint;
-    }
-    let (Some(a), Some(b)) = (&first.filesystem, &second.filesystem) else {
-        return false;
-    };
-    match (&a.volume.nfs, &b.volume.nfs) {
-        (Some(a), Some(b)) => {
-            a.server == b.server
-                && (Path::new(&a.path).starts_with(&b.path) || Path::new(&b.path).starts_with(&a.path))
-        }
-        _ => a.volume == b.volume,
-    }
 }

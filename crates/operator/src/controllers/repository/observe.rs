@@ -26,7 +26,7 @@ pub struct Facts {
     pub list: Option<MoverJob>,
     /// Other objects that point to the same physical repository.
     pub shared_with: Vec<String>,
-    /// Other objects whose S3 prefix overlaps with this one.
+    /// Other objects whose key prefix overlaps with this one.
     pub overlaps: Vec<String>,
     pub maintenance: MaintenanceCondition,
     /// The repository's PersistentVolume, if it is deleted together with its PVC.
@@ -48,9 +48,9 @@ impl Facts {
     }
 
     pub fn overlap_message(&self) -> Option<String> {
-        let others = self.overlaps.join(", ");
+        let (others, backend) = (self.overlaps.join(", "), self.view.storage().name());
         let message = format!(
-            "spec.backend.s3.prefix overlaps with the prefix of {others}. A repository nested \
+            "spec.backend.{backend}.prefix overlaps with the prefix of {others}. A repository nested \
              inside a kopia repository can make maintenance fail. Use prefixes that do not contain each \
              other."
         );
@@ -106,7 +106,7 @@ async fn volume_at_risk(
     view: &RepositoryView,
     namespace: &str,
 ) -> Result<Option<String>, Error> {
-    let Some(pvc) = view.pvc_name() else {
+    let Some(pvc) = view.storage().pvc_name() else {
         return Ok(None);
     };
     let pvc = find::<PersistentVolumeClaim>(&ctx.api(namespace), pvc).await?;
@@ -138,23 +138,23 @@ async fn find_job(ctx: &Context, view: &RepositoryView, op: &str) -> Result<Opti
     owner.find(ctx, Some(op), Some(&job_name(view, op))).await
 }
 
-/// Whether one repository is nested in the S3 prefix of a kopia repository. kopia lists by prefix and would
+/// Whether one repository is nested in the key prefix of a kopia repository. kopia lists by prefix and would
 /// mistake the nested directory for its own object. Identical prefixes do not count.
 #[must_use]
 pub fn overlap(first: &RepositorySpec, second: &RepositorySpec) -> bool {
-    let (Some(a), Some(b)) = (&first.backend.s3, &second.backend.s3) else {
+    let (Some(a), Some(b)) = (
+        first.backend.storage().remote(),
+        second.backend.storage().remote(),
+    ) else {
         return false;
     };
-    let contains = |outer: &RepositorySpec, prefix: &str, inner: &str| {
+    let contains = |outer: &RepositorySpec, rest: Option<&str>| {
         let lists_by_prefix = match outer.engine {
             // Assume the worst of an unknown engine.
             Engine::Kopia | Engine::Unknown => true,
             Engine::Restic => false,
         };
-        let rest = inner.strip_prefix(prefix);
         lists_by_prefix && rest.is_some_and(|rest| !rest.trim_matches('/').is_empty())
     };
-    a.bucket == b.bucket
-        && a.endpoint == b.endpoint
-        && (contains(first, &a.prefix, &b.prefix) || contains(second, &b.prefix, &a.prefix))
+    contains(first, a.relative_prefix(b)) || contains(second, b.relative_prefix(a))
 }

@@ -94,7 +94,7 @@ fn fill(status: &mut RepositoryStatus, facts: &Facts, reason: Reason, message: &
     let (connected, connected_before) = (reason == Reason::Connected, status.unique_id.is_some());
     status.phase = Some(phase(reason, connected_before));
     status.observed_generation = facts.view.metadata.generation;
-    status.backend = Some(facts.view.backend_name().to_owned());
+    status.backend = Some(facts.view.storage().name().to_owned());
     status.allowed_namespace_count = facts.allowed_namespaces;
     let state = if connected {
         State::Ready

@@ -13,7 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 
 const RETRY: SignedDuration = SignedDuration::from_mins(1);
 
-/// Turns a first connection into a failure unless it has the S3 location or the password of an object with that ID.
+/// Turns a first connection into a failure unless it has the network address or the password of an object with that ID.
 pub async fn check(ctx: &Context, view: &RepositoryView, step: Step, now: Timestamp) -> Result<Step, Error> {
     let (Step::Record(connection), Some(namespace), None) = (&step, view.key.namespace(), view.unique_id())
     else {
@@ -23,12 +23,9 @@ pub async fn check(ctx: &Context, view: &RepositoryView, step: Step, now: Timest
     if !ctx.cache.is_outsider(&queue, namespace) {
         return Ok(step);
     }
-    let own = password(ctx, view).await?;
+    let (own, remote) = (password(ctx, view).await?, view.storage().remote());
     for other in ctx.cache.repositories_of(&queue) {
-        let same_location = view
-            .s3()
-            .zip(other.s3())
-            .is_some_and(|(a, b)| (&a.endpoint, &a.bucket, &a.prefix) == (&b.endpoint, &b.bucket, &b.prefix));
+        let same_location = remote.is_some() && remote == other.storage().remote();
         if same_location || (own.is_some() && own == password(ctx, &other).await?) {
             return Ok(step);
         }

@@ -91,7 +91,7 @@ pub fn stores_repository(view: &RepositoryView, namespace: &str, pvc: &str) -> b
         RepositoryKey::Repository { namespace: own, .. } => own == namespace,
         RepositoryKey::ClusterRepository { .. } => true,
     };
-    in_scope && view.pvc_name() == Some(pvc)
+    in_scope && view.storage().pvc_name() == Some(pvc)
 }
 
 pub async fn waits_for_consumer(ctx: &Context, pvc: &Pvc) -> Result<bool, Error> {

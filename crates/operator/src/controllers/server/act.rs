@@ -70,7 +70,7 @@ async fn deploy(ui: &Ui<'_>, server: &Server) -> Checked<bool> {
              conditions.",
         ));
     }
-    if let Some(name) = view.pvc_name()
+    if let Some(name) = view.storage().pvc_name()
         && let Some(pvc) = find::<PersistentVolumeClaim>(&ctx.api(ui.namespace), name).await?
     {
         let modes = pvc.spec.and_then(|spec| spec.access_modes).unwrap_or_default();

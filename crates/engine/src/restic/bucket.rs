@@ -1,4 +1,4 @@
-//! A rustic storage backend for S3 buckets.
+//! A rustic storage backend for object stores.
 //!
 //! A listing is complete or an error. No snapshot file is written after a source read error. `config` is
 //! written conditionally, so only one of two concurrent creations succeeds on servers that support
@@ -7,11 +7,10 @@
 use super::layout::{self, Contents};
 use super::source_errors::SourceErrors;
 use super::tree_cache::TreeCache;
-use crate::{Bucket, EngineError, ErrorClass, backend::auth};
+use crate::{EngineError, ErrorClass, Location, backend::auth};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use jiff::{SignedDuration, Timestamp};
-use object_store::aws::AmazonS3;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
@@ -22,29 +21,29 @@ use tokio::runtime::{Builder, Runtime};
 /// Maximum time that a creation may take between writing its key and its config.
 const CREATION_GRACE: SignedDuration = SignedDuration::from_hours(1);
 
-/// A blocking S3 client for one bucket and prefix.
+/// A blocking client for one bucket and prefix.
 pub(super) struct Client {
-    store: AmazonS3,
+    store: Box<dyn ObjectStore>,
     runtime: Runtime,
     directory: Path,
-    bucket: Bucket,
+    pub(super) at: Location,
 }
 
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Client({})", self.bucket)
+        write!(f, "Client({})", self.at)
     }
 }
 
 impl Client {
     /// Validates the settings without sending a request.
-    pub(super) fn new(context: &str, bucket: &Bucket) -> Result<Self, EngineError> {
+    pub(super) fn new(context: &str, at: &Location) -> Result<Self, EngineError> {
         let unusable = |why: String| {
-            let advice = "Check the repository's spec.backend.s3 and the Secret and ConfigMap it references";
+            let advice = "Check the repository's spec.backend and the Secret and ConfigMap it references";
             EngineError::new(ErrorClass::Failed, context, why, advice)
         };
-        let store = bucket.store().map_err(unusable)?;
-        let directory = Path::parse(bucket.prefix.trim_matches('/'))
+        let store = at.object_store().map_err(|cause| unusable(cause.to_string()))?;
+        let directory = Path::parse(at.prefix().trim_matches('/'))
             .map_err(|cause| unusable(format!("invalid prefix: {cause}")))?;
         let runtime = Builder::new_multi_thread()
             .worker_threads(2)
@@ -55,12 +54,8 @@ impl Client {
             store,
             runtime,
             directory,
-            bucket: bucket.clone(),
+            at: at.clone(),
         })
-    }
-
-    pub(super) fn bucket(&self) -> &Bucket {
-        &self.bucket
     }
 
     fn child(&self, name: &str) -> Path {
@@ -129,7 +124,7 @@ impl Client {
             return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
         }
         // The other creation may have finished in the meantime.
-        layout::require_empty(self.inspect(context)?, &self.bucket)?;
+        layout::require_empty(self.inspect(context)?, &self.at)?;
         for key in keys.into_iter().map(|key| key.location) {
             self.runtime
                 .block_on(self.store.delete(&key))
@@ -209,7 +204,7 @@ fn backend_error(context: &'static str, key: &Path, cause: Error) -> Box<RusticE
 
 impl ReadBackend for StrictBucket {
     fn location(&self) -> String {
-        self.client.bucket.to_string()
+        self.client.at.to_string()
     }
 
     fn list_with_size(&self, tpe: FileType) -> RusticResult<Vec<(Id, u32)>> {

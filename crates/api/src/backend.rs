@@ -1,0 +1,358 @@
+//! The storage of a repository or of a replication destination.
+//!
+//! [`Backend`] has one optional field for each kind of storage, as Kubernetes APIs do. Code reads it only through
+//! [`Backend::storage`], so that the compiler finds every place that a new kind affects.
+
+use crate::shared::UnsupportedValue;
+use jiff::Timestamp;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::path::Path;
+
+/// Storage location of a repository. Exactly one field must be set.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Backend {
+    /// A directory on a volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filesystem: Option<FilesystemBackend>,
+    /// A bucket on an S3 server.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub s3: Option<S3Backend>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub azure: Option<UnsupportedValue>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gcs: Option<UnsupportedValue>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub b2: Option<UnsupportedValue>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sftp: Option<UnsupportedValue>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub web_dav: Option<UnsupportedValue>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rclone: Option<UnsupportedValue>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gdrive: Option<UnsupportedValue>,
+}
+
+/// A bucket on an S3 server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct S3Backend {
+    /// Name of an existing bucket.
+    #[schemars(length(min = 1, max = 255))]
+    pub bucket: String,
+    /// Object key prefix. Kopia uses it exactly as written, so end it with `/`. Defaults to the bucket root.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schemars(length(max = 512))]
+    pub prefix: String,
+    /// `host` or `host:port`, without a scheme. Defaults to AWS S3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 512))]
+    pub endpoint: Option<String>,
+    /// Region of the bucket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 64))]
+    pub region: Option<String>,
+    /// TLS options. Set at most one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<S3Tls>,
+    /// S3 credentials.
+    pub auth: S3Auth,
+    /// Opens a versioned bucket read-only, as it was at this time. Kopia only. Use a new object for each time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub point_in_time: Option<Timestamp>,
+}
+
+/// TLS options of an S3 backend. At most one may be set.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct S3Tls {
+    /// Use plain HTTP.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disable_tls: bool,
+    /// Do not check the server's certificate.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub insecure_skip_verify: bool,
+    /// ConfigMap in the Job's namespace with CA certificates that replace the public CAs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_bundle_ref: Option<ConfigMapKeyRef>,
+}
+
+/// Reference to one key of a ConfigMap in the namespace where the mover runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ConfigMapKeyRef {
+    /// The ConfigMap's name.
+    #[schemars(length(min = 1, max = 253))]
+    pub config_map_name: String,
+    /// The key that holds PEM certificates.
+    #[serde(default = "crate::shared::ca_key")]
+    #[schemars(length(min = 1, max = 253))]
+    pub key: String,
+}
+
+/// Credentials of an S3 backend.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct S3Auth {
+    /// The Secret with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and, with temporary keys, `AWS_SESSION_TOKEN`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_ref: Option<SecretRef>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workload_identity: Option<UnsupportedValue>,
+}
+
+/// Reference to a whole Secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SecretRef {
+    /// Name of the Secret.
+    #[schemars(length(min = 1, max = 253))]
+    pub name: String,
+    /// Namespace of the Secret. ClusterRepository only. Defaults to the password Secret's namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 63))]
+    pub namespace: Option<String>,
+}
+
+/// A directory on a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct FilesystemBackend {
+    /// Absolute path of the repository on the volume.
+    #[serde(default = "root")]
+    #[schemars(length(min = 1, max = 1024), regex(pattern = r"^/"))]
+    pub path: String,
+    /// Volume that holds the repository. Set exactly one of `pvc` and `nfs`.
+    pub volume: RepositoryVolume,
+}
+
+fn root() -> String {
+    "/".to_owned()
+}
+
+/// A volume that holds a repository. Exactly one key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RepositoryVolume {
+    /// PVC in the namespace where the Job runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pvc: Option<crate::shared::LocalRef>,
+    /// NFS export, mounted by the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nfs: Option<NfsVolume>,
+}
+
+/// A directory that an NFS server exports.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct NfsVolume {
+    /// Hostname or IP address of the NFS server.
+    #[schemars(length(min = 1, max = 253))]
+    pub server: String,
+    /// Absolute path of the export.
+    #[schemars(length(min = 1, max = 1024), regex(pattern = r"^/"))]
+    pub path: String,
+}
+
+/// The one kind of storage that a [`Backend`] selects.
+#[derive(Debug, Clone, Copy)]
+pub enum Storage<'a> {
+    /// A directory on a volume.
+    Filesystem(&'a FilesystemBackend),
+    /// A prefix in an S3 bucket.
+    S3(&'a S3Backend),
+    /// The spec sets no supported backend, or several. Validation reports it, and no Job is created.
+    Invalid,
+}
+
+impl Backend {
+    /// The selected storage.
+    #[must_use]
+    pub fn storage(&self) -> Storage<'_> {
+        let Self {
+            filesystem,
+            s3,
+            azure,
+            gcs,
+            b2,
+            sftp,
+            web_dav,
+            rclone,
+            gdrive,
+        } = self;
+        // A field that gets its own type no longer compiles here, and moves to the list below.
+        let _: [&Option<UnsupportedValue>; _] = [azure, gcs, b2, sftp, web_dav, rclone, gdrive];
+        let all = [
+            filesystem.as_ref().map(Storage::Filesystem),
+            s3.as_ref().map(Storage::S3),
+        ];
+        let mut selected = all.into_iter().flatten();
+        match (selected.next(), selected.next()) {
+            (Some(storage), None) => storage,
+            (None, _) | (_, Some(_)) => Storage::Invalid,
+        }
+    }
+}
+
+/// The Secret with a backend's credentials.
+#[derive(Debug, Clone, Copy)]
+pub struct BackendSecret<'a> {
+    /// The value of `auth.secretRef`.
+    pub reference: &'a SecretRef,
+    /// Keys that must have a value.
+    pub required_keys: &'static [&'static str],
+    /// Keys that are used if they exist.
+    pub optional_keys: &'static [&'static str],
+}
+
+impl<'a> Storage<'a> {
+    /// The name of the field in [`Backend`].
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Filesystem(_) => "filesystem",
+            Self::S3(_) => "s3",
+            Self::Invalid => "unknown",
+        }
+    }
+
+    /// Where the data is. `None` if the spec is invalid.
+    #[must_use]
+    pub fn location(self) -> Option<Location<'a>> {
+        match self {
+            Self::Filesystem(FilesystemBackend { volume, path: _ }) => match (&volume.pvc, &volume.nfs) {
+                (Some(pvc), None) if !pvc.name.is_empty() => Some(Location::Pvc(&pvc.name)),
+                (None, Some(nfs)) => Some(Location::Nfs(nfs)),
+                (Some(_), _) | (None, None) => None,
+            },
+            Self::S3(s3) => Some(Location::Remote(Remote {
+                scheme: "s3",
+                endpoint: s3.endpoint.as_deref(),
+                bucket: &s3.bucket,
+                prefix: &s3.prefix,
+            })),
+            Self::Invalid => None,
+        }
+    }
+
+    /// The Secret that a Job needs besides the repository password.
+    #[must_use]
+    pub fn secret(self) -> Option<BackendSecret<'a>> {
+        match self {
+            Self::S3(s3) => Some(BackendSecret {
+                reference: s3.auth.secret_ref.as_ref()?,
+                required_keys: &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
+                optional_keys: &["AWS_SESSION_TOKEN"],
+            }),
+            Self::Filesystem(_) | Self::Invalid => None,
+        }
+    }
+
+    /// The CA certificates that replace the public CAs.
+    #[must_use]
+    pub fn ca_bundle(self) -> Option<&'a ConfigMapKeyRef> {
+        match self {
+            Self::S3(s3) => s3.tls.as_ref()?.ca_bundle_ref.as_ref(),
+            Self::Filesystem(_) | Self::Invalid => None,
+        }
+    }
+
+    /// The past time at which the storage is opened, read-only.
+    #[must_use]
+    pub fn point_in_time(self) -> Option<Timestamp> {
+        match self {
+            Self::S3(s3) => s3.point_in_time,
+            Self::Filesystem(_) | Self::Invalid => None,
+        }
+    }
+
+    /// The name of the PVC that holds the data.
+    #[must_use]
+    pub fn pvc_name(self) -> Option<&'a str> {
+        match self.location()? {
+            Location::Pvc(name) => Some(name),
+            Location::Nfs(_) | Location::Remote(_) => None,
+        }
+    }
+
+    /// The address of storage that is not a volume.
+    #[must_use]
+    pub fn remote(self) -> Option<Remote<'a>> {
+        match self.location()? {
+            Location::Remote(remote) => Some(remote),
+            Location::Pvc(_) | Location::Nfs(_) => None,
+        }
+    }
+
+    /// Whether both use the same PVC, or one's NFS export or key prefix contains the other's. PVC names are assumed
+    /// to be in the same namespace.
+    #[must_use]
+    pub fn overlaps(self, other: Self) -> bool {
+        let both = self.location().zip(other.location());
+        both.is_some_and(|(a, b)| a.contains(b) || b.contains(a))
+    }
+}
+
+/// The volume or network address that holds a repository. Displays as a URL without the endpoint.
+#[derive(Debug, Clone, Copy)]
+pub enum Location<'a> {
+    /// The PVC with this name.
+    Pvc(&'a str),
+    /// An NFS export. The `restricted` Pod Security level rejects this volume type.
+    Nfs(&'a NfsVolume),
+    /// A network service that the Job connects to.
+    Remote(Remote<'a>),
+}
+
+impl Location<'_> {
+    fn contains(self, other: Self) -> bool {
+        match (self, other) {
+            (Self::Pvc(a), Self::Pvc(b)) => a == b,
+            (Self::Nfs(a), Self::Nfs(b)) => a.server == b.server && Path::new(&b.path).starts_with(&a.path),
+            (Self::Remote(a), Self::Remote(b)) => a.relative_prefix(b).is_some(),
+            (Self::Pvc(_) | Self::Nfs(_) | Self::Remote(_), _) => false,
+        }
+    }
+}
+
+impl fmt::Display for Location<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Pvc(name) => write!(f, "pvc://{name}"),
+            Self::Nfs(nfs) => write!(f, "nfs://{}{}", nfs.server, nfs.path),
+            Self::Remote(at) => write!(f, "{}://{}/{}", at.scheme, at.bucket, at.prefix),
+        }
+    }
+}
+
+/// A key prefix in a bucket, or their equivalents in another network service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Remote<'a> {
+    scheme: &'static str,
+    endpoint: Option<&'a str>,
+    bucket: &'a str,
+    prefix: &'a str,
+}
+
+impl<'a> Remote<'a> {
+    /// The rest of `inner`'s prefix, if it is in the same bucket and starts with this prefix.
+    #[must_use]
+    pub fn relative_prefix(self, inner: Self) -> Option<&'a str> {
+        let bucket = |at: Self| (at.scheme, at.endpoint, at.bucket);
+        inner
+            .prefix
+            .strip_prefix(self.prefix)
+            .filter(|_| bucket(self) == bucket(inner))
+    }
+}

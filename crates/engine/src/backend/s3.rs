@@ -1,0 +1,185 @@
+//! The S3 backend: its credentials, kopia's arguments for it, and its client.
+
+use super::{KopiaStorage, MountedFiles, path_flag};
+use crate::{EngineError, Password};
+use holdfast_protocol::BACKEND_CA;
+use holdfast_protocol::backend::BucketAccess;
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::{Certificate, ClientOptions, RetryConfig};
+use std::path::Path;
+use std::time::Duration;
+use std::{fmt, fs, io};
+
+// The Secret's keys are also the names of kopia's environment variables.
+const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
+const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
+const SESSION_TOKEN: &str = "AWS_SESSION_TOKEN";
+
+/// An S3 bucket and its credentials.
+#[derive(Debug, Clone)]
+pub struct Bucket {
+    /// The settings from the job spec.
+    pub access: BucketAccess,
+    /// PEM CA bundle to trust instead of the system's.
+    pub ca_bundle: Option<String>,
+    /// Credentials for the bucket.
+    pub keys: S3Credentials,
+}
+
+/// S3 credentials.
+#[derive(Debug, Clone)]
+pub struct S3Credentials {
+    /// `AWS_ACCESS_KEY_ID`.
+    pub id: String,
+    /// `AWS_SECRET_ACCESS_KEY`.
+    pub secret: Password,
+    /// `AWS_SESSION_TOKEN`.
+    pub session: Option<Password>,
+}
+
+/// Per request, long enough for a pack over a slow link.
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+impl Bucket {
+    pub(super) fn load(access: &BucketAccess, files: &MountedFiles<'_>) -> Result<Self, EngineError> {
+        Ok(Self {
+            access: access.clone(),
+            ca_bundle: access
+                .private_ca
+                .then(|| files.required(BACKEND_CA))
+                .transpose()?,
+            keys: S3Credentials {
+                id: files.required(KEY_ID)?,
+                secret: Password::new(files.required(SECRET_KEY)?),
+                session: files.optional(SESSION_TOKEN)?.map(Password::new),
+            },
+        })
+    }
+
+    pub(super) fn kopia_storage(&self, home: &Path) -> io::Result<KopiaStorage> {
+        let BucketAccess {
+            name,
+            prefix,
+            endpoint,
+            region,
+            disable_tls,
+            insecure_skip_verify,
+            private_ca: _,
+            point_in_time,
+        } = &self.access;
+        let flags = [
+            Some("s3".to_owned()),
+            Some(format!("--bucket={name}")),
+            (!prefix.is_empty()).then(|| format!("--prefix={prefix}")),
+            endpoint.as_ref().map(|endpoint| format!("--endpoint={endpoint}")),
+            region.as_ref().map(|region| format!("--region={region}")),
+            disable_tls.then(|| "--disable-tls".to_owned()),
+            insecure_skip_verify.then(|| "--disable-tls-verification".to_owned()),
+            point_in_time.map(|time| format!("--point-in-time={time}")),
+        ];
+        let mut arguments = Vec::from_iter(flags.into_iter().flatten().map(Into::into));
+        if let Some(pem) = &self.ca_bundle {
+            let file = home.join(BACKEND_CA);
+            fs::write(&file, pem)?;
+            arguments.push(path_flag("--root-ca-pem-path=", &file));
+        }
+        let mut secrets = vec![(SECRET_KEY, self.keys.secret.clone())];
+        secrets.extend(self.keys.session.clone().map(|token| (SESSION_TOKEN, token)));
+        Ok(KopiaStorage {
+            arguments,
+            // The access key ID is not secret and may be a common word.
+            environment: vec![(KEY_ID, self.keys.id.clone())],
+            secrets,
+        })
+    }
+
+    /// The region to sign requests for. Self-hosted servers accept any.
+    pub(super) fn signing_region(&self) -> &str {
+        self.access.region.as_deref().unwrap_or("us-east-1")
+    }
+
+    pub(super) fn url(&self) -> String {
+        let scheme = if self.access.disable_tls { "http" } else { "https" };
+        match &self.access.endpoint {
+            Some(endpoint) => format!("{scheme}://{endpoint}"),
+            None => format!("https://s3.{}.amazonaws.com", self.signing_region()),
+        }
+    }
+
+    pub(super) fn store(&self) -> Result<AmazonS3, String> {
+        let options = self.client_options()?;
+        let mut builder = AmazonS3Builder::new()
+            .with_bucket_name(&self.access.name)
+            .with_region(self.signing_region())
+            .with_endpoint(self.url())
+            .with_access_key_id(&self.keys.id)
+            .with_secret_access_key(self.keys.secret.expose())
+            .with_virtual_hosted_style_request(false)
+            .with_client_options(options)
+            .with_retry(RetryConfig {
+                max_retries: 5,
+                retry_timeout: Duration::from_secs(120),
+                ..RetryConfig::default()
+            });
+        if let Some(session) = &self.keys.session {
+            builder = builder.with_token(session.expose());
+        }
+        builder.build().map_err(|cause| cause.to_string())
+    }
+
+    /// The key of any object under the exact prefix, other than the prefix's own directory marker.
+    pub(super) fn any_key(&self) -> Result<Option<String>, Box<dyn std::error::Error>> {
+        let (store, mut page_token) = (self.store()?, None);
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        loop {
+            let options = PaginatedListOptions {
+                page_token,
+                ..PaginatedListOptions::default()
+            };
+            let page = runtime.block_on(store.list_paginated(Some(&self.access.prefix), options))?;
+            let mut objects = page.result.objects.into_iter();
+            let found = objects
+                .find(|o| o.size > 0 || o.location.as_ref() != self.access.prefix.trim_end_matches('/'));
+            page_token = page.page_token;
+            if found.is_some() || page_token.is_none() {
+                return Ok(found.map(|object| object.location.to_string()));
+            }
+        }
+    }
+
+    pub(super) fn client_options(&self) -> Result<ClientOptions, String> {
+        let options = ClientOptions::new()
+            .with_allow_http(self.access.disable_tls)
+            .with_allow_invalid_certificates(self.access.insecure_skip_verify)
+            .with_timeout(TIMEOUT)
+            .with_connect_timeout(Duration::from_secs(15));
+        let Some(pem) = &self.ca_bundle else {
+            return Ok(options);
+        };
+        let certificates = Certificate::from_pem_bundle(pem.as_bytes())
+            .map_err(|cause| format!("cannot parse the CA bundle: {cause}"))?;
+        if certificates.is_empty() {
+            return Err("the CA bundle contains no certificate".to_owned());
+        }
+        Ok(certificates.into_iter().fold(
+            options.with_no_system_certificates(true),
+            ClientOptions::with_root_certificate,
+        ))
+    }
+}
+
+impl fmt::Display for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "s3 bucket {}", self.access.name)?;
+        if !self.access.prefix.is_empty() {
+            write!(f, ", prefix {}", self.access.prefix)?;
+        }
+        match &self.access.endpoint {
+            Some(endpoint) => write!(f, ", on {endpoint}"),
+            None => Ok(()),
+        }
+    }
+}

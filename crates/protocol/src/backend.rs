@@ -1,0 +1,46 @@
+//! The part of a job spec that says where a repository is stored.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// The storage of a repository.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub enum BackendAccess {
+    /// A directory on a mounted volume.
+    Filesystem {
+        /// The directory in the container, normally below [`crate::REPOSITORY_DIR`].
+        path: String,
+    },
+    /// A prefix in an S3 bucket.
+    S3(BucketAccess),
+}
+
+/// An S3 bucket. The credentials are files in [`crate::BACKEND_DIR`], named after the Secret's keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct BucketAccess {
+    /// Bucket name.
+    pub name: String,
+    /// Object key prefix. Kopia prepends it verbatim; Restic treats it as a directory.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub prefix: String,
+    /// `host` or `host:port`; absent for AWS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<String>,
+    /// Region.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<String>,
+    /// Use plain HTTP.
+    #[serde(default)]
+    pub disable_tls: bool,
+    /// Do not check the server's certificate.
+    #[serde(default)]
+    pub insecure_skip_verify: bool,
+    /// Trust the CA bundle in [`crate::BACKEND_CA`].
+    #[serde(default)]
+    pub private_ca: bool,
+    /// Open the bucket read-only, as it was at this time. Kopia only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub point_in_time: Option<Timestamp>,
+}
