@@ -20,6 +20,7 @@ mod selection;
 
 pub use backend::{Bucket, Location, S3Credentials};
 pub use error::{EngineError, ErrorClass};
+pub use holdfast_protocol::work::{BackupOptions, Effort, Source};
 pub use restore::{Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored, Skipped};
 
 use jiff::Timestamp;
@@ -71,30 +72,13 @@ impl fmt::Debug for Password {
     }
 }
 
-/// The `user@host:path` under which a repository records a snapshot.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SourceIdentity {
-    /// User name.
-    pub username: String,
-    /// Host name.
-    pub hostname: String,
-    /// Logical path such as `/pvc/data`, independent of the mount point.
-    pub path: String,
-}
-
-impl fmt::Display for SourceIdentity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}@{}:{}", self.username, self.hostname, self.path)
-    }
-}
-
 /// One snapshot to take.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupRequest {
     /// Directory to read.
     pub read_from: PathBuf,
     /// Identity to record.
-    pub source: SourceIdentity,
+    pub source: Source,
     /// Value of [`TAG_CLUSTER`].
     pub cluster: String,
     /// Value of [`TAG_SNAPSHOT`].
@@ -105,32 +89,6 @@ pub struct BackupRequest {
     pub description: Option<String>,
     /// How the source is read and stored.
     pub options: BackupOptions,
-}
-
-/// Options for reading and storing a source. The default keeps each engine's own behaviour.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct BackupOptions {
-    /// Exclusions in `.gitignore` syntax, without negations. They add to the repository's global rules.
-    pub ignore: Option<Vec<String>>,
-    /// Skip directories with a `CACHEDIR.TAG`. With `None`, Kopia follows its policy (default: skip) and
-    /// Restic includes them.
-    pub ignore_cache_dirs: Option<bool>,
-    /// Skip unreadable files and count them in [`Sizes::files_failed`]. Kopia only.
-    pub ignore_file_errors: bool,
-    /// Skip and count unreadable directories. Kopia only.
-    pub ignore_dir_errors: bool,
-    /// Whether sockets, pipes and devices are skipped or fail the backup; `None` follows the repository's
-    /// policy. Kopia only: Restic stores them.
-    pub ignore_unknown_types: Option<bool>,
-    /// Kopia compression algorithm; `None` follows the repository's policy. Restic always uses zstd.
-    pub compressor: Option<String>,
-    /// File extensions, such as `.jpg`, to store uncompressed in addition to the repository's list.
-    pub never_compress: Vec<String>,
-    /// Chance, from 0 to 100, that a file is read again although its metadata is unchanged. Kopia draws per
-    /// file, Restic once per backup.
-    pub force_hash_percent: Option<u8>,
-    /// Number of files read at the same time. Kopia only.
-    pub parallel_reads: Option<u32>,
 }
 
 /// Sizes and counts as recorded when a snapshot was taken.
@@ -157,7 +115,7 @@ pub struct SnapshotInfo {
     /// Full snapshot id.
     pub id: String,
     /// Identity of the source.
-    pub source: SourceIdentity,
+    pub source: Source,
     /// Start of the backup.
     pub start: Timestamp,
     /// End of the backup, if recorded.
@@ -211,25 +169,6 @@ pub struct Damage {
     pub reason: String,
 }
 
-/// How much a check reads.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Depth {
-    /// Verify that all referenced data is indexed and stored.
-    Structure,
-    /// Also read and verify every byte.
-    Data,
-}
-
-/// The kind of maintenance to run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Effort {
-    /// Restic: mark and delete wholly unused packs, without repacking. Kopia: quick maintenance, without
-    /// garbage collection.
-    Quick,
-    /// Collect garbage and repack.
-    Full,
-}
-
 /// The maintenance owner recorded in a Kopia repository.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Maintainer {
@@ -251,10 +190,6 @@ pub struct Reclaimed {
 
 /// An implementation of one repository format.
 pub trait Engine: Send + Sync {
-    /// Whether deletions are safe only without concurrent writers. True for Kopia, where another client's
-    /// manifest compaction can undo a deletion.
-    fn deletes_need_exclusive_access(&self) -> bool;
-
     /// Whether a snapshot's id can change, as it does when pinning rewrites its metadata.
     fn ids_may_change(&self) -> bool;
 
@@ -271,16 +206,6 @@ pub trait Engine: Send + Sync {
     /// [`ErrorClass::Failed`] if the location has a repository or unrelated files,
     /// [`ErrorClass::Unreachable`] if it is inaccessible.
     fn initialize(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError>;
-
-    /// [`Engine::open`] for a local directory.
-    fn connect(&self, at: &Path, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
-        self.open(&at.into(), password)
-    }
-
-    /// [`Engine::initialize`] for a local directory.
-    fn create(&self, at: &Path, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
-        self.initialize(&at.into(), password)
-    }
 }
 
 /// An open repository.
@@ -345,9 +270,6 @@ pub trait Repository: Send {
         Err(files::failed("the engine does not support it"))
     }
 
-    /// Verifies the data of all snapshots. The first problem found is returned as [`ErrorClass::Failed`].
-    fn check(&self, depth: Depth) -> Result<(), EngineError>;
-
     /// Checks that the data of these snapshots exists and reads a random `read_percent` of it. Returns every
     /// snapshot that references data found to be damaged, in the given order.
     ///
@@ -391,7 +313,7 @@ pub trait Repository: Send {
     ///
     /// # Errors
     /// Also fails if no such source was found but some sources could not be checked.
-    fn expiring(&self, sources: &[SourceIdentity]) -> Result<Vec<SourceIdentity>, EngineError> {
+    fn expiring(&self, sources: &[Source]) -> Result<Vec<Source>, EngineError> {
         let _ = sources;
         Ok(Vec::new())
     }

@@ -1,6 +1,7 @@
 //! Options, progress and results of a restore, shared by both engines.
 
 use crate::{EngineError, ErrorClass};
+pub use holdfast_protocol::restore::Existing;
 use jiff::Timestamp;
 use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
@@ -8,21 +9,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// How to treat a file that exists in both the target and the snapshot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Existing {
-    /// Overwrite the file.
-    Replace,
-    /// Keep the target's file.
-    Keep,
-    /// Fail the restore. Restic checks before writing anything, Kopia file by file.
-    Reject,
-}
-
 /// How files are written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreOptions {
-    /// How to treat existing files.
+    /// How to treat existing files. Restic applies [`Existing::Reject`] before writing anything, Kopia file by file.
     pub existing: Existing,
     /// Delete files that are not in the snapshot. Incompatible with [`Existing::Keep`].
     pub delete_extra: bool,

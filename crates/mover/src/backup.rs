@@ -5,11 +5,9 @@
 //! of the same sources that disappear during the run are reported too.
 
 use crate::run::{Failed, failure, failure_of, log};
-use holdfast_engine::{
-    BackupOptions, BackupRequest, Listing, Repository, SnapshotInfo, SourceIdentity, TAG_OMITTED,
-};
+use holdfast_engine::{BackupRequest, Listing, Repository, SnapshotInfo, TAG_OMITTED};
 use holdfast_protocol::outcome::{FailureClass, MISSING_LIMIT, OperationResult, TakenSnapshot};
-use holdfast_protocol::work::{self, BackupItem, short_id};
+use holdfast_protocol::work::{BackupItem, short_id};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Takes the snapshots that do not exist yet, in item order.
@@ -116,14 +114,7 @@ fn vanished(items: &[BackupItem], before: &Listing, after: &Listing) -> Vec<Stri
             .iter()
             .any(|now| same(now) && before.find(&now.id).is_none())
     };
-    let is_same_source = |s: &&SnapshotInfo| {
-        items.iter().any(|item| {
-            let source = &item.source;
-            source.username == s.source.username
-                && source.hostname == s.source.hostname
-                && source.path == s.source.path
-        })
-    };
+    let is_same_source = |s: &&SnapshotInfo| items.iter().any(|item| item.source == s.source);
     let gone = before
         .snapshots
         .iter()
@@ -146,41 +137,12 @@ fn reject_duplicates(items: &[BackupItem]) -> Result<(), Failed> {
 fn request(cluster: &str, item: &BackupItem) -> BackupRequest {
     BackupRequest {
         read_from: item.read_from.clone().into(),
-        source: SourceIdentity {
-            username: item.source.username.clone(),
-            hostname: item.source.hostname.clone(),
-            path: item.source.path.clone(),
-        },
+        source: item.source.clone(),
         cluster: cluster.to_owned(),
         snapshot_uid: item.uid.clone(),
         tags: item.tags.clone(),
         description: item.description.clone(),
-        options: options(&item.options),
-    }
-}
-
-fn options(requested: &work::BackupOptions) -> BackupOptions {
-    let work::BackupOptions {
-        ignore,
-        ignore_cache_dirs,
-        ignore_file_errors,
-        ignore_dir_errors,
-        ignore_unknown_types,
-        compressor,
-        never_compress,
-        force_hash_percent,
-        parallel_reads,
-    } = requested.clone();
-    BackupOptions {
-        ignore,
-        ignore_cache_dirs,
-        ignore_file_errors,
-        ignore_dir_errors,
-        ignore_unknown_types,
-        compressor,
-        never_compress,
-        force_hash_percent,
-        parallel_reads,
+        options: item.options.clone(),
     }
 }
 

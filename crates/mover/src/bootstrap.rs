@@ -1,7 +1,7 @@
 //! The bootstrap operation: applies a newly connected repository's parameters and reports its state.
 
 use crate::run::{Failed, log};
-use holdfast_engine::{EngineError, Listing, Repository, SourceIdentity};
+use holdfast_engine::{EngineError, Listing, Repository, Source};
 use holdfast_protocol::outcome::{Expiring, OperationResult, REASON_LIMIT, SOURCE_LIMIT};
 use holdfast_protocol::work::MoverJobSpec;
 use std::cmp::Reverse;
@@ -52,7 +52,7 @@ fn log_error<T>(done: Result<T, EngineError>) -> Result<T, EngineError> {
 const MAX_SOURCES: usize = 500;
 
 /// This cluster's sources, most recently backed up first.
-fn sources(cluster: &str, listing: &Listing) -> Vec<SourceIdentity> {
+fn sources(cluster: &str, listing: &Listing) -> Vec<Source> {
     let mut ours: Vec<_> = listing
         .snapshots
         .iter()
@@ -89,7 +89,7 @@ mod tests {
     fn sources_are_distinct_newest_first_and_bounded() {
         let snapshot = |n: usize, cluster: &str| SnapshotInfo {
             id: n.to_string(),
-            source: SourceIdentity {
+            source: Source {
                 username: "policy".to_owned(),
                 hostname: "namespace".to_owned(),
                 path: format!("/{}", n / 2),

@@ -9,7 +9,7 @@ use crate::settings::Settings;
 use holdfast_engine::{Repository, SnapshotInfo};
 use holdfast_protocol::chunks::{self, ListedSnapshot};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
-use holdfast_protocol::work::{ResultsEndpoint, Source};
+use holdfast_protocol::work::ResultsEndpoint;
 
 pub(crate) fn run(
     repository: &dyn Repository,
@@ -55,11 +55,7 @@ pub(crate) fn run(
 fn row(snapshot: SnapshotInfo) -> ListedSnapshot {
     ListedSnapshot {
         snapshot_id: snapshot.id,
-        source: Source {
-            username: snapshot.source.username,
-            hostname: snapshot.source.hostname,
-            path: snapshot.source.path,
-        },
+        source: snapshot.source,
         start_time: snapshot.start,
         size_bytes: snapshot.sizes.map(|s| s.size_bytes),
         cluster: snapshot.cluster,

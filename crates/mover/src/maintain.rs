@@ -8,11 +8,11 @@ use holdfast_core::maintenance::lease::{Found, Lease, Takeover, lease};
 use holdfast_core::units;
 use holdfast_engine::{Effort, Maintainer, Repository};
 use holdfast_protocol::outcome::OperationResult;
-use holdfast_protocol::work::{self, Ownership};
+use holdfast_protocol::work::Ownership;
 
 pub fn run(
     repository: &mut dyn Repository,
-    effort: work::Effort,
+    effort: Effort,
     ownership: &Ownership,
 ) -> Result<OperationResult, Failed> {
     let recorded = repository.maintainer()?;
@@ -36,10 +36,6 @@ pub fn run(
             return Ok(OperationResult::NotOwner { owner });
         }
     }
-    let effort = match effort {
-        work::Effort::Quick => Effort::Quick,
-        work::Effort::Full => Effort::Full,
-    };
     let reclaimed = repository.reclaim(effort, Some(&ownership.owner))?;
     log(&format!(
         "freed {}, marked {}",

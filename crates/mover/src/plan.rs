@@ -137,10 +137,7 @@ pub(crate) fn rewritten_id<'a>(
     let coarse = start.subsec_nanosecond() == 0;
     let source = &member.source;
     let same = |s: &&SnapshotInfo| {
-        let theirs = &s.source;
-        let same_source = source.username == theirs.username
-            && source.hostname == theirs.hostname
-            && source.path == theirs.path;
+        let same_source = s.source == *source;
         let same_run = if coarse {
             s.start.as_second() == start.as_second() && s.snapshot_uid.as_deref() == Some(&member.uid)
         } else {
@@ -249,10 +246,7 @@ pub(crate) fn action(member: &BatchMember, listing: &Listing, clusters: &[&str])
 }
 
 fn matches_recorded(member: &BatchMember, found: &SnapshotInfo) -> bool {
-    let source = &member.source;
-    source.username == found.source.username
-        && source.hostname == found.source.hostname
-        && source.path == found.source.path
+    member.source == found.source
         && member
             .start_time
             .is_none_or(|recorded| recorded.as_second() == found.start.as_second())

@@ -5,7 +5,6 @@
 //! the source is checked, so that a later loss in the source cannot add to them.
 
 use crate::location;
-use crate::resolve::source_of;
 use crate::run::{Failed, failure, log};
 use holdfast_engine::kopia::{Connection, Replica};
 use holdfast_engine::{Listing, Password, Repository, SnapshotInfo};
@@ -76,7 +75,7 @@ fn unexplained(copy: &Listing, source: &Listing, rules: &DeleteExtra) -> Option<
     let mut ids = Vec::new();
     for snapshot in &copy.snapshots {
         let keys = [
-            snapshot_key(&source_of(snapshot), snapshot.start),
+            snapshot_key(&snapshot.source, snapshot.start),
             digest(&snapshot.id),
         ];
         if !present.contains(&identity(snapshot)) && !keys.iter().any(|key| rules.deleted.contains(key)) {

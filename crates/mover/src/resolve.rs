@@ -8,7 +8,6 @@ use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{
     EXAMPLE_LENGTH, NAMES_LIMIT, ResolvedSnapshot, RestoreResult, SnapshotQuery,
 };
-use holdfast_protocol::work::Source;
 
 /// Maximum paths reported for an ambiguous query.
 const MAX_PATHS: usize = 10;
@@ -30,7 +29,7 @@ pub(crate) fn resolve_in(
         |found: Option<&SnapshotInfo>, of_identity: usize, paths: Vec<String>, others: Vec<String>| {
             let found = found.map(|info| ResolvedSnapshot {
                 snapshot_id: info.id.clone(),
-                source: source_of(info),
+                source: info.source.clone(),
                 start_time: info.start,
                 backup_user: BackupMetadata::from_tags(&info.tags).map(|metadata| metadata.user.into()),
                 application_user: BackupMetadata::from_tags(&info.tags)
@@ -121,13 +120,5 @@ fn candidate(info: &SnapshotInfo) -> Candidate {
         start: info.start,
         pvc: BackupMetadata::from_tags(&info.tags).and_then(|metadata| metadata.pvc),
         cluster: info.cluster.clone(),
-    }
-}
-
-pub(crate) fn source_of(info: &SnapshotInfo) -> Source {
-    Source {
-        username: info.source.username.clone(),
-        hostname: info.source.hostname.clone(),
-        path: info.source.path.clone(),
     }
 }

@@ -8,13 +8,13 @@ use crate::access;
 use crate::marker::Marker;
 use crate::plan::IdStability;
 use crate::post::ResultsClient;
-use crate::resolve::{all_readable, source_of};
+use crate::resolve::all_readable;
 use crate::run::{Failed, failure, log};
 use crate::settings::Settings;
 use holdfast_core::units;
 use holdfast_engine::{
-    Attribute, Existing as EngineExisting, Listing, Mismatch, ProgressCounter, Repository, RestoreOptions,
-    Restored, SYSTEM_DIRECTORIES, Skipped, SnapshotInfo,
+    Attribute, Listing, Mismatch, ProgressCounter, Repository, RestoreOptions, Restored, SYSTEM_DIRECTORIES,
+    Skipped, SnapshotInfo,
 };
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{
@@ -101,11 +101,9 @@ pub(crate) fn run(
 fn engine_options(item: &RestoreItem, resumed: bool) -> RestoreOptions {
     RestoreOptions {
         existing: match item.options.existing {
-            Existing::Keep => EngineExisting::Keep,
-            Existing::Replace => EngineExisting::Replace,
             // The target holds only files from an earlier attempt.
-            Existing::Reject if resumed && requires_empty_target(item) => EngineExisting::Replace,
-            Existing::Reject => EngineExisting::Reject,
+            Existing::Reject if resumed && requires_empty_target(item) => Existing::Replace,
+            Existing::Reject | Existing::Replace | Existing::Keep => item.options.existing,
         },
         delete_extra: item.options.delete_extra,
         owners: item.options.owners,
@@ -236,7 +234,7 @@ fn pick(listing: &Listing, item: &RestoreItem, ids: IdStability) -> Result<Strin
 
 /// Finds the snapshot by id or, if ids can change, as the only one with the same source and start time.
 fn find(listing: &Listing, item: &RestoreItem, ids: IdStability) -> Option<String> {
-    let of_source = |info: &&SnapshotInfo| source_of(info) == item.source;
+    let of_source = |info: &&SnapshotInfo| info.source == item.source;
     if let Some(info) = listing.find(&item.snapshot_id).filter(of_source) {
         return Some(info.id.clone());
     }
@@ -360,7 +358,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::resolve::resolve_in;
-    use holdfast_engine::SourceIdentity;
     use holdfast_protocol::restore::{IdentityScope, SnapshotQuery, WriteOptions};
     use holdfast_protocol::work::Source;
     use jiff::Timestamp;
@@ -370,7 +367,7 @@ mod tests {
     fn info(id: &str, path: &str, start: i64) -> SnapshotInfo {
         SnapshotInfo {
             id: id.to_owned(),
-            source: SourceIdentity {
+            source: Source {
                 username: "p".to_owned(),
                 hostname: "n".to_owned(),
                 path: path.to_owned(),

@@ -9,17 +9,16 @@ use crate::{
     access, backup, bootstrap, delete, list, location, maintain, pin, replicate, resolve, restore, serve,
     verify,
 };
-use holdfast_engine::kopia::{Cache, CacheLimits, Connection, Format, Kopia};
+use holdfast_engine::kopia::{Cache, Connection, Kopia};
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine, EngineError, ErrorClass, Location, Password, Repository};
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
 use holdfast_protocol::restore::RestoreResult;
 use holdfast_protocol::result_codes::{self, ResultCode};
-use holdfast_protocol::work::{EngineKind, KopiaFormat, MoverJobSpec, Operation, RepositoryAccess};
+use holdfast_protocol::work::{EngineKind, MoverJobSpec, Operation, RepositoryAccess};
 
 use std::io::Write;
 use std::path::Path;
-use std::time::Duration;
 
 /// A failure with the operation's partial result.
 pub(crate) struct Failed {
@@ -155,42 +154,17 @@ fn try_perform(settings: &Settings, unique_id: &mut Option<String>) -> Result<Op
 fn engine(repository: &RepositoryAccess, settings: &Settings) -> Box<dyn Engine> {
     match repository.engine {
         EngineKind::Kopia => {
-            let kept = |[soft, hard]: [u32; 2]| CacheLimits { soft, hard };
-            let sizes = repository.cache.unwrap_or_default();
             // Without an fsGroup, only root may be able to write to a new cache PVC. kopia then uses /tmp.
             let directory = Some(&settings.cache).filter(|path| access::is_writable(path));
-            let kopia = Kopia::default().with_cache(Cache {
+            let cache = Cache {
                 directory: repository.cache.and(directory.cloned()),
-                contents: kept(sizes.contents),
-                metadata: kept(sizes.metadata),
-            });
-            let throttle = repository.throttle.unwrap_or_default();
-            let kopia = kopia.with_throttle(throttle.upload, throttle.download);
-            let KopiaFormat {
-                encryption,
-                splitter,
-                hash,
-                ecc,
-                epoch_min_seconds,
-                advance_on_count,
-                advance_on_size_mib,
-                checkpoint_frequency,
-                delete_parallelism,
-                blob_retention,
-                extend_locks_seconds: _,
-            } = repository.kopia.clone().unwrap_or_default();
-            Box::new(kopia.with_format(Format {
-                encryption,
-                splitter,
-                hash,
-                ecc,
-                epoch_min: epoch_min_seconds.map(Duration::from_secs),
-                advance_on_count,
-                advance_on_size_mib,
-                checkpoint_frequency,
-                delete_parallelism,
-                blob_retention: blob_retention.map(|(mode, seconds)| (mode, Duration::from_secs(seconds))),
-            }))
+                sizes: repository.cache.unwrap_or_default(),
+            };
+            let kopia = Kopia::default()
+                .with_cache(cache)
+                .with_throttle(repository.throttle.unwrap_or_default())
+                .with_format(repository.kopia.clone().unwrap_or_default());
+            Box::new(kopia)
         }
         EngineKind::Restic => Box::new(Restic),
     }
@@ -283,19 +257,7 @@ fn ids_of(spec: &MoverJobSpec, settings: &Settings) -> IdStability {
 
 /// A repository that was connected before is never created again.
 fn may_create(spec: &MoverJobSpec) -> bool {
-    match &spec.operation {
-        Operation::Bootstrap { create } => *create && spec.repository.unique_id.is_none(),
-        Operation::Backup { .. }
-        | Operation::DeleteBatch { .. }
-        | Operation::Pin { .. }
-        | Operation::List {}
-        | Operation::Resolve { .. }
-        | Operation::Restore { .. }
-        | Operation::Replicate(_)
-        | Operation::Serve { .. }
-        | Operation::Verify { .. }
-        | Operation::Maintain { .. } => false,
-    }
+    matches!(spec.operation, Operation::Bootstrap { create: true }) && spec.repository.unique_id.is_none()
 }
 
 fn replaced(operation: &Operation, recorded: &str, repository: &dyn Repository) -> Failed {
@@ -308,21 +270,12 @@ fn replaced(operation: &Operation, recorded: &str, repository: &dyn Repository) 
              create a new Repository object for this one"
         ),
     );
-    let result = match operation {
-        Operation::DeleteBatch { members, .. } => OperationResult::Batch {
-            missing: Vec::new(),
-            result_codes: result_codes::write(&vec![ResultCode::RepositoryReplaced; members.len()]),
-        },
-        Operation::Bootstrap { .. }
-        | Operation::Backup { .. }
-        | Operation::Pin { .. }
-        | Operation::List {}
-        | Operation::Resolve { .. }
-        | Operation::Restore { .. }
-        | Operation::Replicate(_)
-        | Operation::Serve { .. }
-        | Operation::Verify { .. }
-        | Operation::Maintain { .. } => OperationResult::None,
+    let Operation::DeleteBatch { members, .. } = operation else {
+        return failure.into();
+    };
+    let result = OperationResult::Batch {
+        missing: Vec::new(),
+        result_codes: result_codes::write(&vec![ResultCode::RepositoryReplaced; members.len()]),
     };
     Failed {
         failure,
@@ -339,45 +292,15 @@ pub(crate) fn read_spec(path: &Path) -> Result<MoverJobSpec, Failure> {
         ))
     })?;
     let spec = MoverJobSpec::parse(&text).map_err(|e| rejected(e.to_string()))?;
-    let identified = spec
-        .repository
-        .unique_id
-        .as_ref()
-        .is_some_and(|id| !id.is_empty());
-    match &spec.operation {
-        Operation::Bootstrap { create: true } if spec.repository.unique_id.is_some() => Err(rejected(
-            "invalid job spec: `create` must be false once the repository has a recorded unique id"
-                .to_owned(),
-        )),
-        Operation::Backup { .. }
-        | Operation::DeleteBatch { .. }
-        | Operation::Pin { .. }
-        | Operation::List {}
-        | Operation::Resolve { .. }
-        | Operation::Restore { .. }
-        | Operation::Replicate(_)
-        | Operation::Serve { .. }
-        | Operation::Verify { .. }
-        | Operation::Maintain { .. }
-            if !identified =>
-        {
-            Err(rejected(
-                "invalid job spec: every operation except bootstrap requires the repository's unique id"
-                    .to_owned(),
-            ))
-        }
-        Operation::Bootstrap { .. }
-        | Operation::Backup { .. }
-        | Operation::DeleteBatch { .. }
-        | Operation::Pin { .. }
-        | Operation::List {}
-        | Operation::Resolve { .. }
-        | Operation::Restore { .. }
-        | Operation::Replicate(_)
-        | Operation::Serve { .. }
-        | Operation::Verify { .. }
-        | Operation::Maintain { .. } => Ok(spec),
-    }
+    let unique_id = spec.repository.unique_id.as_deref();
+    let problem = if matches!(spec.operation, Operation::Bootstrap { create: true }) && unique_id.is_some() {
+        "`create` must be false once the repository has a recorded unique id"
+    } else if !matches!(spec.operation, Operation::Bootstrap { .. }) && unique_id.is_none_or(str::is_empty) {
+        "every operation except bootstrap requires the repository's unique id"
+    } else {
+        return Ok(spec);
+    };
+    Err(rejected(format!("invalid job spec: {problem}")))
 }
 
 fn read_password(secrets: &Path, key: &str) -> Result<Password, Failure> {

@@ -1,12 +1,12 @@
 //! Building blocks for the fake repositories of unit tests.
 
-use holdfast_engine::{SnapshotInfo, SourceIdentity};
+use holdfast_engine::{SnapshotInfo, Source};
 
 /// An unpinned, untagged snapshot of `policy@ns`, started at the Unix epoch.
 pub fn snapshot(id: &str, path: &str) -> SnapshotInfo {
     SnapshotInfo {
         id: id.to_owned(),
-        source: SourceIdentity {
+        source: Source {
             username: "policy".to_owned(),
             hostname: "ns".to_owned(),
             path: path.to_owned(),
@@ -34,9 +34,6 @@ macro_rules! unexpected_calls {
             _: &holdfast_engine::ProgressCounter,
         ) -> Result<holdfast_engine::Restored, EngineError> {
             panic!("unexpected call to restore");
-        }
-        fn check(&self, _: holdfast_engine::Depth) -> Result<(), EngineError> {
-            panic!("unexpected call to check");
         }
         fn reclaim(
             &mut self,

@@ -1,9 +1,7 @@
 //! The verify operation: checks that a source's snapshots are intact, and optionally restores the newest one to
 //! a scratch volume.
 
-use crate::resolve::source_of;
 use crate::run::{Failed, failure, log};
-use holdfast_engine::kopia::Tuning;
 use holdfast_engine::{Damage, ErrorClass, Existing, ProgressCounter, Repository, RestoreOptions};
 use holdfast_protocol::outcome::{DAMAGED_LIMIT, FailureClass, OperationResult, Verification};
 use holdfast_protocol::work::{Source, VerifyTuning};
@@ -18,17 +16,11 @@ pub(crate) fn run(
     tuning: VerifyTuning,
 ) -> Result<OperationResult, Failed> {
     if let Some(kopia) = repository.as_kopia() {
-        kopia.tune(Tuning {
-            parallel: tuning.parallel,
-            file_parallelism: tuning.file_parallelism,
-            file_queue_length: tuning.file_queue_length,
-            max_errors: tuning.max_errors,
-            restore_parallel: tuning.restore_parallel,
-        });
+        kopia.tune(tuning);
     }
     let listing = repository.list()?;
     let mut snapshots = listing.snapshots;
-    snapshots.retain(|snapshot| source_of(snapshot) == *source);
+    snapshots.retain(|snapshot| snapshot.source == *source);
     snapshots.sort_by_key(|snapshot| Reverse(snapshot.start));
     let mut result = Verification {
         snapshots: snapshots.len() as u64,

@@ -7,6 +7,7 @@ use crate::restore::{RestoreItem, SnapshotQuery};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::fmt;
 
 /// The spec of one mover Job, serialized into the annotation [`crate::WORK_ANNOTATION`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +59,7 @@ pub struct RepositoryAccess {
     pub throttle: Option<Throttle>,
 }
 
-/// kopia cache sizes in MiB, as `[soft limit, hard limit]`.
+/// kopia cache sizes in MiB, as `[soft limit, hard limit]`. kopia periodically sweeps a cache down to the soft limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct CacheSizes {
@@ -235,7 +236,7 @@ pub enum Operation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Effort {
-    /// Inexpensive housekeeping only.
+    /// Restic marks and deletes wholly unused packs, without repacking. Kopia collects no garbage.
     Quick,
     /// Garbage collection and repacking.
     Full,
@@ -280,31 +281,32 @@ pub struct BackupItem {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct BackupOptions {
-    /// Exclusions in `.gitignore` syntax.
+    /// Exclusions in `.gitignore` syntax, without negations. They add to the repository's global rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignore: Option<Vec<String>>,
-    /// Skip directories with a `CACHEDIR.TAG`.
+    /// Skip directories with a `CACHEDIR.TAG`. If absent, Kopia follows its policy and Restic includes them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignore_cache_dirs: Option<bool>,
-    /// Skip unreadable files.
+    /// Skip and count unreadable files. Kopia only.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ignore_file_errors: bool,
-    /// Skip unreadable directories.
+    /// Skip and count unreadable directories. Kopia only.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ignore_dir_errors: bool,
-    /// Whether sockets, pipes and devices are skipped or fail the backup.
+    /// Whether sockets, pipes and devices are skipped or fail the backup. Kopia only: Restic stores them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignore_unknown_types: Option<bool>,
-    /// Compression algorithm for new data.
+    /// Kopia compression algorithm for new data. Restic always uses zstd.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compressor: Option<String>,
-    /// File extensions to store uncompressed.
+    /// File extensions, such as `.jpg`, to store uncompressed in addition to the repository's list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub never_compress: Vec<String>,
-    /// Chance, from 0 to 100, that a file with unchanged metadata is read again.
+    /// Chance, from 0 to 100, that a file with unchanged metadata is read again. Kopia draws per file, Restic once
+    /// per backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub force_hash_percent: Option<u8>,
-    /// Number of files read at the same time.
+    /// Number of files read at the same time. Kopia only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parallel_reads: Option<u32>,
 }
@@ -319,6 +321,13 @@ pub struct Source {
     pub hostname: String,
     /// Default: `/pvc/<PVC name>`.
     pub path: String,
+}
+
+/// kopia's notation, `user@host:path`.
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}@{}:{}", self.username, self.hostname, self.path)
+    }
 }
 
 /// One deletion in a batch.

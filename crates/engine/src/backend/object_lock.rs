@@ -3,15 +3,25 @@
 //! kopia extends locks only during full maintenance, which also deletes data and therefore cannot always run.
 
 use super::{Bucket, Error};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{HttpClient, HttpConnector, HttpRequest, ReqwestConnector};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use std::time::Duration;
 
 const PARALLEL_REQUESTS: usize = 32;
 const RETRIES: u64 = 3;
+/// The bytes that AWS Signature Version 4 requires to be encoded in a path.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~')
+    .remove(b'/');
 
 /// Locks the named objects under the bucket's prefix until at least `until`. Never shortens a lock.
 pub(super) fn extend(
@@ -79,22 +89,20 @@ impl Client<'_> {
         };
         // The server rejects the request if the object already has a longer lock.
         let current = self.send("GET", name, String::new()).await.unwrap_or_default();
-        let expires = element(&current, "RetainUntilDate").and_then(|time| time.parse().ok());
-        let is_as_strict =
-            element(&current, "Mode").is_some_and(|found| found == mode || found == "COMPLIANCE");
-        if is_as_strict && expires >= Some(until) {
+        let is_as_strict = current
+            .mode
+            .is_some_and(|found| found == mode || found == "COMPLIANCE");
+        if is_as_strict && current.retain_until_date >= Some(until) {
             Ok(())
         } else {
             Err(error)
         }
     }
 
-    async fn send(&self, method: &str, name: &str, body: String) -> Result<String, Error> {
-        let path = percent_encode(&format!(
-            "{}/{}{name}",
-            self.bucket.access.name, self.bucket.access.prefix
-        ));
-        let checksum = (!body.is_empty()).then(|| base64(&Sha256::digest(&body)));
+    async fn send(&self, method: &str, name: &str, body: String) -> Result<Response, Error> {
+        let path = format!("{}/{}{name}", self.bucket.access.name, self.bucket.access.prefix);
+        let path = utf8_percent_encode(&path, ENCODED);
+        let checksum = (!body.is_empty()).then(|| BASE64_STANDARD.encode(Sha256::digest(&body)));
         let mut request = HttpRequest::new(body.into());
         *request.method_mut() = method.parse()?;
         *request.uri_mut() = format!("{}/{path}?retention=", self.bucket.url()).parse()?;
@@ -111,48 +119,22 @@ impl Client<'_> {
             .try_authorize(&mut request, None)?;
         let response = self.http.execute(request).await?;
         let status = response.status();
-        let text = String::from_utf8_lossy(&response.into_body().bytes().await?).into_owned();
+        let body = response.into_body().bytes().await?;
+        let document: Response = quick_xml::de::from_reader(&body[..]).unwrap_or_default();
         if status.is_success() {
-            return Ok(text);
+            return Ok(document);
         }
-        Err(format!(
-            "HTTP {} {}",
-            status.as_u16(),
-            element(&text, "Code").unwrap_or_default()
-        )
-        .into())
+        Err(format!("HTTP {} {}", status.as_u16(), document.code.unwrap_or_default()).into())
     }
 }
 
-/// The text of the first XML element with this name.
-fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
-    let (_, rest) = xml.split_once(&format!("<{name}"))?;
-    rest.split(['>', '<']).nth(1)
-}
-
-/// Encodes a path as AWS Signature Version 4 requires.
-fn percent_encode(path: &str) -> String {
-    let encode = |byte: u8| {
-        if byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte) {
-            char::from(byte).to_string()
-        } else {
-            format!("%{byte:02X}")
-        }
-    };
-    path.bytes().map(encode).collect()
-}
-
-fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::new();
-    for chunk in bytes.chunks(3) {
-        let bits = (0..3).fold(0, |bits, i| {
-            (bits << 8) | usize::from(*chunk.get(i).unwrap_or(&0))
-        });
-        text.extend((0..=chunk.len()).map(|i| char::from(DIGITS[(bits >> (18 - 6 * i)) & 63])));
-        text.push_str(&"=".repeat(3 - chunk.len()));
-    }
-    text
+/// The fields of the `Retention` and `Error` documents. All are absent if the response is not XML.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Response {
+    mode: Option<String>,
+    retain_until_date: Option<Timestamp>,
+    code: Option<String>,
 }
 
 #[cfg(test)]
@@ -160,11 +142,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn encodes_checksums_and_paths() {
+    fn encodes_paths_and_reads_responses() {
         assert_eq!(
-            base64(&Sha256::digest("")),
-            "47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU="
+            utf8_percent_encode("b/a+é ?/p1-._~", ENCODED).to_string(),
+            "b/a%2B%C3%A9%20%3F/p1-._~"
         );
-        assert_eq!(percent_encode("b/a+é ?/p1"), "b/a%2B%C3%A9%20%3F/p1");
+        let read = |xml: &str| quick_xml::de::from_reader::<_, Response>(xml.as_bytes()).expect(xml);
+        let lock = read(
+            r#"<?xml version="1.0" encoding="UTF-8"?>
+            <Retention xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><Mode>GOVERNANCE</Mode>
+            <RetainUntilDate>2030-01-01T00:00:00.000Z</RetainUntilDate></Retention>"#,
+        );
+        assert_eq!(lock.mode.as_deref(), Some("GOVERNANCE"));
+        assert_eq!(lock.retain_until_date, "2030-01-01T00:00:00Z".parse().ok());
+        let error = read("<Error><Code>AccessDenied</Code><Message>no</Message></Error>");
+        assert_eq!(error.code.as_deref(), Some("AccessDenied"));
     }
 }

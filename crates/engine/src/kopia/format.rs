@@ -4,53 +4,27 @@ use super::Connection;
 use super::classify::Phase;
 use super::command::{Access, Call};
 use crate::{EngineError, ErrorClass};
+use holdfast_protocol::work::KopiaFormat;
 use jiff::Timestamp;
 use std::time::Duration;
 
-/// Repository format and parameters. `None` keeps kopia's default or the current value.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Format {
-    /// Encryption algorithm. Applies only at creation, like the next three fields.
-    pub encryption: Option<String>,
-    /// Algorithm that splits files into chunks.
-    pub splitter: Option<String>,
-    /// Content hash algorithm.
-    pub hash: Option<String>,
-    /// Error correction algorithm and its overhead in percent.
-    pub ecc: Option<(String, u32)>,
-    /// Minimum epoch duration. Indexes are compacted only after their epoch ends.
-    pub epoch_min: Option<Duration>,
-    /// Number of index blobs that ends an epoch after its minimum duration.
-    pub advance_on_count: Option<u32>,
-    /// Index size in MiB that ends an epoch after its minimum duration.
-    pub advance_on_size_mib: Option<u32>,
-    /// Number of epochs between full index checkpoints.
-    pub checkpoint_frequency: Option<u32>,
-    /// Number of old index blobs deleted at the same time.
-    pub delete_parallelism: Option<u32>,
-    /// S3 Object Lock mode (`GOVERNANCE`, `COMPLIANCE`, or `none` with a zero period) and period.
-    pub blob_retention: Option<(String, Duration)>,
-}
-
-impl Format {
-    /// Flags of `repository create`.
-    pub(super) fn flags(&self) -> Vec<std::ffi::OsString> {
-        let ecc = self.ecc.as_ref();
-        let values = [
-            ("encryption", self.encryption.clone()),
-            ("object-splitter", self.splitter.clone()),
-            ("block-hash", self.hash.clone()),
-            ("ecc", ecc.map(|(algorithm, _)| algorithm.clone())),
-            (
-                "ecc-overhead-percent",
-                ecc.map(|(_, percent)| percent.to_string()),
-            ),
-        ];
-        let flags = values
-            .into_iter()
-            .filter_map(|(flag, value)| Some(format!("--{flag}={}", value?)));
-        flags.map(Into::into).collect()
-    }
+/// Flags of `repository create`.
+pub(super) fn create_flags(format: &KopiaFormat) -> Vec<std::ffi::OsString> {
+    let ecc = format.ecc.as_ref();
+    let values = [
+        ("encryption", format.encryption.clone()),
+        ("object-splitter", format.splitter.clone()),
+        ("block-hash", format.hash.clone()),
+        ("ecc", ecc.map(|(algorithm, _)| algorithm.clone())),
+        (
+            "ecc-overhead-percent",
+            ecc.map(|(_, percent)| percent.to_string()),
+        ),
+    ];
+    let flags = values
+        .into_iter()
+        .filter_map(|(flag, value)| Some(format!("--{flag}={}", value?)));
+    flags.map(Into::into).collect()
 }
 
 /// Prefixes of the blobs that kopia locks: packs, indexes and the format. Logs and sessions are not needed.
@@ -62,8 +36,12 @@ impl Connection {
         let status = self.full_status(context, Phase::Working)?;
         let mut flags = Vec::new();
         let epoch = Duration::from_nanos(status.content_format.epoch_parameters.min_epoch_duration);
-        if let Some(wanted) = self.format.epoch_min.filter(|wanted| *wanted != epoch) {
-            flags.push(format!("--epoch-min-duration={}s", wanted.as_secs()));
+        if let Some(wanted) = self
+            .format
+            .epoch_min_seconds
+            .filter(|wanted| Duration::from_secs(*wanted) != epoch)
+        {
+            flags.push(format!("--epoch-min-duration={wanted}s"));
         }
         let (format, epochs) = (&self.format, &status.content_format.epoch_parameters);
         let counts = [
@@ -98,28 +76,29 @@ impl Connection {
             retention.retention_mode.unwrap_or_else(|| "none".to_owned()),
             Duration::from_nanos(retention.retention_period),
         );
-        if let Some((mode, period)) = self
+        if let Some((mode, seconds)) = self
             .format
             .blob_retention
             .as_ref()
-            .filter(|wanted| **wanted != current)
+            .filter(|(mode, seconds)| (mode.clone(), Duration::from_secs(*seconds)) != current)
         {
             flags.push(format!("--retention-mode={mode}"));
-            flags.push(format!("--retention-period={}s", period.as_secs()));
+            flags.push(format!("--retention-period={seconds}s"));
         }
         Ok(flags)
     }
 
     pub(super) fn set_parameters(&self) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot set the repository parameters";
-        let changeable = Format {
+        let changeable = KopiaFormat {
             encryption: None,
             splitter: None,
             hash: None,
             ecc: None,
+            extend_locks_seconds: None,
             ..self.format.clone()
         };
-        if changeable == Format::default() {
+        if changeable == KopiaFormat::default() {
             return Ok(());
         }
         let changes = self.parameter_changes(CONTEXT)?;
@@ -143,14 +122,14 @@ impl Connection {
 
     pub(super) fn lock_blobs(&self, timeout: Duration) -> Result<Option<Timestamp>, EngineError> {
         const CONTEXT: &str = "cannot extend the object locks";
-        let Some((mode, period)) = &self.format.blob_retention else {
+        let Some((mode, seconds)) = &self.format.blob_retention else {
             return Ok(None);
         };
         let advice = "Check spec.backend.s3.region and the s3:PutObjectRetention permission";
         let failed = |why: String| EngineError::new(ErrorClass::Failed, CONTEXT, why, advice);
         // Computed before listing: kopia locks any blob written later for at least as long.
         let until = Timestamp::now()
-            .checked_add(*period)
+            .checked_add(Duration::from_secs(*seconds))
             .and_then(|until| until.round(jiff::Unit::Second))
             .map_err(|cause| failed(cause.to_string()))?;
         let names = self.ids(CONTEXT, "blob")?.into_iter().map(|blob| blob.id);

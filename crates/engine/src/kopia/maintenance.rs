@@ -1,4 +1,4 @@
-//! Verifies a Kopia repository and runs `kopia maintenance` to free unused storage.
+//! Runs `kopia maintenance` to free unused storage.
 //!
 //! Maintenance keeps kopia's default safety margins. It runs only for the recorded maintenance owner, and
 //! only if it would not delete unrelated objects. kopia compares the owner with the connection's `user@host`,
@@ -6,7 +6,7 @@
 
 use super::command::{Access, Call};
 use super::{Connection, layout, output};
-use crate::{Depth, Effort, EngineError, ErrorClass, Maintainer, Reclaimed, Repository};
+use crate::{Effort, EngineError, ErrorClass, Maintainer, Reclaimed};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -78,22 +78,6 @@ pub(super) fn unexpected_output(context: &str, command: &str) -> EngineError {
 }
 
 impl Connection {
-    pub(super) fn check_all(&self, depth: Depth) -> Result<(), EngineError> {
-        const CONTEXT: &str = "the repository check failed";
-        let files = match depth {
-            Depth::Structure => "--verify-files-percent=0",
-            Depth::Data => "--verify-files-percent=100",
-        };
-        if let Some(id) = self.list()?.unreadable.first() {
-            let why = format!("the manifest of snapshot {id} is unreadable");
-            let advice = "Restore the damaged files from a copy of the repository";
-            return Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice));
-        }
-        let arguments = ["snapshot", "verify", files];
-        self.run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments).without_timeout())?;
-        Ok(())
-    }
-
     pub(super) fn blob_bytes(&self) -> Result<u64, EngineError> {
         const CONTEXT: &str = "cannot read the repository size";
         let bytes = |part| {

@@ -6,7 +6,7 @@
 //! - Exit code 0 is not proof: a new snapshot is reported only after a second kopia process has listed it.
 //!
 //! kopia can lose a deletion when another client writes concurrently. The caller must keep writers out
-//! ([`crate::Engine::deletes_need_exclusive_access`]) and verify deletions with a later listing.
+//! and verify deletions with a later listing.
 
 mod cache;
 mod classify;
@@ -30,15 +30,15 @@ mod transcript_tests;
 mod verify;
 
 use crate::{
-    BackupRequest, Damage, Depth, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer,
-    PIN, Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo,
-    SourceIdentity, TAG_CLUSTER, TAG_OMITTED, TAG_SNAPSHOT, request,
+    BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, PIN,
+    Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, Source,
+    TAG_CLUSTER, TAG_OMITTED, TAG_SNAPSHOT, request,
 };
-pub use cache::{Cache, CacheLimits};
+pub use cache::Cache;
 use classify::Phase;
 pub use command::BINARY_VARIABLE;
 use command::{Access, Call, Output, Session};
-pub use format::Format;
+use holdfast_protocol::work::{KopiaFormat, Throttle, VerifyTuning};
 use jiff::Timestamp;
 use layout::Contents;
 pub use layout::FORMAT;
@@ -48,7 +48,6 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
-pub use verify::Tuning;
 
 const IDS_PER_CALL: usize = 200;
 
@@ -68,7 +67,7 @@ pub struct Kopia {
     binary: Option<PathBuf>,
     /// `None` uses kopia's default sizes.
     cache: Option<Cache>,
-    format: Format,
+    format: KopiaFormat,
     throttle_flags: Vec<String>,
 }
 
@@ -91,9 +90,9 @@ impl Kopia {
         }
     }
 
-    /// Limits the bandwidth of each kopia process, in bytes per second. `None` is unlimited.
+    /// Limits the bandwidth of each kopia process.
     #[must_use]
-    pub fn with_throttle(self, upload: Option<u64>, download: Option<u64>) -> Self {
+    pub fn with_throttle(self, Throttle { upload, download }: Throttle) -> Self {
         let upload = upload.map(|limit| format!("--max-upload-speed={limit}"));
         let download = download.map(|limit| format!("--max-download-speed={limit}"));
         Self {
@@ -104,7 +103,7 @@ impl Kopia {
 
     /// Sets the repository format and parameters.
     #[must_use]
-    pub fn with_format(self, format: Format) -> Self {
+    pub fn with_format(self, format: KopiaFormat) -> Self {
         Self { format, ..self }
     }
 }
@@ -113,19 +112,15 @@ impl Kopia {
 pub struct Connection {
     session: Session,
     cache: Option<Cache>,
-    format: Format,
+    format: KopiaFormat,
     throttle_flags: Vec<String>,
     at: Location,
     unique_id: String,
     backup_progress: Option<ProgressCounter>,
-    tuning: Tuning,
+    tuning: VerifyTuning,
 }
 
 impl Engine for Kopia {
-    fn deletes_need_exclusive_access(&self) -> bool {
-        true
-    }
-
     fn ids_may_change(&self) -> bool {
         true
     }
@@ -156,7 +151,7 @@ impl Engine for Kopia {
             None => None,
         };
         let mut storage = connection.storage("create", Access::ReadWrite);
-        storage.extend(connection.format.flags());
+        storage.extend(format::create_flags(&connection.format));
         let call = Call::new(CONTEXT, Access::ReadWrite, storage);
         let result = connection.session.run(&call)?;
         if !result.success {
@@ -240,7 +235,7 @@ impl Connection {
             at,
             unique_id: String::new(),
             backup_progress: None,
-            tuning: Tuning::default(),
+            tuning: VerifyTuning::default(),
         })
     }
 
@@ -515,7 +510,7 @@ fn create_arguments(request: &BackupRequest, read_from: &Path, omitted: Option<S
 }
 
 /// Whether kopia parses `user@host:path` as this source rather than as a different source or a flag.
-fn is_unambiguous(source: &SourceIdentity) -> bool {
+fn is_unambiguous(source: &Source) -> bool {
     let invalid = |text: &str| text.is_empty() || text.contains(['@', ':']) || text.starts_with('-');
     !invalid(&source.username) && !invalid(&source.hostname) && !source.path.is_empty()
 }
@@ -660,10 +655,6 @@ impl Repository for Connection {
         self.find_damage(snapshots, read_percent)
     }
 
-    fn check(&self, depth: Depth) -> Result<(), EngineError> {
-        self.check_all(depth)
-    }
-
     fn reclaim(&mut self, effort: Effort, maintainer: Option<&str>) -> Result<Reclaimed, EngineError> {
         self.run_maintenance(effort, maintainer)
     }
@@ -684,7 +675,7 @@ impl Repository for Connection {
         self.lock_blobs(timeout)
     }
 
-    fn expiring(&self, sources: &[SourceIdentity]) -> Result<Vec<SourceIdentity>, EngineError> {
+    fn expiring(&self, sources: &[Source]) -> Result<Vec<Source>, EngineError> {
         policy::expiring(&self.session, sources)
     }
 

@@ -3,9 +3,7 @@
 //! A listed snapshot that cannot be parsed counts as present. Incomplete snapshots (checkpoints, interrupted
 //! runs) are ignored; kopia removes them itself.
 
-use crate::{
-    EngineError, ErrorClass, Listing, PIN, Sizes, SnapshotInfo, SourceIdentity, TAG_CLUSTER, TAG_SNAPSHOT,
-};
+use crate::{EngineError, ErrorClass, Listing, PIN, Sizes, SnapshotInfo, Source, TAG_CLUSTER, TAG_SNAPSHOT};
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -39,7 +37,7 @@ pub(super) fn is_hex(text: &str) -> bool {
 #[serde(rename_all = "camelCase")]
 pub(super) struct Manifest {
     pub(super) id: String,
-    source: Source,
+    source: ManifestSource,
     start_time: Timestamp,
     end_time: Option<Timestamp>,
     /// Reason why the snapshot is incomplete; empty if complete.
@@ -55,7 +53,7 @@ pub(super) struct Manifest {
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Source {
+struct ManifestSource {
     host: String,
     user_name: String,
     path: String,
@@ -161,7 +159,7 @@ impl Manifest {
         });
         SnapshotInfo {
             id: self.id,
-            source: SourceIdentity {
+            source: Source {
                 username: self.source.user_name,
                 hostname: self.source.host,
                 path: self.source.path,

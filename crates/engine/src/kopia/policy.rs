@@ -10,7 +10,7 @@
 use super::classify::{self, Phase};
 use super::command::{Access, Call, Session};
 use super::output;
-use crate::{BackupOptions, EngineError, ErrorClass, SourceIdentity};
+use crate::{BackupOptions, EngineError, ErrorClass, Source};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -243,12 +243,9 @@ fn effective(
 ///
 /// # Errors
 /// If kopia fails, or if no expiring source was found and a source was skipped.
-pub(super) fn expiring(
-    session: &Session,
-    sources: &[SourceIdentity],
-) -> Result<Vec<SourceIdentity>, EngineError> {
+pub(super) fn expiring(session: &Session, sources: &[Source]) -> Result<Vec<Source>, EngineError> {
     const CONTEXT: &str = "cannot read the repository's kopia retention policies";
-    let (requested, skipped): (Vec<&SourceIdentity>, Vec<_>) =
+    let (requested, skipped): (Vec<&Source>, Vec<_>) =
         sources.iter().partition(|source| super::is_unambiguous(source));
     let mut found = Vec::new();
     for chunk in requested.chunks(SOURCES_PER_CALL) {
@@ -276,7 +273,7 @@ pub(super) fn expiring(
 /// Returns the effective file policy.
 pub(super) fn apply(
     session: &Session,
-    source: &SourceIdentity,
+    source: &Source,
     options: &BackupOptions,
 ) -> Result<Files, EngineError> {
     const CONTEXT: &str = "cannot set the kopia policy of the source";

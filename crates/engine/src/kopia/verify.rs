@@ -8,6 +8,7 @@ use super::classify::{self, DAMAGE, Phase};
 use super::command::{Access, Call};
 use super::{Connection, output};
 use crate::{Damage, EngineError, ErrorClass, SnapshotInfo};
+use holdfast_protocol::work::VerifyTuning;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,39 +20,22 @@ struct Report {
     error_strings: Vec<String>,
 }
 
-/// Concurrency and error limits of a Kopia verification. `None` selects the default.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Tuning {
-    /// Number of directories checked at the same time.
-    pub parallel: Option<u32>,
-    /// Number of files read at the same time.
-    pub file_parallelism: Option<u32>,
-    /// Number of files that may wait to be read.
-    pub file_queue_length: Option<u32>,
-    /// Number of errors after which the check stops. 0 selects the default of 10000.
-    pub max_errors: Option<u32>,
-    /// Number of files restored at the same time.
-    pub restore_parallel: Option<u32>,
-}
-
-impl Tuning {
-    /// Flags of `snapshot verify`.
-    fn flags(self) -> impl Iterator<Item = String> {
-        let max_errors = self.max_errors.filter(|count| *count > 0).unwrap_or(10_000);
-        [
-            ("max-errors", Some(max_errors)),
-            ("parallel", self.parallel),
-            ("file-parallelism", self.file_parallelism),
-            ("file-queue-length", self.file_queue_length),
-        ]
-        .into_iter()
-        .filter_map(|(flag, value)| Some(format!("--{flag}={}", value?)))
-    }
+/// Flags of `snapshot verify`.
+fn flags(tuning: VerifyTuning) -> impl Iterator<Item = String> {
+    let max_errors = tuning.max_errors.filter(|count| *count > 0).unwrap_or(10_000);
+    [
+        ("max-errors", Some(max_errors)),
+        ("parallel", tuning.parallel),
+        ("file-parallelism", tuning.file_parallelism),
+        ("file-queue-length", tuning.file_queue_length),
+    ]
+    .into_iter()
+    .filter_map(|(flag, value)| Some(format!("--{flag}={}", value?)))
 }
 
 impl Connection {
     /// Sets the limits of later verifications and restores.
-    pub fn tune(&mut self, tuning: Tuning) {
+    pub fn tune(&mut self, tuning: VerifyTuning) {
         self.tuning = tuning;
     }
 
@@ -101,7 +85,7 @@ impl Connection {
             return Ok(Vec::new());
         }
         let mut arguments: Vec<String> = ["snapshot", "verify", "--json"].map(str::to_owned).into();
-        arguments.extend(self.tuning.flags());
+        arguments.extend(flags(self.tuning));
         arguments.push(format!("--verify-files-percent={read_percent}"));
         for root in roots {
             let kind = if output::is_directory_id(root) {

@@ -50,14 +50,14 @@ where
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::SourceIdentity;
+    use crate::Source;
     use jiff::Timestamp;
     use std::collections::BTreeMap;
 
     fn info(id: u32) -> SnapshotInfo {
         SnapshotInfo {
             id: id.to_string(),
-            source: SourceIdentity {
+            source: Source {
                 username: String::new(),
                 hostname: String::new(),
                 path: String::new(),

@@ -1,14 +1,13 @@
-//! Checks and prunes a Restic repository.
+//! Prunes a Restic repository.
 //!
 //! Pruning has two phases so that concurrent backups stay valid: unused packs are marked first, and a later
 //! run deletes them after a safety period.
 
 use super::Connection;
-use super::convert::failed;
-use crate::{Depth, Effort, EngineError, ErrorClass, Reclaimed};
+use crate::{Effort, Reclaimed};
 use jiff::Span;
 use rustic_core::repofile::IndexFile;
-use rustic_core::{CheckOptions, FileType, Id, LimitOption, PruneOptions, RusticResult};
+use rustic_core::{FileType, Id, LimitOption, PruneOptions, RusticResult};
 use std::collections::BTreeMap;
 
 /// How long marked packs are kept.
@@ -17,24 +16,6 @@ fn safety() -> Span {
 }
 
 impl Connection {
-    pub(super) fn check_all(&self, depth: Depth) -> Result<(), EngineError> {
-        const CONTEXT: &str = "the repository check failed";
-        let options = CheckOptions::default().read_data(depth == Depth::Data);
-        let found = self.opened.check(options).map_err(|e| failed(CONTEXT, &e))?;
-        if found.is_ok().is_ok() {
-            return Ok(());
-        }
-        let first = found
-            .0
-            .iter()
-            .map(|(_, error)| error.to_string())
-            .next()
-            .unwrap_or_default();
-        let why = format!("{} problems, first: {first}", found.0.len());
-        let advice = "Restore the damaged files from a copy of the repository";
-        Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice))
-    }
-
     /// Pack files and their lengths.
     pub(super) fn packs(&self) -> RusticResult<BTreeMap<Id, u64>> {
         let backend = self.storage.backend(&self.source_errors)?;
@@ -97,7 +78,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::super::{Connection, Restic, connection_for_tests};
     use super::*;
-    use crate::{BackupRequest, Engine, Password, Repository, SourceIdentity};
+    use crate::{BackupRequest, Engine, Password, Repository, Source};
     use std::fs;
     use std::path::Path;
 
@@ -111,10 +92,15 @@ mod tests {
             .sum()
     }
 
+    fn assert_intact(connection: &Connection) {
+        let options = rustic_core::CheckOptions::default().read_data(true);
+        connection.opened.check(options).unwrap().is_ok().unwrap();
+    }
+
     fn take(connection: &mut Connection, from: &Path, uid: &str) -> String {
         let request = BackupRequest {
             read_from: from.to_owned(),
-            source: SourceIdentity {
+            source: Source {
                 username: "policy".to_owned(),
                 hostname: "ns".to_owned(),
                 path: "/data".to_owned(),
@@ -139,7 +125,7 @@ mod tests {
         fs::create_dir(&source).unwrap();
         fs::write(source.join("file"), "kept").unwrap();
         let password = Password::new("p");
-        Restic.create(&root, &password).unwrap();
+        Restic.initialize(&root.as_path().into(), &password).unwrap();
         let mut connection = connection_for_tests(&root, &password);
         take(&mut connection, &source, "one");
         fs::write(source.join("file"), "x".repeat(100_000)).unwrap();
@@ -155,7 +141,7 @@ mod tests {
         let freed = connection.prune_after(Effort::Full, Span::new()).unwrap();
         assert_eq!((freed.freed_bytes, freed.marked_bytes), (marked.marked_bytes, 0));
         assert_eq!(length_of_files(&data), before - marked.marked_bytes);
-        connection.check_all(Depth::Data).unwrap();
+        assert_intact(&connection);
     }
 
     #[test]
@@ -164,7 +150,7 @@ mod tests {
         let (root, source) = (dir.path().join("repository"), dir.path().join("source"));
         fs::create_dir(&source).unwrap();
         let password = Password::new("p");
-        Restic.create(&root, &password).unwrap();
+        Restic.initialize(&root.as_path().into(), &password).unwrap();
         let mut connection = connection_for_tests(&root, &password);
         // One snapshot, so both files share a pack.
         let noise = |seed: u32| -> Vec<u8> {
@@ -187,6 +173,6 @@ mod tests {
         assert!(full.marked_bytes > 500_000, "the pack was rewritten: {full:?}");
         let freed = connection.prune_after(Effort::Quick, Span::new()).unwrap();
         assert_eq!(freed.freed_bytes, quick.marked_bytes + full.marked_bytes);
-        connection.check_all(Depth::Data).unwrap();
+        assert_intact(&connection);
     }
 }

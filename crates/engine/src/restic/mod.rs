@@ -20,7 +20,7 @@ mod tree_cache;
 mod verify;
 
 use crate::{
-    BackupOptions, BackupRequest, Damage, Depth, Effort, Engine, EngineError, ErrorClass, Listing, Location,
+    BackupOptions, BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, Listing, Location,
     Maintainer, Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo,
     request,
 };
@@ -79,10 +79,6 @@ fn panic_text(payload: &(dyn Any + Send)) -> String {
 }
 
 impl Engine for Restic {
-    fn deletes_need_exclusive_access(&self) -> bool {
-        false
-    }
-
     fn ids_may_change(&self) -> bool {
         true
     }
@@ -528,10 +524,6 @@ impl Repository for Connection {
 
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {
         catch_panic(verify::CONTEXT, || self.find_damage(snapshots, read_percent))
-    }
-
-    fn check(&self, depth: Depth) -> Result<(), EngineError> {
-        catch_panic("cannot check the repository", || self.check_all(depth))
     }
 
     fn reclaim(&mut self, effort: Effort, _maintainer: Option<&str>) -> Result<Reclaimed, EngineError> {

@@ -1,9 +1,9 @@
 //! A fake kopia binary that replays responses from `fixtures/kopia-transcripts.json`.
 
+use crate::conformance::InDirectory;
 use holdfast_engine::kopia::Kopia;
 use holdfast_engine::{
-    BackupOptions, BackupRequest, Engine, EngineError, Location, Password, Repository, SnapshotInfo,
-    SourceIdentity,
+    BackupOptions, BackupRequest, Engine, EngineError, Location, Password, Repository, SnapshotInfo, Source,
 };
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -140,7 +140,7 @@ impl FakeKopia {
     pub fn back_up(&self) -> Result<Vec<SnapshotInfo>, EngineError> {
         let request = BackupRequest {
             read_from: self.source(),
-            source: SourceIdentity {
+            source: Source {
                 username: "wiki".to_owned(),
                 hostname: "apps".to_owned(),
                 path: "/data".to_owned(),

@@ -2,7 +2,7 @@
 //! snapshots written by the kopia and restic CLIs.
 
 use crate::cli::{KopiaCli, binary};
-use crate::conformance::{Fixture, PASSWORD, password, tree};
+use crate::conformance::{Fixture, InDirectory, PASSWORD, password, tree};
 use holdfast_engine::kopia::Kopia;
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{

@@ -1,9 +1,10 @@
 //! Runs the conformance suite and Kopia-specific tests against the real kopia CLI. Requires `KOPIA_BIN`.
 
 use crate::cli::{KopiaCli, binary};
-use crate::conformance::{self, Fixture, back_up, password};
-use holdfast_engine::kopia::{Cache, CacheLimits, Format, Kopia};
-use holdfast_engine::{Effort, Engine, EngineError, ErrorClass, Repository, SnapshotInfo, SourceIdentity};
+use crate::conformance::{self, Fixture, InDirectory, back_up, password};
+use holdfast_engine::kopia::{Cache, Kopia};
+use holdfast_engine::{Effort, EngineError, ErrorClass, Repository, SnapshotInfo, Source};
+use holdfast_protocol::work::{CacheSizes, KopiaFormat};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -25,10 +26,10 @@ fn missing_directory_fails_listing() {
 }
 
 #[test]
-fn check_finds_damaged_data() {
+fn verification_finds_damaged_data() {
     if binary().is_some() {
         // File data is in `p`; manifests and directories are in `q`.
-        conformance::check_finds_damaged_data(&Kopia::default(), |root| overwrite(&root.join("p")));
+        conformance::verification_finds_damaged_data(&Kopia::default(), |root| overwrite(&root.join("p")));
     }
 }
 
@@ -37,12 +38,6 @@ fn overwrite(directory: &Path) {
         let length = fs::metadata(&pack).unwrap().len();
         fs::write(pack, vec![0; usize::try_from(length).unwrap()]).unwrap();
     }
-}
-
-#[test]
-fn deletes_need_exclusive_access_and_ids_may_change() {
-    let kopia = Kopia::default();
-    assert!(kopia.deletes_need_exclusive_access() && kopia.ids_may_change());
 }
 
 #[test]
@@ -65,7 +60,7 @@ fn kopia_retention_never_expires_holdfast_snapshots() {
     cli.ok(&["policy", "set", "policy@namespace:/pvc/data", "--keep-latest=2"]);
     cli.ok(&["policy", "set", "--global", "--ignore-identical-snapshots=true"]);
     let ours = repository.list().unwrap().snapshots[0].source.clone();
-    let other = SourceIdentity {
+    let other = Source {
         path: "/pvc/never backed up".to_owned(),
         ..ours.clone()
     };
@@ -272,14 +267,14 @@ fn maintenance_never_deletes_unrelated_files() {
 fn applies_format_and_parameters() {
     let Some(binary) = binary() else { return };
     let fixture = Fixture::new();
-    let hours = |hours: u64| Some(std::time::Duration::from_secs(hours * 3600));
-    let format = Format {
+    let hours = |hours: u64| Some(hours * 3600);
+    let format = KopiaFormat {
         encryption: Some("CHACHA20-POLY1305-HMAC-SHA256".to_owned()),
         splitter: Some("FIXED-1M".to_owned()),
         hash: Some("BLAKE3-256".to_owned()),
         ecc: Some(("REED-SOLOMON-CRC32".to_owned(), 5)),
-        epoch_min: hours(6),
-        ..Format::default()
+        epoch_min_seconds: hours(6),
+        ..KopiaFormat::default()
     };
     let engine = Kopia::default().with_format(format);
     let repository = engine.create(&fixture.repository(), &password()).unwrap();
@@ -312,9 +307,9 @@ fn applies_format_and_parameters() {
     let cli = KopiaCli::at(&binary, &fixture.repository());
     let now = cli.ok(&["repository", "status", "--json"]);
     assert_eq!(min_hours(serde_json::from_str(&now).unwrap()), 12);
-    let requested = Format {
-        epoch_min: hours(8),
-        ..Format::default()
+    let requested = KopiaFormat {
+        epoch_min_seconds: hours(8),
+        ..KopiaFormat::default()
     };
     open(Kopia::default().with_format(requested))
         .apply_parameters()
@@ -507,11 +502,12 @@ fn many_small_files_are_restored_without_the_content_cache() {
         for number in 0..count {
             fs::write(fixture.source().join(number.to_string()), "").unwrap();
         }
-        let limits = CacheLimits { soft: 10, hard: 20 };
         let kopia = Kopia::default().with_cache(Cache {
             directory: Some(cache.clone()),
-            contents: limits,
-            metadata: limits,
+            sizes: CacheSizes {
+                contents: [10, 20],
+                metadata: [10, 20],
+            },
         });
         let mut repository = kopia.create(&fixture.repository(), &password()).unwrap();
         let id = &back_up(&fixture, repository.as_mut(), &["one"])[0].id;

@@ -1,9 +1,11 @@
 //! Tests the Kopia engine against a fake kopia binary: the commands it runs and how it handles rare
 //! responses.
 
+use crate::conformance::InDirectory;
 use crate::fake::{FakeKopia, policy, recorded, success};
-use holdfast_engine::kopia::{Cache, CacheLimits};
-use holdfast_engine::{Engine, ErrorClass, Password, SourceIdentity};
+use holdfast_engine::kopia::Cache;
+use holdfast_engine::{ErrorClass, Password, Source};
+use holdfast_protocol::work::CacheSizes;
 
 const FIRST: &str = "2538cfac0f51c8f3e9eb2251cabb1bb8";
 const SECOND: &str = "3852e00e6e756d90551476e225232a1c";
@@ -47,8 +49,10 @@ fn passes_cache_limits() {
     let fake = FakeKopia::new();
     let cache = Cache {
         directory: None,
-        contents: CacheLimits { soft: 3, hard: 4 },
-        metadata: CacheLimits { soft: 5, hard: 6 },
+        sizes: CacheSizes {
+            contents: [3, 4],
+            metadata: [5, 6],
+        },
     };
     let kopia = fake.engine().with_cache(cache);
     kopia
@@ -61,7 +65,7 @@ fn passes_cache_limits() {
 
 #[test]
 fn ambiguous_source_is_never_passed_to_kopia() {
-    let source = |username: &str| SourceIdentity {
+    let source = |username: &str| Source {
         username: username.to_owned(),
         hostname: "apps".to_owned(),
         path: "/data".to_owned(),

@@ -5,8 +5,9 @@
 //! has reported success while all forty snapshots remained.
 
 use crate::cli::{KopiaCli, PASSWORD, binary};
+use crate::conformance::InDirectory;
 use holdfast_engine::kopia::Kopia;
-use holdfast_engine::{Engine, Listing, Password};
+use holdfast_engine::{Listing, Password};
 use std::fs;
 use std::path::Path;
 use std::sync::RwLock;

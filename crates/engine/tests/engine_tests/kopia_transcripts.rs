@@ -2,7 +2,7 @@
 //! fails the test.
 
 use crate::fake::{FakeKopia, Response, policy, recorded, runs, success};
-use holdfast_engine::{Depth, Effort, ErrorClass, Listing, ProgressCounter, Reclaimed, RestoreOptions};
+use holdfast_engine::{Effort, ErrorClass, Listing, ProgressCounter, Reclaimed, RestoreOptions};
 
 /// Asserts how the engine handles a recorded run.
 type Replay = fn(Response);
@@ -105,7 +105,8 @@ const REPLAYS: [(&str, Replay); 35] = [
     }),
     ("verify", |run| {
         let kopia = fake_with("snapshot-verify", run);
-        kopia.connect().unwrap().check(Depth::Data).unwrap();
+        let snapshots = listed(recorded("list after")).snapshots;
+        assert_eq!(kopia.connect().unwrap().verify(&snapshots, 100).unwrap(), []);
         assert!(kopia.called("snapshot verify")[0].contains("--verify-files-percent=100"));
     }),
     ("content stats", |run| {

@@ -1,8 +1,8 @@
 //! Runs the conformance suite and Restic-specific tests.
 
-use crate::conformance::{self, Fixture, PASSWORD, back_up, password};
+use crate::conformance::{self, Fixture, InDirectory, PASSWORD, back_up, password};
 use holdfast_engine::restic::Restic;
-use holdfast_engine::{Effort, Engine, ErrorClass, ProgressCounter, RestoreOptions};
+use holdfast_engine::{Effort, ErrorClass, ProgressCounter, RestoreOptions};
 use std::fs;
 use std::process::Command;
 
@@ -28,8 +28,8 @@ fn damaged_snapshot_file_counts_as_present() {
 }
 
 #[test]
-fn check_finds_damaged_data() {
-    conformance::check_finds_damaged_data(&Restic, |root| {
+fn verification_finds_damaged_data() {
+    conformance::verification_finds_damaged_data(&Restic, |root| {
         for directory in fs::read_dir(root.join("data")).unwrap() {
             for pack in fs::read_dir(directory.unwrap().path()).unwrap() {
                 let pack = pack.unwrap();
@@ -38,11 +38,6 @@ fn check_finds_damaged_data() {
             }
         }
     });
-}
-
-#[test]
-fn deletes_need_no_exclusive_access() {
-    assert!(!Restic.deletes_need_exclusive_access());
 }
 
 #[test]
@@ -161,7 +156,7 @@ fn restores_hard_links_holes_xattrs_and_special_modes() {
     let mut repository = Restic.create(&dir.path().join("repository"), &password).unwrap();
     let request = holdfast_engine::BackupRequest {
         read_from: source.clone(),
-        source: holdfast_engine::SourceIdentity {
+        source: holdfast_engine::Source {
             username: "p".into(),
             hostname: "n".into(),
             path: "/pvc/data".into(),

@@ -203,7 +203,10 @@ fn backup_applies_exclusions_and_tags() {
     });
     let taken = run.taken().remove(0);
     assert_eq!((taken.files_new, taken.size_bytes), (2, 1500), "{}", run.message);
-    let repository = Restic.connect(&fixture.path("repository"), &Password::new(PASSWORD));
+    let repository = Restic.open(
+        &fixture.path("repository").as_path().into(),
+        &Password::new(PASSWORD),
+    );
     let listing = repository.unwrap().list().unwrap();
     assert_eq!(listing.snapshots[0].tags, item.tags);
 }

@@ -281,20 +281,11 @@ async fn list_pods(api: &Api<Pod>, selector: &str) -> Result<Vec<Pod>, kube::Err
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_engine::Engine as _;
-    use holdfast_engine::kopia::Kopia;
-    use holdfast_engine::restic::Restic;
 
     #[test]
-    fn exclusive_deletes_match_the_engines() {
-        assert_eq!(
-            engine_is_exclusive(Engine::Kopia),
-            Kopia::default().deletes_need_exclusive_access()
-        );
-        assert_eq!(
-            engine_is_exclusive(Engine::Restic),
-            Restic.deletes_need_exclusive_access()
-        );
+    fn only_restic_deletes_alongside_other_writers() {
+        assert!(engine_is_exclusive(Engine::Kopia));
+        assert!(!engine_is_exclusive(Engine::Restic));
         assert!(engine_is_exclusive(Engine::Unknown));
     }
 }

@@ -8,8 +8,8 @@ use crate::fixture::{Fixture, snapshot_path};
 use crate::reappeared::scan_after;
 use crate::server::objects::Objects;
 use holdfast_engine::{
-    BackupRequest, Depth, Effort, EngineError, ErrorClass, Listing, Maintainer, ProgressCounter, Reclaimed,
-    Repository, RestoreOptions, Restored, SnapshotInfo, SourceIdentity,
+    BackupRequest, Effort, EngineError, ErrorClass, Listing, Maintainer, ProgressCounter, Reclaimed,
+    Repository, RestoreOptions, Restored, SnapshotInfo,
 };
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
@@ -61,7 +61,7 @@ impl Repository for Kopia {
         let ids = self.ids();
         let snapshots = ids.into_iter().map(|id| SnapshotInfo {
             id,
-            source: SourceIdentity {
+            source: Source {
                 username: "p".to_owned(),
                 hostname: "backup".to_owned(),
                 path: "/pvc/data".to_owned(),
@@ -107,10 +107,6 @@ impl Repository for Kopia {
         _: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
         panic!("unexpected call: restore {id}");
-    }
-
-    fn check(&self, depth: Depth) -> Result<(), EngineError> {
-        panic!("unexpected call: check {depth:?}");
     }
 
     fn reclaim(&mut self, _: Effort, _: Option<&str>) -> Result<Reclaimed, EngineError> {

@@ -4,8 +4,8 @@
 //! instead of permissions.
 
 use holdfast_engine::{
-    BackupOptions, BackupRequest, Depth, Effort, Engine, ErrorClass, Existing, Listing, Maintainer, Password,
-    ProgressCounter, Repository, RestoreOptions, SnapshotInfo, SourceIdentity,
+    BackupOptions, BackupRequest, Effort, Engine, EngineError, ErrorClass, Existing, Listing, Maintainer,
+    Password, ProgressCounter, Repository, RestoreOptions, SnapshotInfo, Source,
 };
 use jiff::Timestamp;
 use std::collections::BTreeMap;
@@ -20,6 +20,19 @@ pub struct Fixture {
 }
 
 pub const PASSWORD: &str = "correct horse battery staple";
+
+/// [`Engine::open`] and [`Engine::initialize`] for a local directory.
+pub trait InDirectory: Engine {
+    fn connect(&self, at: &Path, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
+        self.open(&at.into(), password)
+    }
+
+    fn create(&self, at: &Path, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
+        self.initialize(&at.into(), password)
+    }
+}
+
+impl<E: Engine + ?Sized> InDirectory for E {}
 
 pub fn password() -> Password {
     Password::new(PASSWORD)
@@ -45,7 +58,7 @@ impl Fixture {
     pub fn request(&self, uid: &str) -> BackupRequest {
         BackupRequest {
             read_from: self.source(),
-            source: SourceIdentity {
+            source: Source {
                 username: "policy".to_owned(),
                 hostname: "namespace".to_owned(),
                 path: "/pvc/data".to_owned(),
@@ -77,7 +90,7 @@ pub fn ids(listing: &Listing) -> Vec<&str> {
     listing.snapshots.iter().map(|s| s.id.as_str()).collect()
 }
 
-fn class<T>(result: Result<T, holdfast_engine::EngineError>) -> ErrorClass {
+fn class<T>(result: Result<T, EngineError>) -> ErrorClass {
     match result {
         Ok(_) => panic!("succeeded"),
         Err(error) => {
@@ -384,7 +397,7 @@ pub fn pin_round_trips_and_does_not_block_delete(engine: &dyn Engine) {
     );
     repository.pin(&pinned.id, true).unwrap();
     assert_eq!(now(repository.as_ref()), pinned, "already pinned");
-    repository.check(Depth::Structure).unwrap();
+    assert_eq!(find_damage(repository.as_ref(), 0), []);
     repository.pin(&pinned.id, false).unwrap();
     let unpinned = now(repository.as_ref());
     assert!(!unpinned.pinned && !unpinned.pin_is_ours);
@@ -537,17 +550,24 @@ pub fn restore_matches_source(engine: &dyn Engine) {
     }
 }
 
+/// Verifies all snapshots, which must be readable.
+fn find_damage(repository: &dyn Repository, read_percent: u8) -> Vec<holdfast_engine::Damage> {
+    let listing = repository.list().unwrap();
+    assert!(listing.unreadable.is_empty(), "{:?}", listing.unreadable);
+    repository.verify(&listing.snapshots, read_percent).unwrap()
+}
+
 /// `damage` must corrupt file data but not snapshot metadata.
-pub fn check_finds_damaged_data(engine: &dyn Engine, damage: impl Fn(&Path)) {
+pub fn verification_finds_damaged_data(engine: &dyn Engine, damage: impl Fn(&Path)) {
     let fixture = Fixture::new();
     let mut repository = engine.create(&fixture.repository(), &password()).unwrap();
-    repository.check(Depth::Data).unwrap();
+    assert_eq!(find_damage(repository.as_ref(), 100), []);
     back_up(&fixture, repository.as_mut(), &["one", "two"]);
-    repository.check(Depth::Structure).unwrap();
-    repository.check(Depth::Data).unwrap();
+    assert_eq!(find_damage(repository.as_ref(), 0), []);
+    assert_eq!(find_damage(repository.as_ref(), 100), []);
     damage(&fixture.repository());
     let fresh = engine.connect(&fixture.repository(), &password()).unwrap();
-    assert_eq!(class(fresh.check(Depth::Data)), ErrorClass::Failed);
+    assert_ne!(find_damage(fresh.as_ref(), 100), []);
 }
 
 pub fn maintenance_marks_only_unreferenced_data(engine: &dyn Engine) {
@@ -572,7 +592,7 @@ pub fn maintenance_marks_only_unreferenced_data(engine: &dyn Engine) {
     let marked = repository.reclaim(Effort::Full, None).unwrap();
     assert!((90_000..200_000).contains(&marked.marked_bytes), "{marked:?}");
     assert_eq!(marked.freed_bytes, 0, "not before the safety period is over");
-    repository.check(Depth::Data).unwrap();
+    assert_eq!(find_damage(repository.as_ref(), 100), []);
     let target = fixture.repository().with_extension("restored");
     repository
         .restore(

@@ -4,7 +4,7 @@
 
 mod seaweed;
 
-use crate::conformance::{self, Fixture, PASSWORD, back_up, password};
+use crate::conformance::{self, Fixture, InDirectory, PASSWORD, back_up, password};
 use holdfast_engine::kopia::{Kopia, Replica};
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{
@@ -120,10 +120,6 @@ impl<'a> InBuckets<'a> {
 }
 
 impl Engine for InBuckets<'_> {
-    fn deletes_need_exclusive_access(&self) -> bool {
-        self.engine.deletes_need_exclusive_access()
-    }
-
     fn ids_may_change(&self) -> bool {
         self.engine.ids_may_change()
     }
@@ -316,7 +312,7 @@ fn denied_request_never_means_absent() {
             }
         }
         // Deny only the object that identifies the repository.
-        let format = if engine.deletes_need_exclusive_access() {
+        let format = if repository.as_kopia().is_some() {
             "kopia.repository"
         } else {
             "config"
