@@ -1,53 +1,84 @@
 //! Maps a repository's storage to the connection parameters and the volume that a Job needs. Credentials are mounted
 //! as files and never passed in environment variables.
 
-use super::BuildError;
+use super::{BuildError, Mount, pod};
 use crate::cache::views::RepositoryView;
-use holdfast_api::backend::{Location, S3Backend, Storage};
+use holdfast_api::backend::{Location, NfsVolume, S3Backend, Storage};
 use holdfast_api::repository::Engine;
 use holdfast_protocol::backend::{BackendAccess, BucketAccess};
 use holdfast_protocol::work::{EngineKind, RepositoryAccess, Throttle};
 use holdfast_protocol::{BACKEND_CA, BACKEND_DIR, REPOSITORY_DIR};
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::{
+    ConfigMapProjection, NFSVolumeSource, SecretProjection, Volume, VolumeProjection,
+};
 
-/// Returns the pod volume with the data or the credentials, and its mount. `secret` replaces the Secret's name.
-pub fn volume(storage: Storage<'_>, secret: Option<&str>) -> Result<(Value, Value), BuildError> {
+/// Returns the volume with the data or the credentials. `secret` replaces the name of the backend's Secret.
+pub fn mount(storage: Storage<'_>, secret: Option<&str>) -> Result<Mount, BuildError> {
     let volume = match storage.location().ok_or(BuildError::InvalidBackend)? {
-        Location::Pvc(name) => {
-            json!({ "name": "repository", "persistentVolumeClaim": { "claimName": name } })
+        Location::Pvc(name) => pod::pvc(name, None),
+        Location::Nfs(NfsVolume { server, path }) => Volume {
+            nfs: Some(NFSVolumeSource {
+                server: server.clone(),
+                path: path.clone(),
+                read_only: None,
+            }),
+            ..Volume::default()
+        },
+        Location::Remote(_) => {
+            return Ok(Mount::projected(
+                "backend",
+                BACKEND_DIR,
+                credentials(storage, secret),
+            ));
         }
-        Location::Nfs(nfs) => json!({ "name": "repository", "nfs": nfs }),
-        Location::Remote(_) => return Ok(credentials(storage, secret)),
     };
-    Ok((
-        volume,
-        json!({ "name": "repository", "mountPath": REPOSITORY_DIR }),
-    ))
+    Ok(Mount::new("repository", REPOSITORY_DIR, volume))
 }
 
-fn credentials(storage: Storage<'_>, name: Option<&str>) -> (Value, Value) {
-    let items = |keys: &[&str]| Value::from_iter(keys.iter().map(|k| json!({ "key": k, "path": k })));
+fn credentials(storage: Storage<'_>, name: Option<&str>) -> Vec<VolumeProjection> {
     let mut sources = Vec::new();
     if let Some(secret) = storage.secret() {
-        let name = name.unwrap_or(&secret.reference.name);
-        sources.push(json!({ "secret": { "name": name, "items": items(secret.required_keys) } }));
-        for key in secret.optional_keys {
-            sources.push(json!({ "secret": { "name": name, "items": items(&[key]), "optional": true } }));
-        }
+        let projection = |keys: &[&str], optional| VolumeProjection {
+            secret: Some(SecretProjection {
+                name: name.unwrap_or(&secret.reference.name).to_owned(),
+                items: pod::files(keys.iter().map(|key| (*key, *key))),
+                optional,
+            }),
+            ..VolumeProjection::default()
+        };
+        sources.push(projection(secret.required_keys, None));
+        sources.extend(
+            secret
+                .optional_keys
+                .chunks(1)
+                .map(|key| projection(key, Some(true))),
+        );
     }
-    if let Some(ca) = storage.ca_bundle() {
-        let items = json!([{ "key": ca.key, "path": BACKEND_CA }]);
-        sources.push(json!({ "configMap": { "name": ca.config_map_name, "items": items } }));
-    }
-    (
-        json!({ "name": "backend", "projected": { "defaultMode": 0o440, "sources": sources } }),
-        json!({ "name": "backend", "mountPath": BACKEND_DIR, "readOnly": true }),
-    )
+    sources.extend(storage.ca_bundle().map(|ca| VolumeProjection {
+        config_map: Some(ConfigMapProjection {
+            name: ca.config_map_name.clone(),
+            items: pod::files([(ca.key.as_str(), BACKEND_CA)]),
+            optional: None,
+        }),
+        ..VolumeProjection::default()
+    }));
+    sources
+}
+
+/// Returns the parameters and the volume of a second storage, which is mounted at `path` under `name`.
+pub fn second_storage(
+    storage: Storage<'_>,
+    name: &str,
+    path: &str,
+) -> Result<(BackendAccess, Mount), BuildError> {
+    let Mount(volume, original) = mount(storage, None)?;
+    let mut moved = Mount::new(name, path, volume);
+    moved.1.read_only = original.read_only;
+    Ok((backend_access(storage, path), moved))
 }
 
 /// Describes the storage to a mover that has its volume, if any, mounted at `mount`.
-#[must_use]
-pub fn backend_access(storage: Storage<'_>, mount: &str) -> BackendAccess {
+fn backend_access(storage: Storage<'_>, mount: &str) -> BackendAccess {
     let directory = |path: &str| BackendAccess::Filesystem {
         path: match path.trim_matches('/') {
             "" => mount.to_owned(),
@@ -57,7 +88,7 @@ pub fn backend_access(storage: Storage<'_>, mount: &str) -> BackendAccess {
     match storage {
         Storage::Filesystem(filesystem) => directory(&filesystem.path),
         Storage::S3(s3) => BackendAccess::S3(bucket(s3)),
-        // No mover reads this, because `volume` fails.
+        // No mover reads this, because `mount` fails.
         Storage::Invalid => directory(""),
     }
 }

@@ -13,6 +13,11 @@ use holdfast_runtime::read::find;
 use holdfast_runtime::write::WriteError;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::{
+    PersistentVolumeClaim, PersistentVolumeClaimSpec, Volume, VolumeResourceRequirements,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use serde_json::json;
 
 /// Share of the volume that the cache may fill. The rest is for kopia's temporary files.
 const USABLE_PERCENT: u64 = 90;
@@ -47,29 +52,52 @@ fn capacity(cache: &MoverCache) -> Option<u64> {
 }
 
 /// Returns an `emptyDir` volume, or a generic ephemeral volume if a StorageClass is set.
-#[must_use]
-pub fn volume(cache: &MoverCache) -> Value {
-    if cache.storage_class_name.is_none() {
-        let mut directory = json!({});
-        if let Some(capacity) = &cache.capacity {
-            directory["sizeLimit"] = json!(capacity);
-        }
-        return json!({ "name": "cache", "emptyDir": directory });
+fn volume(cache: &MoverCache) -> Volume {
+    match &cache.storage_class_name {
+        None => empty_dir(cache.capacity.clone()),
+        Some(class) => ephemeral(pvc_size(cache), Some(class.clone())),
     }
-    json!({ "name": "cache", "ephemeral": { "volumeClaimTemplate": { "spec": pvc_spec(cache) } } })
 }
 
-fn pvc_spec(cache: &MoverCache) -> Value {
-    let size = cache.capacity.clone().unwrap_or_else(|| {
+/// An `emptyDir` volume without a name.
+#[must_use]
+pub fn empty_dir(size_limit: Option<String>) -> Volume {
+    let mut volume = Volume::default();
+    volume.empty_dir.get_or_insert_default().size_limit = size_limit.map(Quantity);
+    volume
+}
+
+/// A generic ephemeral volume without a name. Kubernetes deletes its PVC with the pod.
+#[must_use]
+pub fn ephemeral(size: String, class: Option<String>) -> Volume {
+    let mut volume = Volume::default();
+    let template = &mut volume.ephemeral.get_or_insert_default().volume_claim_template;
+    template.get_or_insert_default().spec = claim(size, class);
+    volume
+}
+
+fn claim(size: String, storage_class_name: Option<String>) -> PersistentVolumeClaimSpec {
+    PersistentVolumeClaimSpec {
+        access_modes: Some(vec!["ReadWriteOnce".into()]),
+        storage_class_name,
+        resources: Some(VolumeResourceRequirements {
+            requests: Some([("storage".into(), Quantity(size))].into()),
+            limits: None,
+        }),
+        ..PersistentVolumeClaimSpec::default()
+    }
+}
+
+fn pvc_size(cache: &MoverCache) -> String {
+    cache.capacity.clone().unwrap_or_else(|| {
         let sizes = sizes(cache);
         let hard = u64::from(sizes.contents[1]) + u64::from(sizes.metadata[1]);
         format!("{}Mi", (hard * 100).div_ceil(USABLE_PERCENT))
-    });
-    json!({
-        "accessModes": ["ReadWriteOnce"],
-        "storageClassName": cache.storage_class_name,
-        "resources": { "requests": { "storage": size } },
     })
+}
+
+fn pvc_spec(cache: &MoverCache) -> PersistentVolumeClaimSpec {
+    claim(pvc_size(cache), cache.storage_class_name.clone())
 }
 
 /// The name of the persistent cache PVC, if the mover uses one. A cache cannot be reused with another repository,
@@ -92,11 +120,8 @@ fn pvc_name(mover: &Mover) -> Option<String> {
 }
 
 /// Returns the mover's persistent cache PVC, or else an ephemeral volume.
-pub(super) fn pod_volume(mover: &Mover, cache: &MoverCache) -> Value {
-    match pvc_name(mover) {
-        Some(name) => json!({ "name": "cache", "persistentVolumeClaim": { "claimName": name } }),
-        None => volume(cache),
-    }
+pub(super) fn pod_volume(mover: &Mover, cache: &MoverCache) -> Volume {
+    pvc_name(mover).map_or_else(|| volume(cache), |name| super::pod::pvc(&name, None))
 }
 
 /// Creates the persistent cache PVC if the mover needs one. It is garbage-collected with its owner.
@@ -113,7 +138,7 @@ pub(super) async fn ensure_pvc(ctx: &Context, mover: &Mover) -> Result<(), Start
             metadata.owner_references = Some(vec![owner.reference()]);
             let pvc = PersistentVolumeClaim {
                 metadata,
-                spec: Some(serde_json::from_value(pvc_spec(cache))?),
+                spec: Some(pvc_spec(cache)),
                 status: None,
             };
             match ctx.writer.create(&api, &pvc).await {
@@ -134,6 +159,7 @@ pub(super) async fn ensure_pvc(ctx: &Context, mover: &Mover) -> Result<(), Start
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::Value;
 
     fn read(cache: Value) -> MoverCache {
         serde_json::from_value(cache).unwrap()
@@ -161,6 +187,7 @@ mod tests {
 
     #[test]
     fn storage_class_selects_an_ephemeral_volume() {
+        let volume = |cache: &MoverCache| json!(volume(cache));
         assert_eq!(volume(&read(json!({})))["emptyDir"], json!({}));
         let limited = volume(&read(json!({ "capacity": "2Gi" })));
         assert_eq!(limited["emptyDir"], json!({ "sizeLimit": "2Gi" }));

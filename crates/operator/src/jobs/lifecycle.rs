@@ -2,6 +2,7 @@
 //!
 //! An existing Job is never overwritten, so repeating a start is harmless.
 
+use super::operation::{Cleanup, Lock};
 use super::output::{self, Output};
 use super::projection::ProjectedSecret;
 use super::stuck;
@@ -14,7 +15,7 @@ use holdfast_runtime::read::find;
 use holdfast_runtime::tasks::wait_until;
 use holdfast_runtime::write::{WriteError, ignore_gone};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::ServiceAccount;
+use k8s_openapi::api::core::v1::{PodTemplateSpec, ServiceAccount};
 use kube::api::{Patch, PropagationPolicy};
 use serde_json::{Value, json};
 
@@ -54,6 +55,13 @@ pub async fn start_if(
     StartError::split(created)
 }
 
+/// Prepares the credentials and the ServiceAccount for a pod that no Job runs, and returns its template.
+pub async fn pod_template(ctx: &Context, mover: &Mover) -> Result<PodTemplateSpec, StartError> {
+    super::mirror::apply(ctx, mover).await?;
+    ensure_service_account(ctx, &mover.owner.key.namespace).await?;
+    Ok(mover.job()?.spec.unwrap_or_default().template)
+}
+
 /// Returns the concurrency limit or repository lock that would make [`start`] wait right now. Reserves nothing.
 pub async fn check_capacity(ctx: &Context, mover: &Mover) -> Result<Result<(), Blocked>, Error> {
     let check = async {
@@ -86,7 +94,7 @@ async fn with_credentials(
 }
 
 async fn acquire_lock(ctx: &Context, mover: &Mover) -> Result<Option<lock::Guard>, StartError> {
-    let Some(operation) = mover.lock else {
+    let Lock::OnStart(operation) = mover.profile.lock else {
         return Ok(None);
     };
     let blocker = match lock::acquire(ctx, &mover.repository, operation).await? {
@@ -106,7 +114,7 @@ async fn acquire_lock(ctx: &Context, mover: &Mover) -> Result<Option<lock::Guard
 
 async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
     // Controllers check this earlier, to report their own reason. Every operation that writes holds the lock.
-    if mover.lock.is_some() || mover.op == names::OP_DELETE_BATCH {
+    if mover.profile.lock != Lock::NotNeeded {
         mover
             .repository
             .check_writable()
@@ -142,7 +150,7 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
     };
     let (reason, cause) = match created.await {
         Ok(job) => {
-            tracing::info!(job = %key, operation = mover.op, "created Job");
+            tracing::info!(job = %key, operation = mover.profile.label, "created Job");
             return Ok(job.metadata.uid.unwrap_or_default());
         }
         Err(WriteError::Conflict) => {
@@ -167,8 +175,8 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
 
 fn is_same_job(mover: &Mover, job: &JobView) -> bool {
     // A delete batch has no owner; its name is derived from its members.
-    if mover.op == names::OP_DELETE_BATCH {
-        return job.label(names::OP_LABEL) == Some(mover.op);
+    if mover.profile.cleanup == Cleanup::DeleteUnowned {
+        return job.label(names::OP_LABEL) == Some(mover.profile.label);
     }
     mover.owner.owns(job) && job.metadata.deletion_timestamp.is_none()
 }
@@ -183,7 +191,7 @@ pub(super) fn is_namespace_gone(error: &WriteError) -> bool {
 }
 
 /// Creates the mover ServiceAccount, which has no RBAC permissions.
-pub(super) async fn ensure_service_account(ctx: &Context, namespace: &str) -> Result<(), WriteError> {
+async fn ensure_service_account(ctx: &Context, namespace: &str) -> Result<(), WriteError> {
     let api = ctx.api::<ServiceAccount>(namespace);
     if find(&api, names::MOVER_SERVICE_ACCOUNT).await?.is_some() {
         return Ok(());

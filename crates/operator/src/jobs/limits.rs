@@ -4,6 +4,7 @@
 //! Backups wait in memory. A free slot is granted to the namespace that occupies the fewest slots, round-robin among
 //! equals, and only that Snapshot is requeued. Grants decide the order only: an uncached count enforces the limit.
 
+use super::operation::{self, Concurrency, Profile};
 use super::{BlockReason, Mover, StartError, blocked};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, RepositoryView};
@@ -17,7 +18,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-const COUNTED: [&str; 3] = [names::OP_BACKUP, names::OP_RESTORE, names::OP_REPLICATE];
 /// How long a released slot is remembered. Covers the reconcile that the backup's own status update causes.
 const RECENT: Duration = Duration::from_secs(5);
 
@@ -189,7 +189,7 @@ pub(super) async fn acquire<'a>(
     ctx: &'a Context,
     mover: &Mover,
 ) -> Result<Option<tokio::sync::MutexGuard<'a, ()>>, StartError> {
-    if mover.op != names::OP_BACKUP
+    if mover.profile.concurrency != Concurrency::Limited
         || (repository_limit(&mover.repository) == 0 && ctx.settings.max_concurrent_jobs == 0)
     {
         return Ok(None);
@@ -198,7 +198,11 @@ pub(super) async fn acquire<'a>(
     request_slot(ctx, mover).inspect_err(|_| keep(ctx, key))?;
     let guard = ctx.locks.backup_job_limit.lock().await;
     let api: Api<JobView> = Api::all(ctx.client.clone());
-    let selector = format!("{} in ({})", names::OP_LABEL, COUNTED.join(","));
+    let counted = operation::ALL
+        .iter()
+        .filter(|p| p.concurrency != Concurrency::Exempt);
+    let labels = Vec::from_iter(counted.map(|profile| profile.label)).join(",");
+    let selector = format!("{} in ({labels})", names::OP_LABEL);
     // Succeeded Jobs stay for an hour, and would make each list longer than the last.
     let params = ListParams::default()
         .labels(&selector)
@@ -250,7 +254,7 @@ fn repository_limit(repository: &RepositoryView) -> u32 {
 }
 
 fn counts(job: &JobView) -> bool {
-    job.label(names::OP_LABEL).is_some_and(|op| COUNTED.contains(&op)) && !job.is_terminal()
+    Profile::of_job(job).is_some_and(|p| p.concurrency != Concurrency::Exempt) && !job.is_terminal()
 }
 
 fn check(ctx: &Context, repository: &RepositoryView, slots: &[Slot]) -> Result<(), StartError> {

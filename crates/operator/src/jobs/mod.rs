@@ -7,7 +7,9 @@
 //! 2. If there is no Job, [`check_prerequisites`] verifies the Secrets and volumes.
 //! 3. The controller records its intent in the status and describes the Job with a [`Mover`].
 //! 4. [`start`] projects credentials, takes the repository lock and creates the Job, or returns [`Blocked`].
-//! 5. The controller records the result, and only then calls [`delete`] or [`set_ttl`].
+//! 5. [`drive()`] monitors the Job, has the controller record the result, and only then cleans up.
+//!
+//! What differs between the operations is in the table in `operation.rs`.
 //!
 //! Mover pods have no Kubernetes API access and a read-only root filesystem. They run as non-root without
 //! capabilities unless their namespace opts in (see [`privileged`]).
@@ -18,35 +20,40 @@ pub mod backup;
 mod blocked;
 mod cache_volume;
 pub mod colocation;
+mod drive;
 pub mod exec;
 mod lifecycle;
 pub mod limits;
 mod mirror;
 mod mover;
+mod operation;
 pub mod output;
 mod owner;
+mod pod;
 mod prerequisites;
 pub mod privileged;
 pub mod projection;
-pub mod replica;
 pub mod restore_user;
 pub mod security;
-pub mod server;
 mod source;
 mod staging;
 mod stuck;
 
 pub use crate::cache::naming::{job_name, name_repository, short_hash};
+pub use backend::second_storage;
 pub use blocked::{BlockReason, Blocked, StartError, blocked};
-pub use lifecycle::{check_capacity, delete, set_ttl, start, start_if, suspend};
+pub use cache_volume::{empty_dir, ephemeral};
+pub use drive::{Inputs, Progress, drive, monitor};
+pub use lifecycle::{check_capacity, delete, pod_template, set_ttl, start, start_if, suspend};
 pub use mover::{BuildError, Mover};
 pub use output::{MoverJob, NoResult, Output, UNEXPECTED_RESULT, observe};
 pub use owner::Owner;
+pub use pod::{Mount, TOKEN_VOLUME};
 pub(crate) use prerequisites::Credentials;
-pub use prerequisites::check_prerequisites;
+pub use prerequisites::{check_prerequisites, check_storage, require_secret};
 pub use source::Source;
 pub use staging::reclaim_staged_volumes;
-pub use stuck::{is_outdated, replace_if_outdated};
+pub use stuck::is_outdated;
 
 use holdfast_api::names;
 use kube::api::ObjectMeta;

@@ -1,21 +1,22 @@
 //! Builds the Kubernetes Job that runs a mover, the short-lived container that accesses a backup repository.
 
+use super::operation::{Cleanup, Concurrency, Profile};
 use super::projection::ProjectedSecret;
-use super::{Owner, backend, cache_volume, privileged};
+use super::{Mount, Owner, backend, cache_volume, managed_metadata, pod, privileged};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::repository::{access, lock};
+use crate::repository::access;
 use holdfast_api::mover::{MoverCache, MoverDefaults, MoverSpec};
 use holdfast_api::names;
 use holdfast_api::snapshot::FailurePolicy;
 use holdfast_protocol::work::{EngineKind, MoverJobSpec, Operation, ResultsEndpoint};
-use holdfast_protocol::{
-    CACHE_DIR, RESTORE_DIR, SECRET_DIR, TEST_CONNECT_DELAY, TOKEN_AUDIENCE, TOKEN_PATH, WORK_ANNOTATION,
-    WORK_LIMIT, WORK_PATH,
+use holdfast_protocol::{TEST_CONNECT_DELAY, WORK_ANNOTATION, WORK_LIMIT};
+use k8s_openapi::api::batch::v1::{
+    Job, JobSpec, PodFailurePolicy, PodFailurePolicyOnPodConditionsPattern, PodFailurePolicyRule,
 };
-use k8s_openapi::api::batch::v1::Job;
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::{Container, EnvVar, PodTemplateSpec, Volume};
+use kube::api::ObjectMeta;
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
@@ -42,21 +43,21 @@ pub struct Mover {
     /// The PVC to restore into.
     pub target: Option<String>,
     /// A volume source to mount in place of `target`, for a test restore.
-    pub scratch: Option<Value>,
+    pub scratch: Option<Box<Volume>>,
     /// PVCs to mount read-only, each with its mount path.
     pub(super) sources: Vec<(String, String)>,
     /// Whether the kubelet may apply the pod's fsGroup to `sources`. Only for temporary copies.
     pub(super) fs_group_changes_sources: bool,
-    /// Further volumes, each with its mount.
-    pub(super) extra_volumes: Vec<(Value, Value)>,
+    /// Further volumes.
+    pub extra_mounts: Vec<Mount>,
     /// The Secret that mirrors credentials from other namespaces, if the Job needs one.
     pub(super) mirror: Option<String>,
     pub(super) name: String,
     pub(super) owner: Owner,
     pub(super) repository: Box<RepositoryView>,
-    pub(super) op: &'static str,
-    pub(super) lock: Option<lock::Operation>,
-    pub(super) settings: MoverDefaults,
+    pub(super) profile: Profile,
+    /// The pod settings in effect.
+    pub settings: MoverDefaults,
     /// The Job's `backoffLimit`.
     pub backoff_limit: i32,
     /// Whether the pod is never replaced, not even after an eviction.
@@ -65,25 +66,7 @@ pub struct Mover {
     /// The object's own pod settings, without defaults or inherited values. Used to detect edits.
     pub overrides: Option<MoverSpec>,
     /// Container fields that come from the operator's settings.
-    container: Value,
-}
-
-/// Returns an operation's label value and the lock that [`super::start`] takes for it.
-fn classify(operation: &Operation) -> (&'static str, Option<lock::Operation>) {
-    match operation {
-        Operation::Bootstrap { .. } => (names::OP_BOOTSTRAP, None),
-        Operation::Verify { .. } => (names::OP_VERIFY, None),
-        Operation::Replicate(_) => (names::OP_REPLICATE, None),
-        Operation::Serve { .. } => (names::SERVER_COMPONENT, None),
-        Operation::List {} => (names::OP_LIST, None),
-        Operation::Resolve { .. } => (names::OP_RESOLVE, None),
-        Operation::Restore { .. } => (names::OP_RESTORE, None),
-        Operation::Backup { .. } => (names::OP_BACKUP, Some(lock::Operation::Backup)),
-        Operation::Pin { .. } => (names::OP_PIN, Some(lock::Operation::Pin)),
-        Operation::Maintain { .. } => (names::OP_MAINTENANCE, Some(lock::Operation::Maintenance)),
-        // The deletion controller takes the lock earlier, because it verifies the batch under it.
-        Operation::DeleteBatch { .. } => (names::OP_DELETE_BATCH, None),
-    }
+    pub(super) container: Box<Container>,
 }
 
 /// Why a Job cannot be built.
@@ -120,20 +103,21 @@ impl Mover {
         let mut mover = Self::base(repository, owner, name.into(), operation);
         mover.mirror = super::mirror::name(ctx, repository, &mover.owner.key.namespace);
         mover.document.cluster.clone_from(&ctx.cluster);
-        mover.container =
-            json!({ "image": settings.mover_image, "imagePullPolicy": settings.mover_pull_policy });
+        mover.container.image = Some(settings.mover_image.clone());
+        mover.container.image_pull_policy = Some(settings.mover_pull_policy.clone());
         if settings.connect_delay_seconds > 0 {
-            let seconds = settings.connect_delay_seconds.to_string();
-            mover.container["env"] = json!([{ "name": TEST_CONNECT_DELAY, "value": seconds }]);
+            mover.container.env = Some(vec![EnvVar {
+                name: TEST_CONNECT_DELAY.into(),
+                value: Some(settings.connect_delay_seconds.to_string()),
+                value_from: None,
+            }]);
         }
         mover
     }
 
     fn base(repository: &RepositoryView, mut owner: Owner, name: String, operation: Operation) -> Self {
-        let (op, lock) = classify(&operation);
-        // Deleting a repository object must not garbage-collect a running delete Job
-        // (`docs/design/deletion.md#delete-jobs`).
-        owner.controls &= op != names::OP_DELETE_BATCH;
+        let profile = Profile::of(&operation);
+        owner.controls &= profile.cleanup != Cleanup::DeleteUnowned;
         Self {
             document: MoverJobSpec {
                 version: holdfast_protocol::VERSION,
@@ -148,24 +132,23 @@ impl Mover {
             active_deadline_seconds: access::deadline(repository),
             project_credentials: false,
             privileged: false,
-            cache_owner: (op == names::OP_MAINTENANCE).then(|| owner.clone()),
+            cache_owner: None,
             target: None,
             scratch: None,
             sources: Vec::new(),
             fs_group_changes_sources: false,
-            extra_volumes: Vec::new(),
+            extra_mounts: Vec::new(),
             mirror: None,
             name,
             owner,
             repository: Box::new(repository.clone()),
-            op,
-            lock,
+            profile,
             settings: repository.mover_defaults(),
             backoff_limit: 0,
             run_once: false,
             startup_seconds: None,
             overrides: None,
-            container: Value::Null,
+            container: Box::default(),
         }
     }
 
@@ -218,51 +201,71 @@ impl Mover {
     }
 
     pub(super) fn job(&self) -> Result<Job, BuildError> {
-        let on_eviction = if self.run_once { "Count" } else { "Ignore" };
         let mut labels = self.labels.clone();
         labels.insert(names::MANAGED_BY_LABEL.into(), names::MANAGED_BY.into());
-        labels.insert(names::OP_LABEL.into(), self.op.into());
+        labels.insert(names::OP_LABEL.into(), self.profile.label.into());
         labels.insert(names::OWNER_UID_LABEL.into(), self.owner.uid.clone());
-        let mut annotations = json!(self.annotations);
-        annotations[names::WORKS_FOR] = json!(self.owner.works_for);
-        if self.op == names::OP_RESTORE && self.repository.spec.concurrency.is_some() {
-            annotations[names::READS_FROM] = json!(self.repository.unique_id().unwrap_or_default());
-        }
-        let kept_for_logs = [names::OP_BACKUP, names::OP_RESTORE].contains(&self.op);
-        if let Some(seconds) = self.settings.ttl_seconds_after_finished.filter(|_| kept_for_logs) {
-            annotations[names::KEEP_SECONDS] = json!(seconds.to_string());
-        }
-        // Informational only.
-        set(
-            &mut annotations,
-            names::PROJECTED_CREDENTIALS,
-            self.projected_secret().as_ref(),
-        );
         // Holdfast's labels and annotations override user-defined ones.
         let mut pod_labels = self.settings.pod_labels.clone().unwrap_or_default();
         pod_labels.extend(labels.clone());
         let mut pod_annotations = self.settings.pod_annotations.clone().unwrap_or_default();
         pod_annotations.insert(WORK_ANNOTATION.into(), self.input()?);
-        Ok(serde_json::from_value(json!({
-            "metadata": {
-                "name": self.name,
-                "namespace": self.owner.key.namespace,
-                "labels": labels,
-                "annotations": annotations,
-                "ownerReferences": Vec::from_iter(self.owner.controls.then(|| self.owner.reference())),
+        let template = PodTemplateSpec {
+            metadata: Some(ObjectMeta {
+                labels: Some(pod_labels),
+                annotations: Some(pod_annotations),
+                ..ObjectMeta::default()
+            }),
+            spec: Some(pod::spec(self)?),
+        };
+        let on_eviction = PodFailurePolicyRule {
+            action: if self.run_once { "Count" } else { "Ignore" }.into(),
+            on_pod_conditions: Some(vec![PodFailurePolicyOnPodConditionsPattern {
+                type_: "DisruptionTarget".into(),
+                status: "True".into(),
+            }]),
+            on_exit_codes: None,
+        };
+        Ok(Job {
+            metadata: ObjectMeta {
+                labels: Some(labels),
+                annotations: Some(self.job_annotations()),
+                owner_references: Some(Vec::from_iter(
+                    self.owner.controls.then(|| self.owner.reference()),
+                )),
+                ..managed_metadata(&self.owner.key.namespace, &self.name)
             },
-            "spec": {
-                "backoffLimit": self.backoff_limit,
-                "activeDeadlineSeconds": self.active_deadline_seconds,
-                "podFailurePolicy": { "rules": [
-                    { "action": on_eviction, "onPodConditions": [{ "type": "DisruptionTarget", "status": "True" }] },
-                ]},
-                "template": {
-                    "metadata": { "labels": pod_labels, "annotations": pod_annotations },
-                    "spec": self.pod()?,
-                },
-            },
-        }))?)
+            spec: Some(JobSpec {
+                backoff_limit: Some(self.backoff_limit),
+                active_deadline_seconds: Some(self.active_deadline_seconds),
+                pod_failure_policy: Some(PodFailurePolicy {
+                    rules: vec![on_eviction],
+                }),
+                template,
+                ..JobSpec::default()
+            }),
+            status: None,
+        })
+    }
+
+    fn job_annotations(&self) -> BTreeMap<String, String> {
+        let mut annotations = self.annotations.clone();
+        annotations.insert(names::WORKS_FOR.into(), self.owner.works_for.clone());
+        if self.profile.concurrency == Concurrency::Counted && self.repository.spec.concurrency.is_some() {
+            let unique_id = self.repository.unique_id().unwrap_or_default();
+            annotations.insert(names::READS_FROM.into(), unique_id.into());
+        }
+        if self.profile.cleanup == Cleanup::ConfiguredTtl
+            && let Some(seconds) = self.settings.ttl_seconds_after_finished
+        {
+            annotations.insert(names::KEEP_SECONDS.into(), seconds.to_string());
+        }
+        // Informational only.
+        annotations.extend(
+            self.projected_secret()
+                .map(|name| (names::PROJECTED_CREDENTIALS.into(), name)),
+        );
+        annotations
     }
 
     fn input(&self) -> Result<String, BuildError> {
@@ -277,7 +280,7 @@ impl Mover {
         Ok(text)
     }
 
-    fn projected_secret(&self) -> Option<String> {
+    pub(super) fn projected_secret(&self) -> Option<String> {
         let secret = ProjectedSecret::new(&self.owner, &self.name);
         self.project_credentials
             .then_some(secret.key.name)
@@ -285,7 +288,7 @@ impl Mover {
     }
 
     /// The name and key of the Secret that holds the repository password.
-    fn password(&self) -> (String, &str) {
+    pub(super) fn password(&self) -> (String, &str) {
         let original = &self.repository.spec.encryption.password_secret_ref;
         match self.projected_secret() {
             Some(name) => (name, names::PASSWORD_KEY),
@@ -300,143 +303,14 @@ impl Mover {
             EngineKind::Restic => None,
         }
     }
-
-    fn pod(&self) -> Result<Value, BuildError> {
-        let all = [
-            self.runtime_volumes(),
-            self.data_volumes()?,
-            self.extra_volumes.clone(),
-        ]
-        .concat();
-        let (volumes, mounts): (Vec<_>, Vec<_>) = all.into_iter().unzip();
-        let mut container = self.container.clone();
-        container["name"] = json!("mover");
-        container["terminationMessagePolicy"] = json!("File");
-        container["volumeMounts"] = mounts.into();
-        container["securityContext"] = json!({
-            "allowPrivilegeEscalation": false,
-            "readOnlyRootFilesystem": true,
-            "capabilities": { "drop": ["ALL"] },
-        });
-        let mut pod = json!({
-            "restartPolicy": "Never",
-            "serviceAccountName": names::MOVER_SERVICE_ACCOUNT,
-            "automountServiceAccountToken": false,
-            "enableServiceLinks": false,
-            "terminationGracePeriodSeconds": 10,
-            "securityContext": {
-                "runAsNonRoot": true,
-                "runAsUser": MOVER_UID,
-                "runAsGroup": MOVER_UID,
-                "fsGroup": MOVER_UID,
-                "fsGroupChangePolicy": "OnRootMismatch",
-                "seccompProfile": { "type": "RuntimeDefault" },
-            },
-            "containers": [container],
-            "volumes": volumes,
-        });
-        apply(&self.settings, &mut pod);
-        if self.privileged {
-            privileged::elevate(self, &mut pod);
-        }
-        if self.target.is_some() {
-            super::restore_user::limit_fs_group(self, &mut pod);
-        }
-        Ok(pod)
-    }
-
-    /// The input, password, token, temporary directory and cache, each with its mount.
-    fn runtime_volumes(&self) -> Vec<(Value, Value)> {
-        let (work_dir, work_file) = WORK_PATH.rsplit_once('/').unwrap_or_default();
-        let (token_dir, token_file) = TOKEN_PATH.rsplit_once('/').unwrap_or_default();
-        let (secret, key) = self.password();
-        let work = json!({ "name": "work", "downwardAPI": { "items": [
-            { "path": work_file, "fieldRef": { "fieldPath": format!("metadata.annotations['{WORK_ANNOTATION}']") } },
-        ]}});
-        let secret = json!({ "name": "secret", "secret": {
-            "secretName": secret, "defaultMode": 0o440, "items": [{ "key": key, "path": key }],
-        }});
-        let token = json!({ "name": "token", "projected": { "defaultMode": 0o440, "sources": [
-            { "serviceAccountToken": { "audience": TOKEN_AUDIENCE, "path": token_file, "expirationSeconds": 3600 } },
-        ]}});
-        let mut volumes = vec![
-            read_only(mount(work, work_dir)),
-            read_only(mount(secret, SECRET_DIR)),
-            read_only(mount(token, token_dir)),
-            mount(json!({ "name": "tmp", "emptyDir": {} }), "/tmp"),
-        ];
-        volumes.extend(
-            self.cache()
-                .map(|c| mount(cache_volume::pod_volume(self, c), CACHE_DIR)),
-        );
-        volumes
-    }
-
-    /// The backend, backup sources and restore target, each with its mount.
-    fn data_volumes(&self) -> Result<Vec<(Value, Value)>, BuildError> {
-        let mut repository = backend::volume(self.repository.storage(), self.projected_secret().as_deref())?;
-        let only_reads = matches!(
-            self.document.operation,
-            Operation::Replicate(_) | Operation::Serve { read_only: true, .. }
-        );
-        if only_reads || matches!(self.op, names::OP_RESTORE | names::OP_RESOLVE | names::OP_VERIFY) {
-            repository = read_only(repository);
-        }
-        let mut volumes = vec![repository];
-        for (n, (pvc, path)) in self.sources.iter().enumerate() {
-            // Unless the volume is read-only too, the kubelet applies the pod's fsGroup to every file.
-            let pvc = json!({ "claimName": pvc, "readOnly": !self.fs_group_changes_sources });
-            let volume = json!({ "name": format!("source-{n}"), "persistentVolumeClaim": pvc });
-            volumes.push(read_only(mount(volume, path)));
-        }
-        let target = self
-            .target
-            .as_ref()
-            .map(|pvc| json!({ "persistentVolumeClaim": { "claimName": pvc } }));
-        if let Some(mut volume) = target.or_else(|| self.scratch.clone()) {
-            // kopia needs a writable parent directory.
-            let (parent, _) = RESTORE_DIR.rsplit_once('/').unwrap_or_default();
-            volumes.push(mount(json!({ "name": "beside-target", "emptyDir": {} }), parent));
-            volume["name"] = json!("target");
-            volumes.push(mount(volume, RESTORE_DIR));
-        }
-        Ok(volumes)
-    }
-}
-
-fn mount(volume: Value, path: &str) -> (Value, Value) {
-    let mount = json!({ "name": volume["name"], "mountPath": path });
-    (volume, mount)
-}
-
-fn read_only((volume, mut mount): (Value, Value)) -> (Value, Value) {
-    mount["readOnly"] = json!(true);
-    (volume, mount)
-}
-
-/// Applies user settings to the pod spec. `runAsNonRoot` stays set; only [`privileged`] lifts it.
-fn apply(settings: &MoverDefaults, pod: &mut Value) {
-    super::security::apply(settings, pod);
-    if let Some(resources) = &settings.resources {
-        let requirements = &mut pod["containers"][0]["resources"];
-        set(requirements, "limits", resources.limits.as_ref());
-        set(requirements, "requests", resources.requests.as_ref());
-    }
-    set(pod, "nodeSelector", settings.node_selector.as_ref());
-    set(pod, "tolerations", settings.tolerations.as_ref());
-    set(pod, "affinity", settings.affinity.as_ref());
-}
-
-fn set(object: &mut Value, field: &str, value: Option<&impl serde::Serialize>) {
-    if let Some(value) = value {
-        object[field] = json!(value);
-    }
 }
 
 #[cfg(test)]
 pub(super) mod tests {
+    use super::super::operation;
     use super::*;
-    use holdfast_protocol::{BACKEND_CA, BACKEND_DIR, REPOSITORY_DIR, SOURCE_DIR};
+    use holdfast_protocol::{BACKEND_CA, BACKEND_DIR, REPOSITORY_DIR, RESTORE_DIR, SOURCE_DIR};
+    use serde_json::{Value, json};
     use std::path::Path;
 
     pub fn pvc_backend() -> Value {
@@ -468,48 +342,67 @@ pub(super) mod tests {
             Operation::Backup { items: Vec::new() },
         );
         mover.document.cluster = "c".into();
-        mover.container = json!({ "image": "mover", "imagePullPolicy": "IfNotPresent" });
+        mover.container.image = Some("mover".into());
+        mover.container.image_pull_policy = Some("IfNotPresent".into());
         mover.sources.push(("data".into(), format!("{SOURCE_DIR}/data")));
         mover.configure(Some(&serde_json::from_value(spec).unwrap()), None, 60);
         mover
     }
 
     fn storage(backend: Value) -> (Value, Value) {
-        backend::volume(mover(backend, json!({})).repository.storage(), None).unwrap()
+        let Mount(volume, mount) =
+            backend::mount(mover(backend, json!({})).repository.storage(), None).unwrap();
+        (json!(volume), json!(mount))
     }
 
     #[test]
     fn user_settings_are_applied_without_weakening_the_pod() {
-        let mut pod = json!({
-            "securityContext": { "runAsNonRoot": true, "runAsUser": MOVER_UID, "fsGroup": MOVER_UID },
-            "containers": [{ "securityContext": { "readOnlyRootFilesystem": true } }],
-        });
-        let before = pod.clone();
-        apply(&MoverDefaults::default(), &mut pod);
-        assert_eq!(pod, before, "empty settings must not change the pod");
-        let settings = serde_json::from_value(json!({
-            "securityContext": { "runAsUser": 1050, "runAsGroup": 1051 },
-            "podSecurityContext": { "fsGroup": 1052, "fsGroupChangePolicy": "Always", "supplementalGroups": [5] },
-            "resources": { "limits": { "memory": "1Gi" }, "requests": { "cpu": 1 } },
-            "nodeSelector": { "disk": "fast" },
-            "tolerations": [{ "key": "backup", "operator": "Exists" }],
-        }))
-        .unwrap();
-        apply(&settings, &mut pod);
-        assert_eq!(
-            pod,
+        let mut mover = mover(
+            pvc_backend(),
             json!({
                 "securityContext": {
-                    "runAsNonRoot": true, "runAsUser": MOVER_UID, "fsGroup": 1052,
-                    "fsGroupChangePolicy": "Always", "supplementalGroups": [5],
+                    "runAsUser": 1050, "runAsGroup": 1051, "runAsNonRoot": false, "capabilities": { "drop": ["KILL"] },
                 },
-                "containers": [{
-                    "securityContext": { "readOnlyRootFilesystem": true, "runAsUser": 1050, "runAsGroup": 1051 },
-                    "resources": { "limits": { "memory": "1Gi" }, "requests": { "cpu": 1 } },
-                }],
+                "podSecurityContext": {
+                    "fsGroup": 1052, "fsGroupChangePolicy": "Always", "supplementalGroups": [5], "runAsNonRoot": false,
+                },
+                "resources": { "limits": { "memory": "1Gi" }, "requests": { "cpu": 1 } },
                 "nodeSelector": { "disk": "fast" },
                 "tolerations": [{ "key": "backup", "operator": "Exists" }],
+            }),
+        );
+        let pod = json!(pod::spec(&mover).unwrap());
+        assert_eq!(
+            pod["securityContext"],
+            json!({
+                "runAsNonRoot": true, "runAsUser": MOVER_UID, "runAsGroup": MOVER_UID, "fsGroup": 1052,
+                "fsGroupChangePolicy": "Always", "supplementalGroups": [5],
+                "seccompProfile": { "type": "RuntimeDefault" },
             })
+        );
+        let container = &pod["containers"][0];
+        assert_eq!(
+            container["securityContext"],
+            json!({
+                "readOnlyRootFilesystem": true, "allowPrivilegeEscalation": false,
+                "capabilities": { "drop": ["ALL"] }, "runAsUser": 1050, "runAsGroup": 1051,
+            })
+        );
+        assert_eq!(
+            container["resources"],
+            json!({ "limits": { "memory": "1Gi" }, "requests": { "cpu": "1" } })
+        );
+        assert_eq!(pod["nodeSelector"], json!({ "disk": "fast" }));
+        assert_eq!(
+            pod["tolerations"],
+            json!([{ "key": "backup", "operator": "Exists" }])
+        );
+
+        mover.settings.security_context.get_or_insert_default().privileged = Some(true);
+        let pod = json!(pod::spec(&mover).unwrap());
+        assert_eq!(
+            pod["containers"][0]["securityContext"]["allowPrivilegeEscalation"],
+            true
         );
     }
 
@@ -561,7 +454,7 @@ pub(super) mod tests {
     #[test]
     fn restore_target_has_a_writable_parent_and_the_repository_is_read_only() {
         let mut mover = mover(pvc_backend(), json!({}));
-        (mover.op, mover.target) = (names::OP_RESTORE, Some("back".into()));
+        (mover.profile, mover.target) = (operation::RESTORE, Some("back".into()));
         let mounted = |job: Job| {
             let pod = serde_json::to_value(job).unwrap()["spec"]["template"]["spec"].take();
             assert_eq!(
@@ -586,7 +479,7 @@ pub(super) mod tests {
         assert_eq!(volume["emptyDir"], json!({}));
         assert_eq!(restoring(REPOSITORY_DIR).unwrap().0["readOnly"], true);
 
-        (mover.op, mover.target) = (names::OP_RESOLVE, None);
+        (mover.profile, mover.target) = (operation::RESOLVE, None);
         let resolving = mounted(mover.job().unwrap());
         assert!(resolving(RESTORE_DIR).is_none() && resolving(parent).is_none());
         assert_eq!(resolving(REPOSITORY_DIR).unwrap().0["readOnly"], true);

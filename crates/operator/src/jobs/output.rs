@@ -2,7 +2,6 @@
 //!
 //! Only a message that decodes completely counts as a result.
 
-use super::{BlockReason, Blocked};
 use crate::cache::views::{JobState, JobView};
 use crate::context::{Context, Error};
 pub use crate::repository::lock::pods;
@@ -107,13 +106,6 @@ impl MoverJob {
             Ok(_) | Err(NoResult::Running) => format!("Job {} is running.", self.job.key()),
             Err(cause) => format!("{WAITING_FOR_JOB_PREFIX} {}: {cause}.", self.job.key()),
         }
-    }
-
-    /// The obstacle to report if the Job's pod was rejected.
-    #[must_use]
-    pub fn rejection(&self) -> Option<Blocked> {
-        matches!(self.output, Output::Missing(NoResult::PodRejected(_)))
-            .then(|| Blocked::new(BlockReason::JobRefused, self.progress_message()))
     }
 
     /// Whether the kubelet is still mounting volumes. Up to Kubernetes 1.35 the pod status looks the same during

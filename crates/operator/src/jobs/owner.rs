@@ -49,6 +49,13 @@ impl Owner {
         }
     }
 
+    /// The same object, with its pods in another namespace.
+    #[must_use]
+    pub fn in_namespace(mut self, namespace: &str) -> Self {
+        namespace.clone_into(&mut self.key.namespace);
+        self
+    }
+
     /// A controller reference to the object.
     #[must_use]
     pub fn reference(&self) -> OwnerReference {

@@ -42,8 +42,18 @@ async fn check(
     check_volume(ctx, repository.storage(), namespace, version).await
 }
 
+/// Checks the Secret, PVC and CA bundle of storage other than the Job's repository.
+pub async fn check_storage(ctx: &Context, storage: Storage<'_>, namespace: &str) -> Result<(), StartError> {
+    if let Some(secret) = storage.secret() {
+        require_secret(ctx, namespace, &secret.reference.name, secret.required_keys).await?;
+    }
+    check_volume(ctx, storage, namespace, String::new())
+        .await
+        .map(drop)
+}
+
 /// Checks that a Secret has a value for each key, and returns its resourceVersion.
-pub(super) async fn require_secret(
+pub async fn require_secret(
     ctx: &Context,
     namespace: &str,
     name: &str,
@@ -55,7 +65,7 @@ pub(super) async fn require_secret(
 }
 
 /// Checks a backend's PVC or CA bundle, and appends the bundle's resourceVersion to `version`.
-pub(super) async fn check_volume(
+async fn check_volume(
     ctx: &Context,
     storage: Storage<'_>,
     namespace: &str,

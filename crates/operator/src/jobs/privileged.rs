@@ -14,9 +14,9 @@ use holdfast_api::{conditions, names};
 use holdfast_runtime::condition_set::ConditionSet;
 use holdfast_runtime::read::find;
 use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::core::v1::{Namespace, PodSecurityContext, SecurityContext};
 use kube::api::Api;
 use kube::core::PartialObjectMeta;
-use serde_json::{Value, json};
 
 /// Omits DAC_READ_SEARCH, which the `baseline` Pod Security level rejects and which can open any file on the node.
 const BACKUP_CAPABILITIES: &[&str] = &["DAC_OVERRIDE"];
@@ -61,46 +61,45 @@ pub(super) fn repository_user(mover: &Mover) -> Option<i64> {
     (mover.privileged && switches).then(|| configured_user(mover))
 }
 
-pub(super) fn elevate(mover: &Mover, pod: &mut Value) {
+pub(super) fn elevate(mover: &Mover, pod: &mut PodSecurityContext, container: &mut SecurityContext) {
     let mut capabilities = match mover.target {
         None => BACKUP_CAPABILITIES.to_vec(),
         Some(_) => RESTORE_CAPABILITIES.to_vec(),
     };
     capabilities.extend(repository_user(mover).map(|_| "SETUID"));
-    let container = mover.settings.security_context.as_ref();
-    let requested = container.and_then(|c| c.capabilities.as_ref()?.add.as_ref());
-    for capability in requested.into_iter().flatten() {
+    let added = &mut container.capabilities.get_or_insert_default().add;
+    for capability in added.iter().flatten() {
         if !capabilities.contains(&capability.as_str()) {
             capabilities.push(capability);
         }
     }
+    *added = Some(capabilities.into_iter().map(str::to_owned).collect());
     // The default fsGroup would make the kubelet change the group of every file.
     let configured = mover.settings.pod_security_context.as_ref();
     if configured.and_then(|context| context.fs_group).is_none() {
-        pod["securityContext"]["fsGroup"] = Value::Null;
-        pod["securityContext"]["fsGroupChangePolicy"] = Value::Null;
+        (pod.fs_group, pod.fs_group_change_policy) = (None, None);
     }
     // An invalid UID is kept so that the API server rejects the Job.
     let user = configured_user(mover);
     let valid = (0..=i64::from(i32::MAX)).contains(&user);
-    let context = &mut pod["containers"][0]["securityContext"];
-    context["runAsUser"] = json!(if valid { 0 } else { user });
-    context["runAsNonRoot"] = json!(false);
-    context["capabilities"]["add"] = json!(capabilities);
+    container.run_as_user = Some(if valid { 0 } else { user });
+    container.run_as_non_root = Some(false);
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::mover::BuildError;
     use super::super::mover::tests::{mover, pvc_backend};
+    use super::super::operation;
     use super::*;
     use holdfast_protocol::work::MoverJobSpec;
     use k8s_openapi::api::batch::v1::Job;
+    use serde_json::{Value, json};
 
     fn job(mover: &Mover, target: Option<&str>) -> Result<Job, BuildError> {
         let mut mover = mover.clone();
         (mover.privileged, mover.target) = (true, target.map(str::to_owned));
-        mover.op = target.map_or(names::OP_BACKUP, |_| names::OP_RESTORE);
+        mover.profile = target.map_or(operation::BACKUP, |_| operation::RESTORE);
         mover.job()
     }
 

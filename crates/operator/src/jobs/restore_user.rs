@@ -12,8 +12,8 @@ use holdfast_api::mover::{MoverDefaults, MoverSpec};
 use holdfast_api::restore::{AccessFindings, RecordedUser};
 use holdfast_protocol::restore::{AccessChecks, AccessProblem};
 use holdfast_protocol::work::Operation;
+use k8s_openapi::api::core::v1::{PodSecurityContext, Volume};
 use kube::ResourceExt as _;
-use serde_json::{Value, json};
 
 /// Appended to a Restore's message after the fallback to the repository's user.
 pub const REPOSITORY_UNREADABLE: &str = " The application's user cannot read the repository, so the restored \
@@ -233,25 +233,24 @@ pub fn next_findings(restore: &Restore, problem: AccessProblem) -> Option<Access
 }
 
 /// Keeps the kubelet from applying the default `fsGroup` to a restore's target, and any `fsGroup` to its repository.
-pub(super) fn limit_fs_group(mover: &Mover, pod: &mut Value) {
+pub(super) fn limit_fs_group(mover: &Mover, pod: &mut PodSecurityContext, volumes: &mut [Volume]) {
     let has_fs_group = fs_group(&mover.settings).is_some();
     if !has_fs_group {
-        pod["securityContext"]["fsGroup"] = Value::Null;
-        pod["securityContext"]["fsGroupChangePolicy"] = Value::Null;
+        (pod.fs_group, pod.fs_group_change_policy) = (None, None);
     }
-    for volume in pod["volumes"].as_array_mut().into_iter().flatten() {
-        if volume["name"] == "repository"
-            && let Some(claim) = volume.get_mut("persistentVolumeClaim")
+    for volume in volumes {
+        if volume.name == "repository"
+            && let Some(claim) = &mut volume.persistent_volume_claim
         {
-            claim["readOnly"] = json!(true);
+            claim.read_only = Some(true);
         }
         // Without an fsGroup, credentials belong to root's group. Only the mover's container mounts them.
-        for kind in ["secret", "projected"] {
-            if let Some(source) = volume
-                .get_mut(kind)
-                .filter(|_| !has_fs_group && !mover.privileged)
-            {
-                source["defaultMode"] = json!(0o444);
+        if !has_fs_group && !mover.privileged {
+            if let Some(secret) = &mut volume.secret {
+                secret.default_mode = Some(0o444);
+            }
+            if let Some(projected) = &mut volume.projected {
+                projected.default_mode = Some(0o444);
             }
         }
     }
@@ -260,6 +259,7 @@ pub(super) fn limit_fs_group(mover: &Mover, pod: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::{Value, json};
 
     fn restore(case: &Value) -> Restore {
         let target = match case["new"].as_bool() {

@@ -6,7 +6,7 @@ use super::mover::MOVER_UID;
 use super::{StartError, application, blocked, colocation};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use holdfast_api::mover::{InheritSecurityContext, MoverDefaults, MoverSpec};
+use holdfast_api::mover::{InheritSecurityContext, MoverSpec};
 use holdfast_api::restore::RecordedUser;
 use holdfast_api::{Restore, SnapshotPolicy};
 use holdfast_core::reasons::BackupReason;
@@ -14,30 +14,6 @@ use holdfast_core::restore::Reason as RestoreReason;
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser, GROUPS_LIMIT};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSecurityContext, PodSpec};
 use kube::ResourceExt;
-use serde_json::{Value, json};
-
-/// Merges the configured security contexts into a hardened pod spec.
-pub(super) fn apply(settings: &MoverDefaults, pod: &mut Value) {
-    overlay(&mut pod["securityContext"], &json!(settings.pod_security_context));
-    let container = &mut pod["containers"][0]["securityContext"];
-    overlay(container, &json!(settings.security_context));
-    // The API server rejects a privileged container that forbids escalation.
-    if container["privileged"] == true {
-        container["allowPrivilegeEscalation"] = json!(true);
-    }
-}
-
-fn overlay(context: &mut Value, configured: &Value) {
-    for (field, value) in configured.as_object().into_iter().flatten() {
-        match field.as_str() {
-            // Stays true unless `privileged::elevate` switches to root.
-            "runAsNonRoot" => {}
-            // `drop: [ALL]` already covers any list of capabilities to drop.
-            "capabilities" => context[field]["add"] = value["add"].clone(),
-            _ => context[field] = value.clone(),
-        }
-    }
-}
 
 const NO_POD: &str = "spec.mover.inheritSecurityContextFrom matches no container of a running or pending pod. \
     Start the workload, or set spec.mover.securityContext.runAsUser.";

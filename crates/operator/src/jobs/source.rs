@@ -2,9 +2,9 @@
 //!
 //! Every step is idempotent, because a reconcile can be interrupted at any point.
 
+use super::operation::DEFAULT_STARTUP_SECONDS;
 use super::prerequisites::require_pvc;
 use super::staging::{self, CsiCopy};
-use super::stuck::DEFAULT_STARTUP_SECONDS;
 use super::{Mover, Owner, StartError, colocation};
 use crate::cache::views::{JobView, SnapshotView};
 use crate::context::{Context, Error};

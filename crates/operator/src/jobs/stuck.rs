@@ -1,20 +1,18 @@
 //! Handles Jobs that would otherwise stay unfinished until their deadline: the pod cannot start, or an injected
 //! sidecar keeps running after the backup or restore container has exited.
 
+use super::operation::Profile;
 use super::{MoverJob, NoResult, Output, short_hash};
 use crate::cache::views::{JobView, RepositoryView};
-use crate::context::{Context, Error};
+use crate::context::Context;
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::names;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::JobCondition;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, Pod};
 use kube::ResourceExt;
-use kube::api::PropagationPolicy;
 use std::sync::Arc;
 
-/// Default `podStartupDeadlineSeconds` of backup and maintenance Jobs, whose schedules start another run.
-pub const DEFAULT_STARTUP_SECONDS: i64 = 300;
 /// Reason of the in-memory condition that marks a Job as finished ahead of the Job controller.
 const ENDED_EARLY: &str = "EndedByOperator";
 
@@ -44,10 +42,6 @@ pub fn detect(observed: &mut MoverJob, pods: &[Pod], now: Timestamp) {
     if let Some(code) = pods.iter().find_map(exit_code_behind_sidecar) {
         return end_early(observed, code == 0);
     }
-    let has_default = matches!(
-        job.label(names::OP_LABEL),
-        Some(names::OP_BACKUP | names::OP_MAINTENANCE)
-    );
     let configured = job
         .annotation(names::POD_STARTUP_SECONDS)
         .and_then(|s| s.parse().ok());
@@ -64,7 +58,7 @@ pub fn detect(observed: &mut MoverJob, pods: &[Pod], now: Timestamp) {
         .map(|time| time.0)
         .max();
     if let Some(cause) = startup_obstacle(observed)
-        && let Some(limit) = configured.or(has_default.then_some(DEFAULT_STARTUP_SECONDS))
+        && let Some(limit) = configured.or_else(|| Profile::of_job(job)?.startup_seconds)
         && since.is_some_and(|since| now.duration_since(since).as_secs() >= limit)
     {
         observed.output = Output::Missing(NoResult::StartupTimeout(limit, cause));
@@ -87,7 +81,7 @@ fn exit_code_behind_sidecar(pod: &Pod) -> Option<i32> {
     (containers.len() > 1 && active && pod.metadata.deletion_timestamp.is_none()).then_some(code)
 }
 
-fn startup_obstacle(job: &MoverJob) -> Option<String> {
+pub(super) fn startup_obstacle(job: &MoverJob) -> Option<String> {
     let cause = job.output.outcome().err()?;
     matches!(
         cause,
@@ -113,25 +107,4 @@ pub fn is_outdated(
     let current = settings_hash(&ctx.settings.mover_image, repository, spec);
     job.annotation(names::SETTINGS_HASH)
         .is_some_and(|hash| hash != current)
-}
-
-/// Deletes a Job whose pod has not started if its settings have changed, because a pod template is immutable.
-/// Returns whether it did; the controller then creates the Job again.
-pub async fn replace_if_outdated(
-    ctx: &Context,
-    job: &MoverJob,
-    repository: &RepositoryView,
-    spec: Option<&MoverSpec>,
-) -> Result<bool, Error> {
-    if !is_outdated(ctx, &job.job, repository, spec)
-        || job.is_finished()
-        || startup_obstacle(job).is_none()
-        || !job.is_past_startup(ctx.clock.now())
-    {
-        return Ok(false);
-    }
-    tracing::info!(job = %job.job.key(), "replacing a Job that has not started because its settings changed");
-    // Foreground deletion keeps the old and the new pod from overlapping.
-    super::delete(ctx, &job.job, PropagationPolicy::Foreground).await?;
-    Ok(true)
 }

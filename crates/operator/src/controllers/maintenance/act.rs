@@ -5,8 +5,8 @@ use super::observe::{Observed, scheduled_with};
 use super::{record, report};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::jobs::{self, Mover, Owner, job_name};
 use holdfast_api::maintenance::{MaintenanceSpec, ManualRun, TakeoverPolicy};
+use crate::jobs::{self, Inputs, Mover, Owner, Progress, job_name};
 use holdfast_api::{Maintenance, names};
 use holdfast_core::deletion::names::repository_label;
 use holdfast_core::maintenance::lease::{cluster_owner, kopiur_owner};
@@ -29,17 +29,20 @@ pub async fn apply(
     now: Timestamp,
 ) -> Result<Next, Error> {
     match step {
-        Step::Running(job) => {
-            if let Some(repository) = &observed.repository {
-                jobs::replace_if_outdated(ctx, job, repository, observed.view.spec.mover.as_ref()).await?;
-            }
-            let reason = job
-                .rejection()
-                .map_or(Reason::MaintenanceRunning, |b| b.reason.into());
+        Step::Drive(job) => {
+            let inputs = Inputs {
+                repository: observed.repository.clone(),
+                overrides: observed.view.spec.mover.as_ref(),
+                credentials: None,
+            };
+            let reason = match jobs::drive(ctx, job, inputs, record::record(ctx, observed, job, now)).await? {
+                Progress::Finished => return Ok(Next::Settled),
+                Progress::Running | Progress::Replaced => Reason::MaintenanceRunning,
+                Progress::Blocked(blocked) => blocked.reason.into(),
+            };
             report::write(ctx, observed, reason, &job.progress_message(), now, |_| {}).await?;
             return Ok(RUNNING_POLL.into());
         }
-        Step::Record(job) => record::record(ctx, observed, job, now).await?,
         Step::Invalid(reason, message) => {
             report::write(ctx, observed, reason, &message, now, |_| {}).await?;
         }
@@ -131,6 +134,7 @@ fn mover(ctx: &Context, maintenance: &Maintenance, repository: &RepositoryView, 
     let operation = Operation::Maintain { effort, ownership };
     let mut mover = Mover::new(ctx, repository, Owner::of(maintenance), name, operation);
     mover.configure(settings.as_ref(), failure_policy.as_ref(), deadline);
+    mover.cache_owner = Some(Owner::of(maintenance));
     let label = repository_label(&repository.key);
     mover.labels.insert(names::MAINTENANCE_REPO_LABEL.into(), label);
     mover.annotate(names::MAINTAINS, repository.unique_id().unwrap_or_default());

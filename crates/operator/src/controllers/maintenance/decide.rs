@@ -6,8 +6,8 @@ use holdfast_core::maintenance::{self, Plan, Reason};
 use jiff::Timestamp;
 
 pub enum Step<'a> {
-    Running(&'a MoverJob),
-    Record(&'a MoverJob),
+    /// Monitor the existing Job, or record its result.
+    Drive(&'a MoverJob),
     Invalid(Reason, String),
     /// The value of an invalid `run-requested` annotation, and the error.
     RejectRequest(&'a str, &'a str),
@@ -16,10 +16,8 @@ pub enum Step<'a> {
 }
 
 pub fn decide(observed: &Observed, now: Timestamp) -> Step<'_> {
-    match &observed.job {
-        Some(job) if job.is_finished() => return Step::Record(job),
-        Some(job) => return Step::Running(job),
-        None => {}
+    if let Some(job) = &observed.job {
+        return Step::Drive(job);
     }
     if !observed.spec_errors.is_empty() {
         return Step::Invalid(Reason::InvalidSpec, observed.spec_errors.join("; "));

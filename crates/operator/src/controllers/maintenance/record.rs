@@ -1,9 +1,9 @@
-//! Records the result of a maintenance Job in the status, metrics and events, then deletes the Job.
+//! Records the result of a maintenance Job in the status, metrics and events.
 
 use super::observe::{Observed, run_status};
 use super::report;
 use crate::context::{Context, Error};
-use crate::jobs::{self, MoverJob, UNEXPECTED_RESULT};
+use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
 use crate::metrics::{MaintenanceMode, MaintenanceResult};
 use holdfast_api::maintenance::{MaintenanceStatus, ManualRun, OwnershipStatus, RunStatus};
 use holdfast_api::{conditions, names};
@@ -12,7 +12,6 @@ use holdfast_core::maintenance::{Effort, Reason};
 use holdfast_core::units;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use jiff::Timestamp;
-use kube::api::PropagationPolicy;
 use kube::runtime::events::EventType;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -184,14 +183,9 @@ fn mark_handled(status: &mut MaintenanceStatus, effort: Effort, now: Timestamp) 
 
 pub async fn record(ctx: &Context, observed: &Observed, job: &MoverJob, now: Timestamp) -> Result<(), Error> {
     let before = observed.view.status.clone().unwrap_or_default();
-    if before.last_recorded_job_uid.as_deref() != Some(job.job.uid()) {
-        publish(ctx, observed, job, now).await?;
+    if before.last_recorded_job_uid.as_deref() == Some(job.job.uid()) {
+        return Ok(());
     }
-    jobs::delete(ctx, &job.job, PropagationPolicy::Background).await
-}
-
-async fn publish(ctx: &Context, observed: &Observed, job: &MoverJob, now: Timestamp) -> Result<(), Error> {
-    let before = observed.view.status.clone().unwrap_or_default();
     let (parameters, run_result) = (RunParameters::of(job), parse_result(job));
     let generation = observed.view.metadata.generation;
     let (reason, message, owned) = match &run_result {

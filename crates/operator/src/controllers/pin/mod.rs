@@ -12,7 +12,7 @@ mod start;
 use crate::cache::keys::{ObjectKey, QueueKey};
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
-use crate::jobs::{Blocked, MoverJob, Owner, backup};
+use crate::jobs::{self, Blocked, Inputs, MoverJob, Owner, Progress, backup};
 use crate::repository::snapshot_status::{observed_pin, pin_status, set_pinned, update, update_conditions};
 use holdfast_api::conditions::{self, PINNED};
 use holdfast_api::names;
@@ -27,17 +27,15 @@ const POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 /// Reconciles the pin of a succeeded Snapshot that is not being deleted.
 pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Next, Error> {
     let now = ctx.clock.now();
-    match Owner::of(view).find(ctx, Some(names::OP_PIN), None).await? {
-        Some(job) if job.is_finished() => return result::record(ctx, view, &job, now).await,
-        Some(job) => return report_running(ctx, view, &job, now).await,
-        None => {}
+    if let Some(job) = Owner::of(view).find(ctx, Some(names::OP_PIN), None).await? {
+        return Box::pin(drive(ctx, view, &job, now)).await;
     }
     let duplicate = find_duplicate(ctx, view);
     match decide(&observe(view, duplicate.is_some(), now), now) {
         Step::Nothing => Ok(Next::Settled),
         Step::Settled(reason) => report_settled(ctx, view, reason, duplicate, now).await,
         Step::Wait(at) => Ok(at.duration_since(now).max(POLL_INTERVAL).into()),
-        Step::Job { on } => match crate::jobs::StartError::split(start::start(ctx, view, on).await)? {
+        Step::Job { on } => match jobs::StartError::split(start::start(ctx, view, on).await)? {
             Ok(()) => Ok(Next::Settled),
             Err(blocked) => report_blocked(ctx, view, blocked, now).await,
         },
@@ -91,21 +89,18 @@ async fn report_blocked(
     Ok(POLL_INTERVAL.into())
 }
 
-async fn report_running(
-    ctx: &Context,
-    view: &SnapshotView,
-    job: &MoverJob,
-    now: Timestamp,
-) -> Result<Next, Error> {
-    backup::credential_consumer(ctx, view).sync(ctx, &job.job).await?;
-    if let Some(repository) = view
-        .recorded_repository()
-        .and_then(|key| ctx.cache.repository(&key))
-    {
-        crate::jobs::replace_if_outdated(ctx, job, &repository, None).await?;
-    }
-    if let Some(blocked) = job.rejection() {
-        return report_blocked(ctx, view, blocked.convert(), now).await;
+async fn drive(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
+    let inputs = Inputs {
+        repository: view
+            .recorded_repository()
+            .and_then(|key| ctx.cache.repository(&key)),
+        overrides: None,
+        credentials: Some(backup::credential_consumer(ctx, view)),
+    };
+    match jobs::drive(ctx, job, inputs, result::record(ctx, view, job, now)).await? {
+        Progress::Finished | Progress::Replaced => return Ok(POLL_INTERVAL.into()),
+        Progress::Blocked(blocked) => return report_blocked(ctx, view, blocked.convert(), now).await,
+        Progress::Running => {}
     }
     let action = match job.job.annotation(names::PIN_TARGET) {
         Some("false") => "unpinning",

@@ -1,10 +1,9 @@
 //! Records the result of a Job that pinned or unpinned a snapshot, including the snapshot's new ID.
 
-use super::{POLL_INTERVAL, clear_job};
+use super::clear_job;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
-use crate::jobs::projection::ProjectedSecret;
-use crate::jobs::{self, MoverJob, Output, Owner, UNEXPECTED_RESULT};
+use crate::jobs::{MoverJob, Output, UNEXPECTED_RESULT};
 use crate::repository::scan;
 use crate::repository::snapshot_status::{listed_again, pin_status, record_pin, set_pinned, update};
 use holdfast_core::backoff;
@@ -12,35 +11,26 @@ use holdfast_core::pins::{PinReason, Seen};
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
-use kube::api::PropagationPolicy;
 
 /// The number of consecutive failures that triggers a Warning event.
 const WARN_AT_ATTEMPT: u32 = 3;
 
-/// Records the result unless that was already done, then deletes the Job.
-pub async fn record(
-    ctx: &Context,
-    view: &SnapshotView,
-    job: &MoverJob,
-    now: Timestamp,
-) -> Result<Next, Error> {
-    let (name, generation) = (job.job.key().name, view.metadata.generation);
-    if pin_status(view).and_then(|pin| pin.job.as_ref()) == Some(&name) {
-        match parse_result(view, &job.output) {
-            Ok((id, observed)) => {
-                update(ctx, view, |status| {
-                    clear_job(status.pin.get_or_insert_default(), now);
-                    record_pin(status, &id, observed, now, generation, now);
-                    listed_again(status, generation, now);
-                })
-                .await?
-            }
-            Err(cause) => record_failure(ctx, view, &job.output, cause, now).await?,
-        }
+/// Records the result unless that was already done.
+pub async fn record(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timestamp) -> Result<(), Error> {
+    if pin_status(view).and_then(|pin| pin.job.as_ref()) != Some(&job.job.key().name) {
+        return Ok(());
     }
-    ProjectedSecret::new(&Owner::of(view), &name).delete(ctx).await?;
-    jobs::delete(ctx, &job.job, PropagationPolicy::Background).await?;
-    Ok(POLL_INTERVAL.into())
+    let (id, observed) = match parse_result(view, &job.output) {
+        Ok(result) => result,
+        Err(cause) => return record_failure(ctx, view, &job.output, cause, now).await,
+    };
+    let generation = view.metadata.generation;
+    update(ctx, view, |status| {
+        clear_job(status.pin.get_or_insert_default(), now);
+        record_pin(status, &id, observed, now, generation, now);
+        listed_again(status, generation, now);
+    })
+    .await
 }
 
 async fn record_failure(

@@ -24,8 +24,6 @@ pub async fn apply(
 ) -> Checked<Activity> {
     if let (Step::Replace, Some(job)) = (&step, job) {
         jobs::delete(ctx, &job.job, PropagationPolicy::Foreground).await?;
-    } else if let Some(job) = job {
-        jobs::replace_if_outdated(ctx, job, source, replication.spec.mover.as_ref()).await?;
     }
     match step {
         Step::Suspend => Ok(Activity::Suspended),
@@ -52,7 +50,7 @@ async fn start(
         withheld: obstacle.is_some(),
         ..rules
     });
-    let mut mover = StartError::split(jobs::replica::mover(ctx, replication, source, rules).await)??;
+    let mut mover = StartError::split(super::job::mover(ctx, replication, source, rules).await)??;
     mover.annotate(names::RUN_REQUESTED, request(replication));
     mover.annotate(names::REPLICATION_GENERATION, generation(replication));
     if let Some(obstacle) = obstacle {

@@ -3,13 +3,15 @@
 
 mod act;
 mod delete_extra;
+mod job;
 mod observe;
 mod report;
 mod source;
 
-use crate::cache::keys::ObjectKey;
+use crate::cache::keys::{self, ObjectKey};
 use crate::context::{Context, Error};
 use crate::jobs::{self, MoverJob, Owner, StartError};
+use crate::jobs::{self, Inputs, MoverJob, Owner, Progress, StartError};
 use holdfast_api::{RepositoryReplication, names};
 use holdfast_core::replication::decide;
 use holdfast_runtime::queue::Next;
@@ -42,11 +44,26 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         .await?;
     if let Some(job) = job
         .as_ref()
-        .filter(|job| job.is_finished() && job.job.metadata.deletion_timestamp.is_none())
+        .filter(|job| job.job.metadata.deletion_timestamp.is_none())
     {
-        report::record(ctx, &replication, job).await?;
-        jobs::delete(ctx, &job.job, PropagationPolicy::Background).await?;
-        return Ok(POLL);
+        let source = keys::resolve(&replication.spec.source_ref, &key.namespace);
+        let inputs = Inputs {
+            repository: source.and_then(|key| ctx.cache.repository(&key)),
+            overrides: replication.spec.mover.as_ref(),
+            credentials: None,
+        };
+        match Box::pin(jobs::drive(
+            ctx,
+            job,
+            inputs,
+            report::record(ctx, &replication, job),
+        ))
+        .await?
+        {
+            Progress::Finished | Progress::Replaced => return Ok(POLL),
+            // The Job's progress message reports a rejected pod.
+            Progress::Running | Progress::Blocked(_) => {}
+        }
     }
     let advanced = Box::pin(advance(ctx, &replication, job.as_ref())).await;
     let activity = StartError::split(advanced)?.unwrap_or_else(Activity::Blocked);

@@ -19,6 +19,7 @@ mod tests;
 
 use crate::cache::keys::RepositoryKey;
 use crate::context::{Context, Error};
+use crate::jobs::{self, Progress};
 use holdfast_core::maintenance::managed;
 use holdfast_runtime::queue::Next;
 use std::time::Duration;
@@ -42,7 +43,7 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     let rejected = maintenance.reason == managed::Reason::MaintenanceApplyFailed;
     let facts = observe::facts(ctx, view, overlaps, maintenance).await?;
     for job in facts.bootstrap.iter().chain(&facts.list) {
-        if crate::jobs::replace_if_outdated(ctx, job, &facts.view, None).await? {
+        if jobs::monitor(ctx, job, Some(&facts.view), None).await? == Progress::Replaced {
             return Ok(Next::After(Duration::from_secs(2)));
         }
     }

@@ -278,19 +278,19 @@ fn set_started(
 }
 
 async fn monitor(ctx: &Context, facts: &Facts, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
-    if let Some(repository) = facts.repository_key().and_then(|key| ctx.cache.repository(&key))
-        && jobs::replace_if_outdated(ctx, job, &repository, facts.view.spec.mover.as_ref()).await?
-    {
+    let repository = facts.repository_key().and_then(|key| ctx.cache.repository(&key));
+    let state = jobs::monitor(ctx, job, repository.as_deref(), facts.view.spec.mover.as_ref()).await?;
+    if state == jobs::Progress::Replaced {
         report::write(ctx, facts, |status| status.progress = None).await?;
         return Ok(Next::After(PROGRESS_INTERVAL));
     }
     let revoked = credentials::sync(ctx, facts, &job.job).await?;
     let id = job::progress_id(&facts.view);
     ctx.results.progress().expect(&id, &job.job.key().namespace);
-    let reason = match (job.rejection(), job.job.label(names::OP_LABEL)) {
-        (Some(blocked), _) => blocked.reason.into(),
-        (None, Some(names::OP_RESTORE)) => Reason::Restoring,
-        (None, _) => Reason::Resolving,
+    let reason = match (state, job.job.label(names::OP_LABEL)) {
+        (jobs::Progress::Blocked(blocked), _) => blocked.reason.into(),
+        (_, Some(names::OP_RESTORE)) => Reason::Restoring,
+        (_, _) => Reason::Resolving,
     };
     let slow = job.output.outcome().is_err() && job.is_past_startup(now);
     report::write(ctx, facts, |status| {

@@ -4,7 +4,7 @@ use super::objects::Ui;
 use super::{Checked, has_finalizer};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::jobs::{self, Blocked, StartError, blocked};
+use crate::jobs::{Blocked, StartError, blocked};
 use crate::repository::status;
 use holdfast_api::conditions::{self, SERVER_READY, SERVER_UNPROTECTED};
 use holdfast_api::server::Server;
@@ -83,10 +83,10 @@ async fn deploy(ui: &Ui<'_>, server: &Server) -> Checked<bool> {
         }
     }
     let login = Box::pin(ui.login(server)).await?;
-    let template = jobs::server::pod_template(ctx, view, server, ui.namespace, login.as_ref());
+    let template = super::pod::template(ctx, view, server, ui.namespace, login.as_ref());
     let template = StartError::split(Box::pin(template).await)??;
     Box::pin(ui.apply_service(server)).await?;
-    Box::pin(ui.apply_deployment(template)).await
+    Box::pin(ui.apply_deployment(json!(template))).await
 }
 
 /// The reason and message of the warning about a UI that is writable or has no login.

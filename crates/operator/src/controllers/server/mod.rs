@@ -5,6 +5,7 @@
 
 mod act;
 mod objects;
+mod pod;
 
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::RepositoryView;

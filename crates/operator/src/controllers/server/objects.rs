@@ -4,9 +4,9 @@
 //! with the same name is left alone.
 
 use super::Checked;
+use super::pod::PORT;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::jobs::server::PORT;
 use crate::jobs::{Owner, blocked, job_name, short_hash};
 use holdfast_api::conditions::secret_forbidden;
 use holdfast_api::names;

@@ -8,7 +8,9 @@ use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::cache::{identity, keys};
 use crate::context::{Context, Error};
 use crate::jobs::projection::Projection;
-use crate::jobs::{self, Blocked, Mover, MoverJob, Owner, Source, StartError, backup, job_name, privileged};
+use crate::jobs::{
+    self, Blocked, Mover, MoverJob, Owner, Progress, Source, StartError, backup, job_name, privileged,
+};
 use crate::repository::backups;
 use crate::repository::snapshot_status::{update, update_conditions};
 use holdfast_api::conditions::{
@@ -300,15 +302,16 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
             backup::cleanup(ctx, view).await?;
             return delete_job(ctx, job).await;
         }
-        if let Some(repository) = view
-            .recorded_repository()
-            .and_then(|key| ctx.cache.repository(&key))
-            && let Some(policy) = view.policy().and_then(|key| ctx.cache.policy(&key))
-            && jobs::replace_if_outdated(ctx, job, &repository, policy.spec.mover.as_ref()).await?
-        {
-            return Ok(Next::After(Duration::from_secs(2)));
-        }
-        let reason = job.rejection().map_or(Reason::Running, |b| b.reason.into());
+        let policy = view.policy().and_then(|key| ctx.cache.policy(&key));
+        let overrides = policy.as_ref().and_then(|policy| policy.spec.mover.as_ref());
+        // Without its policy, the Job could not be created again.
+        let repository = view.recorded_repository().filter(|_| policy.is_some());
+        let repository = repository.and_then(|key| ctx.cache.repository(&key));
+        let reason = match jobs::monitor(ctx, job, repository.as_deref(), overrides).await? {
+            Progress::Replaced => return Ok(Next::After(Duration::from_secs(2))),
+            Progress::Blocked(blocked) => blocked.reason.into(),
+            Progress::Running | Progress::Finished => Reason::Running,
+        };
         progress = Some((reason, job.progress_message()));
     }
     update_conditions(ctx, view, now, |list| {

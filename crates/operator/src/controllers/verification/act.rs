@@ -9,6 +9,8 @@ use holdfast_api::SnapshotPolicy;
 use holdfast_core::verification::Plan;
 use holdfast_runtime::queue::Next;
 use kube::api::PropagationPolicy;
+use crate::jobs::projection::Consumer;
+use crate::jobs::{self, Inputs, MoverJob, Owner, Progress, StartError, blocked};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,18 +27,11 @@ pub(super) async fn apply(
     decision: Decision,
 ) -> Result<Next, Error> {
     let (next, obstacle) = match job {
-        Some(job) if job.is_finished() => {
-            report::record(ctx, policy, &job).await?;
-            ProjectedSecret::new(&Owner::of(&**policy), &job.job.key().name)
-                .delete(ctx)
-                .await?;
-            jobs::delete(ctx, &job.job, PropagationPolicy::Background).await?;
-            return Ok(POLL);
-        }
-        Some(job) => {
-            monitor(ctx, policy, &job).await?;
-            (POLL, job.rejection().map(|blocked| blocked.convert()))
-        }
+        Some(job) => match Box::pin(drive(ctx, policy, &job)).await? {
+            Progress::Finished | Progress::Replaced => return Ok(POLL),
+            Progress::Blocked(blocked) => (POLL, Some(blocked.convert())),
+            Progress::Running => (POLL, None),
+        },
         None => match StartError::split(start_first(ctx, policy, decision).await)? {
             Ok(next) => (next, None),
             Err(blocked) => (POLL, Some(blocked)),
@@ -46,19 +41,20 @@ pub(super) async fn apply(
     Ok(next)
 }
 
-async fn monitor(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob) -> Result<(), Error> {
+async fn drive(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob) -> Result<Progress, Error> {
     let repository = target_of(policy, job).and_then(|target| target.repository_key());
-    let consumer = Consumer {
-        owner: Owner::of(&**policy),
-        repository: repository.clone(),
-        unique_id: None,
-        requested: projects_credentials(policy),
+    let overrides = start::pod_settings(policy);
+    let inputs = Inputs {
+        repository: repository.as_ref().and_then(|key| ctx.cache.repository(key)),
+        overrides: overrides.as_ref(),
+        credentials: Some(Consumer {
+            owner: Owner::of(&**policy),
+            repository,
+            unique_id: None,
+            requested: projects_credentials(policy),
+        }),
     };
-    consumer.sync(ctx, &job.job).await?;
-    if let Some(repository) = repository.and_then(|key| ctx.cache.repository(&key)) {
-        jobs::replace_if_outdated(ctx, job, &repository, start::pod_settings(policy).as_ref()).await?;
-    }
-    Ok(())
+    jobs::drive(ctx, job, inputs, report::record(ctx, policy, job)).await
 }
 
 async fn start_first(ctx: &Context, policy: &SnapshotPolicy, decision: Decision) -> Checked<Next> {

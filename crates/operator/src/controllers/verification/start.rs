@@ -15,8 +15,8 @@ use holdfast_api::{SnapshotPolicy, names, validate};
 use holdfast_protocol::RESTORE_DIR;
 use holdfast_protocol::work::{Operation, VerifyTuning};
 use holdfast_runtime::read::find;
+use k8s_openapi::api::core::v1::Volume;
 use kube::ResourceExt;
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 const DEADLINE_SECONDS: i64 = 24 * 3600;
@@ -69,7 +69,7 @@ pub(super) async fn start(ctx: &Context, target: &Target, spec: &Verification, m
         mover.annotate(names::RUN_REQUESTED, request);
     }
     if deep {
-        mover.scratch = Some(scratch_volume(ctx, policy, spec, &repository).await);
+        mover.scratch = Some(Box::new(scratch_volume(ctx, policy, spec, &repository).await));
     }
     jobs::start_if(ctx, mover, is_current(ctx, policy, &key)).await??;
     Ok(())
@@ -128,7 +128,7 @@ async fn scratch_volume(
     policy: &SnapshotPolicy,
     spec: &Verification,
     repository: &RepositoryView,
-) -> Value {
+) -> Volume {
     let DeepVerification {
         capacity,
         storage_class_name,
@@ -151,12 +151,8 @@ async fn scratch_volume(
                     .warn(policy, "StorageClassIgnored", note, "FixSpec")
                     .await;
             }
-            json!({ "emptyDir": {} })
+            jobs::empty_dir(None)
         }
-        (Some(capacity), class) => json!({ "ephemeral": { "volumeClaimTemplate": { "spec": {
-            "accessModes": ["ReadWriteOnce"],
-            "storageClassName": class,
-            "resources": { "requests": { "storage": capacity } },
-        } } } }),
+        (Some(capacity), class) => jobs::ephemeral(capacity, class),
     }
 }

@@ -1,31 +1,32 @@
 //! Builds the pod template of kopia's web UI, which has the same image, credentials and confinement as the Jobs
 //! that access the repository.
 
-use super::prerequisites::require_secret;
-use super::{Mover, Owner, StartError, check_prerequisites, lifecycle, mirror, short_hash};
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
+use crate::jobs::{
+    self, Mount, Mover, Owner, StartError, TOKEN_VOLUME, check_prerequisites, require_secret, short_hash,
+};
 use holdfast_api::names;
 use holdfast_api::server::{LoginSecretRef, Server};
 use holdfast_protocol::LOGIN_DIR;
 use holdfast_protocol::work::Operation;
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::PodTemplateSpec;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 /// The container's port, and the default port of the Service.
 pub const PORT: u16 = 51_515;
 
 /// Prepares the ServiceAccount and credentials in `namespace`, and returns a pod template that changes whenever a
 /// Secret does. Blocks if a Secret or volume is missing.
-pub async fn pod_template(
+pub async fn template(
     ctx: &Context,
     repository: &RepositoryView,
     server: &Server,
     namespace: &str,
     login: Option<&LoginSecretRef>,
-) -> Result<Value, StartError> {
+) -> Result<PodTemplateSpec, StartError> {
     let mut versions = check_prerequisites(ctx, repository, namespace, false).await??;
-    let mut owner = Owner::repository(ctx, repository);
-    namespace.clone_into(&mut owner.key.namespace);
+    let owner = Owner::repository(ctx, repository).in_namespace(namespace);
     let operation = Operation::Serve {
         address: format!("0.0.0.0:{PORT}"),
         read_only: server.read_only,
@@ -43,40 +44,30 @@ pub async fn pod_template(
         let username = login.username_key.as_deref().unwrap_or("username");
         let password = login.password_key.as_deref().unwrap_or("password");
         versions += &require_secret(ctx, namespace, &login.name, &[username, password]).await?;
-        let items = json!([{ "key": username, "path": "username" }, { "key": password, "path": "password" }]);
-        let secret = json!({ "secretName": login.name, "defaultMode": 0o440, "items": items });
-        mover.extra_volumes.push((
-            json!({ "name": "login", "secret": secret }),
-            json!({ "name": "login", "mountPath": LOGIN_DIR, "readOnly": true }),
-        ));
+        let items = [(username, "username"), (password, "password")];
+        mover
+            .extra_mounts
+            .push(Mount::secret("login", LOGIN_DIR, &login.name, &items));
     }
-    mirror::apply(ctx, &mover).await?;
-    lifecycle::ensure_service_account(ctx, namespace).await?;
-
-    let mut template = mover.job()?.spec.unwrap_or_default().template;
-    let labels = template
-        .metadata
-        .get_or_insert_default()
-        .labels
-        .get_or_insert_default();
+    let mut template = jobs::pod_template(ctx, &mover).await?;
+    let metadata = template.metadata.get_or_insert_default();
+    let labels = metadata.labels.get_or_insert_default();
     // Admission reserves this label for the pods of Jobs.
     labels.remove(names::OP_LABEL);
     labels.insert(names::COMPONENT_LABEL.into(), names::SERVER_COMPONENT.into());
-    // The UI reports no results, so it gets no token for the operator's endpoint.
+    let annotations = metadata.annotations.get_or_insert_default();
+    annotations.insert(names::SERVER_SPEC_HASH.into(), short_hash(&versions));
     let pod = template.spec.get_or_insert_default();
-    pod.volumes
-        .get_or_insert_default()
-        .retain(|volume| volume.name != "token");
+    pod.restart_policy = Some("Always".into());
+    // The UI reports no results, so it gets no token for the operator's endpoint.
+    let volumes = pod.volumes.get_or_insert_default();
+    volumes.retain(|volume| volume.name != TOKEN_VOLUME);
     for container in &mut pod.containers {
-        container
-            .volume_mounts
-            .get_or_insert_default()
-            .retain(|mount| mount.name != "token");
+        let mounts = container.volume_mounts.get_or_insert_default();
+        mounts.retain(|mount| mount.name != TOKEN_VOLUME);
+        let probe = container.readiness_probe.get_or_insert_default();
+        probe.period_seconds = Some(5);
+        probe.tcp_socket.get_or_insert_default().port = IntOrString::Int(PORT.into());
     }
-    let mut template = json!(template);
-    template["metadata"]["annotations"][names::SERVER_SPEC_HASH] = json!(short_hash(&versions));
-    template["spec"]["restartPolicy"] = json!("Always");
-    template["spec"]["containers"][0]["readinessProbe"] =
-        json!({ "tcpSocket": { "port": PORT }, "periodSeconds": 5 });
     Ok(template)
 }

@@ -1,0 +1,91 @@
+//! Takes an existing Job to its end: keeps it up to date while it runs, then records its result and cleans up.
+
+use super::operation::{Cleanup, Profile};
+use super::projection::{Consumer, ProjectedSecret};
+use super::{BlockReason, Blocked, MoverJob, NoResult, Output, delete, set_ttl, stuck};
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use holdfast_api::mover::MoverSpec;
+use kube::api::PropagationPolicy;
+use std::sync::Arc;
+
+/// The state of a Job after [`drive`] or [`monitor`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Progress {
+    /// The pod is starting or running.
+    Running,
+    /// The API server rejects the pod.
+    Blocked(Blocked),
+    /// The pod had not started and its settings have changed. The Job is being deleted, because a pod template is
+    /// immutable, and the controller creates it again.
+    Replaced,
+    /// The Job has succeeded or failed.
+    Finished,
+}
+
+/// The current inputs of a Job, which may have changed since it was created.
+pub struct Inputs<'a> {
+    /// `None` if the repository object is gone.
+    pub repository: Option<Arc<RepositoryView>>,
+    /// The owner's own pod settings.
+    pub overrides: Option<&'a MoverSpec>,
+    /// Set if the owner can request projected credentials.
+    pub credentials: Option<Consumer<'a>>,
+}
+
+/// Monitors an unfinished Job and keeps its credentials current. For a finished Job, runs `record`, and cleans up only
+/// if that succeeds. `record` must be idempotent, because it runs again if the cleanup is interrupted.
+pub async fn drive(
+    ctx: &Context,
+    job: &MoverJob,
+    inputs: Inputs<'_>,
+    record: impl Future<Output = Result<(), Error>>,
+) -> Result<Progress, Error> {
+    if !job.is_finished() {
+        if let Some(consumer) = &inputs.credentials {
+            consumer.sync(ctx, &job.job).await?;
+        }
+        return monitor(ctx, job, inputs.repository.as_deref(), inputs.overrides).await;
+    }
+    record.await?;
+    if let Some(consumer) = &inputs.credentials {
+        ProjectedSecret::new(&consumer.owner, &job.job.key().name)
+            .delete(ctx)
+            .await?;
+    }
+    match Profile::of_job(&job.job).map_or(Cleanup::Delete, |profile| profile.cleanup) {
+        Cleanup::Delete | Cleanup::DeleteUnowned => {
+            delete(ctx, &job.job, PropagationPolicy::Background).await?
+        }
+        Cleanup::DefaultTtl | Cleanup::ConfiguredTtl => set_ttl(ctx, &job.job).await?,
+    }
+    Ok(Progress::Finished)
+}
+
+/// The part of [`drive`] that replaces an outdated Job, for a controller whose recording takes several reconciles.
+pub async fn monitor(
+    ctx: &Context,
+    job: &MoverJob,
+    repository: Option<&RepositoryView>,
+    overrides: Option<&MoverSpec>,
+) -> Result<Progress, Error> {
+    if job.is_finished() {
+        return Ok(Progress::Finished);
+    }
+    if stuck::startup_obstacle(job).is_some()
+        && job.is_past_startup(ctx.clock.now())
+        && repository.is_some_and(|repository| stuck::is_outdated(ctx, &job.job, repository, overrides))
+    {
+        tracing::info!(job = %job.job.key(), "replacing a Job that has not started because its settings changed");
+        // Foreground deletion keeps the old and the new pod from overlapping.
+        delete(ctx, &job.job, PropagationPolicy::Foreground).await?;
+        return Ok(Progress::Replaced);
+    }
+    Ok(
+        if matches!(job.output, Output::Missing(NoResult::PodRejected(_))) {
+            Progress::Blocked(Blocked::new(BlockReason::JobRefused, job.progress_message()))
+        } else {
+            Progress::Running
+        },
+    )
+}

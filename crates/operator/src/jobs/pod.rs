@@ -1,0 +1,243 @@
+//! Builds the pod of a mover, the short-lived container that accesses a backup repository.
+
+use super::mover::MOVER_UID;
+use super::operation::Access;
+use super::{BuildError, Mover, backend, cache_volume, privileged, restore_user};
+use holdfast_api::mover::MoverDefaults;
+use holdfast_api::names;
+use holdfast_protocol::{
+    CACHE_DIR, RESTORE_DIR, SECRET_DIR, TOKEN_AUDIENCE, TOKEN_PATH, WORK_ANNOTATION, WORK_PATH,
+};
+use k8s_openapi::DeepMerge;
+use k8s_openapi::api::core::v1::{
+    Capabilities, Container, DownwardAPIVolumeFile, DownwardAPIVolumeSource, KeyToPath, ObjectFieldSelector,
+    PersistentVolumeClaimVolumeSource, PodSecurityContext, PodSpec, ProjectedVolumeSource,
+    ResourceRequirements, SeccompProfile, SecretVolumeSource, SecurityContext, ServiceAccountTokenProjection,
+    Volume, VolumeMount, VolumeProjection,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use std::collections::BTreeMap;
+
+/// The name of the volume with the token for the operator's endpoint.
+pub const TOKEN_VOLUME: &str = "token";
+/// The pod's user and group may read secret files.
+const SECRET_MODE: Option<i32> = Some(0o440);
+
+/// A pod volume and where the mover sees it.
+#[derive(Debug, Clone)]
+pub struct Mount(pub(super) Volume, pub(super) VolumeMount);
+
+impl Mount {
+    /// Names the volume `source` and mounts it at `path`.
+    #[must_use]
+    pub fn new(name: &str, path: &str, mut source: Volume) -> Self {
+        let mut mount = VolumeMount::default();
+        (source.name, mount.name, mount.mount_path) = (name.into(), name.into(), path.into());
+        Self(source, mount)
+    }
+
+    /// Makes the mount read-only.
+    #[must_use]
+    pub fn read_only(mut self) -> Self {
+        self.1.read_only = Some(true);
+        self
+    }
+
+    /// Mounts some keys of a Secret read-only. Each item is a key and its file name.
+    #[must_use]
+    pub fn secret(name: &str, path: &str, secret: &str, items: &[(&str, &str)]) -> Self {
+        let secret = Some(SecretVolumeSource {
+            secret_name: Some(secret.to_owned()),
+            default_mode: SECRET_MODE,
+            items: files(items.iter().copied()),
+            optional: None,
+        });
+        Self::new(
+            name,
+            path,
+            Volume {
+                secret,
+                ..Volume::default()
+            },
+        )
+        .read_only()
+    }
+
+    pub(super) fn projected(name: &str, path: &str, sources: Vec<VolumeProjection>) -> Self {
+        let mut volume = Volume::default();
+        let projected: &mut ProjectedVolumeSource = volume.projected.get_or_insert_default();
+        (projected.default_mode, projected.sources) = (SECRET_MODE, Some(sources));
+        Self::new(name, path, volume).read_only()
+    }
+}
+
+/// Maps each key to its file name.
+pub(super) fn files<'a>(items: impl IntoIterator<Item = (&'a str, &'a str)>) -> Option<Vec<KeyToPath>> {
+    let item = |(key, path): (&str, &str)| KeyToPath {
+        key: key.into(),
+        path: path.into(),
+        mode: None,
+    };
+    Some(items.into_iter().map(item).collect())
+}
+
+pub(super) fn pvc(name: &str, read_only: Option<bool>) -> Volume {
+    let claim_name = name.to_owned();
+    Volume {
+        persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
+            claim_name,
+            read_only,
+        }),
+        ..Volume::default()
+    }
+}
+
+pub(super) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
+    let all = [
+        runtime_mounts(mover),
+        data_mounts(mover)?,
+        mover.extra_mounts.clone(),
+    ]
+    .concat();
+    let (mut volumes, mounts): (Vec<_>, _) = all
+        .into_iter()
+        .map(|Mount(volume, mount)| (volume, mount))
+        .unzip();
+    let settings = &mover.settings;
+    let (mut pod_context, mut context) = security_contexts(settings);
+    if mover.privileged {
+        privileged::elevate(mover, &mut pod_context, &mut context);
+    }
+    if mover.target.is_some() {
+        restore_user::limit_fs_group(mover, &mut pod_context, &mut volumes);
+    }
+    let container = Container {
+        name: "mover".into(),
+        termination_message_policy: Some("File".into()),
+        volume_mounts: Some(mounts),
+        security_context: Some(context),
+        resources: settings.resources.as_ref().map(|resources| ResourceRequirements {
+            limits: resources.limits.as_ref().map(quantities),
+            requests: resources.requests.as_ref().map(quantities),
+            claims: None,
+        }),
+        ..mover.container.as_ref().clone()
+    };
+    let affinity = settings.affinity.clone();
+    Ok(PodSpec {
+        restart_policy: Some("Never".into()),
+        service_account_name: Some(names::MOVER_SERVICE_ACCOUNT.into()),
+        automount_service_account_token: Some(false),
+        enable_service_links: Some(false),
+        termination_grace_period_seconds: Some(10),
+        security_context: Some(pod_context),
+        containers: vec![container],
+        volumes: Some(volumes),
+        node_selector: settings.node_selector.clone(),
+        tolerations: settings.tolerations.clone(),
+        affinity: affinity.map(|a| serde_json::from_value(a.0)).transpose()?,
+        ..PodSpec::default()
+    })
+}
+
+fn quantities(amounts: &BTreeMap<String, IntOrString>) -> BTreeMap<String, Quantity> {
+    let quantity = |amount: &IntOrString| match amount {
+        IntOrString::Int(number) => Quantity(number.to_string()),
+        IntOrString::String(text) => Quantity(text.clone()),
+    };
+    amounts
+        .iter()
+        .map(|(name, amount)| (name.clone(), quantity(amount)))
+        .collect()
+}
+
+/// Merges the configured security contexts into hardened ones. Only [`privileged::elevate`] lifts `runAsNonRoot`.
+fn security_contexts(settings: &MoverDefaults) -> (PodSecurityContext, SecurityContext) {
+    let mut pod = PodSecurityContext {
+        run_as_user: Some(MOVER_UID),
+        run_as_group: Some(MOVER_UID),
+        fs_group: Some(MOVER_UID),
+        fs_group_change_policy: Some("OnRootMismatch".into()),
+        seccomp_profile: Some(SeccompProfile {
+            type_: "RuntimeDefault".into(),
+            localhost_profile: None,
+        }),
+        ..PodSecurityContext::default()
+    };
+    pod.merge_from(settings.pod_security_context.clone().unwrap_or_default());
+    pod.run_as_non_root = Some(true);
+
+    let mut container = settings.security_context.clone().unwrap_or_default();
+    container.run_as_non_root = None;
+    container.read_only_root_filesystem.get_or_insert(true);
+    // The API server rejects a privileged container that forbids escalation.
+    let escalates = [container.privileged, container.allow_privilege_escalation].contains(&Some(true));
+    container.allow_privilege_escalation = Some(escalates);
+    container.capabilities = Some(Capabilities {
+        add: container.capabilities.and_then(|configured| configured.add),
+        drop: Some(vec!["ALL".into()]),
+    });
+    (pod, container)
+}
+
+/// The input, password, token, temporary directory and cache.
+fn runtime_mounts(mover: &Mover) -> Vec<Mount> {
+    let (work_dir, work_file) = WORK_PATH.rsplit_once('/').unwrap_or_default();
+    let (token_dir, token_file) = TOKEN_PATH.rsplit_once('/').unwrap_or_default();
+    let (secret, key) = mover.password();
+    let input = DownwardAPIVolumeFile {
+        path: work_file.into(),
+        field_ref: Some(ObjectFieldSelector {
+            field_path: format!("metadata.annotations['{WORK_ANNOTATION}']"),
+            api_version: None,
+        }),
+        ..DownwardAPIVolumeFile::default()
+    };
+    let work = Volume {
+        downward_api: Some(DownwardAPIVolumeSource {
+            items: Some(vec![input]),
+            default_mode: None,
+        }),
+        ..Volume::default()
+    };
+    let token = VolumeProjection {
+        service_account_token: Some(ServiceAccountTokenProjection {
+            audience: Some(TOKEN_AUDIENCE.into()),
+            path: token_file.into(),
+            expiration_seconds: Some(3600),
+        }),
+        ..VolumeProjection::default()
+    };
+    let mut mounts = vec![
+        Mount::new("work", work_dir, work).read_only(),
+        Mount::secret("secret", SECRET_DIR, &secret, &[(key, key)]),
+        Mount::projected(TOKEN_VOLUME, token_dir, vec![token]),
+        Mount::new("tmp", "/tmp", cache_volume::empty_dir(None)),
+    ];
+    let cache = mover.cache().map(|cache| cache_volume::pod_volume(mover, cache));
+    mounts.extend(cache.map(|volume| Mount::new("cache", CACHE_DIR, volume)));
+    mounts
+}
+
+/// The backend, backup sources and restore target.
+fn data_mounts(mover: &Mover) -> Result<Vec<Mount>, BuildError> {
+    let mut repository = backend::mount(mover.repository.storage(), mover.projected_secret().as_deref())?;
+    if mover.profile.mount == Access::ReadOnly {
+        repository = repository.read_only();
+    }
+    let mut mounts = vec![repository];
+    for (n, (name, path)) in mover.sources.iter().enumerate() {
+        // Unless the volume is read-only too, the kubelet applies the pod's fsGroup to every file.
+        let volume = pvc(name, Some(!mover.fs_group_changes_sources));
+        mounts.push(Mount::new(&format!("source-{n}"), path, volume).read_only());
+    }
+    let target = mover.target.as_ref().map(|name| pvc(name, None));
+    if let Some(volume) = target.or_else(|| mover.scratch.as_deref().cloned()) {
+        // kopia needs a writable parent directory.
+        let (parent, _) = RESTORE_DIR.rsplit_once('/').unwrap_or_default();
+        mounts.push(Mount::new("beside-target", parent, cache_volume::empty_dir(None)));
+        mounts.push(Mount::new("target", RESTORE_DIR, volume));
+    }
+    Ok(mounts)
+}
