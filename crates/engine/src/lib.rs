@@ -190,9 +190,6 @@ pub struct Reclaimed {
 
 /// An implementation of one repository format.
 pub trait Engine: Send + Sync {
-    /// Whether a snapshot's id can change, as it does when pinning rewrites its metadata.
-    fn ids_may_change(&self) -> bool;
-
     /// Opens an existing repository.
     ///
     /// # Errors
@@ -266,23 +263,14 @@ pub trait Repository: Send {
     ///
     /// # Errors
     /// If a directory cannot be read. Some entries may have been visited.
-    fn walk_files(&self, _snapshot: &SnapshotInfo, _visit: files::Visitor<'_>) -> Result<(), EngineError> {
-        Err(files::failed("the engine does not support it"))
-    }
+    fn walk_files(&self, snapshot: &SnapshotInfo, visit: files::Visitor<'_>) -> Result<(), EngineError>;
 
     /// Checks that the data of these snapshots exists and reads a random `read_percent` of it. Returns every
     /// snapshot that references data found to be damaged, in the given order.
     ///
     /// # Errors
     /// A backend failure is an error, never damage.
-    fn verify(&self, _snapshots: &[SnapshotInfo], _read_percent: u8) -> Result<Vec<Damage>, EngineError> {
-        Err(EngineError::new(
-            ErrorClass::Failed,
-            "cannot verify snapshots",
-            "the engine does not support it",
-            "Use Kopia or Restic",
-        ))
-    }
+    fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError>;
 
     /// Frees unreferenced data, within the safety margins that concurrent backups need.
     ///

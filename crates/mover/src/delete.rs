@@ -5,7 +5,7 @@
 //! failed alone. Results come only from a listing made after the last deletion; if that fails, nothing is
 //! confirmed.
 
-use crate::plan::{self, IdStability, Plan};
+use crate::plan::{self, Plan};
 use crate::run::{Failed, failure, failure_of, log};
 use holdfast_engine::{EngineError, ErrorClass, Repository};
 use holdfast_protocol::outcome::{FailureClass, MISSING_LIMIT, OperationResult};
@@ -25,10 +25,9 @@ pub(crate) fn run(
     members: &[BatchMember],
     kept: &[Vec<String>],
     others: &[String],
-    ids: IdStability,
 ) -> Result<OperationResult, Failed> {
     let listing = repository.list()?;
-    let plan = plan::plan(members, kept, others, &listing, clusters, ids);
+    let plan = plan::plan(members, kept, others, &listing, clusters);
     log(&format!(
         "{} deletions requested, {} snapshots to delete",
         members.len(),

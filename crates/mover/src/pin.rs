@@ -4,7 +4,7 @@
 //! the rewritten snapshot and writes nothing. If a crash left both ids, the one in the requested state is
 //! reported and neither is deleted. The operator keeps conflicting delete Jobs away.
 
-use crate::plan::{self, Action, IdStability};
+use crate::plan::{self, Action};
 use crate::run::{Failed, failure, log};
 use holdfast_engine::{Listing, Repository, SnapshotInfo};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
@@ -17,9 +17,8 @@ pub(crate) fn run(
     repository: &dyn Repository,
     clusters: &[&str],
     item: &PinItem,
-    ids: IdStability,
 ) -> Result<OperationResult, Failed> {
-    let found = find(&repository.list()?, clusters, item, ids)?;
+    let found = find(&repository.list()?, clusters, item)?;
     if has_requested_state(&found, item) {
         log(&format!(
             "snapshot {} already has the requested pin state",
@@ -55,12 +54,7 @@ fn result(item: &PinItem, found: &SnapshotInfo) -> OperationResult {
 }
 
 /// Finds the snapshot under its current id.
-fn find(
-    listing: &Listing,
-    clusters: &[&str],
-    item: &PinItem,
-    ids: IdStability,
-) -> Result<SnapshotInfo, Failed> {
+fn find(listing: &Listing, clusters: &[&str], item: &PinItem) -> Result<SnapshotInfo, Failed> {
     let member = BatchMember {
         uid: item.uid.clone(),
         snapshot_id: item.snapshot_id.clone(),
@@ -96,12 +90,7 @@ fn find(
             )));
         }
     };
-    let other = match ids {
-        IdStability::MayChange => {
-            plan::rewritten_id(&member, listing, clusters, &BTreeSet::from([id.as_str()]))
-        }
-        IdStability::Fixed => None,
-    };
+    let other = plan::rewritten_id(&member, listing, clusters, &BTreeSet::from([id.as_str()]));
     let other = other.and_then(|other| listing.find(other));
     let candidates = [recorded, other].into_iter().flatten();
     let mut candidates: Vec<&SnapshotInfo> = candidates.collect();
@@ -226,7 +215,7 @@ mod tests {
     }
 
     fn run_pin(fake: &Fake, item: &PinItem) -> Result<(String, bool, bool), String> {
-        match run(fake, &["here"], item, IdStability::MayChange) {
+        match run(fake, &["here"], item) {
             Ok(OperationResult::Pinned {
                 uid,
                 snapshot_id,

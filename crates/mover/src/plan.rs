@@ -38,13 +38,6 @@ pub(crate) struct Plan {
     pub(crate) missing: Vec<String>,
 }
 
-/// Whether a repository may rename a snapshot (`Engine::ids_may_change`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum IdStability {
-    Fixed,
-    MayChange,
-}
-
 /// Plans each requested deletion against the first listing.
 pub(crate) fn plan(
     members: &[BatchMember],
@@ -52,7 +45,6 @@ pub(crate) fn plan(
     others: &[String],
     listing: &Listing,
     clusters: &[&str],
-    ids: IdStability,
 ) -> Plan {
     let groups: Vec<Group<'_>> = kept.iter().map(|ids| Group::new(ids, listing)).collect();
     let member_ids = members.iter().map(|m| m.snapshot_id.as_str());
@@ -61,11 +53,9 @@ pub(crate) fn plan(
     let mut actions = Vec::new();
     for (number, member) in members.iter().enumerate() {
         let decided = action(member, listing, clusters);
-        let other = match (ids, decided) {
-            (IdStability::MayChange, Action::Delete | Action::AlreadyGone) => {
-                rewritten_id(member, listing, clusters, &recorded)
-            }
-            (IdStability::MayChange, Action::Keep(_)) | (IdStability::Fixed, _) => None,
+        let other = match decided {
+            Action::Delete | Action::AlreadyGone => rewritten_id(member, listing, clusters, &recorded),
+            Action::Keep(_) => None,
         };
         let decided = if other.is_some() { Action::Delete } else { decided };
         let decided = match decided {

@@ -6,7 +6,6 @@
 
 use crate::access;
 use crate::marker::Marker;
-use crate::plan::IdStability;
 use crate::post::ResultsClient;
 use crate::resolve::all_readable;
 use crate::run::{Failed, failure, log};
@@ -38,13 +37,12 @@ pub(crate) fn run(
     repository: &dyn Repository,
     item: &RestoreItem,
     engine: EngineKind,
-    ids: IdStability,
     endpoint: Option<&ResultsEndpoint>,
     settings: &Settings,
 ) -> Result<OperationResult, Failed> {
     let to = Path::new(&item.to);
     let snapshots = repository.list()?;
-    let id = pick(&snapshots, item, ids)?;
+    let id = pick(&snapshots, item)?;
     if let Some(query) = &item.listing {
         return crate::files::run(repository, &snapshots, id, query);
     }
@@ -218,13 +216,11 @@ fn rejected(why: Rejection, message: String) -> Failed {
 }
 
 /// The current id of the snapshot to restore.
-fn pick(listing: &Listing, item: &RestoreItem, ids: IdStability) -> Result<String, Failed> {
-    if let Some(id) = find(listing, item, ids) {
+fn pick(listing: &Listing, item: &RestoreItem) -> Result<String, Failed> {
+    if let Some(id) = find(listing, item) {
         return Ok(id);
     }
-    if ids == IdStability::MayChange || listing.unreadable.contains(&item.snapshot_id) {
-        all_readable(listing)?;
-    }
+    all_readable(listing)?;
     let message = format!(
         "snapshot {} of {} is no longer in the repository. Restore a different snapshot",
         item.snapshot_id, item.source.path
@@ -232,24 +228,20 @@ fn pick(listing: &Listing, item: &RestoreItem, ids: IdStability) -> Result<Strin
     Err(rejected(Rejection::SnapshotNotFound, message))
 }
 
-/// Finds the snapshot by id or, if ids can change, as the only one with the same source and start time.
-fn find(listing: &Listing, item: &RestoreItem, ids: IdStability) -> Option<String> {
+/// Finds the snapshot by id or, because pinning changes ids, as the only one with the same source and start time.
+fn find(listing: &Listing, item: &RestoreItem) -> Option<String> {
     let of_source = |info: &&SnapshotInfo| info.source == item.source;
     if let Some(info) = listing.find(&item.snapshot_id).filter(of_source) {
         return Some(info.id.clone());
     }
-    match (ids, item.start_time) {
-        (IdStability::MayChange, Some(start)) => {
-            let mut same = listing.snapshots.iter().filter(of_source).filter(|info| {
-                // Kubernetes timestamps have only whole seconds.
-                let coarse = start.subsec_nanosecond() == 0;
-                info.start == start || (coarse && info.start.as_second() == start.as_second())
-            });
-            let found = same.next()?;
-            same.next().is_none().then(|| found.id.clone())
-        }
-        (IdStability::MayChange, None) | (IdStability::Fixed, _) => None,
-    }
+    let start = item.start_time?;
+    let mut same = listing.snapshots.iter().filter(of_source).filter(|info| {
+        // Kubernetes timestamps have only whole seconds.
+        let coarse = start.subsec_nanosecond() == 0;
+        info.start == start || (coarse && info.start.as_second() == start.as_second())
+    });
+    let found = same.next()?;
+    same.next().is_none().then(|| found.id.clone())
 }
 
 /// A target that may be written to.
@@ -424,18 +416,17 @@ mod tests {
             ],
             unreadable: Vec::new(),
         };
-        for (id, start, ids, found) in [
-            ("a", Some(1), IdStability::Fixed, Some("a")),
-            ("b", Some(1), IdStability::Fixed, None),
-            ("gone", Some(1), IdStability::Fixed, None),
-            ("gone", Some(1), IdStability::MayChange, Some("a")),
-            ("gone", Some(2), IdStability::MayChange, None),
-            ("gone", None, IdStability::MayChange, None),
+        for (id, start, found) in [
+            ("a", Some(1), Some("a")),
+            ("b", None, None),
+            ("gone", Some(1), Some("a")),
+            ("gone", Some(2), None),
+            ("gone", None, None),
         ] {
             assert_eq!(
-                find(&listing, &item(id, start), ids).as_deref(),
+                find(&listing, &item(id, start)).as_deref(),
                 found,
-                "{id} {start:?} {ids:?}"
+                "{id} {start:?}"
             );
         }
     }
@@ -514,21 +505,20 @@ mod tests {
             Err(unreachable),
             "the unreadable snapshot may be newer"
         );
-        let picked = |listing: &Listing, id: &str, ids: IdStability| {
-            pick(listing, &item(id, None), ids).map_err(|failed| (failed.failure.class, failed.result))
+        let picked = |listing: &Listing, id: &str| {
+            pick(listing, &item(id, None)).map_err(|failed| (failed.failure.class, failed.result))
         };
         let why = Rejection::SnapshotNotFound;
         let gone = (
             FailureClass::OperationFailed,
             Box::new(OperationResult::Restore(RestoreResult::Rejected { why })),
         );
-        assert_eq!(picked(&listing, "a", IdStability::Fixed), Ok("a".to_owned()));
+        assert_eq!(picked(&listing, "a"), Ok("a".to_owned()));
         let unknown = (unreachable, Box::new(OperationResult::None));
-        assert_eq!(picked(&listing, "bad", IdStability::Fixed), Err(unknown.clone()));
-        assert_eq!(picked(&listing, "gone", IdStability::MayChange), Err(unknown));
-        assert_eq!(picked(&listing, "gone", IdStability::Fixed), Err(gone.clone()));
+        assert_eq!(picked(&listing, "bad"), Err(unknown.clone()));
+        assert_eq!(picked(&listing, "gone"), Err(unknown));
         listing.unreadable.clear();
-        assert_eq!(picked(&listing, "gone", IdStability::MayChange), Err(gone));
+        assert_eq!(picked(&listing, "gone"), Err(gone));
         assert_eq!(
             (found(&listing, None), found(&listing, Some("bad"))),
             (Ok(a), Ok(None))

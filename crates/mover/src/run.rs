@@ -3,7 +3,6 @@
 //! Only a bootstrap without a recorded unique id may create a repository. Every other operation first checks
 //! the repository's unique id.
 
-use crate::plan::IdStability;
 use crate::settings::Settings;
 use crate::{
     access, backup, bootstrap, delete, list, location, maintain, pin, replicate, resolve, restore, serve,
@@ -75,22 +74,11 @@ pub(crate) fn log(line: &str) {
 /// Whether to exit with 0 so that the Job does not retry: the operation is confirmed, or it failed
 /// in a way that a retry cannot fix or could make worse.
 pub(crate) fn confirmed(outcome: &Outcome) -> bool {
-    let batch = match &outcome.result {
-        OperationResult::Batch {
-            missing: _,
-            result_codes,
-        } => result_codes::read(result_codes, result_codes.chars().count())
-            .is_some_and(|result_codes| result_codes.iter().all(|l| l.confirms())),
-        OperationResult::None
-        | OperationResult::Bootstrapped { .. }
-        | OperationResult::BackedUp { .. }
-        | OperationResult::Listed { .. }
-        | OperationResult::Restore(_)
-        | OperationResult::Maintained { .. }
-        | OperationResult::Pinned { .. }
-        | OperationResult::Verified(_)
-        | OperationResult::Replicated(_)
-        | OperationResult::NotOwner { .. } => true,
+    let batch = if let OperationResult::Batch { result_codes, .. } = &outcome.result {
+        result_codes::read(result_codes, result_codes.chars().count())
+            .is_some_and(|result_codes| result_codes.iter().all(|l| l.confirms()))
+    } else {
+        true
     };
     let is_final = matches!(
         outcome.result,
@@ -152,20 +140,18 @@ fn try_perform(settings: &Settings, unique_id: &mut Option<String>) -> Result<Op
 }
 
 fn engine(repository: &RepositoryAccess, settings: &Settings) -> Box<dyn Engine> {
+    // Without an fsGroup, only root may be able to write to a new cache PVC. kopia then uses /tmp.
+    let directory = Some(&settings.cache).filter(|path| access::is_writable(path));
     match repository.engine {
-        EngineKind::Kopia => {
-            // Without an fsGroup, only root may be able to write to a new cache PVC. kopia then uses /tmp.
-            let directory = Some(&settings.cache).filter(|path| access::is_writable(path));
-            let cache = Cache {
+        EngineKind::Kopia => Box::new(Kopia {
+            binary: None,
+            cache: Some(Cache {
                 directory: repository.cache.and(directory.cloned()),
                 sizes: repository.cache.unwrap_or_default(),
-            };
-            let kopia = Kopia::default()
-                .with_cache(cache)
-                .with_throttle(repository.throttle.unwrap_or_default())
-                .with_format(repository.kopia.clone().unwrap_or_default());
-            Box::new(kopia)
-        }
+            }),
+            format: repository.kopia.clone().unwrap_or_default(),
+            throttle: repository.throttle.unwrap_or_default(),
+        }),
         EngineKind::Restic => Box::new(Restic),
     }
 }
@@ -209,11 +195,8 @@ fn dispatch(
             members,
             kept,
             others,
-        } => {
-            let ids = ids_of(spec, settings);
-            delete::run(repository, &clusters, members, kept, others, ids)
-        }
-        Operation::Pin { item } => pin::run(repository, &clusters, item, ids_of(spec, settings)),
+        } => delete::run(repository, &clusters, members, kept, others),
+        Operation::Pin { item } => pin::run(repository, &clusters, item),
         Operation::Verify {
             source,
             read_percent,
@@ -233,8 +216,7 @@ fn dispatch(
         Operation::Resolve { wanted } => resolve::run(repository, &spec.cluster, wanted),
         Operation::Restore { item } => {
             let results = spec.results.as_ref();
-            let (engine, ids) = (spec.repository.engine, ids_of(spec, settings));
-            restore::run(repository, item, engine, ids, results, settings)
+            restore::run(repository, item, spec.repository.engine, results, settings)
         }
         Operation::Maintain { effort, ownership } => maintain::run(repository, *effort, ownership),
     }
@@ -245,14 +227,6 @@ fn require_kopia(repository: &mut dyn Repository) -> Result<&mut Connection, Fai
     repository
         .as_kopia()
         .ok_or_else(|| failure(FailureClass::InvalidWork, message))
-}
-
-fn ids_of(spec: &MoverJobSpec, settings: &Settings) -> IdStability {
-    if engine(&spec.repository, settings).ids_may_change() {
-        IdStability::MayChange
-    } else {
-        IdStability::Fixed
-    }
 }
 
 /// A repository that was connected before is never created again.

@@ -35,6 +35,20 @@ macro_rules! unexpected_calls {
         ) -> Result<holdfast_engine::Restored, EngineError> {
             panic!("unexpected call to restore");
         }
+        fn walk_files(
+            &self,
+            _: &holdfast_engine::SnapshotInfo,
+            _: holdfast_engine::files::Visitor<'_>,
+        ) -> Result<(), EngineError> {
+            panic!("unexpected call to walk_files");
+        }
+        fn verify(
+            &self,
+            _: &[holdfast_engine::SnapshotInfo],
+            _: u8,
+        ) -> Result<Vec<holdfast_engine::Damage>, EngineError> {
+            panic!("unexpected call to verify");
+        }
         fn reclaim(
             &mut self,
             _: holdfast_engine::Effort,

@@ -6,6 +6,7 @@
 //! - Captured stderr is bounded. The child is killed on timeout or drop, and with the container, where the
 //!   caller is PID 1.
 
+use super::classify::{self, Phase};
 use super::progress;
 use crate::backend::{KopiaStorage, path_flag};
 use crate::{EngineError, ErrorClass, Location, Password};
@@ -254,6 +255,20 @@ impl Session {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         command
+    }
+
+    /// Runs a command on an open repository, and classifies a non-zero exit code as an error.
+    pub(super) fn run_checked(&self, call: &Call<'_>) -> Result<Output, EngineError> {
+        self.run_in(Phase::Working, call)
+    }
+
+    /// Like [`Session::run_checked`], in any phase.
+    pub(super) fn run_in(&self, phase: Phase, call: &Call<'_>) -> Result<Output, EngineError> {
+        let result = self.run(call)?;
+        if !result.success {
+            return Err(classify::failed(call.context, phase, &result));
+        }
+        Ok(result)
     }
 
     /// Runs a command to completion. A non-zero exit code is not an error here.

@@ -67,7 +67,7 @@ impl Connection {
             Access::ReadOnly,
             ["blob", "list", "--json"].into_iter().chain(prefix),
         );
-        let result = self.run_checked(&call.filter_stdout(&is_relevant))?;
+        let result = self.session.run_checked(&call.filter_stdout(&is_relevant))?;
         let mut lines = result.stdout.split(|byte| *byte == b'\n');
         if let Some(row) = lines.find_map(row) {
             let foreign: Row = output::parse(context, row)?;

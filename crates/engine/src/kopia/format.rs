@@ -37,13 +37,14 @@ impl Connection {
         let mut flags = Vec::new();
         let epoch = Duration::from_nanos(status.content_format.epoch_parameters.min_epoch_duration);
         if let Some(wanted) = self
+            .settings
             .format
             .epoch_min_seconds
             .filter(|wanted| Duration::from_secs(*wanted) != epoch)
         {
             flags.push(format!("--epoch-min-duration={wanted}s"));
         }
-        let (format, epochs) = (&self.format, &status.content_format.epoch_parameters);
+        let (format, epochs) = (&self.settings.format, &status.content_format.epoch_parameters);
         let counts = [
             (
                 "advance-on-count",
@@ -77,6 +78,7 @@ impl Connection {
             Duration::from_nanos(retention.retention_period),
         );
         if let Some((mode, seconds)) = self
+            .settings
             .format
             .blob_retention
             .as_ref()
@@ -96,7 +98,7 @@ impl Connection {
             hash: None,
             ecc: None,
             extend_locks_seconds: None,
-            ..self.format.clone()
+            ..self.settings.format.clone()
         };
         if changeable == KopiaFormat::default() {
             return Ok(());
@@ -110,7 +112,8 @@ impl Connection {
         let arguments = ["repository", "set-parameters"]
             .into_iter()
             .chain(changes.iter().map(String::as_str));
-        self.run_checked(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
+        self.session
+            .run_checked(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
         let unapplied = self.parameter_changes(CONTEXT)?;
         if unapplied.is_empty() {
             return Ok(());
@@ -122,7 +125,7 @@ impl Connection {
 
     pub(super) fn lock_blobs(&self, timeout: Duration) -> Result<Option<Timestamp>, EngineError> {
         const CONTEXT: &str = "cannot extend the object locks";
-        let Some((mode, seconds)) = &self.format.blob_retention else {
+        let Some((mode, seconds)) = &self.settings.format.blob_retention else {
             return Ok(None);
         };
         let advice = "Check spec.backend.s3.region and the s3:PutObjectRetention permission";

@@ -86,7 +86,7 @@ impl Connection {
                 Access::ReadOnly,
                 ["blob", "stats", "--raw"].into_iter().chain(part),
             );
-            let result = self.run_checked(&call)?;
+            let result = self.session.run_checked(&call)?;
             total(&String::from_utf8_lossy(&result.stdout))
                 .ok_or_else(|| unexpected_output(CONTEXT, "blob stats"))
         };
@@ -94,7 +94,7 @@ impl Connection {
     }
 
     fn info(&self, context: &str) -> Result<Info, EngineError> {
-        let reported = self.run_checked(&Call::new(
+        let reported = self.session.run_checked(&Call::new(
             context,
             Access::ReadOnly,
             ["maintenance", "info", "--json"],
@@ -121,7 +121,7 @@ impl Connection {
         self.writable(CONTEXT)?;
         self.verify_identity(CONTEXT)?;
         let owner = format!("--owner={name}");
-        self.run_checked(&Call::new(
+        self.session.run_checked(&Call::new(
             CONTEXT,
             Access::ReadWrite,
             ["maintenance", "set", &owner],
@@ -163,7 +163,8 @@ impl Connection {
         if wanted != CLIENT_NAME {
             run.push("--force");
         }
-        self.run_checked(&Call::new(CONTEXT, Access::ReadWrite, run).without_timeout())?;
+        self.session
+            .run_checked(&Call::new(CONTEXT, Access::ReadWrite, run).without_timeout())?;
         let marked_bytes = match effort {
             Effort::Quick => 0,
             Effort::Full => {

@@ -228,7 +228,10 @@ impl Connection {
         let ids = directories.iter().map(|directory| directory.id.as_str());
         let mut call = Call::new(CONTEXT, Access::ReadOnly, command.iter().copied().chain(ids));
         call.timeout = Some(timeout);
-        let displayed = self.run_checked(&call).map_err(|error| error.to_string())?;
+        let displayed = self
+            .session
+            .run_checked(&call)
+            .map_err(|error| error.to_string())?;
         let records = serde_json::Deserializer::from_slice(&displayed.stdout).into_iter();
         let records: Vec<Directory> = records
             .collect::<Result<_, _>>()

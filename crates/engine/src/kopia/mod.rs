@@ -37,7 +37,7 @@ use crate::{
 pub use cache::Cache;
 use classify::Phase;
 pub use command::BINARY_VARIABLE;
-use command::{Access, Call, Output, Session};
+use command::{Access, Call, Session};
 use holdfast_protocol::work::{KopiaFormat, Throttle, VerifyTuning};
 use jiff::Timestamp;
 use layout::Contents;
@@ -61,59 +61,23 @@ const CONNECTION: [&str; 5] = [
     "--override-hostname=holdfast",
 ];
 
-/// The Kopia engine. By default it finds the binary through [`BINARY_VARIABLE`] or `PATH`.
+/// The Kopia engine and its settings.
 #[derive(Debug, Clone, Default)]
 pub struct Kopia {
-    binary: Option<PathBuf>,
+    /// `None` finds the binary through [`BINARY_VARIABLE`] or `PATH`.
+    pub binary: Option<PathBuf>,
     /// `None` uses kopia's default sizes.
-    cache: Option<Cache>,
-    format: KopiaFormat,
-    throttle_flags: Vec<String>,
-}
-
-impl Kopia {
-    /// Uses the given kopia binary.
-    #[must_use]
-    pub fn with_binary(binary: impl Into<PathBuf>) -> Self {
-        Self {
-            binary: Some(binary.into()),
-            ..Self::default()
-        }
-    }
-
-    /// Sets the cache location and limits.
-    #[must_use]
-    pub fn with_cache(self, cache: Cache) -> Self {
-        Self {
-            cache: Some(cache),
-            ..self
-        }
-    }
-
+    pub cache: Option<Cache>,
+    /// The format of a new repository, and the parameters that [`Repository::apply_parameters`] sets.
+    pub format: KopiaFormat,
     /// Limits the bandwidth of each kopia process.
-    #[must_use]
-    pub fn with_throttle(self, Throttle { upload, download }: Throttle) -> Self {
-        let upload = upload.map(|limit| format!("--max-upload-speed={limit}"));
-        let download = download.map(|limit| format!("--max-download-speed={limit}"));
-        Self {
-            throttle_flags: upload.into_iter().chain(download).collect(),
-            ..self
-        }
-    }
-
-    /// Sets the repository format and parameters.
-    #[must_use]
-    pub fn with_format(self, format: KopiaFormat) -> Self {
-        Self { format, ..self }
-    }
+    pub throttle: Throttle,
 }
 
 /// An open kopia repository.
 pub struct Connection {
     session: Session,
-    cache: Option<Cache>,
-    format: KopiaFormat,
-    throttle_flags: Vec<String>,
+    settings: Kopia,
     at: Location,
     unique_id: String,
     backup_progress: Option<ProgressCounter>,
@@ -121,10 +85,6 @@ pub struct Connection {
 }
 
 impl Engine for Kopia {
-    fn ids_may_change(&self) -> bool {
-        true
-    }
-
     fn open(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
         const CONTEXT: &str = "cannot open the repository";
         if let Some(path) = at.directory() {
@@ -151,7 +111,7 @@ impl Engine for Kopia {
             None => None,
         };
         let mut storage = connection.storage("create", Access::ReadWrite);
-        storage.extend(format::create_flags(&connection.format));
+        storage.extend(format::create_flags(&self.format));
         let call = Call::new(CONTEXT, Access::ReadWrite, storage);
         let result = connection.session.run(&call)?;
         if !result.success {
@@ -204,19 +164,6 @@ fn check_directory(context: &str, path: &Path) -> Result<(), EngineError> {
 }
 
 impl Connection {
-    fn run_checked(&self, call: &Call<'_>) -> Result<Output, EngineError> {
-        self.run_checked_in(Phase::Working, call)
-    }
-
-    fn run_checked_in(&self, phase: Phase, call: &Call<'_>) -> Result<Output, EngineError> {
-        let result = self.session.run(call)?;
-        if result.success {
-            Ok(result)
-        } else {
-            Err(classify::failed(call.context, phase, &result))
-        }
-    }
-
     fn new(engine: &Kopia, at: &Location, password: &Password) -> Result<Self, EngineError> {
         let at = match at.directory() {
             Some(path) => Location::Directory(std::path::absolute(path).map_err(|cause| {
@@ -229,9 +176,7 @@ impl Connection {
         let cache_dir = engine.cache.as_ref().and_then(|cache| cache.directory.clone());
         Ok(Self {
             session: Session::new(binary, password, &at, cache_dir)?,
-            cache: engine.cache.clone(),
-            format: engine.format.clone(),
-            throttle_flags: engine.throttle_flags.clone(),
+            settings: engine.clone(),
             at,
             unique_id: String::new(),
             backup_progress: None,
@@ -243,11 +188,13 @@ impl Connection {
     fn storage(&self, verb: &str, access: Access) -> Vec<OsString> {
         let mut arguments = self.location_arguments(verb);
         arguments.extend(CONNECTION.map(Into::into));
-        arguments.extend(self.throttle_flags.iter().map(OsString::from));
+        let Throttle { upload, download } = self.settings.throttle;
+        arguments.extend(upload.map(|limit| format!("--max-upload-speed={limit}").into()));
+        arguments.extend(download.map(|limit| format!("--max-download-speed={limit}").into()));
         if access == Access::Uncached {
             arguments.push(cache::DISABLED.into());
         } else {
-            arguments.extend(self.cache.iter().flat_map(Cache::arguments));
+            arguments.extend(self.settings.cache.iter().flat_map(Cache::arguments));
         }
         arguments
     }
@@ -263,12 +210,9 @@ impl Connection {
         if access != Access::ReadWrite {
             arguments.push("--readonly".into());
         }
-        let result = self.session.run(&Call::new(context, access, arguments))?;
-        if result.success {
-            Ok(())
-        } else {
-            Err(classify::failed(context, phase, &result))
-        }
+        self.session
+            .run_in(phase, &Call::new(context, access, arguments))
+            .map(drop)
     }
 
     /// Fails fast on a missing directory, where kopia would retry for minutes.
@@ -303,10 +247,7 @@ impl Connection {
 
     fn full_status(&self, context: &str, phase: Phase) -> Result<Status, EngineError> {
         let call = Call::new(context, Access::ReadOnly, ["repository", "status", "--json"]);
-        let result = self.session.run(&call)?;
-        if !result.success {
-            return Err(classify::failed(context, phase, &result));
-        }
+        let result = self.session.run_in(phase, &call)?;
         let status: Status = output::parse(context, &result.stdout)?;
         if status.unique_id.is_empty() {
             let why = "kopia reported no unique id";
@@ -342,10 +283,7 @@ impl Connection {
         ];
         let mut call = Call::new(context, Access::ReadOnly, fixed.iter().chain(extra));
         call.stderr_limit = command::FULL_STDERR_LIMIT;
-        let result = self.session.run(&call)?;
-        if !result.success {
-            return Err(classify::failed(context, Phase::Working, &result));
-        }
+        let result = self.session.run_checked(&call)?;
         if result.truncated {
             let why = "kopia reported too many errors to process";
             let advice = "Check the repository with `kopia snapshot verify`";
@@ -360,10 +298,7 @@ impl Connection {
             Access::ReadOnly,
             [command, "list", "--json", "--log-level=error"],
         );
-        let result = self.session.run(&call)?;
-        if !result.success {
-            return Err(classify::failed(context, Phase::Working, &result));
-        }
+        let result = self.session.run_checked(&call)?;
         output::parse(context, &result.stdout)
     }
 
@@ -595,12 +530,8 @@ impl Repository for Connection {
         for chunk in present.chunks(IDS_PER_CALL) {
             let fixed = ["snapshot", "delete", "--delete"].into_iter().map(OsString::from);
             let arguments = fixed.chain(chunk.iter().map(|id| OsString::from(id.as_str())));
-            let result: Output = self
-                .session
-                .run(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
-            if !result.success {
-                return Err(classify::failed(CONTEXT, Phase::Working, &result));
-            }
+            self.session
+                .run_checked(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
         }
         Ok(())
     }
@@ -619,12 +550,7 @@ impl Repository for Connection {
         self.writable(CONTEXT)?;
         let verb = if on { "--add" } else { "--remove" };
         let call = Call::new(CONTEXT, Access::ReadWrite, ["snapshot", "pin", id, verb, PIN]);
-        let result = self.session.run(&call)?;
-        if result.success {
-            Ok(())
-        } else {
-            Err(classify::failed(CONTEXT, Phase::Working, &result))
-        }
+        self.session.run_checked(&call).map(drop)
     }
 
     fn restore(

@@ -7,7 +7,6 @@
 //! In kopia the most specific policy wins. A non-empty ignore list replaces inherited lists, while
 //! never-compress lists are merged.
 
-use super::classify::{self, Phase};
 use super::command::{Access, Call, Session};
 use super::output;
 use crate::{BackupOptions, EngineError, ErrorClass, Source};
@@ -215,10 +214,7 @@ fn effective(
 ) -> Result<Vec<EffectivePolicy>, EngineError> {
     let fixed = ["policy", "show", "--json"].map(str::to_owned);
     let call = Call::new(context, Access::ReadOnly, fixed.iter().chain(sources));
-    let result = session.run(&call)?;
-    if !result.success {
-        return Err(classify::failed(context, Phase::Working, &result));
-    }
+    let result = session.run_checked(&call)?;
     // One JSON document per line.
     let lines = result.stdout.split(|byte| *byte == b'\n');
     let policies: Vec<EffectivePolicy> = lines
@@ -290,10 +286,7 @@ pub(super) fn apply(
     }
     let arguments = ["policy".to_owned(), "set".to_owned(), name.clone()];
     let arguments = arguments.into_iter().chain(changes).map(OsString::from);
-    let result = session.run(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
-    if !result.success {
-        return Err(classify::failed(CONTEXT, Phase::Working, &result));
-    }
+    session.run_checked(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
     let now = effective(session, CONTEXT, std::slice::from_ref(&name))?;
     let unapplied: Vec<String> = now
         .iter()

@@ -30,7 +30,9 @@ impl Connection {
         let (context, mut blobs) = (format!("cannot list {}", self.at), Blobs::new());
         for prefix in layout::listings(&self.at) {
             let arguments = ["blob", "list", "--json"].into_iter().chain(prefix);
-            let listed = self.run_checked(&Call::new(&context, Access::ReadOnly, arguments))?;
+            let listed = self
+                .session
+                .run_checked(&Call::new(&context, Access::ReadOnly, arguments))?;
             let rows: Vec<Blob> = output::parse(&context, &listed.stdout)?;
             blobs.extend(rows.into_iter().map(|blob| (blob.id, blob.length)));
         }
@@ -58,7 +60,7 @@ impl<'a> Replica<'a> {
     /// # Errors
     /// If the location is unreadable, or holds another repository or unrelated objects.
     pub fn open(source: &'a Connection, at: &Location, password: &Password) -> Result<Self, EngineError> {
-        let cache = source.cache.clone().map(|cache| super::Cache {
+        let cache = source.settings.cache.clone().map(|cache| super::Cache {
             directory: None,
             ..cache
         });
@@ -158,6 +160,7 @@ impl<'a> Replica<'a> {
             format!("--parallel={}", parallel.max(1)).into(),
         ]);
         self.copier
+            .session
             .run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments).without_timeout())?;
         if self.existing.is_empty() {
             self.repository.open(CONTEXT, Access::ReadOnly, Phase::Working)?;
@@ -179,6 +182,7 @@ impl<'a> Replica<'a> {
             ];
             let arguments = fixed.into_iter().chain(chunk.iter().rev().map(String::as_str));
             self.repository
+                .session
                 .run_checked(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
         }
         self.repository.list()

@@ -359,7 +359,9 @@ impl Connection {
         };
         let mut call = Call::new(CONTEXT, access, arguments).without_timeout();
         call.stderr_limit = FULL_STDERR_LIMIT;
-        let result = self.run_checked_in(Phase::Restoring, &call.with_progress(&on_progress));
+        let result = self
+            .session
+            .run_in(Phase::Restoring, &call.with_progress(&on_progress));
         if result
             .as_ref()
             .is_err_and(|error| error.class() == ErrorClass::Damaged)

@@ -31,7 +31,7 @@ impl Connection {
             "--username=ui",
             "--hostname=holdfast_ui",
         ];
-        self.run_checked(&Call::new(CONTEXT, access, identity))?;
+        self.session.run_checked(&Call::new(CONTEXT, access, identity))?;
         let fixed = [
             "server",
             "start",
@@ -55,6 +55,6 @@ impl Connection {
             ];
             call.arguments.extend(flags.map(Into::into));
         }
-        self.run_checked(&call).map(drop)
+        self.session.run_checked(&call).map(drop)
     }
 }

@@ -136,7 +136,9 @@ impl Connection {
                 root,
             ],
         );
-        let listed = self.run_checked(&call.without_timeout().filter_stdout(&is_corrupt))?;
+        let listed = self
+            .session
+            .run_checked(&call.without_timeout().filter_stdout(&is_corrupt))?;
         let text = String::from_utf8_lossy(&listed.stdout);
         let path = text
             .lines()

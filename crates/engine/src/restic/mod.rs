@@ -79,10 +79,6 @@ fn panic_text(payload: &(dyn Any + Send)) -> String {
 }
 
 impl Engine for Restic {
-    fn ids_may_change(&self) -> bool {
-        true
-    }
-
     fn open(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
         const CONTEXT: &str = "cannot open the repository";
         catch_panic(CONTEXT, || {

@@ -122,7 +122,10 @@ impl FakeKopia {
     }
 
     pub fn engine(&self) -> Kopia {
-        Kopia::with_binary(self.dir.path().join("kopia"))
+        Kopia {
+            binary: Some(self.dir.path().join("kopia")),
+            ..Kopia::default()
+        }
     }
 
     /// The commands so far, prefixed with their config file and without global flags.

@@ -8,7 +8,10 @@ use holdfast_protocol::work::{CacheSizes, KopiaFormat};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-conformance::suite!(binary().map(Kopia::with_binary));
+conformance::suite!(binary().map(|binary| Kopia {
+    binary: Some(binary),
+    ..Kopia::default()
+}));
 
 /// Creates a repository with the default format.
 fn create() -> (Fixture, Box<dyn Repository>) {
@@ -276,7 +279,10 @@ fn applies_format_and_parameters() {
         epoch_min_seconds: hours(6),
         ..KopiaFormat::default()
     };
-    let engine = Kopia::default().with_format(format);
+    let engine = Kopia {
+        format,
+        ..Kopia::default()
+    };
     let repository = engine.create(&fixture.repository(), &password()).unwrap();
     repository.apply_parameters().unwrap();
     let cli = KopiaCli::at(&binary, &fixture.repository());
@@ -311,9 +317,12 @@ fn applies_format_and_parameters() {
         epoch_min_seconds: hours(8),
         ..KopiaFormat::default()
     };
-    open(Kopia::default().with_format(requested))
-        .apply_parameters()
-        .unwrap();
+    open(Kopia {
+        format: requested,
+        ..Kopia::default()
+    })
+    .apply_parameters()
+    .unwrap();
     let cli = KopiaCli::at(&binary, &fixture.repository());
     let now = cli.ok(&["repository", "status", "--json"]);
     assert_eq!(min_hours(serde_json::from_str(&now).unwrap()), 8);
@@ -502,13 +511,16 @@ fn many_small_files_are_restored_without_the_content_cache() {
         for number in 0..count {
             fs::write(fixture.source().join(number.to_string()), "").unwrap();
         }
-        let kopia = Kopia::default().with_cache(Cache {
-            directory: Some(cache.clone()),
-            sizes: CacheSizes {
-                contents: [10, 20],
-                metadata: [10, 20],
-            },
-        });
+        let kopia = Kopia {
+            cache: Some(Cache {
+                directory: Some(cache.clone()),
+                sizes: CacheSizes {
+                    contents: [10, 20],
+                    metadata: [10, 20],
+                },
+            }),
+            ..Kopia::default()
+        };
         let mut repository = kopia.create(&fixture.repository(), &password()).unwrap();
         let id = &back_up(&fixture, repository.as_mut(), &["one"])[0].id;
         let before = files(&cache.join("contents")).len();

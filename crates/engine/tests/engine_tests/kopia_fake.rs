@@ -3,7 +3,7 @@
 
 use crate::conformance::InDirectory;
 use crate::fake::{FakeKopia, policy, recorded, success};
-use holdfast_engine::kopia::Cache;
+use holdfast_engine::kopia::{Cache, Kopia};
 use holdfast_engine::{ErrorClass, Password, Source};
 use holdfast_protocol::work::CacheSizes;
 
@@ -54,7 +54,10 @@ fn passes_cache_limits() {
             metadata: [5, 6],
         },
     };
-    let kopia = fake.engine().with_cache(cache);
+    let kopia = Kopia {
+        cache: Some(cache),
+        ..fake.engine()
+    };
     kopia
         .connect(&fake.repository(), &Password::new("open sesame"))
         .unwrap();

@@ -157,7 +157,7 @@ fn members(count: usize) -> Vec<BatchMember> {
 
 /// The result codes and the error message, if any.
 fn run_batch(fake: &Fake, count: usize) -> (Option<Vec<ResultCode>>, Option<String>) {
-    let (result, message) = match run(fake, &["cluster"], &members(count), &[], &[], IdStability::Fixed) {
+    let (result, message) = match run(fake, &["cluster"], &members(count), &[], &[]) {
         Ok(result) => (result, None),
         Err(failed) => (*failed.result, Some(failed.failure.message)),
     };

@@ -40,9 +40,9 @@ fn listing(ids: &[&str]) -> Listing {
     }
 }
 
-/// Plans with fixed ids. See `rewritten_ids` for ids that change.
+/// Plans without other recorded ids. See `rewritten_ids` for ids that change.
 fn plan(members: &[BatchMember], kept: &[Vec<String>], listing: &Listing, cluster: &[&str]) -> Plan {
-    super::plan(members, kept, &[], listing, cluster, IdStability::Fixed)
+    super::plan(members, kept, &[], listing, cluster)
 }
 
 fn ids(plan: &Plan) -> Vec<&str> {
@@ -278,7 +278,6 @@ fn pin_blocks_prune_but_not_user_deletion() {
             &[],
             &stored,
             CLUSTER,
-            IdStability::MayChange,
         )
     };
     let prunes = requested(Some(0));
@@ -327,6 +326,14 @@ fn absent_snapshot_needs_no_kept_group() {
     assert_eq!(plan.missing, [""; 0]);
 }
 
+/// A snapshot with its own contents, so that it is not a rewritten copy of another one.
+fn distinct(id: &str) -> SnapshotInfo {
+    SnapshotInfo {
+        root: Some(format!("files-of-{id}")),
+        ..listed(id)
+    }
+}
+
 proptest! {
     /// A prune is planned only if every kept id is a prefix of a readable snapshot's id.
     #[test]
@@ -335,8 +342,8 @@ proptest! {
         stored in prop::collection::btree_set("[ab]{1,4}", 0..6),
     ) {
         let mut first = listing(&[]);
-        first.snapshots = stored.iter().map(|id| listed(id)).collect();
-        first.snapshots.push(listed("x"));
+        first.snapshots = stored.iter().map(|id| distinct(id)).collect();
+        first.snapshots.push(distinct("x"));
         let plan = plan(&[pruned("x", 0)], std::slice::from_ref(&kept), &first, CLUSTER);
         let whole = !kept.is_empty() && kept.iter().all(|k| stored.iter().any(|id| id.starts_with(k)));
         prop_assert_eq!(plan.ids.len(), usize::from(whole));
@@ -359,7 +366,7 @@ proptest! {
         }).collect();
         let mut first = Listing::default();
         for (id, (ours, readable)) in &stored {
-            let mut snapshot = listed(&id.to_string());
+            let mut snapshot = distinct(&id.to_string());
             if !ours { snapshot.cluster = Some("other".to_owned()); }
             if *readable { first.snapshots.push(snapshot) } else { first.unreadable.push(snapshot.id) }
         }

@@ -109,6 +109,18 @@ impl Repository for Kopia {
         panic!("unexpected call: restore {id}");
     }
 
+    fn walk_files(
+        &self,
+        _: &SnapshotInfo,
+        _: holdfast_engine::files::Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        panic!("unexpected call: walk_files");
+    }
+
+    fn verify(&self, _: &[SnapshotInfo], _: u8) -> Result<Vec<holdfast_engine::Damage>, EngineError> {
+        panic!("unexpected call: verify");
+    }
+
     fn reclaim(&mut self, _: Effort, _: Option<&str>) -> Result<Reclaimed, EngineError> {
         panic!("unexpected call: reclaim");
     }

@@ -359,7 +359,6 @@ pub fn delete_accepts_absent_and_duplicate_ids(engine: &dyn Engine) {
 }
 
 pub fn pin_round_trips_and_does_not_block_delete(engine: &dyn Engine) {
-    assert!(engine.ids_may_change());
     let fixture = Fixture::new();
     let mut repository = engine.create(&fixture.repository(), &password()).unwrap();
     let taken = back_up(&fixture, repository.as_mut(), &["one", "two"]);

@@ -120,10 +120,6 @@ impl<'a> InBuckets<'a> {
 }
 
 impl Engine for InBuckets<'_> {
-    fn ids_may_change(&self) -> bool {
-        self.engine.ids_may_change()
-    }
-
     fn open(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
         match at {
             Location::Directory(directory) => self.engine.open(&self.bucket(directory), password),

@@ -30,7 +30,7 @@ fn stored(snapshots: Vec<SnapshotInfo>) -> Listing {
 }
 
 fn plan_rewritten(members: &[BatchMember], listing: &Listing) -> Plan {
-    super::super::plan(members, &[], &[], listing, CLUSTER, IdStability::MayChange)
+    super::super::plan(members, &[], &[], listing, CLUSTER)
 }
 
 #[test]
@@ -163,14 +163,7 @@ fn id_of_another_snapshot_object_is_never_deleted() {
         stored(vec![snapshot("live", None), snapshot("stale", None)]),
     ] {
         let others = ["live".to_owned()];
-        let plan = super::super::plan(
-            &[stale("stale")],
-            &[],
-            &others,
-            &stored,
-            CLUSTER,
-            IdStability::MayChange,
-        );
+        let plan = super::super::plan(&[stale("stale")], &[], &others, &stored, CLUSTER);
         assert!(
             !ids(&plan).contains(&"live") && plan.rewritten.is_empty(),
             "{plan:?}"
@@ -185,7 +178,7 @@ fn prune_under_new_id_requires_kept_snapshots() {
     pruned.justified_by = Some(0);
     let listing = stored(vec![snapshot("live", None)]);
     let kept = [vec!["vanished".to_owned()]];
-    let plan = super::super::plan(&[pruned], &kept, &[], &listing, CLUSTER, IdStability::MayChange);
+    let plan = super::super::plan(&[pruned], &kept, &[], &listing, CLUSTER);
     assert_eq!((ids(&plan).len(), plan.rewritten.len()), (0, 0));
     assert_eq!(plan.actions, [Action::Keep(ResultCode::Unjustified)]);
 }
