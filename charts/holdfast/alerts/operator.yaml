@@ -19,5 +19,5 @@
     annotations:
       summary: Another operator manages Holdfast's resources
       description: Holdfast is paused because another operator for kopiur.home-operations.com is or may be running
-        (ForeignManager).
+        (ConflictingOperator).
       runbook_url: docs/runbooks/conflicting-operator.md

@@ -75,7 +75,7 @@
     annotations:
       summary: Backup quota usage is not up to date
       description: The initial sync is incomplete or a watch has stalled. BackupJobs in namespaces with a backup
-        quota are rejected (NotYetCounted, LedgerStale).
+        quota are rejected (LedgerNotSynced, LedgerStale).
       runbook_url: docs/runbooks/quota-usage-unknown.md
   - alert: BackupLedgerBehind
     expr: min_over_time((max(cozystack_backup_quota_ledger_behind))[10m:1m]) > 0
@@ -88,7 +88,7 @@
         namespaces may be rejected (LedgerStale).
       runbook_url: docs/runbooks/quota-usage-unknown.md
   - alert: BackupQuotaUsageUnknown
-    expr: sum by (reason) (increase(cozystack_backup_quota_admissions_total{reason=~"NotYetCounted|LedgerStale|LimitUnreadable"}[15m]))
+    expr: sum by (reason) (increase(cozystack_backup_quota_admissions_total{reason=~"LedgerNotSynced|LedgerStale|LimitUnreadable"}[15m]))
       > 0
     for: 15m
     labels:
@@ -124,12 +124,12 @@
       severity: warning
     annotations:
       summary: '{{ $value }} backups are missing from BackupStore {{ $labels.store }}'
-      description: Unusually many backups are missing from the bucket listing (ReleaseWaits). They stay charged
+      description: Unusually many backups are missing from the bucket listing (QuotaReleaseHeld). They stay charged
         until an administrator approves freeing their quota.
       runbook_url: docs/runbooks/backups-missing.md
   - alert: BackupStoreListingFailing
     expr: sum by (store) (increase(cozystack_backup_store_listings_total{reason=~"ListingFailed|SecretUnusable|BadSpec"}[2d]))
-      > 0 unless sum by (store) (increase(cozystack_backup_store_listings_total{reason=~"Listed|ReleaseWaits"}[2d]))
+      > 0 unless sum by (store) (increase(cozystack_backup_store_listings_total{reason=~"Listed|QuotaReleaseHeld"}[2d]))
       > 0
     for: 6h
     labels:

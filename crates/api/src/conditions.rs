@@ -68,9 +68,9 @@ pub const SOURCE_SHRANK: &str = "SourceShrank";
 /// SnapshotPolicy: a change of username, hostname or path awaits approval.
 pub const IDENTITY_CHANGE_HELD: &str = "IdentityChangeHeld";
 /// Repository: adoption is paused because the journal of retained snapshots is incomplete.
-pub const KEPT_MEMORY_INCOMPLETE: &str = "KeptMemoryIncomplete";
+pub const JOURNAL_INCOMPLETE: &str = "JournalIncomplete";
 /// SnapshotPolicy: another policy has the same identity, so neither adopts snapshots.
-pub const ADOPTION_CONTESTED: &str = "AdoptionContested";
+pub const ADOPTION_CONFLICT: &str = "AdoptionConflict";
 /// SnapshotPolicy: adoption is paused because information needed to adopt safely is missing.
 pub const ADOPTION_HELD: &str = "AdoptionHeld";
 /// Snapshot: the mass-deletion breaker holds the deletion.
@@ -109,9 +109,9 @@ pub const LEASE_OWNED: &str = "LeaseOwned";
 /// Repository: the last health probe succeeded.
 pub const BACKEND_REACHABLE: &str = "BackendReachable";
 /// Repository: kopia's own retention policies would expire this cluster's snapshots.
-pub const OWN_RETENTION: &str = "OwnRetention";
+pub const KOPIA_RETENTION_ENABLED: &str = "KopiaRetentionEnabled";
 /// Repository: `spec.parameters` could not be applied.
-pub const PARAMETERS_REFUSED: &str = "ParametersRefused";
+pub const PARAMETERS_REJECTED: &str = "ParametersRejected";
 /// Repository: a Maintenance refers to the repository.
 pub const MAINTENANCE_CONFIGURED: &str = "MaintenanceConfigured";
 

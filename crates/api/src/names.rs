@@ -26,7 +26,7 @@ pub const ALLOW_IDENTITY_CHANGE: &str = "kopiur.home-operations.com/allow-identi
 /// (`docs/design/deletion.md#acknowledgement`).
 pub const ALLOW_MASS_DELETION: &str = "kopiur.home-operations.com/allow-mass-deletion";
 /// Annotation on a repository: resumes adoption despite an incomplete journal. The value is the time shown by
-/// the KeptMemoryIncomplete condition.
+/// the JournalIncomplete condition.
 pub const ALLOW_INCOMPLETE_JOURNAL: &str = "kopiur.home-operations.com/allow-incomplete-journal";
 /// Annotation on a Snapshot: remove the finalizer without contacting the repository.
 pub const SKIP_SNAPSHOT_CLEANUP: &str = "kopiur.home-operations.com/skip-snapshot-cleanup";

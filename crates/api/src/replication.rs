@@ -127,7 +127,7 @@ pub struct ReplicationRun {
     pub request: String,
     /// Consecutive failed runs, including this run.
     pub failures: u32,
-    /// Replicated, DeleteExtraWithheld, SourceDamaged, SnapshotsMissing or ReplicationFailed.
+    /// Replicated, DeleteExtraSkipped, SourceDamaged, SourceSnapshotsMissing or ReplicationFailed.
     pub reason: String,
     /// Human-readable result.
     pub message: String,

@@ -67,7 +67,7 @@ impl IdentityError {
     pub fn reason(&self) -> PolicyReason {
         match self {
             Self::Invalid(_) => PolicyReason::IdentityInvalid,
-            Self::Taken { by: _, named: _ } => PolicyReason::IdentityTaken,
+            Self::Taken { by: _, named: _ } => PolicyReason::IdentityConflict,
         }
     }
 

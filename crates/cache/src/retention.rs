@@ -109,7 +109,7 @@ impl TargetFacts {
     /// An identity conflict blocks new backups, but retention of the existing ones continues.
     fn pauses_retention(&self) -> bool {
         self.problem()
-            .is_some_and(|(reason, _)| reason != PolicyReason::IdentityTaken)
+            .is_some_and(|(reason, _)| reason != PolicyReason::IdentityConflict)
     }
 }
 

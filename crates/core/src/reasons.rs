@@ -47,7 +47,7 @@ reasons! {
         MissingRepositoryClaim: "The repository's PVC is missing from the namespace of the repository's Jobs. Create it.",
         MissingCaBundle: "The CA bundle ConfigMap is missing from the namespace of the repository's Jobs, or lacks the \
          key. Create it, or correct `spec.backend.s3.tls.caBundleRef`.",
-        NoPlaceToRun: "Cannot create Jobs for the repository: their namespace is terminating or missing.",
+        JobNamespaceUnavailable: "Cannot create Jobs for the repository: their namespace is terminating or missing.",
         InvalidPassword: "The repository password is wrong. Correct the Secret; the operator retries as soon as it \
          changes.",
         CredentialsRefused: "The object store rejected the credentials or denied access. Correct the Secret or the bucket \
@@ -83,7 +83,7 @@ impl RepositoryReason {
             | Self::MissingRepositoryClaim
             | Self::MissingCaBundle
             | Self::Connecting
-            | Self::NoPlaceToRun
+            | Self::JobNamespaceUnavailable
             | Self::BackendUnreachable
             | Self::BootstrapDeadlineExceeded
             | Self::ProbeDeadlineExceeded
@@ -107,7 +107,7 @@ impl RepositoryReason {
             | Self::MissingRepositoryClaim
             | Self::MissingCaBundle
             | Self::Connecting
-            | Self::NoPlaceToRun
+            | Self::JobNamespaceUnavailable
             | Self::InvalidPassword
             | Self::CredentialsRefused
             | Self::RepositoryNotInitialized
@@ -128,7 +128,7 @@ reasons! {
          the same namespace, or ask an administrator to add the namespace to the ClusterRepository's `spec.allowedNamespaces`.",
         IdentityInvalid: "The snapshot username or hostname cannot be resolved; the condition message has the error. \
          No backups run until it is corrected.",
-        IdentityTaken: "Another policy, named in the condition message, uses the same repository, username, hostname \
+        IdentityConflict: "Another policy, named in the condition message, uses the same repository, username, hostname \
          and path, which would merge their snapshot histories. No backups run until you change \
          `spec.identity` on one of them.",
     }
@@ -178,8 +178,8 @@ reasons! {
          bucket permissions. The backup is retried, and fails after four consecutive attempts.",
         IdentityInvalid: "The policy's snapshot username or hostname cannot be resolved \
          ([details](policy-reasons.md#identityinvalid)).",
-        IdentityTaken: "Another policy uses the same snapshot username, hostname and path \
-         ([details](policy-reasons.md#identitytaken)).",
+        IdentityConflict: "Another policy uses the same snapshot username, hostname and path \
+         ([details](policy-reasons.md#identityconflict)).",
         MissingCredentialsSecret: "The Secret with the repository password or bucket credentials is missing from the Job's \
          namespace. Create it.",
         MissingCredentialsKey: "A credentials Secret lacks the key named in the condition message. Add the key.",
@@ -192,7 +192,7 @@ reasons! {
          `copyMethod: Direct`.",
         StagedClassMismatch: "The StorageClass for the temporary PVC is missing or uses another CSI driver. Correct \
          `staging.storageClassName`.",
-        NotInPolicy: "`spec.pvc` or `spec.repository` is not listed in the SnapshotPolicy. Create a new Snapshot.",
+        SourceNotInPolicy: "`spec.pvc` or `spec.repository` is not listed in the SnapshotPolicy. Create a new Snapshot.",
         SnapshotCreationRejected: "The API server rejected a Snapshot for another source or repository of the policy. Check \
          the namespace's quotas.",
         HooksDisabled: "The policy has hooks, but the Helm value `features.hooks` does not allow them in this namespace.",
@@ -219,10 +219,10 @@ reasons! {
         SourcePodNotFound: "`inheritSecurityContextFrom` matches no pod, and `spec.mover` sets no `runAsUser`.",
         JobNameTaken: "A Job with the same name exists and does not belong to this Snapshot. The backup starts once \
          that Job is deleted.",
-        NoPlaceToRun: "Cannot create the backup Job: the namespace is terminating.",
+        JobNamespaceUnavailable: "Cannot create the backup Job: the namespace is terminating.",
         JobRefused: "The API server rejected the backup Job or its pod; the condition message has the error. The \
          operator retries.",
-        MadeAgainAfterPrune: "Retention pruned a Snapshot with this name and it was recreated, probably by a GitOps \
+        RecreatedAfterPrune: "Retention pruned a Snapshot with this name and it was recreated, probably by a GitOps \
          controller. The backup does not run ([details](../retention.md#snapshots-managed-by-gitops)). \
          Remove the Snapshot from the applied manifests.",
         SourceUnreadable: "The backup pod's user cannot read the file named in the condition message. See \
@@ -236,7 +236,7 @@ reasons! {
         Unknown: "The backup pod reported an unrecognized failure class. Upgrade Holdfast.",
         UnexpectedResult: "The backup pod returned the result of a different operation. Check that the \
             Helm values image.operator and image.mover have the same version.",
-        MoverLeftNoResult: "The backup pod exited without a result, for example because it ran out of memory or lost its \
+        JobResultMissing: "The backup pod exited without a result, for example because it ran out of memory or lost its \
          node; see the condition message. Any data that it wrote remains in the repository.",
     }
 }

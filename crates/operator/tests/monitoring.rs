@@ -82,14 +82,14 @@ fn scrape() -> String {
     quota.stranded("gone", Some(1));
     quota.waiting_snapshots("a", 1);
     quota.missing(1);
-    quota.removed(holdfast_quota_core::RemoveReason::NeverTakenUp);
+    quota.removed(holdfast_quota_core::RemoveReason::BackupJobNotStarted);
     quota.written(WriteReason::Changed);
     quota.denied("a", "b", Some(true));
     quota.misconfigured("a", "b", WarningReason::UnknownKey, 1);
     let artifact = json!({
         "metadata": { "name": "a" },
         "spec": { "namespace": "a", "applicationRef": { "kind": "Etcd", "name": "b" } },
-        "status": { "state": "Retained", "reason": "NotPurged" },
+        "status": { "state": "Retained", "reason": "RetainedByDriver" },
     });
     quota.transition(&convert::record(
         &serde_json::from_value(artifact).expect("an Artifact"),

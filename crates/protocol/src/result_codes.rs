@@ -88,7 +88,7 @@ impl ResultCode {
         match self {
             ResultCode::Deleted => "Deleted",
             ResultCode::Absent => "AlreadyAbsent",
-            ResultCode::NeverSeen => "NeverSeenHere",
+            ResultCode::NeverSeen => "NotInRepository",
             ResultCode::Failed => "DeleteFailed",
             ResultCode::StillListed => "StillListed",
             ResultCode::Mismatch => "SnapshotMismatch",

@@ -120,11 +120,11 @@ pub enum LedgerState {
     /// The initial sync is complete and the watches are healthy.
     Current(Usage),
     /// The initial sync is not complete.
-    NotYetCounted,
+    LedgerNotSynced,
     /// The watches have been silent or failing.
     Stale,
     /// The previous leader may have admitted jobs that are not visible yet.
-    TakingOver,
+    LeaderChanged,
 }
 
 /// A backup run in progress.
@@ -172,7 +172,7 @@ string_enum! {
         /// The job fits within all limits.
         WithinLimit => "WithinLimit",
         /// A limit is reached, but the application is due a run that lets its driver prune.
-        Floor => "Floor",
+        AllowedForPruning => "AllowedForPruning",
     }
 }
 string_enum! {
@@ -183,11 +183,11 @@ string_enum! {
         /// A backup of the same application is running and its size cannot be estimated.
         SizeUnknown => "SizeUnknown",
         /// The initial sync is not complete.
-        NotYetCounted => "NotYetCounted",
+        LedgerNotSynced => "LedgerNotSynced",
         /// The watches are behind.
         LedgerStale => "LedgerStale",
         /// The previous leader may have admitted jobs that are not visible yet.
-        TakingOver => "TakingOver",
+        LeaderChanged => "LeaderChanged",
         /// A limit is not a valid quantity.
         LimitUnreadable => "LimitUnreadable",
         /// The request changes the application of a job that has started.
@@ -219,7 +219,7 @@ impl Decision {
     pub fn reserves(&self, request: &Request) -> bool {
         match self {
             // Reserve even without a limit, because a limit may be set before the job is observed.
-            Self::Admit(AdmitReason::WithinLimit | AdmitReason::NoLimit | AdmitReason::Floor) => {
+            Self::Admit(AdmitReason::WithinLimit | AdmitReason::NoLimit | AdmitReason::AllowedForPruning) => {
                 !request.dry_run && request.operation == Operation::Create
             }
             Self::AlreadyExists | Self::Reject { .. } => false,
@@ -283,8 +283,8 @@ fn check_quotas(
             let others: Vec<&InFlight> = in_flight.iter().filter(|run| run.uid != request.uid).collect();
             return check_limits(dimensions, request, &limited, usage, &others);
         }
-        LedgerState::NotYetCounted => (
-            RejectReason::NotYetCounted,
+        LedgerState::LedgerNotSynced => (
+            RejectReason::LedgerNotSynced,
             "backup storage usage has not been calculated yet; try again in a minute",
         ),
         LedgerState::Stale => (
@@ -292,8 +292,8 @@ fn check_quotas(
             "backup storage usage is out of date because Holdfast cannot sync with the API server; \
              try again in a minute",
         ),
-        LedgerState::TakingOver => (
-            RejectReason::TakingOver,
+        LedgerState::LeaderChanged => (
+            RejectReason::LeaderChanged,
             "a new Holdfast leader has just taken over and is still counting recently admitted \
              BackupJobs; try again in a minute",
         ),

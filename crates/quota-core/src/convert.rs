@@ -325,7 +325,7 @@ fn assumed_status(spec: &ArtifactSpec, subject: &Subject, created: Option<Timest
             },
             reason: Some(
                 match spec.recorded_for {
-                    Some(_) => Reason::BackupSeen,
+                    Some(_) => Reason::ReferencedByBackup,
                     None => Reason::NoBackupRecorded,
                 }
                 .as_str()
@@ -362,7 +362,7 @@ fn state(status: &ArtifactStatus) -> (State, Reason) {
         ArtifactState::Unknown => State::Unknown,
     };
     match (state, status.reason.as_deref().and_then(Reason::parse)) {
-        (State::Unknown, _) | (_, None) => (State::Unknown, Reason::NewerVersion),
+        (State::Unknown, _) | (_, None) => (State::Unknown, Reason::WrittenByNewerVersion),
         (state, Some(reason)) => (state, reason),
     }
 }

@@ -94,7 +94,7 @@ pub fn pruned(record: &Record, facts: DriverFacts, now: Timestamp) -> Option<Cha
     let prunable = record.state == State::Attributed
         || matches!(record.reason, Reason::NoBackupRecorded | Reason::FailedRun);
     (deleted && prunable && record.listing.is_none())
-        .then(|| Change::Write(Box::new(released(record, Reason::PurgeProven, now))))
+        .then(|| Change::Write(Box::new(released(record, Reason::PurgeConfirmed, now))))
 }
 
 /// The state of a run according to the driver's objects.

@@ -55,7 +55,7 @@ pub fn apply(
     );
     let idle = in_flight.iter().all(|run| run.application != request.application);
     if exceeded && idle && request.operation == Operation::Create && is_due() {
-        Decision::Admit(AdmitReason::Floor)
+        Decision::Admit(AdmitReason::AllowedForPruning)
     } else {
         decision
     }

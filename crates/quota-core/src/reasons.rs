@@ -4,7 +4,7 @@ holdfast_core::reasons! {
     /// Condition reason of a BackupStore.
     StoreReason {
         Listed: "The last listing of the BackupStore's bucket completed and its results are recorded.",
-        ReleaseWaits: "The last bucket listing completed, but it would free a large amount of quota, which \
+        QuotaReleaseHeld: "The last bucket listing completed, but it would free a large amount of quota, which \
             needs an administrator's approval.",
         Suspended: "`spec.suspend` is set, so the BackupStore's bucket is not listed.",
         BadSpec: "The BackupStore's spec is invalid; the condition message has the error.",

@@ -54,29 +54,29 @@ string_enum! {
         /// InFlight: the BackupJob was deleted but the driver may still be running.
         JobDeleted => "JobDeleted",
         /// Attributed: a Backup references the data.
-        BackupSeen => "BackupSeen",
+        ReferencedByBackup => "ReferencedByBackup",
         /// Attributed: a Holdfast Snapshot owns the data.
-        SnapshotSeen => "SnapshotSeen",
+        ReferencedBySnapshot => "ReferencedBySnapshot",
         /// Retained: the snapshot is still in its repository, but no Snapshot object owns it.
         SnapshotRetained => "SnapshotRetained",
         /// Released: another record charges the same snapshot.
-        ChargedElsewhere => "ChargedElsewhere",
+        ChargedToOtherArtifact => "ChargedToOtherArtifact",
         /// PendingPurge: the driver was asked to delete the data.
         DeletionRequested => "DeletionRequested",
         /// PendingPurge: the deletion awaits verification.
-        AwaitingReadBack => "AwaitingReadBack",
+        DeletionVerificationPending => "DeletionVerificationPending",
         /// Retained: the driver keeps data when a Backup is deleted.
-        NotPurged => "NotPurged",
+        RetainedByDriver => "RetainedByDriver",
         /// Retained: the driver deletes only its own Kubernetes object.
-        RecordOnlyDeleted => "RecordOnlyDeleted",
+        OnlyDriverObjectDeleted => "OnlyDriverObjectDeleted",
         /// Retained: the driver's deletion behaviour is unknown.
         CapabilityUnknown => "CapabilityUnknown",
         /// Retained: the Backup was removed and the data kept deliberately.
-        KeptOnPurpose => "KeptOnPurpose",
+        RetainedIntentionally => "RetainedIntentionally",
         /// Retained: the driver failed to delete the data.
         PurgeFailed => "PurgeFailed",
         /// Retained: the driver reported no deletion result within 24 hours.
-        PurgeUnproven => "PurgeUnproven",
+        PurgeUnconfirmed => "PurgeUnconfirmed",
         /// Retained: the last Backup now references another location.
         BackupMoved => "BackupMoved",
         /// Retained: a run may have written data but has no Backup.
@@ -84,21 +84,21 @@ string_enum! {
         /// Retained: a started run failed or timed out, and may have left data.
         FailedRun => "FailedRun",
         /// Retained: the bytes in a tenant's directory that no backup names.
-        MeasuredPrefix => "MeasuredPrefix",
+        UnreferencedBucketData => "UnreferencedBucketData",
         /// Released: other records account for the data of a failed or timed-out run.
         Superseded => "Superseded",
         /// Attributed or Retained: a listing found previously released data.
         Reappeared => "Reappeared",
         /// Released: the driver confirmed the deletion.
-        PurgeProven => "PurgeProven",
+        PurgeConfirmed => "PurgeConfirmed",
         /// Released: reading the storage confirmed that the data is absent.
-        ReadBack => "ReadBack",
+        DeletionVerified => "DeletionVerified",
         /// Released: the data was missing from two consecutive complete listings.
         NoLongerListed => "NoLongerListed",
         /// WrittenOff: an administrator cancelled the charge.
         WrittenOff => "WrittenOff",
         /// Unknown: written by a newer version.
-        NewerVersion => "NewerVersion",
+        WrittenByNewerVersion => "WrittenByNewerVersion",
     }
 }
 
@@ -109,13 +109,13 @@ impl Reason {
         match self {
             Self::Admitted => "the BackupJob was admitted and has not produced a Backup yet",
             Self::JobDeleted => "the BackupJob was deleted, but the backup driver may still be writing data",
-            Self::BackupSeen => "the data is referenced by a Backup and counts against the quota",
-            Self::SnapshotSeen => "the data belongs to a Snapshot and counts against the quota",
+            Self::ReferencedByBackup => "the data is referenced by a Backup and counts against the quota",
+            Self::ReferencedBySnapshot => "the data belongs to a Snapshot and counts against the quota",
             Self::SnapshotRetained => {
                 "no Snapshot manages the data, but it counts against the quota until a repository scan \
                  shows that it is no longer there"
             }
-            Self::ChargedElsewhere => {
+            Self::ChargedToOtherArtifact => {
                 "another quota record (Artifact) counts this snapshot against the quota, usually because \
                  pinning changed its ID"
             }
@@ -123,15 +123,15 @@ impl Reason {
                 "the last Backup was deleted; the data counts against the quota until the backup \
                  driver confirms its deletion"
             }
-            Self::AwaitingReadBack => {
+            Self::DeletionVerificationPending => {
                 "the last Backup was deleted; the data counts against the quota until it is verified \
                  to be absent from storage"
             }
-            Self::NotPurged => {
+            Self::RetainedByDriver => {
                 "the last Backup was deleted, but this backup driver keeps the data, so it still counts \
              against the quota"
             }
-            Self::RecordOnlyDeleted => {
+            Self::OnlyDriverObjectDeleted => {
                 "the last Backup was deleted, but this backup driver deletes only its own Kubernetes \
                  object, so the data still counts against the quota"
             }
@@ -140,7 +140,7 @@ impl Reason {
                  is unknown whether this backup driver deletes data; set the capabilities annotation \
                  on the strategy"
             }
-            Self::KeptOnPurpose => {
+            Self::RetainedIntentionally => {
                 "the last Backup was removed and its data was kept deliberately, so it still counts \
              against the quota"
             }
@@ -148,7 +148,7 @@ impl Reason {
                 "the backup driver failed to delete the data; check the driver, delete the data, then \
                  free the quota with `kubectl holdfast quota write-off`"
             }
-            Self::PurgeUnproven => {
+            Self::PurgeUnconfirmed => {
                 "the backup driver did not confirm the deletion within 24 hours; verify that the data \
                  is deleted, then free the quota with `kubectl holdfast quota write-off`"
             }
@@ -165,7 +165,7 @@ impl Reason {
                  one backup against the namespace's backup quota until a BackupStore lists the bucket; \
                  then only the bytes found count"
             }
-            Self::MeasuredPrefix => {
+            Self::UnreferencedBucketData => {
                 "this bucket directory holds data that no Backup names by key, such as WAL; it counts \
                  against the quota's size limit and may be needed by current backups"
             }
@@ -177,14 +177,14 @@ impl Reason {
                 "a bucket listing found data that was considered deleted, so it counts against the quota \
              again"
             }
-            Self::PurgeProven => "the backup driver confirmed that the data is deleted",
-            Self::ReadBack => "the data was verified to be absent from storage",
+            Self::PurgeConfirmed => "the backup driver confirmed that the data is deleted",
+            Self::DeletionVerified => "the data was verified to be absent from storage",
             Self::NoLongerListed => {
                 "the data was missing from two consecutive bucket listings and no longer counts against \
              the quota"
             }
             Self::WrittenOff => "an administrator excluded this data from the quota",
-            Self::NewerVersion => {
+            Self::WrittenByNewerVersion => {
                 "this quota record was written by a newer version of Holdfast; it counts against the quota \
                  and is not modified"
             }
@@ -200,17 +200,17 @@ string_enum! {
         /// The run failed.
         RunFailed => "RunFailed",
         /// The driver's object reports that the run failed.
-        RunOver => "RunOver",
+        DriverReportedFailure => "DriverReportedFailure",
         /// The BackupJob was deleted before it started.
         NeverStarted => "NeverStarted",
         /// The driver's deadline, or a day, has passed.
         DeadlinePassed => "DeadlinePassed",
         /// No controller started the BackupJob within 24 hours.
-        NeverTakenUp => "NeverTakenUp",
+        BackupJobNotStarted => "BackupJobNotStarted",
         /// The run produced no Backup, and another record covers its data.
         Replaced => "Replaced",
         /// The record was released a week ago and no Backup references it.
-        Forgotten => "Forgotten",
+        Expired => "Expired",
     }
 }
 
@@ -453,7 +453,7 @@ impl Record {
             name: identity.record_name(),
             subject: Subject::Artifact(identity),
             state: State::Retained,
-            reason: Reason::MeasuredPrefix,
+            reason: Reason::UnreferencedBucketData,
             size: Size::UNKNOWN,
             effective: EffectiveCapabilities {
                 capabilities: CONSERVATIVE,

@@ -136,7 +136,7 @@ pub fn run_seen(group: StrategyGroup<'_>, ledger: &Ledger, fact: &RunFact, now: 
                 .map(|run| charge_without_backup(ledger, run, Some(run), RunData::Separate, now))
                 .unwrap_or_default();
         }
-        (_, DriverRun::Failed) => Some(RemoveReason::RunOver),
+        (_, DriverRun::Failed) => Some(RemoveReason::DriverReportedFailure),
         (Phase::Failed, DriverRun::Unobserved) => Some(RemoveReason::RunFailed),
         (_, DriverRun::Unobserved | DriverRun::Running) => deadline_passed(group, &seen, now),
     };
@@ -234,7 +234,7 @@ fn charge_without_backup(
     let Some(retained) = retained_record(ledger, run, data, now) else {
         let reason = match run.subject.strategy() {
             Some(_) => RemoveReason::Replaced,
-            None => RemoveReason::RunOver,
+            None => RemoveReason::DriverReportedFailure,
         };
         return recorded.map(|run| remove(run, reason)).into_iter().collect();
     };
@@ -385,7 +385,7 @@ pub fn run_finished(ledger: &Ledger, job_uid: &str, end: RunEnd, now: Timestamp)
     match end {
         RunEnd::Completed if has_result => vec![remove(run, RemoveReason::Recorded)],
         RunEnd::Completed => charge_without_backup(ledger, run, Some(run), RunData::Separate, now),
-        RunEnd::Failed => end_failed(ledger, run, RemoveReason::RunOver, now),
+        RunEnd::Failed => end_failed(ledger, run, RemoveReason::DriverReportedFailure, now),
     }
 }
 
@@ -468,7 +468,10 @@ pub fn limit(group: StrategyGroup<'_>, run: &Record) -> Option<(Timestamp, Remov
         }
         (None, _, _) => {
             let admitted = run.times.admitted_at.or(run.times.recorded_at)?;
-            Some((since(admitted, DEFAULT_DEADLINE), RemoveReason::NeverTakenUp))
+            Some((
+                since(admitted, DEFAULT_DEADLINE),
+                RemoveReason::BackupJobNotStarted,
+            ))
         }
     }
 }

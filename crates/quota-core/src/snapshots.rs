@@ -180,7 +180,7 @@ fn charged(record: &Record) -> Record {
     let mut next = if record.backups.is_empty() {
         record.moved(State::Retained, Reason::SnapshotRetained)
     } else {
-        record.moved(State::Attributed, Reason::SnapshotSeen)
+        record.moved(State::Attributed, Reason::ReferencedBySnapshot)
     };
     (next.effective, next.times.released_at, next.written_off_by) = (CAPABILITIES, None, None);
     next
@@ -272,7 +272,7 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
             .at(&strategy, at)
             .any(|other| other.state.is_charged() && other.name < record.name);
         *record = if duplicate || (record.backups.is_empty() && renamed.contains(&record.name)) {
-            released(record, Reason::ChargedElsewhere, now)
+            released(record, Reason::ChargedToOtherArtifact, now)
         } else {
             charged(record)
         };
@@ -290,7 +290,7 @@ pub fn deleted(ledger: &Ledger, confirmed: &BTreeSet<Location>, now: Timestamp) 
         .filter(|r| is_releasable(r));
     writes(
         ledger,
-        records.map(|record| released(record, Reason::ReadBack, now)),
+        records.map(|record| released(record, Reason::DeletionVerified, now)),
     )
 }
 
@@ -359,7 +359,7 @@ pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change>
                 records.push(reappeared);
             }
             None if is_releasable(record) && age(record.times.last_backup_at) > Some(MIN_AGE) => {
-                records.push(released(record, Reason::ReadBack, now));
+                records.push(released(record, Reason::DeletionVerified, now));
             }
             Some(_) | None => {}
         }

@@ -125,7 +125,7 @@ fn updated_record(
                 deleted_at: None,
                 ..record.times
             },
-            ..record.moved(State::Attributed, Reason::BackupSeen)
+            ..record.moved(State::Attributed, Reason::ReferencedByBackup)
         },
         State::Released | State::WrittenOff => {
             // A new Backup means new data, unless a listing that started after its creation found none.
@@ -150,7 +150,7 @@ fn updated_record(
                     released_at: None,
                     ..record.times
                 },
-                ..record.moved(State::Attributed, Reason::BackupSeen)
+                ..record.moved(State::Attributed, Reason::ReferencedByBackup)
             }
         }
     };
@@ -198,7 +198,7 @@ fn new_record(fact: &BackupFact, identity: Identity, name: &str, now: Timestamp)
         name: name.to_owned(),
         subject: Subject::Artifact(identity),
         state: State::Attributed,
-        reason: Reason::BackupSeen,
+        reason: Reason::ReferencedByBackup,
         size: with_reported(Size::UNKNOWN, None, fact),
         effective: fact.effective,
         backups: References::from_iter([(fact.uid.clone(), entry(None, fact))]),
@@ -334,12 +334,14 @@ fn without_backup(record: &Record, uid: &str, removal: BackupRemoval, now: Times
 #[must_use]
 pub fn state_after_last_backup(deletion: Deletion, removal: BackupRemoval) -> (State, Reason) {
     match (removal, deletion) {
-        (BackupRemoval::Kept, _) => (State::Retained, Reason::KeptOnPurpose),
+        (BackupRemoval::Kept, _) => (State::Retained, Reason::RetainedIntentionally),
         (BackupRemoval::Moved, _) => (State::Retained, Reason::BackupMoved),
-        (BackupRemoval::Deleted, Deletion::Confirmed) => (State::PendingPurge, Reason::AwaitingReadBack),
+        (BackupRemoval::Deleted, Deletion::Confirmed) => {
+            (State::PendingPurge, Reason::DeletionVerificationPending)
+        }
         (BackupRemoval::Deleted, Deletion::Requested) => (State::PendingPurge, Reason::DeletionRequested),
-        (BackupRemoval::Deleted, Deletion::None) => (State::Retained, Reason::NotPurged),
-        (BackupRemoval::Deleted, Deletion::RecordOnly) => (State::Retained, Reason::RecordOnlyDeleted),
+        (BackupRemoval::Deleted, Deletion::None) => (State::Retained, Reason::RetainedByDriver),
+        (BackupRemoval::Deleted, Deletion::RecordOnly) => (State::Retained, Reason::OnlyDriverObjectDeleted),
         (BackupRemoval::Deleted, Deletion::Unknown) => (State::Retained, Reason::CapabilityUnknown),
     }
 }
@@ -377,7 +379,7 @@ pub enum Evidence {
 pub fn purge(ledger: &Ledger, name: &str, evidence: Evidence, now: Timestamp) -> Option<Change> {
     let record = ledger.get(name)?;
     let requested = match (record.state, record.reason) {
-        (State::PendingPurge, _) | (State::Retained, Reason::PurgeFailed | Reason::PurgeUnproven) => true,
+        (State::PendingPurge, _) | (State::Retained, Reason::PurgeFailed | Reason::PurgeUnconfirmed) => true,
         (State::Retained | State::InFlight | State::Attributed, _)
         | (State::Released | State::WrittenOff | State::Unknown, _) => false,
     };
@@ -385,9 +387,11 @@ pub fn purge(ledger: &Ledger, name: &str, evidence: Evidence, now: Timestamp) ->
         return None;
     }
     let proven = match (evidence, record.effective.capabilities.deletion) {
-        (Evidence::ReadBack, _) => Some(Reason::ReadBack),
+        (Evidence::ReadBack, _) => Some(Reason::DeletionVerified),
         (Evidence::Succeeded | Evidence::DriverRecordGone, _) if record.listing.is_some() => return None,
-        (Evidence::Succeeded | Evidence::DriverRecordGone, Deletion::Requested) => Some(Reason::PurgeProven),
+        (Evidence::Succeeded | Evidence::DriverRecordGone, Deletion::Requested) => {
+            Some(Reason::PurgeConfirmed)
+        }
         // A driver that declares `confirmed` must provide verification.
         (
             Evidence::Succeeded | Evidence::DriverRecordGone,
@@ -479,12 +483,12 @@ pub fn overdue(group: StrategyGroup<'_>, ledger: &Ledger, record: &Record, now: 
     };
     match record.state {
         State::PendingPurge if passed(record.times.deleted_at, PURGE_TIMEOUT) => vec![Change::Write(
-            Box::new(record.moved(State::Retained, Reason::PurgeUnproven)),
+            Box::new(record.moved(State::Retained, Reason::PurgeUnconfirmed)),
         )],
         State::Released if record.backups.is_empty() && passed(record.times.released_at, RELEASED_TTL) => {
             vec![Change::Remove {
                 name: record.name.clone(),
-                reason: RemoveReason::Forgotten,
+                reason: RemoveReason::Expired,
             }]
         }
         State::InFlight => super::runs::overdue(group, ledger, record, now),

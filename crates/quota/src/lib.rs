@@ -301,7 +301,7 @@ impl QuotaContext {
     #[must_use]
     pub fn ledger_state(&self, namespace: &str, usage: Usage) -> LedgerState {
         if !self.cache.is_complete() || !self.backlog.is_synced(namespace) {
-            return LedgerState::NotYetCounted;
+            return LedgerState::LedgerNotSynced;
         }
         if self.backlog.is_stale(namespace) || !self.stalled_kinds().is_empty() {
             return LedgerState::Stale;

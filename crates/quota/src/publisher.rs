@@ -211,7 +211,7 @@ async fn apply(ctx: &QuotaContext, view: &QuotaView, write: &Write) -> Result<()
                 found.join(", ")
             );
             tracing::warn!(namespace = view.namespace, quota = write.quota, "{note}");
-            emit_event(ctx, view, EventType::Warning, "FigureDrifted", &note).await;
+            emit_event(ctx, view, EventType::Warning, "QuotaUsageOverwritten", &note).await;
         }
         WriteReason::Missing | WriteReason::Changed | WriteReason::Breakdown => {}
     }
@@ -266,7 +266,7 @@ async fn emit_event(ctx: &QuotaContext, view: &QuotaView, kind: EventType, reaso
     };
     let _ = ctx
         .events
-        .publish(&regarding, kind, reason, note, "PublishFigures")
+        .publish(&regarding, kind, reason, note, "PublishUsage")
         .await;
 }
 

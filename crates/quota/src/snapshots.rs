@@ -261,7 +261,7 @@ impl SnapshotQuota for QuotaContext {
         let decision = self.snapshots.with(namespace, |pending| {
             let only = pending.names_to_check();
             let facts = self.snapshots.facts(namespace, only.as_ref()).unwrap_or_else(|| {
-                state = LedgerState::NotYetCounted;
+                state = LedgerState::LedgerNotSynced;
                 Vec::new()
             });
             let tenant = Tenant {

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// The reason used in conditions, events and logs.
-pub const REASON: &str = "ForeignManager";
+pub const REASON: &str = "ConflictingOperator";
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum time for which an unchanged Lease counts as active.
 const MIN_LEASE_TIMEOUT: Duration = Duration::from_secs(40);

@@ -863,7 +863,7 @@ spec:
                     type: string
                   reason:
                     description: >-
-                      Replicated, DeleteExtraWithheld, SourceDamaged, SnapshotsMissing or
+                      Replicated, DeleteExtraSkipped, SourceDamaged, SourceSnapshotsMissing or
                       ReplicationFailed.
                     type: string
                   request:

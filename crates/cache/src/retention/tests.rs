@@ -125,7 +125,7 @@ fn identity_conflict_stalls_policy_but_not_retention() {
     assert!(decision.stalled && !decision.ready && decision.evaluated);
     assert_eq!(
         (decision.reason.as_str(), decision.prune.len()),
-        ("IdentityTaken", 3)
+        ("IdentityConflict", 3)
     );
 }
 

@@ -29,7 +29,7 @@ pub(super) const IN_PROGRESS: &[&str] = &[
     "Running",
     "Resolving",
     "Restoring",
-    "RunActive",
+    "PreviousRunActive",
     "Replicating",
     "RunningHooks",
     "Deleting",
@@ -304,9 +304,9 @@ fn severity(condition: &Condition, now: Timestamp) -> Option<Severity> {
             c::STALLED
             | c::VANISHED
             | c::STATUS_LOST
-            | c::KEPT_MEMORY_INCOMPLETE
-            | c::PARAMETERS_REFUSED
-            | c::ADOPTION_CONTESTED
+            | c::JOURNAL_INCOMPLETE
+            | c::PARAMETERS_REJECTED
+            | c::ADOPTION_CONFLICT
             | c::FANOUT_CAPPED,
             "True",
         ) => Some(Error),
@@ -320,7 +320,7 @@ fn severity(condition: &Condition, now: Timestamp) -> Option<Severity> {
         | (
             c::STORAGE_AT_RISK
             | c::SHARED_REPOSITORY
-            | c::OWN_RETENTION
+            | c::KOPIA_RETENTION_ENABLED
             | c::SERVER_UNPROTECTED
             | c::SOURCE_SHRANK
             | c::TIMEZONE_DEFAULT_AMBIGUOUS,

@@ -179,14 +179,14 @@ impl Problem<'_> {
                 edit(this, "keeps the data if you raise spec.retention"),
                 self.approval(names::ALLOW_MASS_PRUNE, "approves the held prune"),
             ),
-            c::KEPT_MEMORY_INCOMPLETE => (
+            c::JOURNAL_INCOMPLETE => (
                 self.scan(),
                 self.approval(
                     names::ALLOW_INCOMPLETE_JOURNAL,
                     "retention can then prune the adopted snapshots",
                 ),
             ),
-            "SnapshotsMissing" => (
+            "SourceSnapshotsMissing" => (
                 format!("kubectl holdfast suspend {this}  # keeps the copies while you check the source"),
                 self.approval(
                     names::ALLOW_MISSING_SNAPSHOTS,
@@ -233,7 +233,7 @@ impl Problem<'_> {
                     Some(format!("kubectl delete {other}  # {DELETES} removes that {kind}")),
                 )
             }
-            "AnotherMaintenance" | "RepositoryNotFound" | "NamespaceNotAllowed"
+            "DuplicateMaintenance" | "RepositoryNotFound" | "NamespaceNotAllowed"
                 if self.kind == "Maintenance" =>
             {
                 (
@@ -266,18 +266,20 @@ impl Problem<'_> {
             "Suspended" => format!("kubectl holdfast resume {this}"),
             "PolicySuspended" => format!("kubectl holdfast resume {}", self.policy()),
             "RepositorySuspended" => format!("kubectl holdfast resume {}", self.repository()),
-            "ReleaseWaits" => format!("kubectl holdfast quota approve {}", self.object.name_any()),
+            "QuotaReleaseHeld" => format!("kubectl holdfast quota approve {}", self.object.name_any()),
             c::ADOPTION_HELD => self.scan(),
 
             // The spec of a Snapshot is not edited; a new backup replaces the object.
             "InvalidSpec" if self.kind == "Snapshot" => self.backup(),
-            "NoPolicy" | "NotInPolicy" | "MadeAgainAfterPrune" | c::VANISHED | c::OWN_RETENTION => {
-                self.backup()
-            }
+            "NoPolicy"
+            | "SourceNotInPolicy"
+            | "RecreatedAfterPrune"
+            | c::VANISHED
+            | c::KOPIA_RETENTION_ENABLED => self.backup(),
             "InvalidSpec" if self.kind == "Restore" => self.restore(false),
             "TargetExists" | "TargetNotEmpty" | "TargetIsRepository" | "TargetNotFound"
             | "PopulateHijacked" => self.restore(false),
-            "NotAllSet" => self.restore(true),
+            "MetadataNotRestored" => self.restore(true),
 
             "MissingCredentialsSecret" | "MissingCredentialsKey" | "SecretUnusable" => {
                 let (namespace, name) = self.mentioned("Secret ");
@@ -326,7 +328,7 @@ impl Problem<'_> {
                 json!({ "maintenance": { "enabled": true } }),
                 "only if no other client maintains the repository",
             ),
-            "TakeoverNeeded" => patch(
+            "TakeoverRequired" => patch(
                 this,
                 json!({ "ownership": { "takeoverPolicy": "Force" } }),
                 "only if the other client no longer exists",
@@ -350,14 +352,14 @@ impl Problem<'_> {
             | "UnexpectedResult"
             | "Unknown"
             | "BlockedOnUnreadableRun"
-            | "ConcurrencyUnreadable" => upgrade(
+            | "UnknownConcurrencyPolicy" => upgrade(
                 "--version VERSION",
                 "run the same, current version of both images",
             ),
 
             "InvalidSpec" | "InvalidSchedule" | "BadSpec" => edit(this, "correct the field in the message"),
-            c::PARAMETERS_REFUSED => edit(this, "correct spec.parameters"),
-            c::ADOPTION_CONTESTED => edit(this, "set spec.adoption to Ignore on all but one policy"),
+            c::PARAMETERS_REJECTED => edit(this, "correct spec.parameters"),
+            c::ADOPTION_CONFLICT => edit(this, "set spec.adoption to Ignore on all but one policy"),
             c::FANOUT_CAPPED | "FanoutTooLarge" => edit(this, "narrow spec.policySelector"),
             c::TIMEZONE_DEFAULT_AMBIGUOUS => edit(this, "set spec.schedule.timezone"),
             c::SERVER_UNPROTECTED | "VolumeNotShared" | "NameTaken" => {
@@ -367,7 +369,7 @@ impl Problem<'_> {
             "MaintenanceNamespaceUnresolved" => edit(this, "correct or remove spec.maintenance.namespace"),
 
             "PolicyInvalid" => edit(&self.policy(), "correct the field in the message"),
-            "IdentityInvalid" | "IdentityTaken" => edit(&self.policy(), "change spec.identity"),
+            "IdentityInvalid" | "IdentityConflict" => edit(&self.policy(), "change spec.identity"),
             "SourcePvcMissing" => edit(&self.policy(), "correct spec.sources, unless you create the PVC"),
             "StagedClassMismatch" => edit(&self.policy(), "correct spec.staging.storageClassName"),
             "StagingTimedOut" => edit(&self.policy(), "raise spec.staging.timeout"),
@@ -378,7 +380,7 @@ impl Problem<'_> {
             | "SnapshotIncompleteUnreadableEntries" => {
                 self.edit_settings("set spec.mover.securityContext.runAsUser")
             }
-            "MoverLeftNoResult" => {
+            "JobResultMissing" => {
                 self.edit_settings("raise spec.mover.resources if the pod ran out of memory")
             }
 
@@ -449,7 +451,7 @@ impl Problem<'_> {
             "NotReconciled" | "ListingFailed" | "QuotaUnknown" => self.operator_logs(),
             "QuotaExceeded" => format!("kubectl holdfast quota -n {namespace}  # shows how to free space"),
             "JobRefused"
-            | "NoPlaceToRun"
+            | "JobNamespaceUnavailable"
             | "SnapshotCreationRejected"
             | "StagingBlocked"
             | "CredentialProjectionNotAllowed"
@@ -484,7 +486,7 @@ impl Problem<'_> {
                 let restore = format!("kubectl holdfast restore snapshot/NAME --to NEW-PVC -n {namespace}");
                 return Some(vec![list, restore]);
             }
-            "RunParked" | "ReplacementHeld" | "WaitingForHooks" => {
+            "PreviousRunPending" | "ReplacementHeld" | "WaitingForHooks" => {
                 format!("kubectl holdfast snapshots -n {namespace}  # fix the unfinished backup first")
             }
             c::SOURCE_SHRANK => format!("kubectl holdfast ls {this}  # check that no files were lost"),
@@ -634,15 +636,15 @@ mod tests {
     use crate::doctor::checks::IN_PROGRESS;
 
     /// Condition types that `doctor` reports as reasons, and reasons that have no enum.
-    const UNTYPED: &str = "MassDeletionHeld MassPruneHeld IdentityChangeHeld AdoptionHeld AdoptionContested \
-        DeletionHeld DeletionBlocked DeletionJobsFailing KeptMemoryIncomplete Vanished StatusLost ParametersRefused \
-        FanoutCapped StorageAtRisk SharedRepository OwnRetention ServerUnprotected SourceShrank \
-        TimezoneDefaultAmbiguous SnapshotsMissing SourceDamaged ReplicationFailed SnapshotsDamaged \
+    const UNTYPED: &str = "MassDeletionHeld MassPruneHeld IdentityChangeHeld AdoptionHeld AdoptionConflict \
+        DeletionHeld DeletionBlocked DeletionJobsFailing JournalIncomplete Vanished StatusLost ParametersRejected \
+        FanoutCapped StorageAtRisk SharedRepository KopiaRetentionEnabled ServerUnprotected SourceShrank \
+        TimezoneDefaultAmbiguous SourceSnapshotsMissing SourceDamaged ReplicationFailed SnapshotsDamaged \
         VerificationFailed PinJobFailed TooManyIndexBlobs FeatureDisabled VolumeNotShared NotReconciled";
 
     /// Reasons of healthy objects.
     const HEALTHY: &str = "Connected PolicyReady Scheduled SnapshotCreated Listed RestoreSucceeded NoSnapshot \
-        TargetAlreadyBound LeftToOwner MaintenanceRunning SecondLookDue MaintenanceConfigured";
+        TargetAlreadyBound MaintainedElsewhere MaintenanceRunning VerificationScanDue MaintenanceConfigured";
 
     /// Every reason of a problem, with a kind that reports it.
     fn problems() -> Vec<(&'static str, &'static str)> {
@@ -715,8 +717,8 @@ mod tests {
     fn approvals_are_rebuilt_marked_and_never_first() {
         for (reason, key) in [
             (c::MASS_PRUNE_HELD, names::ALLOW_MASS_PRUNE),
-            (c::KEPT_MEMORY_INCOMPLETE, names::ALLOW_INCOMPLETE_JOURNAL),
-            ("SnapshotsMissing", names::ALLOW_MISSING_SNAPSHOTS),
+            (c::JOURNAL_INCOMPLETE, names::ALLOW_INCOMPLETE_JOURNAL),
+            ("SourceSnapshotsMissing", names::ALLOW_MISSING_SNAPSHOTS),
         ] {
             let message =
                 format!("Path {key}=forged . Run: kubectl annotate other {key}=\"12:ab\" --overwrite.");

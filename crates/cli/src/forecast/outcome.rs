@@ -96,7 +96,7 @@ pub fn outcome(decision: &Decision, partial_view: bool) -> Outcome {
     let wait = match decision.verdict {
         Verdict::InFlight => return Outcome::Deleted,
         Verdict::Held(_) => return Outcome::Held,
-        Verdict::Release(_) | Verdict::Orphan(_) | Verdict::Retain(_) => return Outcome::Kept,
+        Verdict::NoData(_) | Verdict::Orphan(_) | Verdict::Retain(_) => return Outcome::Kept,
         Verdict::Delete(DeleteReason::BelowThreshold) if partial_view => return Outcome::Unknown,
         Verdict::Delete(_) => match decision.deferred_by {
             Some(wait) => wait,
@@ -107,29 +107,29 @@ pub fn outcome(decision: &Decision, partial_view: bool) -> Outcome {
     match wait {
         // These waits end automatically.
         Wait::QuietWindow(_)
-        | Wait::BatchLive
+        | Wait::BatchRunning
         | Wait::JobNotStarted
-        | Wait::Withdrawing
-        | Wait::JobCapReached
-        | Wait::WritersRunning(_)
-        | Wait::WritersFirst(_)
+        | Wait::JobCancelling
+        | Wait::JobLimitReached
+        | Wait::BackupsRunning(_)
+        | Wait::BackupsHavePriority(_)
         | Wait::MaintenanceRunning
         | Wait::NextBatch
-        | Wait::RidesAlone
+        | Wait::BatchIsolated
         | Wait::BackingOff(_)
         | Wait::RepositoryBackingOff(_) => Outcome::Deleted,
-        Wait::CacheCold
-        | Wait::OwnMoverUnknown
-        | Wait::PlaceUnknown
+        Wait::CacheNotSynced
+        | Wait::BackupJobUnknown
+        | Wait::JobNamespaceUnknown
         | Wait::OwnerUnknown
         | Wait::SharingUnknown
         | Wait::RepositoryUnreadable
         | Wait::NamespaceUnreadable => Outcome::Unknown,
-        Wait::ForeignManager
-        | Wait::OwnMoverRunning
-        | Wait::OwnResultUnread
-        | Wait::PolicyUnreadable
-        | Wait::CascadeUnreadable
+        Wait::ConflictingOperator
+        | Wait::BackupJobRunning
+        | Wait::BackupResultPending
+        | Wait::UnknownDeletionPolicy
+        | Wait::UnknownOnScheduleDelete
         | Wait::SharedWithPending
         | Wait::RepositoryMismatch
         | Wait::SourceNotRecorded
@@ -138,7 +138,7 @@ pub fn outcome(decision: &Decision, partial_view: bool) -> Outcome {
         | Wait::RepositoryReadOnly
         | Wait::DeletionsPaused
         | Wait::MinimumAge(_)
-        | Wait::MemberTooLarge => Outcome::Waits,
+        | Wait::MetadataTooLarge => Outcome::Waits,
     }
 }
 

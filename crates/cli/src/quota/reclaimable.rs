@@ -107,7 +107,7 @@ impl Remedy {
             .strategy()
             .is_some_and(|strategy| strategy.group == STRATEGY_GROUP && strategy.kind == "Velero");
         let observable = listed || (is_velero && deletion == Deletion::Requested);
-        let purge_failed = matches!(record.reason, Reason::PurgeFailed | Reason::PurgeUnproven);
+        let purge_failed = matches!(record.reason, Reason::PurgeFailed | Reason::PurgeUnconfirmed);
         match record.state {
             State::Attributed if record.is_snapshot() => Some(Self::DeleteSnapshots),
             State::Retained if record.is_snapshot() => Some(Self::DeleteFromRepository),

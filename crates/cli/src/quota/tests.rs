@@ -63,11 +63,29 @@ fn resource_quota(hard: Value, used: Value, breakdown: Option<&str>) -> Resource
 
 fn records() -> Vec<Artifact> {
     vec![
-        artifact("etcd-1", "tenant-a", "Attributed", "BackupSeen", Some(10 * MIB)),
-        artifact("etcd-2", "tenant-a", "Retained", "NotPurged", Some(30 * MIB)),
-        artifact("etcd-3", "tenant-a", "Retained", "NotPurged", None),
+        artifact(
+            "etcd-1",
+            "tenant-a",
+            "Attributed",
+            "ReferencedByBackup",
+            Some(10 * MIB),
+        ),
+        artifact(
+            "etcd-2",
+            "tenant-a",
+            "Retained",
+            "RetainedByDriver",
+            Some(30 * MIB),
+        ),
+        artifact("etcd-3", "tenant-a", "Retained", "RetainedByDriver", None),
         artifact("etcd-4", "tenant-a", "Released", "NoLongerListed", Some(99 * MIB)),
-        artifact("etcd-5", "tenant-a-gone", "Retained", "NotPurged", Some(5 * MIB)),
+        artifact(
+            "etcd-5",
+            "tenant-a-gone",
+            "Retained",
+            "RetainedByDriver",
+            Some(5 * MIB),
+        ),
         artifact("etcd-6", "elsewhere", "Retained", "PurgeFailed", Some(MIB)),
     ]
 }
@@ -92,7 +110,7 @@ fn cluster() -> Cluster {
             },
             "unaccounted": [{ "namespace": "tenant-a", "objects": 1, "bytes": 7 }],
             "pendingRelease": {
-                "token": "t", "records": 12, "bytes": 2048, "since": "2026-01-01T00:00:00Z", "reason": "ManyRecords",
+                "token": "t", "records": 12, "bytes": 2048, "since": "2026-01-01T00:00:00Z", "reason": "ArtifactThresholdExceeded",
             },
         },
     }))
@@ -255,19 +273,26 @@ fn deleting_backups_is_suggested_only_if_driver_deletes_data() {
         ("requested", Remedy::DeleteBackups),
         ("confirmed", Remedy::DeleteBackups),
     ] {
-        assert_eq!(of("Attributed", "BackupSeen", deletion), Some(way), "{deletion}");
+        assert_eq!(
+            of("Attributed", "ReferencedByBackup", deletion),
+            Some(way),
+            "{deletion}"
+        );
     }
     assert_eq!(
         of("PendingPurge", "DeletionRequested", "requested"),
         Some(Remedy::WaitForDriver)
     );
     assert_eq!(
-        of("Retained", "PurgeUnproven", "requested"),
+        of("Retained", "PurgeUnconfirmed", "requested"),
         Some(Remedy::LookAtDriver)
     );
-    assert_eq!(of("Retained", "NotPurged", "none"), Some(Remedy::DeleteBytes));
+    assert_eq!(
+        of("Retained", "RetainedByDriver", "none"),
+        Some(Remedy::DeleteBytes)
+    );
     for (state, reason) in [
-        ("Released", "ReadBack"),
+        ("Released", "DeletionVerified"),
         ("WrittenOff", "WrittenOff"),
         ("InFlight", "Admitted"),
     ] {
@@ -361,12 +386,12 @@ fn approval_prompt_explains_consequences() {
         records: 12,
         bytes: 2048,
         since: at(0),
-        reason: "ManyRecords".to_owned(),
+        reason: "ArtifactThresholdExceeded".to_owned(),
     };
     let text = approve::prompt_text("shared", &pending, at(60));
     for part in [
         "12 quota records (2.0 KiB)",
-        "ManyRecords, since 60 s ago",
+        "ArtifactThresholdExceeded, since 60 s ago",
         "answer no",
     ] {
         assert!(text.contains(part), "{text}");
@@ -481,12 +506,12 @@ fn following_advice_frees_quota_with_every_driver() {
     let now = |second: i64| at(1_800_000_000 + second);
     for row in capability::KNOWN_DRIVERS {
         for key in ["tenant-a/x", "tenant-a/unmatched"] {
-            let mut object = artifact("x", "tenant-a", "Attributed", "BackupSeen", None);
+            let mut object = artifact("x", "tenant-a", "Attributed", "ReferencedByBackup", None);
             object.spec.strategy.as_mut().unwrap().kind = row.kind.to_owned();
             let mut record = convert::record(&object);
             record.effective.capabilities = row.capabilities;
             record.listing = None;
-            let other = artifact("other", "tenant-a", "Retained", "NotPurged", Some(MIB));
+            let other = artifact("other", "tenant-a", "Retained", "RetainedByDriver", Some(MIB));
             let mut ledger = Ledger::of([record, convert::record(&other)]);
             list_bucket(&mut ledger, key, now(0));
             let advice = |ledger: &Ledger| Remedy::of(ledger.get("x").unwrap());
@@ -521,8 +546,12 @@ fn following_advice_frees_quota_with_every_driver() {
 #[test]
 fn advice_for_backup_matched_by_time_includes_write_off() {
     for (state, reason, expected) in [
-        ("Attributed", "BackupSeen", Remedy::DeleteBackupsAndWriteOff),
-        ("Retained", "NotPurged", Remedy::DeleteBytesAndWriteOff),
+        (
+            "Attributed",
+            "ReferencedByBackup",
+            Remedy::DeleteBackupsAndWriteOff,
+        ),
+        ("Retained", "RetainedByDriver", Remedy::DeleteBytesAndWriteOff),
     ] {
         let mut record = convert::record(&artifact("x", "tenant-a", state, reason, None));
         record.size = Size::IN_PREFIX;

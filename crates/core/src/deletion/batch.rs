@@ -69,7 +69,7 @@ pub fn backing_off(
     } else if let Some(until) = until(backoff::MEMBER, member.next_attempt_at) {
         Some(Wait::BackingOff(until))
     } else if member.document_bytes > settings.max_bytes {
-        Some(Wait::MemberTooLarge)
+        Some(Wait::MetadataTooLarge)
     } else {
         None
     }
@@ -94,7 +94,7 @@ impl Candidate<'_> {
 
     fn is_external(&self) -> bool {
         match self.reason {
-            DeleteReason::OwnPrune => false,
+            DeleteReason::OperatorPrune => false,
             DeleteReason::BelowThreshold | DeleteReason::BreakerDisabled | DeleteReason::Acknowledged => true,
         }
     }
@@ -183,7 +183,7 @@ pub fn cut(ready: &[Candidate<'_>], settings: &Settings, limit: Option<usize>) -
 #[must_use]
 pub(crate) fn left_behind(candidate: &Candidate<'_>) -> Wait {
     if candidate.isolated() {
-        Wait::RidesAlone
+        Wait::BatchIsolated
     } else {
         Wait::NextBatch
     }
@@ -214,7 +214,7 @@ impl Plan {
                     let eligible = match decision.deferred_by {
                         None => alone || decision.pinned,
                         Some(Wait::NextBatch) => true,
-                        Some(Wait::RidesAlone) => alone,
+                        Some(Wait::BatchIsolated) => alone,
                         Some(_) => false,
                     };
                     decision.verdict.deletes()

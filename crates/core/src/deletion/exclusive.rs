@@ -42,7 +42,7 @@ pub enum Turn {
     /// Wait for running backups, at most until this time.
     AfterWriters(Timestamp),
     /// Wait for deferred backups, at most until this time.
-    WritersFirst(Timestamp),
+    BackupsHavePriority(Timestamp),
 }
 
 /// Decides whether a batch may be submitted at `now`.
@@ -51,7 +51,7 @@ pub fn turn(writers: &Writers, now: Timestamp) -> Turn {
     let ended = writers.batch_ended.map(|at| after(at.min(now), WRITERS_FIRST));
     let deferred = writers.queued + writers.not_started + writers.suspended;
     if let Some(until) = ended.filter(|until| *until > now && deferred > 0) {
-        return Turn::WritersFirst(until);
+        return Turn::BackupsHavePriority(until);
     }
     if writers.running == 0 {
         return Turn::Alone;

@@ -9,7 +9,7 @@ use super::facts::{
     Cascade, JobNamespace, MemberFacts, NamespaceState, OnNamespaceDelete, OwnMover, Owner, Policy, PrunedBy,
     Resolution, Sharing,
 };
-use super::verdict::{OrphanReason, ReleaseReason, RetainReason, Rule, Verdict, Wait};
+use super::verdict::{NoDataReason, OrphanReason, RetainReason, Rule, Verdict, Wait};
 use jiff::SignedDuration;
 
 /// Maximum difference between `pruned-at` and `deletionTimestamp`, in either direction
@@ -88,7 +88,7 @@ fn nothing_recorded(member: &MemberFacts) -> Option<(Verdict, Rule)> {
         return None;
     }
     let verdict = match own_mover(member) {
-        None => Verdict::Release(ReleaseReason::NothingRecorded),
+        None => Verdict::NoData(NoDataReason::NothingRecorded),
         Some(wait) => Verdict::Wait(wait),
     };
     Some((verdict, Rule::NothingRecorded))
@@ -98,9 +98,9 @@ fn nothing_recorded(member: &MemberFacts) -> Option<(Verdict, Rule)> {
 pub(crate) fn own_mover(member: &MemberFacts) -> Option<Wait> {
     match member.mover {
         OwnMover::None => None,
-        OwnMover::Running => Some(Wait::OwnMoverRunning),
-        OwnMover::Unread => Some(Wait::OwnResultUnread),
-        OwnMover::Unknown => Some(Wait::OwnMoverUnknown),
+        OwnMover::Running => Some(Wait::BackupJobRunning),
+        OwnMover::Unread => Some(Wait::BackupResultPending),
+        OwnMover::Unknown => Some(Wait::BackupJobUnknown),
     }
 }
 
@@ -121,10 +121,11 @@ fn namespace(member: &MemberFacts, context: &Context) -> Option<(Verdict, Rule)>
         Resolution::Gone | Resolution::Unreadable => None,
         Resolution::Resolved(_) => match member.job_namespace {
             JobNamespace::Active => None,
-            JobNamespace::Terminating | JobNamespace::NotSet => {
-                Some((Verdict::Orphan(OrphanReason::NoPlaceToRun), Rule::Namespace))
-            }
-            JobNamespace::Unknown => Some((Verdict::Wait(Wait::PlaceUnknown), Rule::Namespace)),
+            JobNamespace::Terminating | JobNamespace::NotSet => Some((
+                Verdict::Orphan(OrphanReason::JobNamespaceUnavailable),
+                Rule::Namespace,
+            )),
+            JobNamespace::Unknown => Some((Verdict::Wait(Wait::JobNamespaceUnknown), Rule::Namespace)),
         },
     }
 }
@@ -150,28 +151,28 @@ fn operator_requested(member: &MemberFacts, context: &Context) -> AnnotationEffe
         Policy::Delete => None,
         Policy::Retain => Some(Verdict::Retain(RetainReason::Policy)),
         Policy::Orphan => Some(Verdict::Orphan(OrphanReason::Policy)),
-        Policy::Unknown => Some(Verdict::Wait(Wait::PolicyUnreadable)),
+        Policy::Unknown => Some(Verdict::Wait(Wait::UnknownDeletionPolicy)),
     };
     match member.pruned_by {
         PrunedBy::None | PrunedBy::Unknown => AnnotationEffect::External,
         PrunedBy::Retention | PrunedBy::FailedHistory => match by_policy {
-            Some(verdict) => AnnotationEffect::Decided(verdict, Rule::OwnStamp),
+            Some(verdict) => AnnotationEffect::Decided(verdict, Rule::PruneAnnotation),
             None if context.latched => AnnotationEffect::External,
             None => AnnotationEffect::Prune,
         },
         // A cancelled prune keeps the data, whether or not it was held.
         PrunedBy::Unjustified => AnnotationEffect::Decided(
-            by_policy.unwrap_or(Verdict::Retain(RetainReason::Unjustified)),
-            Rule::OwnStamp,
+            by_policy.unwrap_or(Verdict::Retain(RetainReason::PruneCancelled)),
+            Rule::PruneAnnotation,
         ),
         PrunedBy::PolicyCascade if opted_in_teardown(member, context) => AnnotationEffect::External,
         PrunedBy::PolicyCascade => AnnotationEffect::Decided(
             by_policy.unwrap_or(Verdict::Retain(RetainReason::PolicyDelete)),
-            Rule::OwnStamp,
+            Rule::PruneAnnotation,
         ),
         PrunedBy::ReplacedRun => AnnotationEffect::Decided(
             by_policy.unwrap_or(Verdict::Retain(RetainReason::ReplacedRun)),
-            Rule::OwnStamp,
+            Rule::PruneAnnotation,
         ),
     }
 }
@@ -190,7 +191,7 @@ fn schedule_guard(member: &MemberFacts, context: &Context) -> Option<(Verdict, R
             Verdict::Retain(RetainReason::ScheduleDelete)
         }
         (Owner::Gone | Owner::Replaced | Owner::Terminating, Cascade::Unknown) => {
-            Verdict::Wait(Wait::CascadeUnreadable)
+            Verdict::Wait(Wait::UnknownOnScheduleDelete)
         }
         (Owner::Unknown, Cascade::Retain | Cascade::Unknown) => Verdict::Wait(Wait::OwnerUnknown),
     };
@@ -203,7 +204,7 @@ fn policy(member: &MemberFacts) -> Option<(Verdict, Rule)> {
         Policy::Delete => return None,
         Policy::Retain => Verdict::Retain(RetainReason::Policy),
         Policy::Orphan => Verdict::Orphan(OrphanReason::Policy),
-        Policy::Unknown => Verdict::Wait(Wait::PolicyUnreadable),
+        Policy::Unknown => Verdict::Wait(Wait::UnknownDeletionPolicy),
     };
     Some((verdict, Rule::Policy))
 }

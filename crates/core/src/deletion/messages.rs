@@ -6,7 +6,7 @@
 use super::ack::{parse, render};
 use super::facts::{MemberFacts, Owner, RepositoryKey, Sharing};
 use super::plan::{Decision, RepositoryPlan};
-use super::verdict::{OrphanReason, ReleaseReason, RetainReason, Verdict, Wait, Withdraw};
+use super::verdict::{NoDataReason, OrphanReason, RetainReason, Verdict, Wait, Withdraw};
 use jiff::Timestamp;
 
 /// Annotation keys used in messages. The caller supplies them from the API crate.
@@ -167,7 +167,7 @@ pub fn describe(
             keys.skip_snapshot_cleanup
         ),
         Verdict::InFlight => "A delete Job includes this Snapshot; waiting for the Job's result.".to_owned(),
-        Verdict::Release(reason) => released(reason).to_owned(),
+        Verdict::NoData(reason) => no_data(reason).to_owned(),
         Verdict::Orphan(reason) => orphaned(keys, reason),
         Verdict::Retain(reason) => retained(member, reason),
         Verdict::Wait(wait) => waiting(wait),
@@ -185,9 +185,9 @@ pub fn describe(
     }
 }
 
-fn released(reason: ReleaseReason) -> &'static str {
+fn no_data(reason: NoDataReason) -> &'static str {
     match reason {
-        ReleaseReason::NothingRecorded => {
+        NoDataReason::NothingRecorded => {
             "This Snapshot never completed a backup, so there is no data to delete."
         }
     }
@@ -208,7 +208,7 @@ fn orphaned(keys: AnnotationKeys<'_>, reason: OrphanReason) -> String {
         OrphanReason::NamespaceTerminating => {
             "its namespace is being deleted and the repository's onNamespaceDelete is not Delete; set onNamespaceDelete: Delete to delete data with the namespace"
         }
-        OrphanReason::NoPlaceToRun => {
+        OrphanReason::JobNamespaceUnavailable => {
             "cannot create a delete Job because the repository's namespace is terminating or the \
              operator's namespace is not configured; delete the snapshot with kopia or restic if you \
              no longer need it"
@@ -245,7 +245,7 @@ pub fn retained(member: &MemberFacts, reason: RetainReason) -> String {
                 "The snapshot was kept in the repository: its effective deletionPolicy is Retain. {next_step}."
             )
         }
-        RetainReason::Unjustified => format!(
+        RetainReason::PruneCancelled => format!(
             "Pruning was cancelled and the snapshot was kept in the repository: either it is pinned \
              there, or snapshots that retention meant to keep are missing (condition Vanished). \
              {next_step}."
@@ -283,27 +283,27 @@ pub fn withdrawn(reason: Withdraw) -> &'static str {
 #[must_use]
 pub fn waiting(wait: Wait) -> String {
     let text = match wait {
-        Wait::ForeignManager => {
+        Wait::ConflictingOperator => {
             "another operator is managing this API group; deletions are blocked until that operator \
              is stopped"
         }
-        Wait::CacheCold => {
+        Wait::CacheNotSynced => {
             "the operator's cache has not synced yet; this normally takes a few seconds after startup"
         }
-        Wait::OwnMoverRunning => {
+        Wait::BackupJobRunning => {
             "the Snapshot's backup Job is still running; deletion continues once the Job is stopped \
              and its result is recorded"
         }
-        Wait::OwnResultUnread => {
+        Wait::BackupResultPending => {
             "the Snapshot's backup Job has finished; deletion continues once its result is recorded"
         }
-        Wait::OwnMoverUnknown => "cannot determine whether the Snapshot's backup Job is running; retrying",
-        Wait::PlaceUnknown => "cannot read the namespace in which the delete Job would run; retrying",
-        Wait::PolicyUnreadable => {
+        Wait::BackupJobUnknown => "cannot determine whether the Snapshot's backup Job is running; retrying",
+        Wait::JobNamespaceUnknown => "cannot read the namespace in which the delete Job would run; retrying",
+        Wait::UnknownDeletionPolicy => {
             "spec.deletionPolicy has an unrecognized value; set Delete, Retain or Orphan, or upgrade \
              Holdfast"
         }
-        Wait::CascadeUnreadable => {
+        Wait::UnknownOnScheduleDelete => {
             "spec.onScheduleDelete has an unrecognized value; set Retain or Delete, or upgrade Holdfast"
         }
         Wait::OwnerUnknown => "cannot read the SnapshotSchedule that owns this Snapshot; retrying",
@@ -359,7 +359,7 @@ pub fn waiting(wait: Wait) -> String {
                 render(until)
             );
         }
-        Wait::MemberTooLarge => {
+        Wait::MetadataTooLarge => {
             "the Snapshot's recorded metadata is too large to pass to a delete Job; set the \
              skip-snapshot-cleanup annotation to remove the Snapshot and keep its data"
         }
@@ -369,22 +369,22 @@ pub fn waiting(wait: Wait) -> String {
                 render(until)
             );
         }
-        Wait::BatchLive => "waiting for another delete Job of this repository to finish",
+        Wait::BatchRunning => "waiting for another delete Job of this repository to finish",
         Wait::JobNotStarted => "waiting for the delete Job's container to start",
-        Wait::Withdrawing => {
+        Wait::JobCancelling => {
             "the delete Job is being cancelled; the deletion is re-evaluated once the Job's pods are gone"
         }
-        Wait::JobCapReached => {
+        Wait::JobLimitReached => {
             "the maxConcurrentDeleteJobs limit is reached; waiting for a delete Job to finish"
         }
-        Wait::WritersRunning(until) => {
+        Wait::BackupsRunning(until) => {
             return format!(
                 "deleting needs exclusive access to this repository; waiting for running backups to \
                  finish, until {} at the latest",
                 render(until)
             );
         }
-        Wait::WritersFirst(until) => {
+        Wait::BackupsHavePriority(until) => {
             return format!(
                 "waiting for backups that the previous delete Job delayed, until {} at the latest",
                 render(until)
@@ -395,7 +395,7 @@ pub fn waiting(wait: Wait) -> String {
              deadline"
         }
         Wait::NextBatch => "waiting for the next delete Job of this repository",
-        Wait::RidesAlone => {
+        Wait::BatchIsolated => {
             "waiting for a separate delete Job: the Snapshot has no recorded repository, or every \
              delete Job that included it exited without a result"
         }

@@ -53,7 +53,7 @@ impl Plan {
         let waits = |wait| {
             matches!(
                 wait,
-                Some(Wait::WritersRunning(_) | Wait::WritersFirst(_) | Wait::MaintenanceRunning)
+                Some(Wait::BackupsRunning(_) | Wait::BackupsHavePriority(_) | Wait::MaintenanceRunning)
             )
         };
         self.decisions.iter().any(|d| waits(d.deferred_by))
@@ -69,7 +69,7 @@ impl Plan {
             && self
                 .decisions
                 .iter()
-                .all(|d| !d.releases() && d.held_change == HeldChange::Keep)
+                .all(|d| !d.finalizes() && d.held_change == HeldChange::Keep)
     }
 }
 
@@ -95,7 +95,7 @@ pub struct Decision {
 impl Decision {
     /// Whether to remove the finalizer now without deleting data.
     #[must_use]
-    pub fn releases(&self) -> bool {
+    pub fn finalizes(&self) -> bool {
         self.deferred_by.is_none() && self.verdict.finalizes_without_deleting()
     }
 
@@ -105,7 +105,7 @@ impl Decision {
         match self.verdict {
             Verdict::Wait(wait) => Some(wait),
             Verdict::Held(_) | Verdict::InFlight => None,
-            Verdict::Release(_) | Verdict::Orphan(_) | Verdict::Retain(_) | Verdict::Delete(_) => {
+            Verdict::NoData(_) | Verdict::Orphan(_) | Verdict::Retain(_) | Verdict::Delete(_) => {
                 self.deferred_by
             }
         }

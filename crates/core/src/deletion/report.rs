@@ -154,7 +154,7 @@ impl Evaluation<'_> {
             Verdict::Held(_)
             | Verdict::Delete(_)
             | Verdict::InFlight
-            | Verdict::Release(_)
+            | Verdict::NoData(_)
             | Verdict::Orphan(_)
             | Verdict::Retain(_)
             | Verdict::Wait(_) => HeldChange::Keep,

@@ -43,41 +43,41 @@ impl Requeue {
                 self.at(until);
             }
             // A finishing backup Job does not trigger a reconcile of this queue.
-            Some(Wait::WritersRunning(until) | Wait::WritersFirst(until)) => {
+            Some(Wait::BackupsRunning(until) | Wait::BackupsHavePriority(until)) => {
                 self.at(until.min(self.recheck));
             }
             // Failed reads and changes in other queues produce no event, so poll.
             Some(
-                Wait::ForeignManager
-                | Wait::CacheCold
-                | Wait::OwnMoverUnknown
-                | Wait::PlaceUnknown
+                Wait::ConflictingOperator
+                | Wait::CacheNotSynced
+                | Wait::BackupJobUnknown
+                | Wait::JobNamespaceUnknown
                 | Wait::OwnerUnknown
                 | Wait::SharingUnknown
                 | Wait::RepositoryUnreadable
                 | Wait::RepositoryMismatch
                 | Wait::NamespaceUnreadable
-                | Wait::JobCapReached
+                | Wait::JobLimitReached
                 | Wait::MaintenanceRunning,
             ) => self.at(self.recheck),
             // An event ends these.
             Some(
-                Wait::OwnMoverRunning
-                | Wait::OwnResultUnread
-                | Wait::PolicyUnreadable
-                | Wait::CascadeUnreadable
+                Wait::BackupJobRunning
+                | Wait::BackupResultPending
+                | Wait::UnknownDeletionPolicy
+                | Wait::UnknownOnScheduleDelete
                 | Wait::SharedWithPending
                 | Wait::SourceNotRecorded
                 | Wait::RepositoryNotConnected
                 | Wait::RepositorySuspended
                 | Wait::RepositoryReadOnly
                 | Wait::DeletionsPaused
-                | Wait::MemberTooLarge
-                | Wait::BatchLive
+                | Wait::MetadataTooLarge
+                | Wait::BatchRunning
                 | Wait::JobNotStarted
-                | Wait::Withdrawing
+                | Wait::JobCancelling
                 | Wait::NextBatch
-                | Wait::RidesAlone,
+                | Wait::BatchIsolated,
             )
             | None => {}
         }

@@ -11,7 +11,7 @@ pub enum Verdict {
     /// The Snapshot is in a delete Job that may have started; wait for the result.
     InFlight,
     /// There is no data to delete: remove the finalizer.
-    Release(ReleaseReason),
+    NoData(NoDataReason),
     /// Remove the finalizer without contacting the repository.
     Orphan(OrphanReason),
     /// Remove the finalizer and keep the data, which the next scan rediscovers.
@@ -30,7 +30,7 @@ impl Verdict {
     pub fn reason(self) -> &'static str {
         match self {
             Self::InFlight => "InFlight",
-            Self::Release(reason) => reason.reason(),
+            Self::NoData(reason) => reason.reason(),
             Self::Orphan(reason) => reason.reason(),
             Self::Retain(reason) => reason.reason(),
             Self::Wait(reason) => reason.reason(),
@@ -44,7 +44,7 @@ impl Verdict {
     pub fn kind(self) -> &'static str {
         match self {
             Self::InFlight => "InFlight",
-            Self::Release(_) => "Release",
+            Self::NoData(_) => "NoData",
             Self::Orphan(_) => "Orphan",
             Self::Retain(_) => "Retain",
             Self::Wait(_) => "Wait",
@@ -57,7 +57,7 @@ impl Verdict {
     #[must_use]
     pub fn finalizes_without_deleting(self) -> bool {
         match self {
-            Self::Release(_) | Self::Orphan(_) | Self::Retain(_) => true,
+            Self::NoData(_) | Self::Orphan(_) | Self::Retain(_) => true,
             Self::InFlight | Self::Wait(_) | Self::Held(_) | Self::Delete(_) => false,
         }
     }
@@ -68,7 +68,7 @@ impl Verdict {
         match self {
             Self::Delete(_) => true,
             Self::InFlight
-            | Self::Release(_)
+            | Self::NoData(_)
             | Self::Orphan(_)
             | Self::Retain(_)
             | Self::Wait(_)
@@ -82,7 +82,7 @@ impl Verdict {
         match self {
             Self::Held(_) => true,
             Self::InFlight
-            | Self::Release(_)
+            | Self::NoData(_)
             | Self::Orphan(_)
             | Self::Retain(_)
             | Self::Wait(_)
@@ -96,7 +96,7 @@ impl Verdict {
         match self {
             Self::Wait(wait) => Some(wait),
             Self::InFlight
-            | Self::Release(_)
+            | Self::NoData(_)
             | Self::Orphan(_)
             | Self::Retain(_)
             | Self::Held(_)
@@ -127,7 +127,7 @@ macro_rules! reasons {
 
 reasons! {
     /// Why there is nothing to delete.
-    ReleaseReason {
+    NoDataReason {
         /// No snapshot id was ever recorded, and no mover could still record one.
         NothingRecorded => "NothingRecorded",
     }
@@ -142,7 +142,7 @@ reasons! {
         /// The namespace is terminating and `onNamespaceDelete` is Orphan or unknown.
         NamespaceTerminating => "NamespaceTerminating",
         /// The namespace in which the Job would run is terminating, or the operator's is not set.
-        NoPlaceToRun => "NoPlaceToRun",
+        JobNamespaceUnavailable => "JobNamespaceUnavailable",
         /// `deletionPolicy: Orphan`.
         Policy => "OrphanPolicy",
         /// No repository can be resolved any more.
@@ -160,7 +160,7 @@ reasons! {
         PolicyDelete => "RetainOnPolicyDelete",
         /// The snapshot is pinned in the repository, or the snapshots kept in its place are missing. Emits a
         /// Warning event.
-        Unjustified => "PruneUnjustified",
+        PruneCancelled => "PruneCancelled",
         /// A backup cancelled by `concurrencyPolicy: Replace` had already completed.
         ReplacedRun => "ReplacedRun",
         /// Another non-terminating Snapshot records the same snapshot ID.
@@ -178,7 +178,7 @@ reasons! {
     /// Why deleting is allowed.
     DeleteReason {
         /// Requested by retention or the failed-run history limit.
-        OwnPrune => "OwnPrune",
+        OperatorPrune => "OperatorPrune",
         /// Fewer external deletions are pending than the threshold.
         BelowThreshold => "BelowThreshold",
         /// Every repository object of the queue sets threshold 0.
@@ -201,21 +201,21 @@ reasons! {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Wait {
     /// Another operator manages the API group.
-    ForeignManager,
+    ConflictingOperator,
     /// The caches have not synced.
-    CacheCold,
+    CacheNotSynced,
     /// The Snapshot's backup Job must be stopped first.
-    OwnMoverRunning,
+    BackupJobRunning,
     /// The backup Job's result is not recorded yet.
-    OwnResultUnread,
+    BackupResultPending,
     /// The backup Job's state is unknown.
-    OwnMoverUnknown,
+    BackupJobUnknown,
     /// The namespace for the Job cannot be read.
-    PlaceUnknown,
+    JobNamespaceUnknown,
     /// `spec.deletionPolicy` has an unrecognized value.
-    PolicyUnreadable,
+    UnknownDeletionPolicy,
     /// `spec.onScheduleDelete` has an unrecognized value.
-    CascadeUnreadable,
+    UnknownOnScheduleDelete,
     /// The owning schedule cannot be read.
     OwnerUnknown,
     /// Whether another Snapshot records the same id is not known.
@@ -243,29 +243,29 @@ pub enum Wait {
     /// This deletion failed; retry at this time.
     BackingOff(Timestamp),
     /// This Snapshot alone exceeds the job spec's size limit.
-    MemberTooLarge,
+    MetadataTooLarge,
     /// The snapshot is younger than the repository's `minimumAge` until this time.
     MinimumAge(Timestamp),
     /// Collecting further deletions until this time.
     QuietWindow(Timestamp),
     /// The queue already has an active delete Job.
-    BatchLive,
+    BatchRunning,
     /// The Snapshot's delete Job has not started.
     JobNotStarted,
     /// The Snapshot's delete Job is being cancelled.
-    Withdrawing,
+    JobCancelling,
     /// The cluster-wide limit on delete Jobs is reached.
-    JobCapReached,
+    JobLimitReached,
     /// Waiting for exclusive access, at most until this time.
-    WritersRunning(Timestamp),
+    BackupsRunning(Timestamp),
     /// Backups deferred by the last batch have priority, at most until this time.
-    WritersFirst(Timestamp),
+    BackupsHavePriority(Timestamp),
     /// A maintenance or pin Job is running; delete Jobs never overlap with these.
     MaintenanceRunning,
     /// Eligible, but deferred to a later batch.
     NextBatch,
     /// Eligible, but needs its own Job: it has no recorded repository or keeps crashing the mover.
-    RidesAlone,
+    BatchIsolated,
 }
 
 impl Wait {
@@ -273,14 +273,14 @@ impl Wait {
     #[must_use]
     pub fn reason(self) -> &'static str {
         match self {
-            Self::ForeignManager => "ForeignManager",
-            Self::CacheCold => "CacheNotSynced",
-            Self::OwnMoverRunning => "OwnMoverRunning",
-            Self::OwnResultUnread => "OwnResultUnread",
-            Self::OwnMoverUnknown => "OwnMoverUnknown",
-            Self::PlaceUnknown => "PlaceUnknown",
-            Self::PolicyUnreadable => "PolicyUnreadable",
-            Self::CascadeUnreadable => "CascadeUnreadable",
+            Self::ConflictingOperator => "ConflictingOperator",
+            Self::CacheNotSynced => "CacheNotSynced",
+            Self::BackupJobRunning => "BackupJobRunning",
+            Self::BackupResultPending => "BackupResultPending",
+            Self::BackupJobUnknown => "BackupJobUnknown",
+            Self::JobNamespaceUnknown => "JobNamespaceUnknown",
+            Self::UnknownDeletionPolicy => "UnknownDeletionPolicy",
+            Self::UnknownOnScheduleDelete => "UnknownOnScheduleDelete",
             Self::OwnerUnknown => "OwnerUnknown",
             Self::SharingUnknown => "SharingUnknown",
             Self::SharedWithPending => "SharedWithPending",
@@ -294,18 +294,18 @@ impl Wait {
             Self::DeletionsPaused => "DeletionsPaused",
             Self::RepositoryBackingOff(_) => "RepositoryBackingOff",
             Self::BackingOff(_) => "BackingOff",
-            Self::MemberTooLarge => "MemberTooLarge",
+            Self::MetadataTooLarge => "MetadataTooLarge",
             Self::MinimumAge(_) => "MinimumAge",
             Self::QuietWindow(_) => "QuietWindow",
-            Self::BatchLive => "BatchLive",
+            Self::BatchRunning => "BatchRunning",
             Self::JobNotStarted => "JobNotStarted",
-            Self::Withdrawing => "Withdrawing",
-            Self::JobCapReached => "JobCapReached",
-            Self::WritersRunning(_) => "WritersRunning",
-            Self::WritersFirst(_) => "WritersFirst",
+            Self::JobCancelling => "JobCancelling",
+            Self::JobLimitReached => "JobLimitReached",
+            Self::BackupsRunning(_) => "BackupsRunning",
+            Self::BackupsHavePriority(_) => "BackupsHavePriority",
             Self::MaintenanceRunning => "MaintenanceRunning",
             Self::NextBatch => "NextBatch",
-            Self::RidesAlone => "RidesAlone",
+            Self::BatchIsolated => "BatchIsolated",
         }
     }
 }
@@ -326,7 +326,7 @@ pub enum Rule {
     /// Rule 4.
     Namespace,
     /// Rule 5.
-    OwnStamp,
+    PruneAnnotation,
     /// Rule 6.
     ScheduleGuard,
     /// Rule 7.
@@ -342,13 +342,13 @@ impl Rule {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Self::DeletionQueue => "Lane",
+            Self::DeletionQueue => "Precondition",
             Self::InFlight => "InFlight",
             Self::Skip => "SkipAnnotation",
             Self::ApiGoingAway => "APIGoingAway",
             Self::NothingRecorded => "NothingRecorded",
             Self::Namespace => "NamespaceTeardown",
-            Self::OwnStamp => "OwnStamp",
+            Self::PruneAnnotation => "PruneAnnotation",
             Self::ScheduleGuard => "ScheduleGuard",
             Self::Policy => "DeletionPolicy",
             Self::SharedOrUnknown => "SharedOrUnknown",
@@ -365,7 +365,7 @@ impl Rule {
             Self::ApiGoingAway => 2,
             Self::NothingRecorded => 3,
             Self::Namespace => 4,
-            Self::OwnStamp => 5,
+            Self::PruneAnnotation => 5,
             Self::ScheduleGuard => 6,
             Self::Policy => 7,
             Self::SharedOrUnknown => 8,

@@ -31,7 +31,7 @@ pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan 
         return undecided(
             &members,
             &repositories,
-            Wait::ForeignManager,
+            Wait::ConflictingOperator,
             after(now, settings.recheck),
         );
     }
@@ -40,7 +40,7 @@ pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan 
             return undecided(
                 &members,
                 &repositories,
-                Wait::CacheCold,
+                Wait::CacheNotSynced,
                 after(now, settings.recheck),
             );
         }
@@ -197,7 +197,10 @@ impl<'a> QueueFacts<'a> {
         // External deletions default to Held until the breaker is evaluated.
         let (verdict, rule) = match guarded {
             Guarded::Decided(verdict, rule) => (verdict, rule),
-            Guarded::Prune => (Verdict::Delete(DeleteReason::OwnPrune), Rule::OwnStamp),
+            Guarded::Prune => (
+                Verdict::Delete(DeleteReason::OperatorPrune),
+                Rule::PruneAnnotation,
+            ),
             Guarded::External => (Verdict::Held(HeldReason::MassDeletionBreaker), Rule::Breaker),
         };
         Evaluation {
@@ -338,7 +341,7 @@ impl<'a> QueueFacts<'a> {
             .filter(|member| member.in_batch && member.deferred_by.is_none())
         {
             member.deferred_by = Some(if withdraw.is_some() {
-                Wait::Withdrawing
+                Wait::JobCancelling
             } else {
                 Wait::JobNotStarted
             });
@@ -363,7 +366,7 @@ impl<'a> QueueFacts<'a> {
             };
             member.deferred_by = batch::stopped(&self.repositories, own, self.settings)
                 .or_else(|| batch::backing_off(member.member, own, self.settings, now))
-                .or_else(|| self.live.map(|_| Wait::BatchLive));
+                .or_else(|| self.live.map(|_| Wait::BatchRunning));
             if member.deferred_by.is_none() {
                 eligible.push(position);
                 candidates.push(Candidate {
@@ -379,13 +382,13 @@ impl<'a> QueueFacts<'a> {
             .writers
             .and_then(|writers| match exclusive::turn(writers, now) {
                 Turn::Alone | Turn::ConcurrentWithWriters => None,
-                Turn::AfterWriters(until) => Some(Wait::WritersRunning(until)),
-                Turn::WritersFirst(until) => Some(Wait::WritersFirst(until)),
+                Turn::AfterWriters(until) => Some(Wait::BackupsRunning(until)),
+                Turn::BackupsHavePriority(until) => Some(Wait::BackupsHavePriority(until)),
             });
         for ((position, candidate), window) in eligible.into_iter().zip(candidates).zip(windows) {
             evaluations[position].deferred_by = match window {
                 Some(until) => Some(Wait::QuietWindow(until)),
-                None if self.job_cap_reached => Some(Wait::JobCapReached),
+                None if self.job_cap_reached => Some(Wait::JobLimitReached),
                 None if self.maintenance => Some(Wait::MaintenanceRunning),
                 None if writers.is_some() => writers,
                 None => {
@@ -442,7 +445,7 @@ fn block_shared_ids(evaluations: &mut [Evaluation<'_>], unplaced: &[MemberFacts]
         .filter(|member| match member.verdict {
             Verdict::Held(_) | Verdict::Wait(_) => true,
             Verdict::Delete(_) => member.deferred_by.is_some(),
-            Verdict::InFlight | Verdict::Release(_) | Verdict::Orphan(_) | Verdict::Retain(_) => false,
+            Verdict::InFlight | Verdict::NoData(_) | Verdict::Orphan(_) | Verdict::Retain(_) => false,
         })
         .filter_map(|member| id(member.member))
         .chain(unplaced.iter().filter_map(id))

@@ -150,7 +150,7 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Result<Plan, ScheduleError> {
             }
         }
     }
-    if plan.wait == Some(Reason::SecondLookDue) {
+    if plan.wait == Some(Reason::VerificationScanDue) {
         plan.wake_at = plan.wake_at.into_iter().chain(facts.queue.recheck_at).min();
     }
     if plan.run.is_none() && plan.wait.is_none() && (quick.pause.is_some() || full.pause.is_some()) {
@@ -201,7 +201,7 @@ fn slot(created_at: Timestamp, track: &Track, now: Timestamp) -> Result<Due, Sch
 fn global_blocker(facts: &Facts) -> Option<Reason> {
     match facts.repository {
         Repository::Unusable(reason) => Some(reason),
-        Repository::Usable if facts.another => Some(Reason::AnotherMaintenance),
+        Repository::Usable if facts.another => Some(Reason::DuplicateMaintenance),
         Repository::Usable => None,
     }
 }
@@ -219,7 +219,7 @@ fn run_blocker(facts: &Facts, effort: Effort, now: Timestamp) -> Option<Reason> 
     [
         (frees && queue.paused, Reason::DeletionsPaused),
         (frees && queue.held, Reason::MassDeletionHeld),
-        (frees && scan_due_soon, Reason::SecondLookDue),
+        (frees && scan_due_soon, Reason::VerificationScanDue),
         (queue.deleting, Reason::DeletionsRunning),
         (queue.other_running, Reason::OtherMaintenanceRunning),
     ]

@@ -17,7 +17,7 @@ pub enum Reason {
     /// The next runs are in the status.
     Scheduled,
     /// Another client owns maintenance.
-    LeftToOwner,
+    MaintainedElsewhere,
     /// A maintenance Job is running.
     MaintenanceRunning,
     /// The repository object does not exist.
@@ -39,7 +39,7 @@ pub enum Reason {
     /// The CA bundle is missing from the Job namespace.
     MissingCaBundle,
     /// The Job namespace is terminating or missing.
-    NoPlaceToRun,
+    JobNamespaceUnavailable,
     /// An unrelated Job has the same name.
     JobNameTaken,
     /// The API server rejected the Job.
@@ -51,7 +51,7 @@ pub enum Reason {
     /// A mass deletion is held.
     MassDeletionHeld,
     /// A verification scan is due.
-    SecondLookDue,
+    VerificationScanDue,
     /// A delete Job runs or waits.
     DeletionsRunning,
     /// A maintenance Job of another object has not ended.
@@ -63,9 +63,9 @@ pub enum Reason {
     /// The Maintenance is not in the repository's Job namespace.
     NamespaceNotAllowed,
     /// An older Maintenance targets the same repository.
-    AnotherMaintenance,
+    DuplicateMaintenance,
     /// Another client owns maintenance, and the user must decide on a takeover.
-    TakeoverNeeded,
+    TakeoverRequired,
     /// The storage location contains a different repository.
     RepositoryReplaced,
 }
@@ -74,7 +74,7 @@ impl Reason {
     /// Every reason, in the order of the docs.
     pub const ALL: [Self; 27] = [
         Self::Scheduled,
-        Self::LeftToOwner,
+        Self::MaintainedElsewhere,
         Self::MaintenanceRunning,
         Self::RepositoryNotFound,
         Self::RepositoryNotReady,
@@ -85,20 +85,20 @@ impl Reason {
         Self::MissingCredentialsKey,
         Self::MissingRepositoryClaim,
         Self::MissingCaBundle,
-        Self::NoPlaceToRun,
+        Self::JobNamespaceUnavailable,
         Self::JobNameTaken,
         Self::JobRefused,
         Self::MaintenanceFailed,
         Self::DeletionsPaused,
         Self::MassDeletionHeld,
-        Self::SecondLookDue,
+        Self::VerificationScanDue,
         Self::DeletionsRunning,
         Self::OtherMaintenanceRunning,
         Self::InvalidSpec,
         Self::InvalidSchedule,
         Self::NamespaceNotAllowed,
-        Self::AnotherMaintenance,
-        Self::TakeoverNeeded,
+        Self::DuplicateMaintenance,
+        Self::TakeoverRequired,
         Self::RepositoryReplaced,
     ];
 
@@ -107,7 +107,7 @@ impl Reason {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Scheduled => "Scheduled",
-            Self::LeftToOwner => "LeftToOwner",
+            Self::MaintainedElsewhere => "MaintainedElsewhere",
             Self::MaintenanceRunning => "MaintenanceRunning",
             Self::RepositoryNotFound => "RepositoryNotFound",
             Self::RepositoryNotReady => "RepositoryNotReady",
@@ -118,20 +118,20 @@ impl Reason {
             Self::MissingCredentialsKey => "MissingCredentialsKey",
             Self::MissingRepositoryClaim => "MissingRepositoryClaim",
             Self::MissingCaBundle => "MissingCaBundle",
-            Self::NoPlaceToRun => "NoPlaceToRun",
+            Self::JobNamespaceUnavailable => "JobNamespaceUnavailable",
             Self::JobNameTaken => "JobNameTaken",
             Self::JobRefused => "JobRefused",
             Self::MaintenanceFailed => "MaintenanceFailed",
             Self::DeletionsPaused => "DeletionsPaused",
             Self::MassDeletionHeld => "MassDeletionHeld",
-            Self::SecondLookDue => "SecondLookDue",
+            Self::VerificationScanDue => "VerificationScanDue",
             Self::DeletionsRunning => "DeletionsRunning",
             Self::OtherMaintenanceRunning => "OtherMaintenanceRunning",
             Self::InvalidSpec => "InvalidSpec",
             Self::InvalidSchedule => "InvalidSchedule",
             Self::NamespaceNotAllowed => "NamespaceNotAllowed",
-            Self::AnotherMaintenance => "AnotherMaintenance",
-            Self::TakeoverNeeded => "TakeoverNeeded",
+            Self::DuplicateMaintenance => "DuplicateMaintenance",
+            Self::TakeoverRequired => "TakeoverRequired",
             Self::RepositoryReplaced => "RepositoryReplaced",
         }
     }
@@ -142,9 +142,9 @@ impl Reason {
         match self {
             // Short waits are normal operation.
             Self::Scheduled
-            | Self::LeftToOwner
+            | Self::MaintainedElsewhere
             | Self::MaintenanceRunning
-            | Self::SecondLookDue
+            | Self::VerificationScanDue
             | Self::DeletionsRunning
             | Self::OtherMaintenanceRunning => ReasonClass::Ready,
             Self::RepositoryNotFound
@@ -156,7 +156,7 @@ impl Reason {
             | Self::MissingCredentialsKey
             | Self::MissingRepositoryClaim
             | Self::MissingCaBundle
-            | Self::NoPlaceToRun
+            | Self::JobNamespaceUnavailable
             | Self::JobNameTaken
             | Self::JobRefused
             | Self::MaintenanceFailed
@@ -165,8 +165,8 @@ impl Reason {
             Self::InvalidSpec
             | Self::InvalidSchedule
             | Self::NamespaceNotAllowed
-            | Self::AnotherMaintenance
-            | Self::TakeoverNeeded
+            | Self::DuplicateMaintenance
+            | Self::TakeoverRequired
             | Self::RepositoryReplaced => ReasonClass::Stalled,
         }
     }
@@ -178,7 +178,7 @@ impl Reason {
             Self::Scheduled => {
                 "The next runs are in status.quick.nextScheduledAt and status.full.nextScheduledAt."
             }
-            Self::LeftToOwner => {
+            Self::MaintainedElsewhere => {
                 "Another client owns maintenance of this repository and ownership.takeoverPolicy is \
                  Never, so Holdfast skips maintenance. The LeaseOwned condition names the owner. \
                  Ownership is checked again at each scheduled run."
@@ -216,7 +216,7 @@ impl Reason {
             Self::MissingCaBundle => {
                 "The CA bundle ConfigMap is missing or lacks the referenced key. Create or correct it."
             }
-            Self::NoPlaceToRun => {
+            Self::JobNamespaceUnavailable => {
                 "Cannot create the maintenance Job: the namespace is terminating or missing."
             }
             Self::JobNameTaken => {
@@ -239,7 +239,7 @@ impl Reason {
                  deleted data recoverable, maintenance that reclaims space waits until the deletion is \
                  approved or rejected."
             }
-            Self::SecondLookDue => {
+            Self::VerificationScanDue => {
                 "A repository scan is about to verify that recently deleted snapshots have not reappeared. \
                  Maintenance that reclaims space waits a few minutes for the scan."
             }
@@ -257,11 +257,11 @@ impl Reason {
                 "A Maintenance must be in the namespace of its Repository, or in the operator's \
                  namespace for a ClusterRepository. Recreate it there."
             }
-            Self::AnotherMaintenance => {
+            Self::DuplicateMaintenance => {
                 "An older Maintenance targets the same physical repository, and only one is allowed. \
                  Delete one of them."
             }
-            Self::TakeoverNeeded => {
+            Self::TakeoverRequired => {
                 "Another client owns maintenance of this repository and ownership.takeoverPolicy is \
                  PromptCondition. If that client is no longer in use, set the policy to Force; \
                  otherwise delete this Maintenance."

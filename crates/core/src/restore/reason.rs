@@ -59,7 +59,7 @@ pub enum Reason {
     /// The object store rejected the credentials.
     CredentialsRefused,
     /// The Job namespace is terminating.
-    NoPlaceToRun,
+    JobNamespaceUnavailable,
     /// An unrelated Job has the same name.
     JobNameTaken,
     /// The API server rejected the Job or its pods.
@@ -91,7 +91,7 @@ pub enum Reason {
     /// The storage location contains a different repository.
     RepositoryReplaced,
     /// Required file metadata could not be restored.
-    NotAllSet,
+    MetadataNotRestored,
     /// The run failed.
     RestoreFailed,
     /// The PVC was bound to another volume during the restore.
@@ -122,7 +122,7 @@ impl Reason {
         Self::WaitingForVolume,
         Self::BackendUnreachable,
         Self::CredentialsRefused,
-        Self::NoPlaceToRun,
+        Self::JobNamespaceUnavailable,
         Self::JobNameTaken,
         Self::JobRefused,
         Self::Resolving,
@@ -138,7 +138,7 @@ impl Reason {
         Self::TargetNotEmpty,
         Self::TargetIsRepository,
         Self::RepositoryReplaced,
-        Self::NotAllSet,
+        Self::MetadataNotRestored,
         Self::RestoreFailed,
         Self::PopulateHijacked,
     ];
@@ -292,8 +292,8 @@ impl Reason {
                 "The object store rejected the credentials or denied read access. Correct the Secret \
                  or the bucket permissions. The operator retries with backoff.",
             ),
-            Self::NoPlaceToRun => (
-                "NoPlaceToRun",
+            Self::JobNamespaceUnavailable => (
+                "JobNamespaceUnavailable",
                 Waiting,
                 "Cannot create the restore Job: the namespace is terminating.",
             ),
@@ -381,8 +381,8 @@ impl Reason {
                 Failed,
                 "The repository's unique ID differs from the recorded one. Nothing was written.",
             ),
-            Self::NotAllSet => (
-                "NotAllSet",
+            Self::MetadataNotRestored => (
+                "MetadataNotRestored",
                 Failed,
                 "The files were restored, but some of their metadata could not be set and \
                  `ignorePermissionErrors` is false.",

@@ -131,7 +131,7 @@ pub enum SkipReason {
     /// Retained on purpose while this policy existed.
     RetainedUnderPolicy,
     /// Created after the policy by another client, which may still be active.
-    OfAnotherProgram,
+    CreatedByOtherClient,
     /// An input is unknown; retried later.
     Unknown,
 }
@@ -145,7 +145,7 @@ impl SkipReason {
         Self::OtherNamespace,
         Self::Contested,
         Self::RetainedUnderPolicy,
-        Self::OfAnotherProgram,
+        Self::CreatedByOtherClient,
         Self::Unknown,
     ];
 
@@ -157,9 +157,9 @@ impl SkipReason {
             Self::AlreadyRecorded => "AlreadyRecorded",
             Self::OtherIdentity => "OtherIdentity",
             Self::OtherNamespace => "OtherNamespace",
-            Self::Contested => "AdoptionContested",
-            Self::RetainedUnderPolicy => "LetGoUnderPolicy",
-            Self::OfAnotherProgram => "OfAnotherProgram",
+            Self::Contested => "AdoptionConflict",
+            Self::RetainedUnderPolicy => "RetainedUnderPolicy",
+            Self::CreatedByOtherClient => "CreatedByOtherClient",
             Self::Unknown => "AdoptionUnknown",
         }
     }
@@ -207,7 +207,7 @@ fn check_conflicts(found: &Found<'_>, adopter: &Adopter<'_>) -> Option<SkipReaso
         return Some(SkipReason::RetainedUnderPolicy);
     }
     match found.tagged {
-        Tagged::Untagged => found.taken_since.then_some(SkipReason::OfAnotherProgram),
+        Tagged::Untagged => found.taken_since.then_some(SkipReason::CreatedByOtherClient),
         Tagged::ThisCluster | Tagged::ReplacedCluster | Tagged::OtherCluster => None,
     }
 }

@@ -98,13 +98,13 @@ reasons! {
          see the policies' conditions. The due run starts once a policy is ready.",
         FanoutTooLarge: "`spec.policySelector` matches too many policies, so the run was skipped. Narrow the selector \
          or use several schedules.",
-        RunActive: "The due run is waiting for the previous backup to finish (`concurrencyPolicy: Forbid`).",
-        RunParked: "The due run was skipped because the previous backup has not started yet; see that Snapshot's \
+        PreviousRunActive: "The due run is waiting for the previous backup to finish (`concurrencyPolicy: Forbid`).",
+        PreviousRunPending: "The due run was skipped because the previous backup has not started yet; see that Snapshot's \
          conditions.",
         ReplacementHeld: "The due run was skipped because the previous backup has not started yet, so replacing it \
          (`concurrencyPolicy: Replace`) would not help.",
         BlockedOnUnreadableRun: "A Snapshot of this schedule has an unrecognized phase. Upgrade Holdfast.",
-        ConcurrencyUnreadable: "`spec.schedule.concurrencyPolicy` has an unrecognized value. Upgrade Holdfast.",
+        UnknownConcurrencyPolicy: "`spec.schedule.concurrencyPolicy` has an unrecognized value. Upgrade Holdfast.",
     }
 }
 
@@ -113,11 +113,11 @@ impl ScheduleWait {
     #[must_use]
     pub fn skips_slot(self) -> bool {
         match self {
-            Self::Suspended | Self::FanoutTooLarge | Self::RunParked | Self::ReplacementHeld => true,
+            Self::Suspended | Self::FanoutTooLarge | Self::PreviousRunPending | Self::ReplacementHeld => true,
             Self::PolicyNotReady
-            | Self::RunActive
+            | Self::PreviousRunActive
             | Self::BlockedOnUnreadableRun
-            | Self::ConcurrencyUnreadable => false,
+            | Self::UnknownConcurrencyPolicy => false,
         }
     }
 }
@@ -213,11 +213,13 @@ fn turns(facts: &ScheduleFacts) -> Result<Vec<Turn>, ScheduleWait> {
 fn turn(concurrency: Concurrency, runs: Runs) -> Turn {
     let unreadable = Turn::Wait(ScheduleWait::BlockedOnUnreadableRun);
     match concurrency {
-        Concurrency::Unknown => Turn::Wait(ScheduleWait::ConcurrencyUnreadable),
+        Concurrency::Unknown => Turn::Wait(ScheduleWait::UnknownConcurrencyPolicy),
         Concurrency::Forbid if runs.unreadable > 0 => unreadable,
-        Concurrency::Forbid if runs.begun > 0 || runs.parked > 0 => Turn::Wait(ScheduleWait::RunActive),
+        Concurrency::Forbid if runs.begun > 0 || runs.parked > 0 => {
+            Turn::Wait(ScheduleWait::PreviousRunActive)
+        }
         Concurrency::Forbid => Turn::Run,
-        Concurrency::Allow if runs.parked > 0 => Turn::Wait(ScheduleWait::RunParked),
+        Concurrency::Allow if runs.parked > 0 => Turn::Wait(ScheduleWait::PreviousRunPending),
         Concurrency::Allow => Turn::Run,
         Concurrency::Replace if runs.unreadable > 0 => unreadable,
         Concurrency::Replace if runs.parked > 0 => Turn::Wait(ScheduleWait::ReplacementHeld),

@@ -30,11 +30,11 @@ pub fn ready_condition(
             "No referenced SnapshotPolicy is ready: it is missing, invalid, suspended or terminating. Check the policy's conditions. The backup starts once a policy is ready.",
         ),
         ScheduleWait::FanoutTooLarge => (false, too_many.as_str()),
-        ScheduleWait::RunParked | ScheduleWait::ReplacementHeld => (
+        ScheduleWait::PreviousRunPending | ScheduleWait::ReplacementHeld => (
             true,
             "The run was skipped because the previous Snapshot is still pending. Check that Snapshot's conditions.",
         ),
-        ScheduleWait::RunActive => (
+        ScheduleWait::PreviousRunActive => (
             true,
             "The next backup is waiting for the running one to finish (concurrencyPolicy: Forbid).",
         ),
@@ -42,7 +42,7 @@ pub fn ready_condition(
             false,
             "A Snapshot of this schedule has a phase that this version does not recognize. Upgrade Holdfast.",
         ),
-        ScheduleWait::ConcurrencyUnreadable => (
+        ScheduleWait::UnknownConcurrencyPolicy => (
             false,
             "This version does not recognize the value of spec.schedule.concurrencyPolicy. Upgrade Holdfast.",
         ),

@@ -59,7 +59,7 @@ fn untagged_snapshot_newer_than_policy_is_not_adopted() {
     };
     assert_eq!(
         adopt(&since(Tagged::Untagged), &ADOPTER),
-        Adoption::Leave(SkipReason::OfAnotherProgram)
+        Adoption::Leave(SkipReason::CreatedByOtherClient)
     );
     assert!(matches!(
         adopt(&since(Tagged::ThisCluster), &ADOPTER),

@@ -125,7 +125,7 @@ fn only_space_reclaiming_runs_wait_for_unresolved_deletions() {
         (|l| l.held = true, Reason::MassDeletionHeld),
         (
             |l| l.recheck_at = Some(t("2026-11-30T03:15:00Z")),
-            Reason::SecondLookDue,
+            Reason::VerificationScanDue,
         ),
     ];
     let now = "2026-11-30T03:00:01Z";
@@ -180,7 +180,7 @@ fn unusable_repository_or_duplicate_blocks_all_runs() {
     assert_eq!((plan.run, plan.wait), (None, Some(Reason::BackendUnreachable)));
     facts.repository = Repository::Usable;
     let plan = at(&facts, "2026-11-30T03:10:00Z");
-    assert_eq!((plan.run, plan.wait), (None, Some(Reason::AnotherMaintenance)));
+    assert_eq!((plan.run, plan.wait), (None, Some(Reason::DuplicateMaintenance)));
 }
 
 #[test]
@@ -214,6 +214,6 @@ fn maintenance_reasons_are_unique_and_explained() {
         assert!(reason.meaning().ends_with('.'), "{reason:?}");
         assert_eq!(format!("{reason:?}"), reason.as_str());
     }
-    assert_eq!(Reason::LeftToOwner.class(), ReasonClass::Ready);
-    assert_eq!(Reason::TakeoverNeeded.class(), ReasonClass::Stalled);
+    assert_eq!(Reason::MaintainedElsewhere.class(), ReasonClass::Ready);
+    assert_eq!(Reason::TakeoverRequired.class(), ReasonClass::Stalled);
 }

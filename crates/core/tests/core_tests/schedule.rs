@@ -299,7 +299,10 @@ fn forbid_waits_for_the_active_run_and_allow_does_not() {
         ..facts()
     };
     let plan = daily(&busy, "2026-01-02T03:00:00Z");
-    assert_eq!((plan.run, plan.wait), (None, Some(ScheduleWait::RunActive)));
+    assert_eq!(
+        (plan.run, plan.wait),
+        (None, Some(ScheduleWait::PreviousRunActive))
+    );
     assert_eq!(
         (plan.pin, plan.wake_at),
         (at("2026-01-02T03:00:00Z"), None),
@@ -349,7 +352,7 @@ fn replace_cancels_started_run() {
 fn unstarted_run_skips_later_slots() {
     for (concurrency, wait) in [
         (Concurrency::Replace, ScheduleWait::ReplacementHeld),
-        (Concurrency::Allow, ScheduleWait::RunParked),
+        (Concurrency::Allow, ScheduleWait::PreviousRunPending),
     ] {
         let parked = ScheduleFacts {
             policies: vec![PARKED],
@@ -375,7 +378,7 @@ fn slot_waits_only_if_all_policies_are_blocked() {
     );
     assert_eq!(
         plan.turns,
-        [Turn::Run, Turn::Wait(ScheduleWait::RunActive), Turn::Run]
+        [Turn::Run, Turn::Wait(ScheduleWait::PreviousRunActive), Turn::Run]
     );
     assert_eq!(
         plan.pin,
@@ -383,7 +386,10 @@ fn slot_waits_only_if_all_policies_are_blocked() {
         "blocked policies skip the slot"
     );
     let plan = daily(&several(vec![BEGUN, PARKED]), "2026-01-02T03:00:00Z");
-    assert_eq!((plan.run, plan.wait), (None, Some(ScheduleWait::RunActive)));
+    assert_eq!(
+        (plan.run, plan.wait),
+        (None, Some(ScheduleWait::PreviousRunActive))
+    );
     assert_eq!(plan.pin, at("2026-01-02T03:00:00Z"));
     let mixed = ScheduleFacts {
         concurrency: Concurrency::Replace,
@@ -430,7 +436,7 @@ fn unknown_input_or_missing_policy_blocks_run() {
                 concurrency: Concurrency::Unknown,
                 ..facts()
             },
-            ScheduleWait::ConcurrencyUnreadable,
+            ScheduleWait::UnknownConcurrencyPolicy,
         ),
         (
             ScheduleFacts {

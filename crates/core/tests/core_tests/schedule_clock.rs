@@ -297,8 +297,8 @@ fn twenty_day_outage_causes_one_catch_up_run() {
 #[test]
 fn backend_outage_leaves_one_waiting_run() {
     for (concurrency, waits) in [
-        (Concurrency::Forbid, ScheduleWait::RunActive),
-        (Concurrency::Allow, ScheduleWait::RunParked),
+        (Concurrency::Forbid, ScheduleWait::PreviousRunActive),
+        (Concurrency::Allow, ScheduleWait::PreviousRunPending),
         (Concurrency::Replace, ScheduleWait::ReplacementHeld),
     ] {
         let timetable = Timetable::new("*/5 * * * *", None, SignedDuration::ZERO, "uid").unwrap();

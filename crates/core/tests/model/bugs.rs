@@ -171,7 +171,7 @@ fn judged_in_flight(queue: &DeletionQueue, settings: &Settings, now: Timestamp) 
     let mut plan = wave(queue, settings, now);
     let again = wave(&changed(queue, |queue| queue.live = None), settings, now);
     for (decision, other) in plan.decisions.iter_mut().zip(again.decisions) {
-        if other.releases() {
+        if other.finalizes() {
             *decision = other;
         }
     }

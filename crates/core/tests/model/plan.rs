@@ -24,10 +24,10 @@ pub const PLAN_STEPS: [Step; 26] = [
     Step::Mark(3),
     Step::Kept(0),
     Step::Kept(1),
-    Step::Release(0),
-    Step::Release(1),
-    Step::Release(2),
-    Step::Release(3),
+    Step::Finalize(0),
+    Step::Finalize(1),
+    Step::Finalize(2),
+    Step::Finalize(3),
     Step::JobAction,
     Step::Lock,
     Step::Assign(0),
@@ -82,7 +82,7 @@ pub fn store_plan(reconcile: &mut Reconcile, plan: &Plan, state: &State, cache: 
         if decision.verdict.is_held() {
             reconcile.judged_held |= mask;
         }
-        if decision.releases() {
+        if decision.finalizes() {
             reconcile.release |= mask;
         } else if mask & submitted == 0 {
             if decision.held_change == HeldChange::Set {
@@ -130,7 +130,7 @@ pub fn has_work(reconcile: &Reconcile, cache: &Cache, step: Step) -> bool {
             reconcile.recordings[index] != Recording::Keep || reconcile.raise[index].is_some()
         }
         Step::Mark(member) => has(reconcile.mark | reconcile.unassign, member),
-        Step::Release(member) => has(reconcile.release, member),
+        Step::Finalize(member) => has(reconcile.release, member),
         Step::JobAction => reconcile.act != JobAction::Nothing,
         Step::Lock | Step::Create => submitted != 0,
         Step::Confirm => submitted != 0 && reconcile.assigned != 0,

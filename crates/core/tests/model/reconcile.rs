@@ -97,7 +97,7 @@ impl Model {
                     Step::Finish(_)
                     | Step::Record(_)
                     | Step::Kept(_)
-                    | Step::Release(_)
+                    | Step::Finalize(_)
                     | Step::JobAction
                     | Step::Lock
                     | Step::Assign(_)
@@ -138,7 +138,7 @@ impl Model {
                 self.mark(state, &process, &mut reconcile, member);
                 true
             }
-            Step::Release(member) => {
+            Step::Finalize(member) => {
                 let in_running_job = state
                     .jobs
                     .iter()

@@ -225,7 +225,7 @@ pub enum Step {
     Record(usize),
     Mark(usize),
     Kept(usize),
-    Release(usize),
+    Finalize(usize),
     JobAction,
     Lock,
     Assign(usize),

@@ -160,7 +160,7 @@ fn outcome(part: &Part, scenario: &Scenario) -> Outcome {
         Some((verdict, rule)) => {
             // A prune allowed by rule 5 is still subject to rule 8 and, if latched, the breaker
             // (`docs/design/deletion.md#deletion-rules`).
-            let passed = rule == Rule::OwnStamp && verdict.deletes();
+            let passed = rule == Rule::PruneAnnotation && verdict.deletes();
             if rule.number() >= part.until || (passed && part.until < 10) {
                 Outcome::Continues(part.until)
             } else {

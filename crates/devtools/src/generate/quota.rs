@@ -120,18 +120,18 @@ fn removed(reason: RemoveReason) -> &'static str {
         RemoveReason::RunFailed => {
             "The BackupJob failed, and the driver does not report the backup as still running."
         }
-        RemoveReason::RunOver => "The driver reports that the backup failed.",
+        RemoveReason::DriverReportedFailure => "The driver reports that the backup failed.",
         RemoveReason::NeverStarted => "The BackupJob was deleted before it started.",
         RemoveReason::DeadlinePassed => {
             "The driver's deadline, or a day for drivers without one, has passed."
         }
-        RemoveReason::NeverTakenUp => {
+        RemoveReason::BackupJobNotStarted => {
             "No controller picked up the BackupJob within a day. The BackupJob gets an event."
         }
         RemoveReason::Replaced => {
             "The BackupJob succeeded without its own Backup. Another Artifact accounts for its data."
         }
-        RemoveReason::Forgotten => "The Artifact was released a week ago, and no Backup refers to it.",
+        RemoveReason::Expired => "The Artifact was released a week ago, and no Backup refers to it.",
     }
 }
 
@@ -142,14 +142,14 @@ fn rejected(reason: RejectReason) -> &'static str {
             "A size limit applies, another backup of the application is running, and no earlier size \
              is known. Retry when that backup finishes."
         }
-        RejectReason::NotYetCounted => {
+        RejectReason::LedgerNotSynced => {
             "The operator has just started and is still computing usage. Retry in a minute."
         }
         RejectReason::LedgerStale => {
             "An API server watch has been silent for 90 seconds, or a change could not be recorded \
              for a minute. Retry, and check the operator's log if this persists."
         }
-        RejectReason::TakingOver => {
+        RejectReason::LeaderChanged => {
             "A new leader waits one minute for BackupJobs that the previous leader may have admitted."
         }
         RejectReason::AlreadyStarted => {
@@ -161,10 +161,10 @@ fn rejected(reason: RejectReason) -> &'static str {
 
 fn held(reason: HeldReason) -> &'static str {
     match reason {
-        HeldReason::ManyRecords => {
+        HeldReason::ArtifactThresholdExceeded => {
             "More Artifacts of a namespace are missing than `spec.releaseThreshold.artifacts` allows."
         }
-        HeldReason::HalfTheBytes => {
+        HeldReason::PercentThresholdExceeded => {
             "More of a namespace's bytes are missing than `spec.releaseThreshold.percent` allows."
         }
         HeldReason::EmptyListing => "The listing was empty.",

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use holdfast_api::conditions;
 use holdfast_core::deletion::messages::waiting;
 use holdfast_core::deletion::verdict::{
-    DeleteReason, HeldReason, OrphanReason, ReleaseReason, RetainReason, Wait, Withdraw,
+    DeleteReason, HeldReason, NoDataReason, OrphanReason, RetainReason, Wait, Withdraw,
 };
 use jiff::Timestamp;
 
@@ -47,7 +47,7 @@ events and metric labels use the same reasons. Other pages list the reasons for 
         &mut text,
         "Finished: nothing to delete",
         "The finalizer is removed.",
-        ReleaseReason::ALL.iter().map(|r| (r.reason(), release(*r))),
+        NoDataReason::ALL.iter().map(|r| (r.reason(), release(*r))),
     );
     section(
         &mut text,
@@ -125,10 +125,10 @@ const CONDITIONS: &[(&str, &str, &str)] = &[
          count against individual Snapshots.",
     ),
     (
-        conditions::KEPT_MEMORY_INCOMPLETE,
+        conditions::JOURNAL_INCOMPLETE,
         REPOSITORIES,
         "Adoption is paused because the record of retained snapshots could not be written \
-         (MemoryRefused) or its ConfigMaps were deleted (MemoryLost). It resumes when a scan finds no \
+         (JournalWriteFailed) or its ConfigMaps were deleted (JournalLost). It resumes when a scan finds no \
          unmanaged snapshots or a user runs the command in the message.",
     ),
     (
@@ -167,7 +167,7 @@ const CONDITIONS: &[(&str, &str, &str)] = &[
     (
         conditions::DELETION_BLOCKED,
         "Snapshot",
-        "The deletion is waiting for the cause given in the message. MemoryNotWritten means that the \
+        "The deletion is waiting for the cause given in the message. JournalWritePending means that the \
          operator must first record that the data is retained.",
     ),
     (
@@ -188,7 +188,7 @@ const CONDITIONS: &[(&str, &str, &str)] = &[
          runs the command in the message.",
     ),
     (
-        conditions::ADOPTION_CONTESTED,
+        conditions::ADOPTION_CONFLICT,
         "SnapshotPolicy",
         "Another policy has the same identity, so neither adopts the matching discovered snapshots \
          (IdentityShared). The message names the other policy.",
@@ -197,7 +197,7 @@ const CONDITIONS: &[(&str, &str, &str)] = &[
         conditions::ADOPTION_HELD,
         "SnapshotPolicy",
         "Matching snapshots are not adopted because the record of retained snapshots is incomplete \
-         (KeptMemoryIncomplete), a Snapshot has no status (StatusLost), or a Snapshot's ID is not in \
+         (JournalIncomplete), a Snapshot has no status (StatusLost), or a Snapshot's ID is not in \
          the repository (SnapshotNotIdentified).",
     ),
     (
@@ -269,14 +269,14 @@ const CONDITIONS: &[(&str, &str, &str)] = &[
          consecutive failures, the repository is Degraded until a probe succeeds.",
     ),
     (
-        conditions::OWN_RETENTION,
+        conditions::KOPIA_RETENTION_ENABLED,
         REPOSITORIES,
         "kopia's own retention policies apply to this cluster's snapshots (ExpiresSnapshots), so \
          another kopia client that backs up the same source would delete older ones. Checked on each \
          probe. The message has the command to disable them.",
     ),
     (
-        conditions::PARAMETERS_REFUSED,
+        conditions::PARAMETERS_REJECTED,
         REPOSITORIES,
         "spec.parameters could not be applied (NotInForce). The repository remains usable, and each \
          probe retries.",
@@ -325,9 +325,9 @@ fn wait(wait: Wait) -> String {
     format!("{first}{}.", letters.as_str())
 }
 
-fn release(reason: ReleaseReason) -> String {
+fn release(reason: NoDataReason) -> String {
     match reason {
-        ReleaseReason::NothingRecorded => {
+        NoDataReason::NothingRecorded => {
             "The Snapshot has no snapshot ID, and no running Job can still produce one."
         }
     }
@@ -344,7 +344,7 @@ fn orphan(reason: OrphanReason) -> String {
             "The Snapshot's namespace is being deleted, and the repository's `spec.onNamespaceDelete` \
              is not Delete."
         }
-        OrphanReason::NoPlaceToRun => {
+        OrphanReason::JobNamespaceUnavailable => {
             "The delete Job's namespace is terminating, or the operator's namespace is not configured."
         }
         OrphanReason::Policy => "`spec.deletionPolicy` is Orphan.",
@@ -367,10 +367,10 @@ fn retain(reason: RetainReason) -> String {
         RetainReason::PolicyDelete => {
             "The SnapshotPolicy was deleted, and `onPolicyDelete` is Retain. Emits a Warning event."
         }
-        RetainReason::Unjustified => {
+        RetainReason::PruneCancelled => {
             "The prune was cancelled because the snapshots that retention meant to keep are missing, \
              or this snapshot is pinned in the repository. Emits the Warning event \
-             `SnapshotPruneVoid`."
+             `PruneCancelled`."
         }
         RetainReason::ReplacedRun => {
             "The backup finished although `concurrencyPolicy: Replace` had cancelled it."
@@ -385,7 +385,7 @@ fn retain(reason: RetainReason) -> String {
 
 fn delete(reason: DeleteReason) -> String {
     match reason {
-        DeleteReason::OwnPrune => {
+        DeleteReason::OperatorPrune => {
             "The operator recently pruned the Snapshot, for retention or a history limit."
         }
         DeleteReason::BelowThreshold => "Fewer deletions were pending than the threshold.",
@@ -406,7 +406,7 @@ fn withdraw(reason: Withdraw) -> String {
 /// Every wait reason, in declaration order.
 fn every_wait() -> Vec<Wait> {
     let then = Timestamp::UNIX_EPOCH;
-    let mut all = vec![Wait::ForeignManager];
+    let mut all = vec![Wait::ConflictingOperator];
     while let Some(next) = all.last().and_then(|last| after(*last, then)) {
         all.push(next);
     }
@@ -416,14 +416,14 @@ fn every_wait() -> Vec<Wait> {
 /// The variant after `wait`. The exhaustive match forces new variants to be listed.
 fn after(wait: Wait, then: Timestamp) -> Option<Wait> {
     Some(match wait {
-        Wait::ForeignManager => Wait::CacheCold,
-        Wait::CacheCold => Wait::OwnMoverRunning,
-        Wait::OwnMoverRunning => Wait::OwnResultUnread,
-        Wait::OwnResultUnread => Wait::OwnMoverUnknown,
-        Wait::OwnMoverUnknown => Wait::PlaceUnknown,
-        Wait::PlaceUnknown => Wait::PolicyUnreadable,
-        Wait::PolicyUnreadable => Wait::CascadeUnreadable,
-        Wait::CascadeUnreadable => Wait::OwnerUnknown,
+        Wait::ConflictingOperator => Wait::CacheNotSynced,
+        Wait::CacheNotSynced => Wait::BackupJobRunning,
+        Wait::BackupJobRunning => Wait::BackupResultPending,
+        Wait::BackupResultPending => Wait::BackupJobUnknown,
+        Wait::BackupJobUnknown => Wait::JobNamespaceUnknown,
+        Wait::JobNamespaceUnknown => Wait::UnknownDeletionPolicy,
+        Wait::UnknownDeletionPolicy => Wait::UnknownOnScheduleDelete,
+        Wait::UnknownOnScheduleDelete => Wait::OwnerUnknown,
         Wait::OwnerUnknown => Wait::SharingUnknown,
         Wait::SharingUnknown => Wait::SharedWithPending,
         Wait::SharedWithPending => Wait::RepositoryUnreadable,
@@ -436,19 +436,19 @@ fn after(wait: Wait, then: Timestamp) -> Option<Wait> {
         Wait::RepositoryReadOnly => Wait::DeletionsPaused,
         Wait::DeletionsPaused => Wait::RepositoryBackingOff(then),
         Wait::RepositoryBackingOff(_) => Wait::BackingOff(then),
-        Wait::BackingOff(_) => Wait::MemberTooLarge,
-        Wait::MemberTooLarge => Wait::MinimumAge(then),
+        Wait::BackingOff(_) => Wait::MetadataTooLarge,
+        Wait::MetadataTooLarge => Wait::MinimumAge(then),
         Wait::MinimumAge(_) => Wait::QuietWindow(then),
-        Wait::QuietWindow(_) => Wait::BatchLive,
-        Wait::BatchLive => Wait::JobNotStarted,
-        Wait::JobNotStarted => Wait::Withdrawing,
-        Wait::Withdrawing => Wait::JobCapReached,
-        Wait::JobCapReached => Wait::WritersRunning(then),
-        Wait::WritersRunning(_) => Wait::WritersFirst(then),
-        Wait::WritersFirst(_) => Wait::MaintenanceRunning,
+        Wait::QuietWindow(_) => Wait::BatchRunning,
+        Wait::BatchRunning => Wait::JobNotStarted,
+        Wait::JobNotStarted => Wait::JobCancelling,
+        Wait::JobCancelling => Wait::JobLimitReached,
+        Wait::JobLimitReached => Wait::BackupsRunning(then),
+        Wait::BackupsRunning(_) => Wait::BackupsHavePriority(then),
+        Wait::BackupsHavePriority(_) => Wait::MaintenanceRunning,
         Wait::MaintenanceRunning => Wait::NextBatch,
-        Wait::NextBatch => Wait::RidesAlone,
-        Wait::RidesAlone => return None,
+        Wait::NextBatch => Wait::BatchIsolated,
+        Wait::BatchIsolated => return None,
     })
 }
 

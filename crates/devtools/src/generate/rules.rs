@@ -82,7 +82,7 @@ fn line(row: &Row) -> String {
 fn decided(verdict: Verdict) -> String {
     match verdict {
         Verdict::InFlight => "**InFlight**: the Job's result decides".to_owned(),
-        Verdict::Release(_)
+        Verdict::NoData(_)
         | Verdict::Orphan(_)
         | Verdict::Retain(_)
         | Verdict::Wait(_)

@@ -97,7 +97,7 @@ async fn full_maintenance_waits_for_verification_scan_then_marks_unused_data() -
     scenario.gone("doomed").await?;
     let at = request_run(&scenario, "full").await?;
     wait_for_status(&scenario, "maintenance to wait for the verification scan", |s| {
-        has_reason(s, "SecondLookDue")
+        has_reason(s, "VerificationScanDue")
     })
     .await?;
     // Skip the ten-minute wait for the verification scan.
@@ -201,7 +201,7 @@ async fn foreign_owner_blocks_maintenance_until_takeover() -> Result<()> {
     assert_eq!((theirs.owner.as_str(), theirs.claimed_at), ("first/vault", None));
     let reported = describe_condition(&status.conditions, conditions::READY);
     assert!(
-        reported.contains("TakeoverNeeded") && reported.contains("kubectl patch"),
+        reported.contains("TakeoverRequired") && reported.contains("kubectl patch"),
         "{reported}"
     );
 

@@ -178,7 +178,7 @@ async fn restores_into_a_new_namespace() -> Result<()> {
     let status = ended(&lab, &ns, "over").await?;
     assert_eq!(status.phase, Some(RestorePhase::Failed));
     if objects::keeps_every_kind_of_file() {
-        assert_eq!(reason(&status), "NotAllSet");
+        assert_eq!(reason(&status), "MetadataNotRestored");
     } else {
         // Fails earlier, because kopia would write through a symlink.
         let reported = conditions::get(&status.conditions, conditions::READY).context("why")?;

@@ -114,7 +114,7 @@ async fn is_paused(ctx: &Context, kind: Kind, key: &Dirty) -> bool {
     );
     let object = events::reference(kind, &metadata);
     ctx.events
-        .warn(&object, foreign::REASON, &note, "StopOtherManager")
+        .warn(&object, foreign::REASON, &note, "StopOtherOperator")
         .await;
     true
 }
@@ -146,7 +146,7 @@ async fn resync(ctx: Arc<Context>, end: CancellationToken) {
                 "Backups and deletions are paused until the other backup operator stops: {evidence}."
             );
             ctx.events
-                .warn(&lease, foreign::REASON, &note, "StopOtherManager")
+                .warn(&lease, foreign::REASON, &note, "StopOtherOperator")
                 .await;
         }
     }

@@ -50,7 +50,7 @@ pub enum BlockReason {
     /// Too many backups and restores are running.
     ConcurrencyLimitReached,
     /// The namespace is terminating or missing.
-    NoPlaceToRun,
+    JobNamespaceUnavailable,
     /// An unrelated Job has the same name.
     JobNameTaken,
     /// The API server rejected the Job or its pod.
@@ -67,7 +67,7 @@ macro_rules! convert {
                     MissingCredentialsSecret => Self::MissingCredentialsSecret,
                     MissingRepositoryClaim => Self::MissingRepositoryClaim,
                     MissingCaBundle => Self::MissingCaBundle,
-                    NoPlaceToRun => Self::NoPlaceToRun,
+                    JobNamespaceUnavailable => Self::JobNamespaceUnavailable,
                     $($same => Self::$same,)*
                     $($rest => Self::$to,)*
                 }

@@ -163,7 +163,7 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
         }
         Err(error) if is_namespace_gone(&error) => {
             let cause = format!("namespace {} is terminating or missing.", key.namespace);
-            (BlockReason::NoPlaceToRun, cause)
+            (BlockReason::JobNamespaceUnavailable, cause)
         }
         Err(error) => match Error::from(error) {
             error if error.is_rejection() => (BlockReason::JobRefused, error.to_string()),

@@ -67,7 +67,7 @@ label! {
         /// The run failed.
         Failed = "failed",
         /// Skipped because another client owns the repository's maintenance.
-        LeftToOwner = "left_to_owner",
+        MaintainedElsewhere = "left_to_owner",
     }
 }
 

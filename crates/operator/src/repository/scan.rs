@@ -54,7 +54,7 @@ pub fn keeps_data(verdict: Verdict) -> bool {
             RetainReason::Policy
             | RetainReason::ScheduleDelete
             | RetainReason::PolicyDelete
-            | RetainReason::Unjustified
+            | RetainReason::PruneCancelled
             | RetainReason::ReplacedRun => true,
             // Another Snapshot still refers to the data.
             RetainReason::SharedSnapshot => false,
@@ -62,15 +62,13 @@ pub fn keeps_data(verdict: Verdict) -> bool {
         Verdict::Orphan(reason) => match reason {
             OrphanReason::Skip
             | OrphanReason::NamespaceTerminating
-            | OrphanReason::NoPlaceToRun
+            | OrphanReason::JobNamespaceUnavailable
             | OrphanReason::Policy => true,
             OrphanReason::ApiGoingAway | OrphanReason::RepositoryUnknown => false,
         },
-        Verdict::InFlight
-        | Verdict::Release(_)
-        | Verdict::Wait(_)
-        | Verdict::Held(_)
-        | Verdict::Delete(_) => false,
+        Verdict::InFlight | Verdict::NoData(_) | Verdict::Wait(_) | Verdict::Held(_) | Verdict::Delete(_) => {
+            false
+        }
     }
 }
 
@@ -257,7 +255,7 @@ pub fn after_scan(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_core::deletion::{DeleteReason, ReleaseReason};
+    use holdfast_core::deletion::{DeleteReason, NoDataReason};
 
     const MIN_DELAY: SignedDuration = SignedDuration::from_secs(30);
 
@@ -287,8 +285,8 @@ mod tests {
         }
         assert!(keeps_data(Verdict::Orphan(OrphanReason::Skip)));
         assert!(!keeps_data(Verdict::Orphan(OrphanReason::ApiGoingAway)));
-        for reason in ReleaseReason::ALL {
-            assert!(!keeps_data(Verdict::Release(*reason)));
+        for reason in NoDataReason::ALL {
+            assert!(!keeps_data(Verdict::NoData(*reason)));
         }
         for reason in DeleteReason::ALL {
             assert!(!keeps_data(Verdict::Delete(*reason)));

@@ -306,7 +306,7 @@ async fn policies_sharing_an_identity_adopt_nothing() {
     let conditions = conditions.as_array().unwrap();
     let contested = conditions
         .iter()
-        .find(|c| c["type"] == "AdoptionContested")
+        .find(|c| c["type"] == "AdoptionConflict")
         .unwrap();
     assert_eq!(contested["status"], "True");
     assert!(contested["message"].as_str().unwrap().contains("backup/q"));
@@ -349,10 +349,10 @@ async fn retained_snapshot_is_adopted_only_by_recreated_policy() {
     }
     // The journal is written before the first finalizer is removed.
     fixture.server.on_write(|write, objects| {
-        let releases = write.method == Method::PATCH
+        let finalizes = write.method == Method::PATCH
             && write.path.contains("/snapshots/")
             && !write.path.ends_with("/status");
-        if releases {
+        if finalizes {
             let maps = objects
                 .by_path
                 .iter()
@@ -699,7 +699,7 @@ async fn name_collision_is_reported() {
     );
 }
 
-const INCOMPLETE: &str = "KeptMemoryIncomplete";
+const INCOMPLETE: &str = "JournalIncomplete";
 const QUEUE_INCOMPLETE: &str = "kopiur.home-operations.com/journal-write-failed-at";
 
 impl Fixture {
@@ -801,8 +801,8 @@ async fn unwritable_journal_pauses_adoption_but_not_deletion() {
     fixture.retained("a");
     fixture.snapshot("b", json!({}));
     fixture.server.on_write(|write, objects| {
-        let releases = write.method == Method::PATCH && write.path.ends_with("/snapshots/a");
-        if releases {
+        let finalizes = write.method == Method::PATCH && write.path.ends_with("/snapshots/a");
+        if finalizes {
             let list = &objects.by_path[&repository_path()]["status"]["conditions"];
             let reported = list.as_array().unwrap().iter().any(|c| c["type"] == INCOMPLETE);
             assert!(reported, "the condition is set before the finalizer is removed");
@@ -859,7 +859,10 @@ async fn unrecordable_snapshot_keeps_finalizer_without_blocking_others() {
     });
     fixture.reconcile().await;
     let waits = fixture.server.get(&snapshot_path("a")).unwrap();
-    assert_eq!(fixture.condition(&waits, "DeletionBlocked").1, "MemoryNotWritten");
+    assert_eq!(
+        fixture.condition(&waits, "DeletionBlocked").1,
+        "JournalWritePending"
+    );
     assert!(fixture.job().is_some());
     fixture.server.on_write(|_, _| None);
     fixture.reconcile().await;
@@ -878,7 +881,10 @@ async fn transient_journal_error_keeps_finalizer() {
     });
     fixture.reconcile().await;
     let waits = fixture.server.get(&snapshot_path("a")).unwrap();
-    assert_eq!(fixture.condition(&waits, "DeletionBlocked").1, "MemoryNotWritten");
+    assert_eq!(
+        fixture.condition(&waits, "DeletionBlocked").1,
+        "JournalWritePending"
+    );
     fixture.server.on_write(|_, _| None);
     fixture.reconcile().await;
     assert!(fixture.server.get(&snapshot_path("a")).is_none());
@@ -926,8 +932,8 @@ async fn journal_entry_is_written_once() {
     fixture.adopter(json!({}));
     fixture.retained("a");
     fixture.server.on_write(|write, _| {
-        let releases = write.method == Method::PATCH && write.path.ends_with("/snapshots/a");
-        releases.then_some(StatusCode::UNPROCESSABLE_ENTITY)
+        let finalizes = write.method == Method::PATCH && write.path.ends_with("/snapshots/a");
+        finalizes.then_some(StatusCode::UNPROCESSABLE_ENTITY)
     });
     for _ in 0..3 {
         fixture.reconcile().await;

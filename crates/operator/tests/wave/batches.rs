@@ -311,7 +311,7 @@ async fn job_limit_defers_fourth_job() {
     assert!(fixture.job().is_none());
     let a = fixture.server.get(&snapshot_path("a")).unwrap();
     let (status, reason, message) = fixture.condition(&a, "DeletionBlocked");
-    assert_eq!((status.as_str(), reason.as_str()), ("True", "JobCapReached"));
+    assert_eq!((status.as_str(), reason.as_str()), ("True", "JobLimitReached"));
     assert!(message.contains("maxConcurrentDeleteJobs"), "{message}");
     fixture
         .server
@@ -381,7 +381,7 @@ async fn batch_waits_for_running_backups() {
     assert!(fixture.job().is_none());
     let a = fixture.server.get(&snapshot_path("a")).unwrap();
     let (status, reason, _) = fixture.condition(&a, "DeletionBlocked");
-    assert_eq!((status.as_str(), reason.as_str()), ("True", "WritersRunning"));
+    assert_eq!((status.as_str(), reason.as_str()), ("True", "BackupsRunning"));
     let since = lease_time(&fixture, "deletion-waiting-since").expect("the wait must survive a restart");
     fixture.reconcile().await;
     assert_eq!(lease_time(&fixture, "deletion-waiting-since"), Some(since));
@@ -464,7 +464,7 @@ async fn backup_waits_for_batch_then_has_priority() {
     fixture.reconcile().await;
     assert!(fixture.job().is_none(), "the deferred backup has priority");
     let b = fixture.server.get(&snapshot_path("b")).unwrap();
-    assert_eq!(fixture.condition(&b, "DeletionBlocked").1, "WritersFirst");
+    assert_eq!(fixture.condition(&b, "DeletionBlocked").1, "BackupsHavePriority");
     fixture.reconcile_snapshot("nightly").await;
     let backup = fixture.server.get(&format!("{JOBS}/nightly")).expect("begun");
     assert_eq!(
@@ -475,7 +475,7 @@ async fn backup_waits_for_batch_then_has_priority() {
     let b = fixture.server.get(&snapshot_path("b")).unwrap();
     assert_eq!(
         fixture.condition(&b, "DeletionBlocked").1,
-        "WritersFirst",
+        "BackupsHavePriority",
         "it has not started"
     );
     fixture.server.edit(&format!("{JOBS}/nightly"), |job| {
@@ -483,7 +483,7 @@ async fn backup_waits_for_batch_then_has_priority() {
     });
     fixture.reconcile().await;
     let b = fixture.server.get(&snapshot_path("b")).unwrap();
-    assert_eq!(fixture.condition(&b, "DeletionBlocked").1, "WritersRunning");
+    assert_eq!(fixture.condition(&b, "DeletionBlocked").1, "BackupsRunning");
 }
 
 #[tokio::test]

@@ -201,7 +201,10 @@ async fn bootstrap_warnings_become_conditions() {
     fixture.connects_with(result).await;
     let nas = fixture.nas();
     let conditions = nas["status"]["conditions"].as_array().unwrap();
-    for (kind, expected) in [("ParametersRefused", "too short"), ("OwnRetention", "wiki@apps")] {
+    for (kind, expected) in [
+        ("ParametersRejected", "too short"),
+        ("KopiaRetentionEnabled", "wiki@apps"),
+    ] {
         let found = conditions.iter().find(|c| c["type"] == kind).expect(kind);
         assert_eq!(found["status"], "True");
         assert!(found["message"].as_str().unwrap().contains(expected), "{found}");

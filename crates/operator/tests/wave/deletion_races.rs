@@ -258,7 +258,7 @@ async fn absent_snapshot_without_recorded_repository_is_not_reported_as_deleted(
     fixture.reconcile().await;
     assert!(fixture.job().is_none(), "the Job should be deleted");
     let a = fixture.server.get(&snapshot_path("a")).unwrap();
-    assert_eq!(a["status"]["deletion"]["outcome"], "NeverSeenHere");
+    assert_eq!(a["status"]["deletion"]["outcome"], "NotInRepository");
     assert!(a["status"]["deletion"]["attempts"].as_u64().unwrap_or(0) == 0);
     let journal = &fixture.journals()[0].1;
     assert!(!journal.to_string().contains("confirmedAt"), "{journal}");

@@ -131,7 +131,7 @@ async fn unstarted_backup_is_suspended_and_resumes_before_next_batch() {
     fixture.reconcile().await;
     assert_eq!(is_suspended(&fixture), (false, false));
     assert!(fixture.job().is_none());
-    assert_eq!(blocked(&fixture, "b"), "WritersFirst");
+    assert_eq!(blocked(&fixture, "b"), "BackupsHavePriority");
     fixture
         .server
         .edit(NIGHTLY, |job| job["status"] = json!({ "active": 1, "ready": 1 }));
@@ -139,7 +139,7 @@ async fn unstarted_backup_is_suspended_and_resumes_before_next_batch() {
     let run = fixture.server.get(&snapshot_path("nightly")).unwrap();
     assert_eq!(fixture.condition(&run, "Ready").1, "Running");
     fixture.reconcile().await;
-    assert_eq!(blocked(&fixture, "b"), "WritersRunning");
+    assert_eq!(blocked(&fixture, "b"), "BackupsRunning");
 }
 
 #[tokio::test]
@@ -168,7 +168,7 @@ async fn running_backup_blocks_batch_and_is_not_suspended() {
         }
         fixture.reconcile().await;
         assert!(fixture.job().is_none());
-        assert_eq!(blocked(&fixture, "a"), "WritersRunning");
+        assert_eq!(blocked(&fixture, "a"), "BackupsRunning");
         assert_eq!(is_suspended(&fixture), (false, false));
     }
 }
@@ -187,7 +187,7 @@ async fn backup_that_does_not_stop_counts_as_running() {
     );
     fixture.reconcile().await;
     assert!(fixture.job().is_none());
-    assert_eq!(blocked(&fixture, "a"), "WritersRunning");
+    assert_eq!(blocked(&fixture, "a"), "BackupsRunning");
     assert_eq!(
         is_suspended(&fixture),
         (true, true),
@@ -219,7 +219,7 @@ async fn backup_started_after_planning_is_not_suspended() {
     fixture.server.edit(NIGHTLY, |_| {});
     fixture.reconcile().await;
     assert!(fixture.job().is_none());
-    assert_eq!(blocked(&fixture, "a"), "WritersRunning");
+    assert_eq!(blocked(&fixture, "a"), "BackupsRunning");
 }
 
 const WAITING_SINCE: &str = "kopiur.home-operations.com/deletion-waiting-since";

@@ -62,7 +62,10 @@ async fn other_operator_blocks_deletions_and_is_reported_once() {
     for name in ["a", "b", "c"] {
         let snapshot = fixture.server.get(&snapshot_path(name)).unwrap();
         let (status, reason, message) = fixture.condition(&snapshot, "DeletionBlocked");
-        assert_eq!((status.as_str(), reason.as_str()), ("True", "ForeignManager"));
+        assert_eq!(
+            (status.as_str(), reason.as_str()),
+            ("True", "ConflictingOperator")
+        );
         assert!(message.contains("kopiur"), "{message}");
         let path = format!("snapshots/{name}/status");
         assert_eq!(

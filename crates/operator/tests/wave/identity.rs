@@ -183,7 +183,7 @@ async fn first_policy_owns_contested_identity() {
     fixture.server.put(&policy_path("q"), second);
     let q = fixture.reconcile_policy("q").await;
     let (_, reason, message) = fixture.condition(&q, "Stalled");
-    assert_eq!(reason, "IdentityTaken");
+    assert_eq!(reason, "IdentityConflict");
     assert!(message.contains("SnapshotPolicy backup/p"), "{message}");
     assert!(q["status"]["resolved"].is_null());
     fixture.runs_again("b");
@@ -192,7 +192,7 @@ async fn first_policy_owns_contested_identity() {
     });
     fixture.reconcile_snapshot("b").await;
     let b = fixture.server.get(&snapshot_path("b")).unwrap();
-    assert_eq!(fixture.condition(&b, "Ready").1, "IdentityTaken");
+    assert_eq!(fixture.condition(&b, "Ready").1, "IdentityConflict");
     // The first policy still runs, and so does the second with another PVC.
     assert_eq!(fixture.begun("a").await, user_host("p", "backup"));
     fixture.server.edit(&policy_path("q"), |q| {
@@ -321,7 +321,7 @@ async fn identity_ownership_includes_source_path() {
     });
     let p = fixture.reconcile_policy("p").await;
     let (_, reason, message) = fixture.condition(&p, "Stalled");
-    assert_eq!(reason, "IdentityTaken");
+    assert_eq!(reason, "IdentityConflict");
     assert!(message.contains("backup/q"), "{message}");
     let q = fixture.reconcile_policy("q").await;
     assert_eq!(fixture.condition(&q, "Ready").0, "True");

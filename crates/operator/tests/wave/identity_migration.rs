@@ -220,7 +220,7 @@ async fn owning_namespace_wins_over_earlier_use_of_hostname() {
     assert_eq!(db["status"]["resolved"]["identity"]["hostname"], "bank");
     // With both policies present, the hostname's namespace wins.
     let p = fixture.reconcile_policy_in("backup", "p").await;
-    assert_eq!(fixture.condition(&p, "Stalled").1, "IdentityTaken");
+    assert_eq!(fixture.condition(&p, "Stalled").1, "IdentityConflict");
 }
 
 #[tokio::test]
@@ -239,5 +239,5 @@ async fn policy_with_snapshots_owns_identity() {
     let p = fixture.reconcile_policy_in("backup", "p").await;
     assert_eq!(fixture.condition(&p, "Ready").0, "True", "{p}");
     let q = fixture.reconcile_policy_in("backup", "q").await;
-    assert_eq!(fixture.condition(&q, "Stalled").1, "IdentityTaken");
+    assert_eq!(fixture.condition(&q, "Stalled").1, "IdentityConflict");
 }

@@ -122,7 +122,7 @@ async fn maintenance_waits_for_active_or_pending_delete_job() {
     fixture.reconcile().await;
     reconcile(&fixture).await;
     // The verification scan comes first.
-    assert_eq!(ready(&fixture), ("True".into(), "SecondLookDue".into()));
+    assert_eq!(ready(&fixture), ("True".into(), "VerificationScanDue".into()));
     fixture.server.edit(&repository_path(), |repository| {
         repository["status"]["catalog"]["nextVerificationScanAt"] = Value::Null;
     });
@@ -195,7 +195,7 @@ async fn invalid_or_duplicate_maintenance_does_not_run() {
     fixture.server.put(&PATH.replace("care", "older"), older);
     reconcile(&fixture).await;
     assert!(run(&fixture.server).is_none());
-    assert_eq!(ready(&fixture).1, "AnotherMaintenance");
+    assert_eq!(ready(&fixture).1, "DuplicateMaintenance");
 }
 
 #[tokio::test]
@@ -218,8 +218,8 @@ async fn maintenance_runs_on_slow_but_not_unreachable_repository() {
 #[tokio::test]
 async fn kopia_ownership_follows_takeover_policy() {
     for (policy, owned, reason) in [
-        ("Never", "True", "LeftToOwner"),
-        ("PromptCondition", "False", "TakeoverNeeded"),
+        ("Never", "True", "MaintainedElsewhere"),
+        ("PromptCondition", "False", "TakeoverRequired"),
     ] {
         let fixture = Fixture::new(10);
         fixture.server.edit(&repository_path(), |repository| {

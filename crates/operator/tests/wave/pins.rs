@@ -706,7 +706,7 @@ async fn prune_of_externally_pinned_snapshot_retains_data() {
     fixture.finish(&path, Some("P"), None);
     fixture.reconcile().await;
     let a = fixture.server.get(&snapshot_path("a")).unwrap();
-    assert_eq!(a["status"]["deletion"]["outcome"], "PruneUnjustified");
+    assert_eq!(a["status"]["deletion"]["outcome"], "PruneCancelled");
     let k1 = fixture.server.get(&snapshot_path("k1")).unwrap();
     assert!(
         k1["status"]["conditions"].is_null(),
@@ -722,7 +722,7 @@ async fn prune_of_externally_pinned_snapshot_retains_data() {
         1,
         "no second delete Job"
     );
-    let void = fixture.events_with_reason("SnapshotPruneVoid");
+    let void = fixture.events_with_reason("PruneCancelled");
     assert_eq!(void.len(), 1);
     let note = void[0]["note"].as_str().unwrap();
     assert!(note.contains("pinned in the repository"), "{note}");

@@ -143,7 +143,7 @@ async fn prune_retains_data_if_kept_snapshot_vanished() {
         "b should be deleted"
     );
     let a = fixture.server.get(&snapshot_path("a")).unwrap();
-    assert_eq!(a["status"]["deletion"]["outcome"], "PruneUnjustified");
+    assert_eq!(a["status"]["deletion"]["outcome"], "PruneCancelled");
     fixture.reconcile().await;
     assert!(
         fixture.server.get(&snapshot_path("a")).is_none(),
@@ -155,7 +155,7 @@ async fn prune_retains_data_if_kept_snapshot_vanished() {
         "no second delete Job"
     );
     assert_eq!(fixture.events_with_reason("SnapshotVanished").len(), 1);
-    let void = fixture.events_with_reason("SnapshotPruneVoid");
+    let void = fixture.events_with_reason("PruneCancelled");
     assert_eq!(void.len(), 1);
     let note = void[0]["note"].as_str().unwrap();
     assert!(note.contains("id-k1") && note.contains("kept"), "{note}");
@@ -181,7 +181,7 @@ async fn rejected_vanished_condition_does_not_block_queue() {
         "finalizer should be removed"
     );
     assert_eq!(
-        fixture.events_with_reason("SnapshotPruneVoid").len(),
+        fixture.events_with_reason("PruneCancelled").len(),
         1,
         "data should be retained"
     );
@@ -206,7 +206,7 @@ async fn known_vanished_snapshot_cancels_prune_without_job() {
     assert_eq!(members, "u-b");
     fixture.reconcile().await;
     assert!(fixture.server.get(&snapshot_path("a")).is_none());
-    assert_eq!(fixture.events_with_reason("SnapshotPruneVoid").len(), 1);
+    assert_eq!(fixture.events_with_reason("PruneCancelled").len(), 1);
 }
 
 #[tokio::test]
@@ -217,7 +217,7 @@ async fn last_snapshot_of_source_is_never_pruned() {
     fixture.reconcile().await;
     assert!(fixture.server.writes(&Method::POST, JOBS).is_empty());
     assert!(fixture.server.get(&snapshot_path("a")).is_none());
-    assert_eq!(fixture.events_with_reason("SnapshotPruneVoid").len(), 1);
+    assert_eq!(fixture.events_with_reason("PruneCancelled").len(), 1);
 }
 
 #[tokio::test]

@@ -218,7 +218,7 @@ async fn reappeared_snapshot_is_discovered_but_not_adopted_if_the_journal_is_not
         verify(&fixture, &names).await;
         assert_eq!(snapshots(&fixture), ["discovered Retain"]);
         assert_eq!(
-            fixture.condition(&repository(&fixture), "KeptMemoryIncomplete").0,
+            fixture.condition(&repository(&fixture), "JournalIncomplete").0,
             "True"
         );
     }

@@ -234,13 +234,13 @@ fn delete_job(fixture: &Fixture) {
 #[tokio::test]
 async fn blocked_deletions_do_not_block_restore() {
     for (case, kind, reason) in [
-        ("the cap is full", "DeletionBlocked", "JobCapReached"),
+        ("the cap is full", "DeletionBlocked", "JobLimitReached"),
         ("deletions are paused", "DeletionBlocked", "DeletionsPaused"),
         ("deletions are held", "DeletionHeld", "MassDeletionBreaker"),
     ] {
         let mut fixture = Fixture::new(if kind == "DeletionHeld" { 1 } else { 10 });
         match reason {
-            "JobCapReached" => {
+            "JobLimitReached" => {
                 fixture.ctx.settings.max_concurrent_delete_jobs = 1;
                 delete_job(&fixture);
             }

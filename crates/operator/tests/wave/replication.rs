@@ -270,7 +270,7 @@ async fn hold_damage_or_vanished_snapshot_withholds_delete_extra() {
         reconcile(&fixture).await;
         reconcile(&fixture).await;
         assert_eq!(input(&fixture)["deleteExtra"]["withheld"], true, "{path}");
-        assert_eq!(finish(&fixture, copied(0)).await, "DeleteExtraWithheld");
+        assert_eq!(finish(&fixture, copied(0)).await, "DeleteExtraSkipped");
         assert!(status(&fixture)["lastPrunedAt"].is_null());
     }
 }
@@ -301,7 +301,7 @@ async fn missing_snapshots_and_damage_alert_until_a_run_succeeds() {
     create(&fixture, json!({}));
     let missing = json!({ "missing": { "count": 2, "first": "id", "token": "abc" } });
     for (result, reason) in [
-        (missing, "SnapshotsMissing"),
+        (missing, "SourceSnapshotsMissing"),
         (copied(1), "SourceDamaged"),
         (json!("garbled"), "ReplicationFailed"),
         (copied(0), "Replicated"),
@@ -315,7 +315,7 @@ async fn missing_snapshots_and_damage_alert_until_a_run_succeeds() {
         let (status, failed) = (status(&fixture), reason != "Replicated");
         assert_eq!(
             status.to_string().contains("allow-missing-snapshots=abc"),
-            reason == "SnapshotsMissing"
+            reason == "SourceSnapshotsMissing"
         );
         assert_eq!(status["lastReplicated"].is_null(), failed);
         assert_eq!(

@@ -176,7 +176,7 @@ async fn active_backup_does_not_block_other_policies() {
     fixture.schedule_now().await;
     assert_eq!(fixture.children().len(), 3, "only web gets another Snapshot");
     assert_eq!(fixture.children().iter().filter(db).count(), 1);
-    assert_eq!(fixture.event_count("RunActive"), 1);
+    assert_eq!(fixture.event_count("PreviousRunActive"), 1);
 }
 
 #[tokio::test]
@@ -422,7 +422,7 @@ async fn recreating_pruned_snapshot_does_not_loop() {
     assert_eq!(runs, 0);
     let one = fixture.server.get(&snapshot_path("one")).unwrap();
     assert_eq!(one["status"]["phase"], "Failed");
-    assert_eq!(fixture.condition(&one, "Ready").1, "MadeAgainAfterPrune");
+    assert_eq!(fixture.condition(&one, "Ready").1, "RecreatedAfterPrune");
     let two = fixture.server.get(&snapshot_path("two")).unwrap();
     assert!(two["metadata"]["deletionTimestamp"].is_null());
     // The recreated Snapshot has no data, so deleting it needs no Job.

@@ -120,7 +120,7 @@ async fn manual_snapshot_backs_up_every_selected_target() {
         assert_eq!(start_all(&fixture).await, expected, "{spec}");
         let status = fixture.server.get(&snapshot_path("a")).unwrap()["status"].take();
         assert_eq!(
-            status["failure"]["kopiaErrorClass"] == "NotInPolicy",
+            status["failure"]["kopiaErrorClass"] == "SourceNotInPolicy",
             expected.is_empty()
         );
     }

@@ -258,7 +258,7 @@ fn recharged(record: &Record) -> Record {
         State::Attributed
     };
     let reason = if record.is_prefix() {
-        Reason::MeasuredPrefix
+        Reason::UnreferencedBucketData
     } else {
         Reason::Reappeared
     };

@@ -35,9 +35,9 @@ string_enum! {
     /// Why freeing quota requires an administrator's approval.
     HeldReason {
         /// The record threshold is exceeded.
-        ManyRecords => "ManyRecords",
+        ArtifactThresholdExceeded => "ArtifactThresholdExceeded",
         /// The percentage threshold is exceeded.
-        HalfTheBytes => "HalfTheBytes",
+        PercentThresholdExceeded => "PercentThresholdExceeded",
         /// The listing was empty.
         EmptyListing => "EmptyListing",
     }
@@ -138,9 +138,9 @@ fn exceeded(missing: &[&Record], total_bytes: i64, threshold: ReleaseThreshold) 
     let count = missing.iter().filter(|record| record.state.is_charged()).count();
     let bytes = i128::from(charged_bytes(missing.iter().copied()));
     if u32::try_from(count).unwrap_or(u32::MAX) > threshold.records {
-        Some(HeldReason::ManyRecords)
+        Some(HeldReason::ArtifactThresholdExceeded)
     } else if bytes * 100 > i128::from(total_bytes) * i128::from(threshold.percent) {
-        Some(HeldReason::HalfTheBytes)
+        Some(HeldReason::PercentThresholdExceeded)
     } else {
         None
     }

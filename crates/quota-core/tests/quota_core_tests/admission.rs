@@ -133,9 +133,9 @@ fn decision_table() {
 fn unknown_usage_rejects_only_limited_namespaces() {
     let limited = quota("tenant-quota", Some("10Gi"), None);
     for (ledger_state, reason) in [
-        (LedgerState::NotYetCounted, "NotYetCounted"),
+        (LedgerState::LedgerNotSynced, "LedgerNotSynced"),
         (LedgerState::Stale, "LedgerStale"),
-        (LedgerState::TakingOver, "TakingOver"),
+        (LedgerState::LeaderChanged, "LeaderChanged"),
     ] {
         let decision = decide(
             DIMENSIONS,

@@ -122,13 +122,17 @@ fn status_has_human_readable_size_and_message() {
     let object = artifact(&full(
         Subject::Artifact(keyed()),
         State::Retained,
-        Reason::NotPurged,
+        Reason::RetainedByDriver,
     ));
     let status = object.status.unwrap();
     assert_eq!(status.size.as_deref(), Some("48Mi"));
-    assert_eq!(status.reason.as_deref(), Some("NotPurged"));
+    assert_eq!(status.reason.as_deref(), Some("RetainedByDriver"));
     assert!(status.message.unwrap().contains("keeps the data"));
-    let mut unknown = full(Subject::Artifact(keyed()), State::Attributed, Reason::BackupSeen);
+    let mut unknown = full(
+        Subject::Artifact(keyed()),
+        State::Attributed,
+        Reason::ReferencedByBackup,
+    );
     unknown.size = Size::UNKNOWN;
     let status = artifact(&unknown).status.unwrap();
     assert_eq!(
@@ -139,7 +143,11 @@ fn status_has_human_readable_size_and_message() {
 
 #[test]
 fn status_lists_newest_100_backups_and_counts_all() {
-    let mut before = full(Subject::Artifact(keyed()), State::Attributed, Reason::BackupSeen);
+    let mut before = full(
+        Subject::Artifact(keyed()),
+        State::Attributed,
+        Reason::ReferencedByBackup,
+    );
     before.backups = (0..250)
         .map(|n| {
             let entry = BackupEntry {
@@ -161,7 +169,7 @@ fn status_lists_newest_100_backups_and_counts_all() {
 #[test]
 fn artifact_without_status_is_charged_or_in_flight() {
     let state = |subject: Subject, backups: bool| {
-        let mut before = full(subject, State::Released, Reason::ReadBack);
+        let mut before = full(subject, State::Released, Reason::DeletionVerified);
         if !backups {
             before.backups.clear();
         }
@@ -188,7 +196,7 @@ fn unknown_status_values_stay_charged() {
     let object = artifact(&full(
         Subject::Artifact(keyed()),
         State::Released,
-        Reason::ReadBack,
+        Reason::DeletionVerified,
     ));
     for (field, unknown) in [("state", "Compressed"), ("reason", "BecauseOfTheMoon")] {
         let mut value = serde_json::to_value(&object).unwrap();
@@ -196,7 +204,7 @@ fn unknown_status_values_stay_charged() {
         let read = record(&serde_json::from_value(value).unwrap());
         assert_eq!(
             (read.state, read.reason),
-            (State::Unknown, Reason::NewerVersion),
+            (State::Unknown, Reason::WrittenByNewerVersion),
             "{field}"
         );
         assert!(read.state.is_charged());

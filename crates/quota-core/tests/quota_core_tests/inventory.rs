@@ -216,7 +216,7 @@ fn releasing_more_than_ten_records_requires_approval() {
     let held = list_without(&mut ledger, &keys, 11, GI, 300).held.unwrap();
     assert_eq!(
         (held.reason, held.names.len(), held.bytes),
-        (HeldReason::ManyRecords, 11, 11 * GI)
+        (HeldReason::ArtifactThresholdExceeded, 11, 11 * GI)
     );
     assert_eq!(usage(&ledger).2, 30);
     assert_eq!(approve(&ledger, &scope(), "another", t(400)), None);
@@ -251,7 +251,7 @@ fn releasing_more_than_half_the_bytes_requires_approval() {
         let held = list_without(&mut ledger, &keys, gone, GI, 300).held;
         assert_eq!(held.is_some(), waits, "{gone} of {count}");
         if let Some(held) = held {
-            assert_eq!(held.reason, HeldReason::HalfTheBytes);
+            assert_eq!(held.reason, HeldReason::PercentThresholdExceeded);
         }
     }
 }

@@ -14,7 +14,7 @@ fn new_backup_is_attributed() {
     assert_eq!(usage(&ledger), (48 * MI, 0, 1));
     assert_eq!(
         (record.state, record.reason),
-        (State::Attributed, Reason::BackupSeen)
+        (State::Attributed, Reason::ReferencedByBackup)
     );
     assert_eq!(record.size.source, SizeSource::Claim);
 }
@@ -32,7 +32,7 @@ fn deleted_backup_is_retained_and_still_charged() {
     );
     assert_eq!(
         (record.state, record.reason),
-        (State::Retained, Reason::NotPurged)
+        (State::Retained, Reason::RetainedByDriver)
     );
     assert_eq!(
         delete(&mut ledger, &fact, 2),
@@ -116,8 +116,12 @@ fn recreated_backup_with_same_key_is_charged_larger_size() {
 #[test]
 fn requested_deletion_is_pending_until_driver_reports() {
     for (evidence, state, reason) in [
-        (Evidence::Succeeded, State::Released, Reason::PurgeProven),
-        (Evidence::DriverRecordGone, State::Released, Reason::PurgeProven),
+        (Evidence::Succeeded, State::Released, Reason::PurgeConfirmed),
+        (
+            Evidence::DriverRecordGone,
+            State::Released,
+            Reason::PurgeConfirmed,
+        ),
         (Evidence::Failed, State::Retained, Reason::PurgeFailed),
     ] {
         let mut ledger = Ledger::default();
@@ -152,7 +156,7 @@ fn confirmed_deletion_requires_verification() {
     let record = delete(&mut ledger, &fact, 1);
     assert_eq!(
         (record.state, record.reason),
-        (State::PendingPurge, Reason::AwaitingReadBack)
+        (State::PendingPurge, Reason::DeletionVerificationPending)
     );
     assert_eq!(purge(&ledger, &record.name, Evidence::Succeeded, t(2)), None);
     assert_eq!(
@@ -161,7 +165,7 @@ fn confirmed_deletion_requires_verification() {
     );
     ledger.apply(&purge(&ledger, &record.name, Evidence::ReadBack, t(3)).unwrap());
     assert_eq!(usage(&ledger), (0, 0, 0));
-    assert_eq!(record_of(&ledger, &fact).reason, Reason::ReadBack);
+    assert_eq!(record_of(&ledger, &fact).reason, Reason::DeletionVerified);
 }
 
 #[test]
@@ -174,7 +178,7 @@ fn deliberately_kept_data_is_retained_with_any_driver() {
     apply(&mut ledger, changes);
     assert_eq!(
         (record_of(&ledger, &fact).state, record_of(&ledger, &fact).reason),
-        (State::Retained, Reason::KeptOnPurpose)
+        (State::Retained, Reason::RetainedIntentionally)
     );
     let name = record_of(&ledger, &fact).name;
     assert_eq!(
@@ -197,7 +201,7 @@ fn unconfirmed_deletion_times_out_but_accepts_late_evidence() {
     let record = record_of(&ledger, &fact);
     assert_eq!(
         (record.state, record.reason),
-        (State::Retained, Reason::PurgeUnproven)
+        (State::Retained, Reason::PurgeUnconfirmed)
     );
     ledger.apply(&purge(&ledger, &record.name, Evidence::Succeeded, t(90_000)).unwrap());
     assert_eq!(record_of(&ledger, &fact).state, State::Released);
@@ -315,7 +319,7 @@ fn shared_artifact_uses_weaker_deletion_capability() {
     for fact in facts.iter().chain([&late]) {
         delete(&mut ledger, fact, 2);
     }
-    assert_eq!(record_of(&ledger, &late).reason, Reason::NotPurged);
+    assert_eq!(record_of(&ledger, &late).reason, Reason::RetainedByDriver);
 }
 
 /// The operator crashed between creating an Artifact and writing its status.
@@ -325,7 +329,7 @@ fn unwritten_capabilities_come_from_next_observed_backup() {
     let mut record = record_of(&ledger, &facts[0]).clone();
     record.backups.retain(|uid, _| *uid == facts[0].uid);
     for (from, expected) in [
-        (DeclaredBy::Unwritten, Reason::NotPurged),
+        (DeclaredBy::Unwritten, Reason::RetainedByDriver),
         (DeclaredBy::Unknown, Reason::CapabilityUnknown),
     ] {
         for seen in [&facts[0], &facts[1]] {
@@ -515,7 +519,7 @@ fn record_from_newer_version_is_charged_and_not_modified() {
     let fact = backup("a", GI);
     let mut record = observe(&mut ledger, &fact, 0);
     record.state = State::Unknown;
-    record.reason = Reason::NewerVersion;
+    record.reason = Reason::WrittenByNewerVersion;
     ledger = Ledger::of([record.clone()]);
     assert_eq!(ledger.usage(NS).used_size(), GI);
     let mut moved = fact.clone();

@@ -161,7 +161,7 @@ fn deleted_job_counts_until_run_ends() {
     );
     assert!(overdue(COZYSTACK_GROUP, &ledger, ledger.get("job-r").unwrap(), t(86_399)).is_empty());
     let changes = run_finished(&ledger, "job-r", RunEnd::Failed, t(90));
-    assert_eq!(removed(&changes), [RemoveReason::RunOver]);
+    assert_eq!(removed(&changes), [RemoveReason::DriverReportedFailure]);
     apply(&mut ledger, changes);
     assert_eq!((usage(&ledger), in_flight(&ledger)), ((0, 0, 1), 0));
     assert_eq!(remaining(&ledger), (State::Retained, Reason::FailedRun));
@@ -376,7 +376,7 @@ fn unstarted_job_stops_counting_after_a_day() {
     let record = ledger.get("job-r").unwrap().clone();
     assert!(overdue(COZYSTACK_GROUP, &ledger, &record, t(86_399)).is_empty());
     let changes = overdue(COZYSTACK_GROUP, &ledger, &record, t(86_400));
-    assert_eq!(removed(&changes), [RemoveReason::NeverTakenUp]);
+    assert_eq!(removed(&changes), [RemoveReason::BackupJobNotStarted]);
     apply(&mut ledger, changes);
     assert!(
         seen(&mut ledger, &fact, 90_000).is_empty(),
@@ -436,7 +436,7 @@ fn all_combinations_of_job_phase_and_driver_state() {
             let wanted: &[RemoveReason] = match (phase, driver) {
                 (Succeeded, _) => &[],
                 (_, Completed) => &[RemoveReason::Replaced],
-                (_, DriverRun::Failed) => &[RemoveReason::RunOver],
+                (_, DriverRun::Failed) => &[RemoveReason::DriverReportedFailure],
                 (Failed, Unobserved) => &[RemoveReason::RunFailed],
                 (Failed, DriverRun::Running) => &[],
                 (None | Pending | Phase::Running | Unknown, Unobserved | DriverRun::Running) => &[],

@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The reasons that only Snapshots produce.
 pub const REASONS: [Reason; 3] = [
-    Reason::SnapshotSeen,
+    Reason::ReferencedBySnapshot,
     Reason::SnapshotRetained,
-    Reason::ChargedElsewhere,
+    Reason::ChargedToOtherArtifact,
 ];
 const LIMIT: usize = 4;
 const STORAGE: &str = "s3://b/tenant-acme/files/";
@@ -391,7 +391,7 @@ fn charges_follow_the_repository_in_random_histories() {
         .unwrap();
     let expected: BTreeSet<Reason> = REASONS
         .into_iter()
-        .chain([Reason::ReadBack, Reason::WrittenOff])
+        .chain([Reason::DeletionVerified, Reason::WrittenOff])
         .collect();
     assert_eq!(reached.into_inner(), expected);
 }

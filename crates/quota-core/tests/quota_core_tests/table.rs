@@ -9,7 +9,7 @@ use holdfast_quota_core::{DeclaredBy, Deletion, EffectiveCapabilities};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Event {
-    BackupSeen,
+    ReferencedByBackup,
     AnotherBackupSeen,
     LastBackupGone(BackupRemoval),
     Evidence(Evidence),
@@ -19,7 +19,7 @@ enum Event {
 }
 
 const EVENTS: &[Event] = &[
-    Event::BackupSeen,
+    Event::ReferencedByBackup,
     Event::AnotherBackupSeen,
     Event::LastBackupGone(BackupRemoval::Deleted),
     Event::LastBackupGone(BackupRemoval::Kept),
@@ -54,7 +54,7 @@ fn record(state: State, reason: Reason, deletion: Deletion, referred: bool) -> (
 fn after(record: &Record, fact: &BackupFact, event: Event) -> Option<Record> {
     let mut ledger = Ledger::of([record.clone()]);
     let changes = match event {
-        Event::BackupSeen => backup_seen(&ledger, fact, t(10)),
+        Event::ReferencedByBackup => backup_seen(&ledger, fact, t(10)),
         Event::AnotherBackupSeen => {
             let mut other = fact.clone();
             other.uid = "uid-other".into();
@@ -91,11 +91,11 @@ fn after(record: &Record, fact: &BackupFact, event: Event) -> Option<Record> {
 fn expected(state: State, reason: Reason, deletion: Deletion, referred: bool, event: Event) -> Option<State> {
     use State::*;
     let requested = state == PendingPurge
-        || (state == Retained && [Reason::PurgeFailed, Reason::PurgeUnproven].contains(&reason));
+        || (state == Retained && [Reason::PurgeFailed, Reason::PurgeUnconfirmed].contains(&reason));
     Some(match event {
         _ if state == Unknown => Unknown,
-        Event::BackupSeen if [Released, WrittenOff].contains(&state) && referred => state,
-        Event::BackupSeen | Event::AnotherBackupSeen => Attributed,
+        Event::ReferencedByBackup if [Released, WrittenOff].contains(&state) && referred => state,
+        Event::ReferencedByBackup | Event::AnotherBackupSeen => Attributed,
         Event::LastBackupGone(removal) if state == Attributed && referred => match (removal, deletion) {
             (BackupRemoval::Deleted, Deletion::Confirmed | Deletion::Requested) => PendingPurge,
             _ => Retained,
@@ -121,17 +121,17 @@ fn expected(state: State, reason: Reason, deletion: Deletion, referred: bool, ev
 #[test]
 fn all_transitions_match_design_and_lower_usage_only_with_evidence() {
     let states = [
-        (State::Attributed, Reason::BackupSeen),
+        (State::Attributed, Reason::ReferencedByBackup),
         (State::PendingPurge, Reason::DeletionRequested),
-        (State::PendingPurge, Reason::AwaitingReadBack),
-        (State::Retained, Reason::NotPurged),
+        (State::PendingPurge, Reason::DeletionVerificationPending),
+        (State::Retained, Reason::RetainedByDriver),
         (State::Retained, Reason::PurgeFailed),
-        (State::Retained, Reason::PurgeUnproven),
-        (State::Retained, Reason::KeptOnPurpose),
-        (State::Released, Reason::ReadBack),
+        (State::Retained, Reason::PurgeUnconfirmed),
+        (State::Retained, Reason::RetainedIntentionally),
+        (State::Released, Reason::DeletionVerified),
         (State::Released, Reason::NoLongerListed),
         (State::WrittenOff, Reason::WrittenOff),
-        (State::Unknown, Reason::NewerVersion),
+        (State::Unknown, Reason::WrittenByNewerVersion),
     ];
     let mut rows = 0;
     for (state, reason) in states {

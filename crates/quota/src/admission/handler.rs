@@ -55,13 +55,15 @@ pub(super) async fn handle(
         );
     }
     let Some((job, quota_request)) = quota_request(&request) else {
-        admission.count.record_decision("NotGated", started.elapsed());
+        admission
+            .count
+            .record_decision("NotSubjectToQuota", started.elapsed());
         return Json(AdmissionResponse::from(&request).into_review()).into_response();
     };
     let decision = match admission.admit(quota_request.clone(), &request.name).await {
         Ok(decision) => decision,
         Err(error) => {
-            admission.count.record_decision("NameNotRead", started.elapsed());
+            admission.count.record_decision("LookupFailed", started.elapsed());
             return http_error(StatusCode::SERVICE_UNAVAILABLE, &error.to_string());
         }
     };

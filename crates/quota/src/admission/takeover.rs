@@ -77,11 +77,11 @@ fn state_in_term(term: Option<Term>, listed: u64, now: Instant, ledger_state: Le
         },
     };
     match ledger_state {
-        LedgerState::Current(_) | LedgerState::Stale if taking_over => LedgerState::TakingOver,
+        LedgerState::Current(_) | LedgerState::Stale if taking_over => LedgerState::LeaderChanged,
         LedgerState::Current(_)
         | LedgerState::Stale
-        | LedgerState::NotYetCounted
-        | LedgerState::TakingOver => ledger_state,
+        | LedgerState::LedgerNotSynced
+        | LedgerState::LeaderChanged => ledger_state,
     }
 }
 
@@ -170,14 +170,14 @@ mod tests {
         assert_eq!(at(Takeover::Quiet, 3, 0), current);
         assert_eq!(
             at(Takeover::Quiet, 2, 500),
-            LedgerState::TakingOver,
+            LedgerState::LeaderChanged,
             "jobs were not listed in this term"
         );
-        assert_eq!(at(Takeover::Unannounced, 3, 59), LedgerState::TakingOver);
+        assert_eq!(at(Takeover::Unannounced, 3, 59), LedgerState::LeaderChanged);
         assert_eq!(at(Takeover::Unannounced, 3, 60), current);
         assert_eq!(
             state_in_term(None, 3, since, current),
-            LedgerState::TakingOver,
+            LedgerState::LeaderChanged,
             "not the leader"
         );
     }

@@ -406,7 +406,7 @@ async fn only_limited_namespaces_are_rejected_during_takeover() {
     let Decision::Reject { reason, message, .. } = result else {
         panic!("{result:?}");
     };
-    assert_eq!(reason, RejectReason::TakingOver);
+    assert_eq!(reason, RejectReason::LeaderChanged);
     assert!(message.contains("try again"), "{message}");
     fixture.source.hard.lock().clear();
     let result = fixture
@@ -597,7 +597,7 @@ async fn application_of_started_job_cannot_change_under_a_limit() {
 #[tokio::test]
 async fn floor_admits_one_job_above_the_limit() {
     let fixture = fixture("0", Server::default());
-    for (uid, reason) in [("first", "Floor"), ("second", "ExceededQuota")] {
+    for (uid, reason) in [("first", "AllowedForPruning"), ("second", "ExceededQuota")] {
         let request = Request {
             application: application("floor-due"),
             ..request(uid)

@@ -129,7 +129,7 @@ pub fn complete(
         Some(enabled) => {
             let (reason, message) = if enabled {
                 (
-                    "VersionsKept",
+                    "BucketVersioningEnabled",
                     "bucket versioning is or was enabled: listings do not see old object versions, so \
                      their storage is not counted against any quota",
                 )
@@ -186,7 +186,7 @@ pub fn approved(
 fn set_listed(status: &mut BackupStoreStatus, generation: Option<i64>, now: Timestamp) {
     let (reason, message) = match &status.pending_release {
         Some(pending) => (
-            StoreReason::ReleaseWaits,
+            StoreReason::QuotaReleaseHeld,
             format!(
                 "{} backups ({}) were missing from two consecutive bucket listings ({}) but still count \
                  against quota. If the data was deleted on purpose, run `kubectl holdfast quota approve`; \

@@ -234,7 +234,7 @@ async fn record_success(
     })
     .await?;
     let reason = match &held {
-        Some(_) => StoreReason::ReleaseWaits,
+        Some(_) => StoreReason::QuotaReleaseHeld,
         None => StoreReason::Listed,
     };
     ctx.metrics.stores.attempted(name, reason);

@@ -292,7 +292,7 @@ impl Inner {
             self.ledger.apply(&Change::Remove {
                 name: name.to_owned(),
                 // The reason is unused here.
-                reason: holdfast_quota_core::RemoveReason::Forgotten,
+                reason: holdfast_quota_core::RemoveReason::Expired,
             });
         }
         self.lost.remove(name);

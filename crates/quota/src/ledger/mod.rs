@@ -121,7 +121,7 @@ async fn backup(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
             if fact.has_negative_size() {
                 let note = "status.artifact.sizeBytes is negative, so the backup quota treats the size as \
                  unknown; check the backup driver";
-                warn_backup(ctx, &view, "SizeIsNonsense", note).await;
+                warn_backup(ctx, &view, "InvalidBackupSize", note).await;
             }
             ctx.ledger
                 .decide(|ledger| transitions::backup_seen(ledger, &fact, now))
@@ -239,7 +239,7 @@ async fn validate_capabilities(ctx: &QuotaContext, strategy: &StrategyRef) {
         .publish(
             &regarding,
             EventType::Warning,
-            "CapabilitiesUnreadable",
+            "InvalidCapabilities",
             &note,
             "ReadCapabilities",
         )

@@ -47,7 +47,7 @@ async fn report_removal(ctx: &QuotaContext, step: &Step, reason: RemoveReason) {
     let namespace = before.map(Record::namespace).unwrap_or_default();
     let job = before.and_then(|run| run.job.as_ref());
     let name = job.map(|job| job.name.as_str());
-    if reason != RemoveReason::NeverTakenUp {
+    if reason != RemoveReason::BackupJobNotStarted {
         tracing::debug!(
             namespace,
             job = name,

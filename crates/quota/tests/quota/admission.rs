@@ -70,7 +70,7 @@ async fn new_quota_below_usage_rejects_and_is_named() {
         return;
     };
     tenant.etcd("one", 5 << 10).await;
-    tenant.until_states(&[("Attributed BackupSeen", 1)]).await;
+    tenant.until_states(&[("Attributed ReferencedByBackup", 1)]).await;
     let webhook = Webhook::open(&tenant, &[tenant.namespace()]).await;
     webhook.submit("free", true).await.expect("no limit");
     tenant.fixture.quota("large", json!({ SIZE: "10Gi" })).await;
@@ -166,9 +166,9 @@ async fn webhook_outage_blocks_only_new_backup_jobs() {
     let gone = DeleteParams::default();
     tenant.jobs().delete("running", &gone).await.expect("deleted");
     let backups: Api<Backup> = tenant.backups();
-    tenant.until_states(&[("Attributed BackupSeen", 1)]).await;
+    tenant.until_states(&[("Attributed ReferencedByBackup", 1)]).await;
     backups.delete("running", &gone).await.expect("deleted");
-    tenant.until_states(&[("Retained NotPurged", 1)]).await;
+    tenant.until_states(&[("Retained RetainedByDriver", 1)]).await;
 
     webhook.set_reachable(true);
     webhook.submit("refused", false).await.expect("admitted");
@@ -320,13 +320,13 @@ async fn unstarted_job_stops_counting_after_a_day_with_event() {
     tenant
         .fixture
         .until("the event", async || {
-            !tenant.events("NeverTakenUp").await.is_empty()
+            !tenant.events("BackupJobNotStarted").await.is_empty()
         })
         .await;
     let removed = tenant
         .operator
-        .metric("cozystack_backup_quota_records_removed_total{reason=\"NeverTakenUp\"}");
-    let events = tenant.events("NeverTakenUp").await;
+        .metric("cozystack_backup_quota_records_removed_total{reason=\"BackupJobNotStarted\"}");
+    let events = tenant.events("BackupJobNotStarted").await;
     tenant
         .jobs()
         .delete("orphan", &DeleteParams::default())

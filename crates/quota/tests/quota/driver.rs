@@ -158,7 +158,10 @@ async fn data_uploads_are_charged_until_velero_expires_the_backup() {
     }
     processed(&tenant, "expired", json!([])).await;
     tenant
-        .until_states(&[("Attributed BackupSeen", 1), ("Released PurgeProven", 1)])
+        .until_states(&[
+            ("Attributed ReferencedByBackup", 1),
+            ("Released PurgeConfirmed", 1),
+        ])
         .await;
     tenant.until_used("5Mi", "1").await;
     tenant.end().await;
@@ -196,7 +199,7 @@ async fn requested_deletion_is_charged_until_driver_confirms() {
     tenant
         .until_states(&[
             ("PendingPurge DeletionRequested", 1),
-            ("Released PurgeProven", 1),
+            ("Released PurgeConfirmed", 1),
             ("Retained PurgeFailed", 1),
         ])
         .await;
@@ -207,7 +210,7 @@ async fn requested_deletion_is_charged_until_driver_confirms() {
         .await
         .expect("deleted");
     tenant
-        .until_states(&[("Released PurgeProven", 2), ("Retained PurgeFailed", 1)])
+        .until_states(&[("Released PurgeConfirmed", 2), ("Retained PurgeFailed", 1)])
         .await;
     tenant.until_used("0", "1").await;
     tenant.end().await;
@@ -280,7 +283,9 @@ async fn strategy_crd_can_be_installed_and_removed_at_run_time() {
         })
         .await;
     tenant.delete_backup("one").await;
-    tenant.until_states(&[("Retained RecordOnlyDeleted", 1)]).await;
+    tenant
+        .until_states(&[("Retained OnlyDriverObjectDeleted", 1)])
+        .await;
     tenant.etcd("two", 1).await;
     tenant.until_used("4Mi", "2").await;
     tenant.end().await;

@@ -17,7 +17,7 @@ async fn deleting_backups_frees_no_quota_but_write_off_does() {
     tenant.etcd("nightly", 48).await;
     tenant.until_used("48Mi", "1").await;
     tenant.delete_backup("nightly").await;
-    tenant.until_states(&[("Retained NotPurged", 1)]).await;
+    tenant.until_states(&[("Retained RetainedByDriver", 1)]).await;
     assert_eq!(tenant.fixture.used("cap").await[SIZE], "48Mi");
     // Reuse the name with another URI.
     tenant
@@ -25,7 +25,7 @@ async fn deleting_backups_frees_no_quota_but_write_off_does() {
         .await;
     tenant.until_used("98Mi", "2").await;
     tenant.delete_backup("nightly").await;
-    tenant.until_states(&[("Retained NotPurged", 2)]).await;
+    tenant.until_states(&[("Retained RetainedByDriver", 2)]).await;
 
     let records: Api<holdfast_api::Artifact> = Api::all(tenant.fixture.client.clone());
     for record in tenant.records().await {
@@ -80,7 +80,7 @@ async fn reported_size_only_grows_and_negative_size_is_unknown() {
     tenant
         .fixture
         .until("the warning", async || {
-            !tenant.events("SizeIsNonsense").await.is_empty()
+            !tenant.events("InvalidBackupSize").await.is_empty()
         })
         .await;
     tenant.end().await;
@@ -100,7 +100,7 @@ async fn unknown_driver_retains_and_annotation_affects_only_new_records() {
     tenant
         .backup_of("tape", foreign, json!({ "phase": "Ready" }))
         .await;
-    tenant.until_states(&[("Attributed BackupSeen", 1)]).await;
+    tenant.until_states(&[("Attributed ReferencedByBackup", 1)]).await;
     tenant.delete_backup("tape").await;
     tenant.until_states(&[("Retained CapabilityUnknown", 1)]).await;
 
@@ -162,7 +162,7 @@ async fn unknown_driver_retains_and_annotation_affects_only_new_records() {
     tenant
         .until_states(&[
             ("Retained CapabilityUnknown", 1),
-            ("Retained NotPurged", 1),
+            ("Retained RetainedByDriver", 1),
             ("PendingPurge DeletionRequested", 1),
         ])
         .await;
@@ -213,9 +213,9 @@ async fn shared_uri_is_charged_once_and_retained_after_last_backup() {
                 .any(|r| r.status.as_ref().is_some_and(|s| s.backup_count == 1))
         })
         .await;
-    tenant.until_states(&[("Attributed BackupSeen", 1)]).await;
+    tenant.until_states(&[("Attributed ReferencedByBackup", 1)]).await;
     tenant.delete_backup("three").await;
-    tenant.until_states(&[("Retained NotPurged", 1)]).await;
+    tenant.until_states(&[("Retained RetainedByDriver", 1)]).await;
     // Moving to another bucket leaves the old data charged.
     let moved = format!("blobstore://other/{}", tenant.namespace());
     tenant
@@ -245,10 +245,13 @@ async fn backup_blocked_by_finalizer_stays_attributed() {
     tenant.delete_backup("one").await;
     tenant.etcd("mark", 1).await;
     tenant.until_used("2Mi", "2").await;
-    tenant.until_states(&[("Attributed BackupSeen", 2)]).await;
+    tenant.until_states(&[("Attributed ReferencedByBackup", 2)]).await;
     finalizers(json!([])).await;
     tenant
-        .until_states(&[("Attributed BackupSeen", 1), ("Retained NotPurged", 1)])
+        .until_states(&[
+            ("Attributed ReferencedByBackup", 1),
+            ("Retained RetainedByDriver", 1),
+        ])
         .await;
     tenant.end().await;
 }
@@ -270,27 +273,27 @@ async fn run_record_is_replaced_by_backup_and_outlives_its_job() {
             json!({ "phase": "Succeeded", "backupRef": { "name": "nightly" } }),
         )
         .await;
-    tenant.until_states(&[("Attributed BackupSeen", 1)]).await;
+    tenant.until_states(&[("Attributed ReferencedByBackup", 1)]).await;
     tenant.until_used("5Mi", "1").await;
 
     // A job deleted before it starts is dropped immediately.
     tenant.job("typo").await;
     tenant
-        .until_states(&[("Attributed BackupSeen", 1), ("InFlight Admitted", 1)])
+        .until_states(&[("Attributed ReferencedByBackup", 1), ("InFlight Admitted", 1)])
         .await;
     tenant
         .jobs()
         .delete("typo", &DeleteParams::default())
         .await
         .expect("deleted");
-    tenant.until_states(&[("Attributed BackupSeen", 1)]).await;
+    tenant.until_states(&[("Attributed ReferencedByBackup", 1)]).await;
 
     tenant.job("cut-short").await;
     tenant
         .job_status("cut-short", json!({ "phase": "Running" }))
         .await;
     tenant
-        .until_states(&[("Attributed BackupSeen", 1), ("InFlight Admitted", 1)])
+        .until_states(&[("Attributed ReferencedByBackup", 1), ("InFlight Admitted", 1)])
         .await;
     tenant
         .jobs()
@@ -298,7 +301,7 @@ async fn run_record_is_replaced_by_backup_and_outlives_its_job() {
         .await
         .expect("deleted");
     tenant
-        .until_states(&[("Attributed BackupSeen", 1), ("InFlight JobDeleted", 1)])
+        .until_states(&[("Attributed ReferencedByBackup", 1), ("InFlight JobDeleted", 1)])
         .await;
 
     tenant.job("fails").await;
@@ -314,7 +317,7 @@ async fn run_record_is_replaced_by_backup_and_outlives_its_job() {
         .job_status("succeeds-with-nothing", json!({ "phase": "Succeeded" }))
         .await;
     tenant
-        .until_states(&[("Attributed BackupSeen", 1), ("InFlight JobDeleted", 1)])
+        .until_states(&[("Attributed ReferencedByBackup", 1), ("InFlight JobDeleted", 1)])
         .await;
     tenant.end().await;
 }
@@ -329,7 +332,7 @@ async fn externally_deleted_artifact_is_recreated() {
     tenant.etcd("one", 6).await;
     tenant.until_used("6Mi", "1").await;
     tenant.delete_backup("one").await;
-    tenant.until_states(&[("Retained NotPurged", 1)]).await;
+    tenant.until_states(&[("Retained RetainedByDriver", 1)]).await;
     let before = tenant.records().await.remove(0);
     let records: Api<holdfast_api::Artifact> = Api::all(tenant.fixture.client.clone());
     let name = before.metadata.name.clone().expect("a name");
@@ -372,7 +375,7 @@ async fn records_outlive_namespace_and_are_inherited_on_recreation() {
             tenant.operator.metric(&stranded) == Some(f64::from(9 << 20))
         })
         .await;
-    tenant.until_states(&[("Retained NotPurged", 1)]).await;
+    tenant.until_states(&[("Retained RetainedByDriver", 1)]).await;
     let used = format!(
         "cozystack_backup_quota_used_bytes{{namespace=\"{}\"}}",
         tenant.namespace()

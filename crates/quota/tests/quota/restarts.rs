@@ -19,7 +19,7 @@ async fn changes_during_downtime_are_reconciled() {
     tenant.etcd("goes", 2).await;
     tenant.job("run").await;
     tenant
-        .until_states(&[("Attributed BackupSeen", 2), ("InFlight Admitted", 1)])
+        .until_states(&[("Attributed ReferencedByBackup", 2), ("InFlight Admitted", 1)])
         .await;
     tenant.until_used("3Mi", "2").await;
     tenant.operator.stop();
@@ -35,9 +35,9 @@ async fn changes_during_downtime_are_reconciled() {
     tenant.operator.start();
     tenant
         .until_states(&[
-            ("Attributed BackupSeen", 2),
+            ("Attributed ReferencedByBackup", 2),
             ("InFlight JobDeleted", 1),
-            ("Retained NotPurged", 1),
+            ("Retained RetainedByDriver", 1),
         ])
         .await;
     tenant.until_used("7Mi", "3").await;
@@ -84,7 +84,7 @@ async fn missing_artifact_status_is_rebuilt_from_backup() {
         })
         .await;
     tenant.delete_backup("one").await;
-    tenant.until_states(&[("Retained NotPurged", 1)]).await;
+    tenant.until_states(&[("Retained RetainedByDriver", 1)]).await;
     tenant.end().await;
 }
 
@@ -100,7 +100,10 @@ async fn lost_ledger_is_rebuilt_and_reported() {
     tenant.until_used("3Mi", "2").await;
     tenant.delete_backup("retained").await;
     tenant
-        .until_states(&[("Attributed BackupSeen", 1), ("Retained NotPurged", 1)])
+        .until_states(&[
+            ("Attributed ReferencedByBackup", 1),
+            ("Retained RetainedByDriver", 1),
+        ])
         .await;
     let markers: Api<ConfigMap> = Api::namespaced(tenant.fixture.client.clone(), names::OPERATOR_NAMESPACE);
     tenant
@@ -125,7 +128,7 @@ async fn lost_ledger_is_rebuilt_and_reported() {
         })
         .await;
     tenant.operator.start();
-    tenant.until_states(&[("Attributed BackupSeen", 1)]).await;
+    tenant.until_states(&[("Attributed ReferencedByBackup", 1)]).await;
     tenant.until_used("1Mi", "1").await;
     assert_eq!(
         tenant

@@ -160,7 +160,7 @@ async fn listing_measures_and_releases_with_approval_for_large_releases() {
     for name in ["one", "two"] {
         tenant.backup(name, MONGO, Some(&tenant.uri(name)), None).await;
     }
-    tenant.until_states(&[("Attributed BackupSeen", 2)]).await;
+    tenant.until_states(&[("Attributed ReferencedByBackup", 2)]).await;
     tenant.until_used("0", "2").await;
     let archive = TestStore::open(&tenant).await;
     tenant.until_used("5Mi", "2").await;
@@ -190,10 +190,10 @@ async fn listing_measures_and_releases_with_approval_for_large_releases() {
     let pending = status.pending_release.clone().expect("a pending release");
     assert_eq!(
         (pending.records, pending.bytes, pending.reason.as_str()),
-        (1, 3 << 20, "HalfTheBytes")
+        (1, 3 << 20, "PercentThresholdExceeded")
     );
     assert!(
-        is_ready(&status, "True", "ReleaseWaits"),
+        is_ready(&status, "True", "QuotaReleaseHeld"),
         "{:?}",
         status.conditions
     );
@@ -222,7 +222,7 @@ async fn failed_listing_keeps_usage_and_reports_error() {
     tenant.quota().await;
     TestStore::put(&tenant, "one.db", 1 << 20);
     tenant.backup("one", MONGO, Some(&tenant.uri("one")), None).await;
-    tenant.until_states(&[("Attributed BackupSeen", 1)]).await;
+    tenant.until_states(&[("Attributed ReferencedByBackup", 1)]).await;
     tenant.until_used("0", "1").await;
     let archive = TestStore::open(&tenant).await;
     tenant.until_used("1Mi", "1").await;
@@ -272,7 +272,7 @@ async fn versioned_condition_follows_bucket_setting() {
     let api = create_store(&tenant, &server.endpoint).await;
     let name = tenant.namespace();
     for (versioned, reason, expected) in [
-        (Some(true), Some("VersionsKept"), "listings do not see"),
+        (Some(true), Some("BucketVersioningEnabled"), "listings do not see"),
         (Some(false), Some("NoVersions"), "no old versions"),
         (None, None, ""),
     ] {

@@ -35,7 +35,10 @@ async fn usage_survives_resyncs_and_quota_recreation() {
         .await;
     tenant.delete_backup("one").await;
     tenant
-        .until_states(&[("Retained NotPurged", 1), ("Attributed BackupSeen", 1)])
+        .until_states(&[
+            ("Retained RetainedByDriver", 1),
+            ("Attributed ReferencedByBackup", 1),
+        ])
         .await;
     for _ in 0..3 {
         tenant.fixture.resync("cap").await;
@@ -178,10 +181,10 @@ async fn manual_status_edit_is_reverted_with_event() {
     tenant
         .fixture
         .until("the event", async || {
-            !tenant.events("FigureDrifted").await.is_empty()
+            !tenant.events("QuotaUsageOverwritten").await.is_empty()
         })
         .await;
-    let note = &tenant.events("FigureDrifted").await[0];
+    let note = &tenant.events("QuotaUsageOverwritten").await[0];
     assert!(
         note.contains("backups.cozystack.io/size was reset from 1Gi to 3Mi"),
         "{note}"
@@ -379,7 +382,7 @@ async fn denied_status_write_emits_event_backs_off_and_recovers() {
             tenant.fixture.used("cap").await.get(SIZE) == Some(&"5Mi".to_owned())
         })
         .await;
-    let drifted = tenant.events("FigureDrifted").await;
+    let drifted = tenant.events("QuotaUsageOverwritten").await;
     assert!(
         drifted.is_empty(),
         "a denied write must not be reported as drift: {drifted:?}"

@@ -118,7 +118,7 @@ fn record(name: &str, key: &str) -> Record {
             }),
         }),
         state: State::Attributed,
-        reason: Reason::BackupSeen,
+        reason: Reason::ReferencedByBackup,
         size: Size::UNKNOWN,
         effective: EffectiveCapabilities {
             capabilities: CONSERVATIVE,
@@ -235,14 +235,20 @@ async fn large_releases_require_approval() {
     for second in [200, 300] {
         let (outcome, _) = listing(&server, &mut many, second).await;
         let held = outcome.held.map(|held| (held.reason, held.names.len()));
-        assert_eq!(held, (second == 300).then_some((HeldReason::ManyRecords, 12)));
+        assert_eq!(
+            held,
+            (second == 300).then_some((HeldReason::ArtifactThresholdExceeded, 12))
+        );
     }
     assert_eq!(many.usage(TENANT).used_count(), 13);
     server.prune("tenant-a/large");
     for second in [200, 300] {
         let (outcome, _) = listing(&server, &mut half, second).await;
         let held = outcome.held.map(|held| held.reason);
-        assert_eq!(held, (second == 300).then_some(HeldReason::HalfTheBytes));
+        assert_eq!(
+            held,
+            (second == 300).then_some(HeldReason::PercentThresholdExceeded)
+        );
     }
     assert_eq!(half.usage(TENANT).used_size(), 1010);
     // Approval and the CLI derive the pending release from the records alone.

@@ -9,7 +9,7 @@ fn invariant_3_active_batch_blocks_submission() {
     queue.live = Some(live("snapdel-nas-1", &["m0000"], true));
     let plan = decide(&queue);
     assert!(plan.submit.is_none());
-    assert_eq!(decision_for(&plan, "m0001").deferred_by, Some(Wait::BatchLive));
+    assert_eq!(decision_for(&plan, "m0001").deferred_by, Some(Wait::BatchRunning));
     assert_eq!(plan.withdraw, None);
 }
 
@@ -28,7 +28,7 @@ fn in_flight_precedes_every_rule() {
         (decision_for(&plan, "a").verdict, decision_for(&plan, "a").rule),
         (Verdict::InFlight, Rule::InFlight)
     );
-    assert!(!decision_for(&plan, "a").releases());
+    assert!(!decision_for(&plan, "a").finalizes());
     assert_eq!(plan.withdraw, None);
 }
 
@@ -52,10 +52,10 @@ fn ineligible_snapshot_cancels_unstarted_job() {
         let plan = decide(&queue);
         assert_eq!(plan.withdraw, Some(Withdraw::MemberNotDeletable));
         assert!(
-            !decision_for(&plan, "m0000").releases(),
+            !decision_for(&plan, "m0000").finalizes(),
             "the finalizer stays until the pods are gone"
         );
-        assert!(!decision_for(&plan, "m0001").releases());
+        assert!(!decision_for(&plan, "m0001").finalizes());
         assert!(plan.submit.is_none());
     }
 }

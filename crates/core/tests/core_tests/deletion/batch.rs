@@ -37,7 +37,7 @@ fn snapshot_without_recorded_repository_gets_own_job() {
     let mut queue = queue(pending);
     let plan = decide(&queue);
     assert_eq!(submitted(&plan), ["m0000", "m0001"]);
-    assert_eq!(decision_for(&plan, "u").deferred_by, Some(Wait::RidesAlone));
+    assert_eq!(decision_for(&plan, "u").deferred_by, Some(Wait::BatchIsolated));
     queue.members[2].deleted_at = t(50);
     let plan = decide(&queue);
     assert_eq!(submitted(&plan), ["u"]);
@@ -88,7 +88,7 @@ fn uncertain_deletions_are_not_submitted() {
                 mover: OwnMover::Running,
                 ..member("x", 100)
             },
-            Wait::OwnMoverRunning,
+            Wait::BackupJobRunning,
         ),
         (
             "result",
@@ -96,7 +96,7 @@ fn uncertain_deletions_are_not_submitted() {
                 mover: OwnMover::Unread,
                 ..member("x", 100)
             },
-            Wait::OwnResultUnread,
+            Wait::BackupResultPending,
         ),
         (
             "source",
@@ -116,7 +116,7 @@ fn uncertain_deletions_are_not_submitted() {
                 document_bytes: usize::MAX,
                 ..member("x", 100)
             },
-            Wait::MemberTooLarge,
+            Wait::MetadataTooLarge,
         ),
     ];
     for (case, uncertain, wait) in uncertain {
@@ -224,7 +224,7 @@ fn cluster_job_limit_defers_batch() {
     queue.live_jobs_in_cluster = 3;
     let plan = wave(&queue, &settings, now());
     assert!(plan.submit.is_none());
-    assert_eq!(decision_for(&plan, "a").deferred_by, Some(Wait::JobCapReached));
+    assert_eq!(decision_for(&plan, "a").deferred_by, Some(Wait::JobLimitReached));
     assert_eq!(plan.wake_at, Some(t(1015)));
     queue.live_jobs_in_cluster = u32::MAX;
     assert!(decide(&queue).submit.is_some(), "no cap");

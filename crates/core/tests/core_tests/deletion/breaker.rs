@@ -111,7 +111,7 @@ fn unsynced_cache_waits_and_requeues_in_15_seconds() {
     assert!(
         plan.decisions
             .iter()
-            .all(|d| d.verdict == Verdict::Wait(Wait::CacheCold))
+            .all(|d| d.verdict == Verdict::Wait(Wait::CacheNotSynced))
     );
     assert!(plan.is_settled());
     assert_eq!(plan.repositories[0].condition(), None, "unknown, never zero");
@@ -140,7 +140,7 @@ fn other_operator_blocks_all_decisions() {
     assert!(
         plan.decisions
             .iter()
-            .all(|d| d.verdict == Verdict::Wait(Wait::ForeignManager))
+            .all(|d| d.verdict == Verdict::Wait(Wait::ConflictingOperator))
     );
 }
 
@@ -365,7 +365,7 @@ fn rules_that_keep_data_win_over_a_latch() {
     wave.members[3].sharing = Sharing::WithLive("app/x".into());
     let plan = decide(&wave);
     assert_eq!(held(&plan), 8);
-    assert!((0..4).all(|n| decision_for(&plan, &format!("m{n:04}")).releases()));
+    assert!((0..4).all(|n| decision_for(&plan, &format!("m{n:04}")).finalizes()));
 }
 
 #[test]

@@ -27,8 +27,8 @@ fn batch_waits_at_most_ten_minutes_for_backups() {
 fn deferred_backups_have_priority_for_five_minutes() {
     let mut w = writers(0, 1);
     w.batch_ended = Some(t(0));
-    assert_eq!(turn(&w, t(0)), Turn::WritersFirst(t(300)));
-    assert_eq!(turn(&w, t(299)), Turn::WritersFirst(t(300)));
+    assert_eq!(turn(&w, t(0)), Turn::BackupsHavePriority(t(300)));
+    assert_eq!(turn(&w, t(299)), Turn::BackupsHavePriority(t(300)));
     assert_eq!(
         turn(&w, t(300)),
         Turn::Alone,
@@ -55,7 +55,7 @@ fn unstarted_backup_has_priority_only_after_batch() {
     w.batch_ended = Some(t(0));
     assert_eq!(
         turn(&w, t(299)),
-        Turn::WritersFirst(t(300)),
+        Turn::BackupsHavePriority(t(300)),
         "the backup was deferred"
     );
     assert_eq!(
@@ -81,7 +81,7 @@ fn suspended_backup_resumes_after_batch() {
         "the operator crashed before submitting the batch"
     );
     w.batch_ended = Some(t(0));
-    assert_eq!(turn(&w, t(1)), Turn::WritersFirst(t(300)));
+    assert_eq!(turn(&w, t(1)), Turn::BackupsHavePriority(t(300)));
     assert!(resume_writers(false, false));
     assert!(!resume_writers(true, false), "a batch is active");
     assert!(!resume_writers(false, true), "a batch is about to be submitted");
@@ -93,7 +93,7 @@ fn clock_set_back_does_not_extend_waits() {
     let mut w = writers(1, 1);
     w.waiting_since = Some(t(9_000));
     w.batch_ended = Some(t(9_000));
-    assert_eq!(turn(&w, t(0)), Turn::WritersFirst(t(300)));
+    assert_eq!(turn(&w, t(0)), Turn::BackupsHavePriority(t(300)));
     w.queued = 0;
     assert_eq!(turn(&w, t(0)), Turn::AfterWriters(t(600)));
 }
@@ -106,11 +106,11 @@ fn plan_reports_wait_for_backups_and_requeues() {
     assert_eq!(plan.submit, None);
     assert_eq!(
         decision_for(&plan, "m0000").deferred_by,
-        Some(Wait::WritersRunning(t(1600)))
+        Some(Wait::BackupsRunning(t(1600)))
     );
     assert_eq!(
         decision_for(&plan, "m0000").waits_for().map(Wait::reason),
-        Some("WritersRunning")
+        Some("BackupsRunning")
     );
     assert!(plan.waits_for_writers());
     assert_eq!(plan.wake_at, Some(t(1015)), "a finished backup triggers no event");

@@ -31,7 +31,7 @@ fn retain_and_orphan_do_not_count() {
             ..member("a", 100)
         }]));
         assert_eq!(plan.repositories[0].count, 0);
-        assert!(decision_for(&plan, "a").releases());
+        assert!(decision_for(&plan, "a").finalizes());
     }
 }
 
@@ -50,7 +50,7 @@ fn retention_prune_is_deleted_but_not_counted() {
     assert_eq!(plan.repositories[0].count, 0);
     assert_eq!(
         decision_for(&plan, "a").verdict,
-        Verdict::Delete(DeleteReason::OwnPrune)
+        Verdict::Delete(DeleteReason::OperatorPrune)
     );
 }
 
@@ -63,17 +63,17 @@ fn finalizer_is_removed_without_snapshot_id() {
     assert_eq!(plan.repositories[0].count, 0);
     assert_eq!(
         decision_for(&plan, "a").verdict,
-        Verdict::Release(ReleaseReason::NothingRecorded)
+        Verdict::NoData(NoDataReason::NothingRecorded)
     );
-    assert!(decision_for(&plan, "a").releases());
+    assert!(decision_for(&plan, "a").finalizes());
 }
 
 #[test]
 fn unfinished_backup_job_waits_and_counts() {
     for (mover, wait) in [
-        (OwnMover::Running, Wait::OwnMoverRunning),
-        (OwnMover::Unread, Wait::OwnResultUnread),
-        (OwnMover::Unknown, Wait::OwnMoverUnknown),
+        (OwnMover::Running, Wait::BackupJobRunning),
+        (OwnMover::Unread, Wait::BackupResultPending),
+        (OwnMover::Unknown, Wait::BackupJobUnknown),
     ] {
         let plan = decide(&queue(vec![MemberFacts {
             snapshot: None,
@@ -222,7 +222,7 @@ fn operator_deletions_follow_prune_table_and_are_not_held() {
         (
             PrunedBy::Retention,
             Policy::Delete,
-            Verdict::Delete(DeleteReason::OwnPrune),
+            Verdict::Delete(DeleteReason::OperatorPrune),
         ),
         (
             PrunedBy::Retention,
@@ -237,7 +237,7 @@ fn operator_deletions_follow_prune_table_and_are_not_held() {
         (
             PrunedBy::FailedHistory,
             Policy::Delete,
-            Verdict::Delete(DeleteReason::OwnPrune),
+            Verdict::Delete(DeleteReason::OperatorPrune),
         ),
         (
             PrunedBy::FailedHistory,
@@ -317,7 +317,7 @@ fn unknown_prune_annotation_is_external() {
     );
     assert_eq!(
         verdict_alone(annotated(PrunedBy::parse(Some("retention")))),
-        Verdict::Delete(DeleteReason::OwnPrune)
+        Verdict::Delete(DeleteReason::OperatorPrune)
     );
 }
 
@@ -329,7 +329,7 @@ fn prune_annotation_is_valid_within_60_seconds() {
             ..prune("a", 100)
         };
         let expected = if counts {
-            Verdict::Delete(DeleteReason::OwnPrune)
+            Verdict::Delete(DeleteReason::OperatorPrune)
         } else {
             BELOW
         };
@@ -358,7 +358,7 @@ fn upgrade_prune_annotation_never_expires() {
     };
     assert_eq!(
         verdict_alone(reannotated),
-        Verdict::Delete(DeleteReason::OwnPrune)
+        Verdict::Delete(DeleteReason::OperatorPrune)
     );
 }
 
@@ -376,7 +376,7 @@ fn skip_overrides_prune_hold_and_namespace_deletion() {
         decision_for(&plan, "a").verdict,
         Verdict::Orphan(OrphanReason::Skip)
     );
-    assert!(decision_for(&plan, "a").releases());
+    assert!(decision_for(&plan, "a").finalizes());
 }
 
 #[test]
@@ -472,7 +472,7 @@ fn retain_and_orphan_are_never_held() {
     });
     let plan = decide(&queue(pending));
     assert_eq!(held(&plan), 10);
-    assert!(decision_for(&plan, "r").releases() && decision_for(&plan, "o").releases());
+    assert!(decision_for(&plan, "r").finalizes() && decision_for(&plan, "o").finalizes());
 }
 
 #[test]
@@ -519,10 +519,13 @@ fn unusable_job_namespace_orphans_and_unreadable_waits() {
     for (job_namespace, verdict) in [
         (
             JobNamespace::Terminating,
-            Verdict::Orphan(OrphanReason::NoPlaceToRun),
+            Verdict::Orphan(OrphanReason::JobNamespaceUnavailable),
         ),
-        (JobNamespace::NotSet, Verdict::Orphan(OrphanReason::NoPlaceToRun)),
-        (JobNamespace::Unknown, Verdict::Wait(Wait::PlaceUnknown)),
+        (
+            JobNamespace::NotSet,
+            Verdict::Orphan(OrphanReason::JobNamespaceUnavailable),
+        ),
+        (JobNamespace::Unknown, Verdict::Wait(Wait::JobNamespaceUnknown)),
         (JobNamespace::Active, BELOW),
     ] {
         assert_eq!(
@@ -665,18 +668,18 @@ fn unrecognized_values_wait() {
             policy: Policy::Unknown,
             ..member("a", 100)
         }),
-        Verdict::Wait(Wait::PolicyUnreadable)
+        Verdict::Wait(Wait::UnknownDeletionPolicy)
     );
     assert_eq!(
         verdict_alone(MemberFacts {
             policy: Policy::Unknown,
             ..prune("a", 100)
         }),
-        Verdict::Wait(Wait::PolicyUnreadable)
+        Verdict::Wait(Wait::UnknownDeletionPolicy)
     );
     assert_eq!(
         verdict_alone(owned(Owner::Gone, Cascade::Unknown)),
-        Verdict::Wait(Wait::CascadeUnreadable)
+        Verdict::Wait(Wait::UnknownOnScheduleDelete)
     );
 }
 

@@ -114,7 +114,7 @@ fn invalid_acknowledgement_is_quoted_and_truncated() {
 #[test]
 fn reasons_are_unique_and_camel_case() {
     let mut reasons: Vec<&str> = Vec::new();
-    reasons.extend(ReleaseReason::ALL.iter().map(|r| r.reason()));
+    reasons.extend(NoDataReason::ALL.iter().map(|r| r.reason()));
     reasons.extend(OrphanReason::ALL.iter().map(|r| r.reason()));
     reasons.extend(RetainReason::ALL.iter().map(|r| r.reason()));
     reasons.extend(HeldReason::ALL.iter().map(|r| r.reason()));
@@ -143,14 +143,14 @@ fn every_wait_has_a_message() {
 
 fn waits() -> Vec<Wait> {
     vec![
-        Wait::ForeignManager,
-        Wait::CacheCold,
-        Wait::OwnMoverRunning,
-        Wait::OwnResultUnread,
-        Wait::OwnMoverUnknown,
-        Wait::PlaceUnknown,
-        Wait::PolicyUnreadable,
-        Wait::CascadeUnreadable,
+        Wait::ConflictingOperator,
+        Wait::CacheNotSynced,
+        Wait::BackupJobRunning,
+        Wait::BackupResultPending,
+        Wait::BackupJobUnknown,
+        Wait::JobNamespaceUnknown,
+        Wait::UnknownDeletionPolicy,
+        Wait::UnknownOnScheduleDelete,
         Wait::OwnerUnknown,
         Wait::SharingUnknown,
         Wait::SharedWithPending,
@@ -164,16 +164,16 @@ fn waits() -> Vec<Wait> {
         Wait::DeletionsPaused,
         Wait::RepositoryBackingOff(t(0)),
         Wait::BackingOff(t(0)),
-        Wait::MemberTooLarge,
+        Wait::MetadataTooLarge,
         Wait::MinimumAge(t(0)),
         Wait::QuietWindow(t(0)),
-        Wait::BatchLive,
+        Wait::BatchRunning,
         Wait::JobNotStarted,
-        Wait::Withdrawing,
-        Wait::JobCapReached,
+        Wait::JobCancelling,
+        Wait::JobLimitReached,
         Wait::MaintenanceRunning,
         Wait::NextBatch,
-        Wait::RidesAlone,
+        Wait::BatchIsolated,
     ]
 }
 
@@ -288,24 +288,24 @@ fn future_and_malformed_acknowledgements_are_distinguished() {
 fn verdict_kinds_and_rule_names_are_stable() {
     let verdicts = [
         (Verdict::InFlight, "InFlight"),
-        (Verdict::Release(ReleaseReason::NothingRecorded), "Release"),
+        (Verdict::NoData(NoDataReason::NothingRecorded), "NoData"),
         (Verdict::Orphan(OrphanReason::Skip), "Orphan"),
         (Verdict::Retain(RetainReason::ScheduleDelete), "Retain"),
-        (Verdict::Wait(Wait::CacheCold), "Wait"),
+        (Verdict::Wait(Wait::CacheNotSynced), "Wait"),
         (Verdict::Held(HeldReason::MassDeletionBreaker), "Held"),
-        (Verdict::Delete(DeleteReason::OwnPrune), "Delete"),
+        (Verdict::Delete(DeleteReason::OperatorPrune), "Delete"),
     ];
     for (verdict, kind) in verdicts {
         assert_eq!(verdict.kind(), kind, "{verdict:?}");
     }
     let rules = [
-        (Rule::DeletionQueue, "Lane"),
+        (Rule::DeletionQueue, "Precondition"),
         (Rule::InFlight, "InFlight"),
         (Rule::Skip, "SkipAnnotation"),
         (Rule::ApiGoingAway, "APIGoingAway"),
         (Rule::NothingRecorded, "NothingRecorded"),
         (Rule::Namespace, "NamespaceTeardown"),
-        (Rule::OwnStamp, "OwnStamp"),
+        (Rule::PruneAnnotation, "PruneAnnotation"),
         (Rule::ScheduleGuard, "ScheduleGuard"),
         (Rule::Policy, "DeletionPolicy"),
         (Rule::SharedOrUnknown, "SharedOrUnknown"),

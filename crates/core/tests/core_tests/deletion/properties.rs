@@ -320,7 +320,7 @@ fn apply(queue: &mut DeletionQueue, plan: &Plan) {
         .collect();
     queue.members.retain(|m| {
         let decision = plan.decision(&m.uid).unwrap();
-        !decision.releases() && !in_batch.contains(&m.uid.as_str())
+        !decision.finalizes() && !in_batch.contains(&m.uid.as_str())
     });
     for member in &mut queue.members {
         if plan.decision(&member.uid).unwrap().held_change == HeldChange::Set {
@@ -430,7 +430,7 @@ proptest! {
         let destructive = plan.decisions.iter().filter(|d| match d.verdict {
             Verdict::Held(_) => true,
             Verdict::Delete(reason) => reason == DeleteReason::BelowThreshold,
-            Verdict::InFlight | Verdict::Release(_) | Verdict::Orphan(_) | Verdict::Retain(_) | Verdict::Wait(_) => false,
+            Verdict::InFlight | Verdict::NoData(_) | Verdict::Orphan(_) | Verdict::Retain(_) | Verdict::Wait(_) => false,
         }).count();
         prop_assert!(plan.repositories[0].count >= destructive, "the count is too low");
     }
@@ -490,7 +490,7 @@ proptest! {
         prop_assert!(plan.wake_at.is_none_or(|at| at > now()));
         for decision in &plan.decisions {
             prop_assert!(!decision.reason().is_empty());
-            let ends = decision.releases();
+            let ends = decision.finalizes();
             let in_batch = plan.submit.iter().any(|b| b.members.contains(&decision.uid));
             let explained = decision.waits_for().is_some() || decision.verdict.is_held() || decision.verdict == Verdict::InFlight;
             prop_assert!(u8::from(ends) + u8::from(in_batch) + u8::from(explained) == 1, "{:?}", decision);

@@ -45,7 +45,7 @@ fn apply(queue: &mut DeletionQueue, plan: &Plan, second: i64) -> usize {
         .collect();
     queue
         .members
-        .retain(|m| !in_batch.contains(&m.uid) && !decisions[m.uid.as_str()].releases());
+        .retain(|m| !in_batch.contains(&m.uid) && !decisions[m.uid.as_str()].finalizes());
     for member in &mut queue.members {
         if decisions[member.uid.as_str()].held_change == HeldChange::Set {
             member.held = HeldCondition::Held { since: t(second) };
@@ -66,7 +66,7 @@ fn recreated_schedule_removes_objects_and_keeps_data() {
         assert!(
             plan.decisions
                 .iter()
-                .all(|d| d.releases() && d.verdict == Verdict::Retain(RetainReason::ScheduleDelete))
+                .all(|d| d.finalizes() && d.verdict == Verdict::Retain(RetainReason::ScheduleDelete))
         );
     }
 }

@@ -146,5 +146,8 @@ fn batch_respects_size_limit_and_isolation() {
     queue.members[2].isolated = true;
     let plan = decide(&queue);
     assert_eq!(submitted(&plan), ["m0000", "m0001", "m0003", "m0004"]);
-    assert_eq!(decision_for(&plan, "m0002").deferred_by, Some(Wait::RidesAlone));
+    assert_eq!(
+        decision_for(&plan, "m0002").deferred_by,
+        Some(Wait::BatchIsolated)
+    );
 }

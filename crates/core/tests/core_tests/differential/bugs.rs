@@ -103,7 +103,7 @@ pub const BUGS: &[Bug] = &[
     }),
     (
         "a deleted policy's Snapshots are pruned",
-        Rule::OwnStamp,
+        Rule::PruneAnnotation,
         |l, s, n| {
             with_members(l, s, n, |m| match m.pruned_by {
                 PrunedBy::PolicyCascade => m.pruned_by = PrunedBy::Retention,

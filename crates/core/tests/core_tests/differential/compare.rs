@@ -57,7 +57,7 @@ fn withdrawal(queue: &DeletionQueue, expected: &[Expected]) -> Option<bool> {
         return Some(true);
     }
     let undisturbed = |entry: &&Expected| {
-        let bound = ["JobNotStarted", "Withdrawing"];
+        let bound = ["JobNotStarted", "JobCancelling"];
         entry.verdict.deletes() && entry.obstacles.iter().all(|reason| bound.contains(reason))
     };
     (assigned.len() == batch.members.len() && assigned.iter().all(undisturbed)).then_some(false)

@@ -32,7 +32,7 @@ fn every_rule_has_a_row() {
         Rule::ApiGoingAway,
         Rule::NothingRecorded,
         Rule::Namespace,
-        Rule::OwnStamp,
+        Rule::PruneAnnotation,
         Rule::ScheduleGuard,
         Rule::Policy,
         Rule::SharedOrUnknown,

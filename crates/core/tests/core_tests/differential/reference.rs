@@ -36,7 +36,7 @@ pub fn expect(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> (Ve
             let row = matching_row(&Columns::of(member, queue, member.namespace_state));
             let verdict = match row.outcome {
                 Outcome::Is(verdict) => verdict,
-                Outcome::Prune => Verdict::Delete(DeleteReason::OwnPrune),
+                Outcome::Prune => Verdict::Delete(DeleteReason::OperatorPrune),
                 Outcome::AskBreaker => breaker(member, queue, settings, count, now),
             };
             Expected {
@@ -68,8 +68,8 @@ pub fn expect(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> (Ve
 /// The reason, if any, that blocks the whole queue.
 fn nothing_is_decided(queue: &DeletionQueue) -> Option<Wait> {
     match (queue.foreign_manager, queue.cache) {
-        (true, CacheSync::Synced | CacheSync::Cold) => Some(Wait::ForeignManager),
-        (false, CacheSync::Cold) => Some(Wait::CacheCold),
+        (true, CacheSync::Synced | CacheSync::Cold) => Some(Wait::ConflictingOperator),
+        (false, CacheSync::Cold) => Some(Wait::CacheNotSynced),
         (false, CacheSync::Synced) => None,
     }
 }
@@ -200,9 +200,9 @@ const UNCERTAINTIES: &[Obstacle] = &[
         m.namespace_state == NamespaceState::Unreadable
     }),
     ("OwnerUnknown", |m, _, _, _| m.owner == Owner::Unknown),
-    ("OwnMoverRunning", |m, _, _, _| m.mover == OwnMover::Running),
-    ("OwnResultUnread", |m, _, _, _| m.mover == OwnMover::Unread),
-    ("OwnMoverUnknown", |m, _, _, _| m.mover == OwnMover::Unknown),
+    ("BackupJobRunning", |m, _, _, _| m.mover == OwnMover::Running),
+    ("BackupResultPending", |m, _, _, _| m.mover == OwnMover::Unread),
+    ("BackupJobUnknown", |m, _, _, _| m.mover == OwnMover::Unknown),
     ("SourceNotRecorded", |m, _, _, _| {
         m.snapshot.as_ref().is_none_or(|s| s.source.is_none())
     }),
@@ -230,10 +230,10 @@ const OBSTACLES: &[Obstacle] = &[
     ("BackingOff", |m, _, _, now| {
         m.next_attempt_at.is_some_and(|at| is_ahead(at, now, 3600))
     }),
-    ("MemberTooLarge", |m, _, settings, _| {
+    ("MetadataTooLarge", |m, _, settings, _| {
         m.document_bytes > settings.max_bytes
     }),
-    ("BatchLive", |m, queue, _, _| {
+    ("BatchRunning", |m, queue, _, _| {
         queue
             .live
             .as_ref()
@@ -280,7 +280,7 @@ fn obstacles(
 ) -> Vec<&'static str> {
     let mut reasons: Vec<&'static str> = Vec::new();
     if bound(member, queue) && (verdict.deletes() || verdict.finalizes_without_deleting()) {
-        reasons.extend(["JobNotStarted", "Withdrawing"]);
+        reasons.extend(["JobNotStarted", "JobCancelling"]);
     }
     if verdict.deletes() {
         let present = UNCERTAINTIES
@@ -301,7 +301,7 @@ fn add_batch_waits(all: &mut [Expected], queue: &DeletionQueue, settings: &Setti
         ready.sort_by_key(|index| (queue.members[*index].deleted_at, &queue.members[*index].uid));
         ready
     };
-    let external = |expected: &Expected| expected.verdict != Verdict::Delete(DeleteReason::OwnPrune);
+    let external = |expected: &Expected| expected.verdict != Verdict::Delete(DeleteReason::OperatorPrune);
     let object = |index: usize| resolved(&queue.members[index], queue).map(|r| &r.key);
     let fresh = |all: &[Expected], index: usize| {
         queue.members[index].attempts == 0
@@ -336,11 +336,11 @@ fn add_batch_waits(all: &mut [Expected], queue: &DeletionQueue, settings: &Setti
         let alone = queue.members[index].pin.is_none();
         let first = ready[0];
         if capped {
-            all[index].obstacles.push("JobCapReached");
+            all[index].obstacles.push("JobLimitReached");
         } else if index == first {
             // The oldest is always submitted.
         } else if alone {
-            all[index].obstacles.push("RidesAlone");
+            all[index].obstacles.push("BatchIsolated");
         } else if queue.members[first].pin.is_none() || object(index) != object(first) {
             all[index].obstacles.push("NextBatch");
         }

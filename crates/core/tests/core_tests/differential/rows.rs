@@ -4,7 +4,7 @@
 //! value.
 
 use super::columns::{Columns, JobPlacement, NamespaceEffect, Others, Requester, Run, Schedule, Store};
-use holdfast_core::deletion::{OrphanReason, Policy, ReleaseReason, RetainReason, Rule, Verdict, Wait};
+use holdfast_core::deletion::{NoDataReason, OrphanReason, Policy, RetainReason, Rule, Verdict, Wait};
 
 /// A condition on one column.
 #[derive(Debug, Clone, Copy)]
@@ -135,22 +135,22 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         Rule::NothingRecorded,
-        Verdict::Release(ReleaseReason::NothingRecorded),
+        Verdict::NoData(NoDataReason::NothingRecorded),
         &[&[OPEN, &[Is::Run(Run::Nothing)]]],
     ),
     row(
         Rule::NothingRecorded,
-        Verdict::Wait(Wait::OwnMoverRunning),
+        Verdict::Wait(Wait::BackupJobRunning),
         &[&[OPEN, &[Is::Run(Run::Running)]]],
     ),
     row(
         Rule::NothingRecorded,
-        Verdict::Wait(Wait::OwnResultUnread),
+        Verdict::Wait(Wait::BackupResultPending),
         &[&[OPEN, &[Is::Run(Run::Unread)]]],
     ),
     row(
         Rule::NothingRecorded,
-        Verdict::Wait(Wait::OwnMoverUnknown),
+        Verdict::Wait(Wait::BackupJobUnknown),
         &[&[OPEN, &[Is::Run(Run::Unknown)]]],
     ),
     row(
@@ -164,7 +164,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         Rule::Namespace,
-        Verdict::Orphan(OrphanReason::NoPlaceToRun),
+        Verdict::Orphan(OrphanReason::JobNamespaceUnavailable),
         &[&[
             OPEN,
             WRITTEN,
@@ -174,7 +174,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         Rule::Namespace,
-        Verdict::Wait(Wait::PlaceUnknown),
+        Verdict::Wait(Wait::JobNamespaceUnknown),
         &[&[
             OPEN,
             WRITTEN,
@@ -183,22 +183,22 @@ pub const ROWS: &[Row] = &[
         ]],
     ),
     row(
-        Rule::OwnStamp,
+        Rule::PruneAnnotation,
         Verdict::Retain(RetainReason::Policy),
         &[&[OPEN, DELETABLE, BY_OPERATOR, &[Is::Policy(Policy::Retain)]]],
     ),
     row(
-        Rule::OwnStamp,
+        Rule::PruneAnnotation,
         Verdict::Orphan(OrphanReason::Policy),
         &[&[OPEN, DELETABLE, BY_OPERATOR, &[Is::Policy(Policy::Orphan)]]],
     ),
     row(
-        Rule::OwnStamp,
-        Verdict::Wait(Wait::PolicyUnreadable),
+        Rule::PruneAnnotation,
+        Verdict::Wait(Wait::UnknownDeletionPolicy),
         &[&[OPEN, DELETABLE, BY_OPERATOR, &[Is::Policy(Policy::Unknown)]]],
     ),
     row(
-        Rule::OwnStamp,
+        Rule::PruneAnnotation,
         Verdict::Retain(RetainReason::PolicyDelete),
         &[&[
             OPEN,
@@ -208,12 +208,12 @@ pub const ROWS: &[Row] = &[
         ]],
     ),
     row(
-        Rule::OwnStamp,
-        Verdict::Retain(RetainReason::Unjustified),
+        Rule::PruneAnnotation,
+        Verdict::Retain(RetainReason::PruneCancelled),
         &[&[OPEN, DELETABLE, DELETE, &[Is::Requester(&[Requester::VoidPrune])]]],
     ),
     row(
-        Rule::OwnStamp,
+        Rule::PruneAnnotation,
         Verdict::Retain(RetainReason::ReplacedRun),
         &[&[OPEN, DELETABLE, DELETE, &[Is::Requester(&[Requester::Replaced])]]],
     ),
@@ -239,7 +239,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         Rule::ScheduleGuard,
-        Verdict::Wait(Wait::CascadeUnreadable),
+        Verdict::Wait(Wait::UnknownOnScheduleDelete),
         &[&[
             OPEN,
             DELETABLE,
@@ -259,7 +259,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         Rule::Policy,
-        Verdict::Wait(Wait::PolicyUnreadable),
+        Verdict::Wait(Wait::UnknownDeletionPolicy),
         &[&[OPEN, DELETABLE, EXTERNAL, &[Is::Policy(Policy::Unknown)]]],
     ),
     row(
@@ -288,7 +288,7 @@ pub const ROWS: &[Row] = &[
         reaches_rule_8!(NOT_SHARED, &[Is::Store(Store::Other)]),
     ),
     Row {
-        rule: Rule::OwnStamp,
+        rule: Rule::PruneAnnotation,
         outcome: Outcome::Prune,
         when: &[&[
             OPEN,

@@ -104,7 +104,7 @@ fn forbidden(description: &str, response: Response) -> Result<()> {
 async fn only_the_operator_writes_artifacts() -> Result<()> {
     with("records-of-storage", async |fixture| {
         let clerk = clerk(fixture).await?;
-        let name = recorded(fixture, "kept", "Retained", "NotPurged").await?;
+        let name = recorded(fixture, "kept", "Retained", "RetainedByDriver").await?;
         let command = format!("kubectl holdfast quota write-off {name}");
         for user in [&clerk, &fixture.admin] {
             let fragments: &[&str] = &[
@@ -121,7 +121,7 @@ async fn only_the_operator_writes_artifacts() -> Result<()> {
             for smaller in [
                 json!({ "sizeBytes": 0 }),
                 json!({ "sizeBytes": null, "size": null }),
-                json!({ "state": "Released", "reason": "PurgeProven" }),
+                json!({ "state": "Released", "reason": "PurgeConfirmed" }),
                 json!({ "state": "InFlight" }),
                 json!({ "state": null }),
                 json!({ "capabilities": { "deletion": "confirmed" } }),
@@ -195,9 +195,9 @@ async fn only_the_operator_writes_artifacts() -> Result<()> {
 async fn write_off_requires_the_verb_and_the_callers_name() -> Result<()> {
     with("write-off", async |fixture| {
         let clerk = clerk(fixture).await?;
-        let kept = recorded(fixture, "kept", "Retained", "NotPurged").await?;
+        let kept = recorded(fixture, "kept", "Retained", "RetainedByDriver").await?;
         let asked = recorded(fixture, "asked", "PendingPurge", "DeletionRequested").await?;
-        let live = recorded(fixture, "live", "Attributed", "BackupSeen").await?;
+        let live = recorded(fixture, "live", "Attributed", "ReferencedByBackup").await?;
         let command = format!("kubectl auth can-i write-off artifacts.{}/{kept}", names::LEDGER_GROUP);
         let response = clerk.patch_status("Artifact", &kept, written_off(&clerk)).await;
         rejected("without the verb", response, &[&clerk.name, "verb write-off", "holdfast-accountant", &command])?;
@@ -214,17 +214,17 @@ async fn write_off_requires_the_verb_and_the_callers_name() -> Result<()> {
             ("in another's name", with(json!({ "writtenOffBy": clerk.name }))),
             ("without writtenOffBy", with(json!({ "writtenOffBy": null }))),
             ("with another size", with(json!({ "sizeBytes": 1 }))),
-            ("with another reason", with(json!({ "reason": "PurgeProven" }))),
+            ("with another reason", with(json!({ "reason": "PurgeConfirmed" }))),
             ("with another past", with(json!({ "times": { "recordedAt": "2020-01-01T00:00:00Z" } }))),
             ("with Backups", with(json!({ "backupCount": 7 }))),
         ] {
             let response = accountant.patch_status("Artifact", &kept, wrong).await;
             rejected(description, response, &[&accountant.name, "nothing else may change"])?;
         }
-        let (from, to) = (status("Attributed", "BackupSeen"), written_off(&accountant));
+        let (from, to) = (status("Attributed", "ReferencedByBackup"), written_off(&accountant));
         let response = fixture.change_status(&accountant, "Artifact", &live, &from, &to).await?;
         rejected("an Artifact with a Backup", response, &["it is Attributed"])?;
-        let released = json!({ "state": "Released", "reason": "PurgeProven" });
+        let released = json!({ "state": "Released", "reason": "PurgeConfirmed" });
         rejected(
             "releasing",
             accountant.patch_status("Artifact", &kept, released).await,
@@ -236,7 +236,7 @@ async fn write_off_requires_the_verb_and_the_callers_name() -> Result<()> {
             let done = allowed("an accountant's decision", done)?;
             ensure!(done.data["status"]["writtenOffBy"] == accountant.name.as_str(), "{done:?}");
             ensure!(done.data["status"]["sizeBytes"] == 1000, "{done:?}");
-            let back = accountant.patch_status("Artifact", name, status("Retained", "NotPurged")).await;
+            let back = accountant.patch_status("Artifact", name, status("Retained", "RetainedByDriver")).await;
             rejected("undoing a write-off", back, &["only Holdfast writes quota accounting records"])?;
         }
 
@@ -252,7 +252,7 @@ async fn write_off_requires_the_verb_and_the_callers_name() -> Result<()> {
         ensure!(whole.is_err(), "the accountant deleted Artifacts");
 
         // The verb can be limited by resourceNames.
-        let other = recorded(fixture, "other", "Retained", "NotPurged").await?;
+        let other = recorded(fixture, "other", "Retained", "RetainedByDriver").await?;
         let narrow = fixture.user_without_roles("narrow").await?;
         let role = format!("{}-narrow", fixture.namespace);
         let rules = json!([
@@ -266,7 +266,7 @@ async fn write_off_requires_the_verb_and_the_callers_name() -> Result<()> {
                 narrow.dry().patch_status("Artifact", &other, written_off(&narrow)).await.is_ok()
             })
             .await?;
-        let another = recorded(fixture, "another", "Retained", "NotPurged").await?;
+        let another = recorded(fixture, "another", "Retained", "RetainedByDriver").await?;
         let response = narrow.patch_status("Artifact", &another, written_off(&narrow)).await;
         rejected("another Artifact", response, &["verb write-off"])?;
         let response = narrow.patch_status("Artifact", &other, written_off(&narrow)).await;
@@ -280,7 +280,7 @@ async fn write_off_requires_the_verb_and_the_callers_name() -> Result<()> {
 async fn backup_store_spec_and_status_are_protected() -> Result<()> {
     with("stores", async |fixture| {
         let clerk = clerk(fixture).await?;
-        let kept = recorded(fixture, "kept", "Retained", "NotPurged").await?;
+        let kept = recorded(fixture, "kept", "Retained", "RetainedByDriver").await?;
         let accountant = accountant(fixture, &kept).await?;
         let name = format!("store-{}", fixture.namespace);
         let store = json!({
@@ -319,7 +319,7 @@ async fn backup_store_spec_and_status_are_protected() -> Result<()> {
             "an administrator's change",
             fixture.admin.patch("BackupStore", &name, elsewhere).await,
         )?;
-        let found = json!({ "pendingRelease": { "token": "t", "records": 1, "bytes": 1, "reason": "ManyRecords", "since": THEN } });
+        let found = json!({ "pendingRelease": { "token": "t", "records": 1, "bytes": 1, "reason": "ArtifactThresholdExceeded", "since": THEN } });
         for user in [&clerk, &fixture.admin] {
             let response = user.patch_status("BackupStore", &name, found.clone()).await;
             rejected("editing the status", response, &["only Holdfast writes it"])?;

@@ -132,7 +132,7 @@ async fn delete_job_excludes_backups_only_if_the_engine_requires_it() -> Result<
         for member in &to_delete {
             scenario
                 .snapshot_condition(&member.name, conditions::DELETION_BLOCKED, |c| {
-                    c.reason == "WritersRunning"
+                    c.reason == "BackupsRunning"
                 })
                 .await?;
         }

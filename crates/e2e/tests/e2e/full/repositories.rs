@@ -96,7 +96,7 @@ async fn off_site_copy_follows_own_deletions_and_survives_others() -> Result<()>
     let id = json!(two.status)["snapshot"]["kopiaSnapshotID"].take();
     let attack = ["snapshot", "delete", id.as_str().context("no ID")?, "--delete"];
     count::kopia(&lab, ns, VAULT_PVC, "attack", None, &attack).await?;
-    replicate("after-attack", "SnapshotsMissing").await?;
+    replicate("after-attack", "SourceSnapshotsMissing").await?;
 
     api.delete(REPOSITORY, &Default::default()).await?;
     let change = json!({ "spec": { "backend": { "filesystem": null, "s3": destination["s3"] } } });

@@ -25,7 +25,7 @@ impl Reconciler<'_> {
     ) -> Result<(), Error> {
         let (mut views, mut removals) = (Vec::new(), Vec::new());
         for decision in &plan.decisions {
-            if decision.releases()
+            if decision.finalizes()
                 && !keep.contains(&decision.uid)
                 && let Some(view) = self.observed.views.get(&decision.uid)
             {
@@ -44,7 +44,7 @@ impl Reconciler<'_> {
         for ((repository, reason), count) in without_event {
             let note =
                 format!("{count} Snapshots in terminating namespaces were removed. Their data was kept.");
-            self.warn(repository, reason, &note, "KeptSnapshot").await;
+            self.warn(repository, reason, &note, "KeepSnapshot").await;
         }
         if results.contains(&Written::Rejected) {
             self.requeue_after(RETRY_DELAY);
@@ -67,7 +67,7 @@ impl Reconciler<'_> {
         if let Some((kind, reason, note)) = event(view, decision.verdict, self.explain(plan, decision)) {
             let published = ctx
                 .events
-                .publish(view, kind, reason, &note, "KeptSnapshot")
+                .publish(view, kind, reason, &note, "KeepSnapshot")
                 .await;
             dropped_event = (published == Published::NamespaceTerminating).then_some(reason);
         }
@@ -94,14 +94,12 @@ fn event(
         Verdict::Retain(reason) => match reason {
             RetainReason::ScheduleDelete => (Warning, "SnapshotRetainedOnScheduleDelete", message),
             RetainReason::PolicyDelete => (Warning, "SnapshotRetainedOnPolicyDelete", message),
-            RetainReason::Unjustified => (Warning, "SnapshotPruneVoid", format!("{message} {error}")),
+            RetainReason::PruneCancelled => (Warning, "PruneCancelled", format!("{message} {error}")),
             RetainReason::Policy | RetainReason::ReplacedRun | RetainReason::SharedSnapshot => return None,
         },
-        Verdict::Release(_)
-        | Verdict::InFlight
-        | Verdict::Wait(_)
-        | Verdict::Held(_)
-        | Verdict::Delete(_) => return None,
+        Verdict::NoData(_) | Verdict::InFlight | Verdict::Wait(_) | Verdict::Held(_) | Verdict::Delete(_) => {
+            return None;
+        }
     })
 }
 
@@ -111,11 +109,9 @@ fn metric(verdict: Verdict) -> Option<DeletionOutcome> {
         Verdict::Retain(RetainReason::ScheduleDelete) => Some(DeletionOutcome::CascadeRetained),
         Verdict::Retain(RetainReason::PolicyDelete) => Some(DeletionOutcome::PolicyCascadeRetained),
         Verdict::Retain(_) => Some(DeletionOutcome::Retained),
-        Verdict::Release(_)
-        | Verdict::InFlight
-        | Verdict::Wait(_)
-        | Verdict::Held(_)
-        | Verdict::Delete(_) => None,
+        Verdict::NoData(_) | Verdict::InFlight | Verdict::Wait(_) | Verdict::Held(_) | Verdict::Delete(_) => {
+            None
+        }
     }
 }
 

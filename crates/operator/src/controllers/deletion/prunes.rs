@@ -56,7 +56,7 @@ impl Justifications {
         bytes: usize,
     ) -> Admission {
         let (mut index, mut new_group) = (None, None);
-        if reason == DeleteReason::OwnPrune
+        if reason == DeleteReason::OperatorPrune
             && PrunedBy::parse(view.annotation(names::PRUNED_BY)) == PrunedBy::Retention
         {
             let ids: Vec<String> =

@@ -15,7 +15,7 @@ use crate::repository::lease::DeletionLease;
 use crate::repository::scan;
 use holdfast_api::conditions;
 use holdfast_api::shared::DeletionPolicy;
-use holdfast_core::deletion::{Decision, OrphanReason, Plan, Policy, ReleaseReason, RetainReason, Verdict};
+use holdfast_core::deletion::{Decision, NoDataReason, OrphanReason, Plan, Policy, RetainReason, Verdict};
 use jiff::SignedDuration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,7 +48,7 @@ impl Reconciler<'_> {
     /// A stopped backup may have committed a snapshot that its object never recorded.
     fn backup_was_stopped(&self, decision: &Decision) -> bool {
         let jobs = || self.ctx.cache.jobs_of(&decision.uid);
-        decision.verdict == Verdict::Release(ReleaseReason::NothingRecorded)
+        decision.verdict == Verdict::NoData(NoDataReason::NothingRecorded)
             && jobs().iter().any(|job| job.spec.suspend == Some(true))
     }
 
@@ -62,7 +62,7 @@ impl Reconciler<'_> {
         }
         self.requeue_after(RETRY_DELAY);
         let blocked = self.record_gaps(plan, &report).await?;
-        let block = |view| StatusUpdate::new(view, self.now).blocked("MemoryNotWritten", BLOCKED);
+        let block = |view| StatusUpdate::new(view, self.now).blocked("JournalWritePending", BLOCKED);
         let updates = blocked.iter().map(block).collect();
         self.write_statuses(updates).await?;
         Ok(blocked.iter().map(|view| view.uid().to_owned()).collect())
@@ -165,7 +165,7 @@ impl Reconciler<'_> {
 
     /// Reports the gap on the repository objects or, if there are none, on the Snapshots. Best effort.
     async fn report_gap(&mut self, views: &[(Arc<SnapshotView>, bool)]) -> Result<(), Error> {
-        let (kind, action, now) = (conditions::KEPT_MEMORY_INCOMPLETE, "RememberSnapshot", self.now);
+        let (kind, action, now) = (conditions::JOURNAL_INCOMPLETE, "RecordRetainedSnapshot", self.now);
         for view in self.repositories() {
             let update = self.update_repository(&view, |s| journal::report_write_failure(s, &view, now));
             match update.await {
@@ -193,7 +193,7 @@ fn needs_entry(verdict: Verdict) -> bool {
 /// The Snapshot's own policy, or Retain if a user skipped the cleanup or the prune was cancelled.
 fn recorded_policy(policy: Policy, verdict: Verdict) -> DeletionPolicy {
     match (verdict, policy) {
-        (Verdict::Orphan(OrphanReason::Skip) | Verdict::Retain(RetainReason::Unjustified), _)
+        (Verdict::Orphan(OrphanReason::Skip) | Verdict::Retain(RetainReason::PruneCancelled), _)
         | (_, Policy::Retain | Policy::Unknown) => DeletionPolicy::Retain,
         (_, Policy::Delete) => DeletionPolicy::Delete,
         (_, Policy::Orphan) => DeletionPolicy::Orphan,
@@ -219,7 +219,7 @@ mod tests {
     fn skipped_cleanup_and_cancelled_prune_are_recorded_as_retain() {
         let skip = Verdict::Orphan(OrphanReason::Skip);
         assert_eq!(recorded_policy(Policy::Delete, skip), DeletionPolicy::Retain);
-        let cancelled = Verdict::Retain(RetainReason::Unjustified);
+        let cancelled = Verdict::Retain(RetainReason::PruneCancelled);
         assert_eq!(recorded_policy(Policy::Delete, cancelled), DeletionPolicy::Retain);
         let cascade = Verdict::Retain(RetainReason::ScheduleDelete);
         assert_eq!(recorded_policy(Policy::Delete, cascade), DeletionPolicy::Delete);

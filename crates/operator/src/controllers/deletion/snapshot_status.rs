@@ -139,7 +139,7 @@ impl StatusUpdate {
     }
 
     pub fn prune_cancelled(self, message: &str) -> Self {
-        self.not_deleted(RetainReason::Unjustified.reason(), message)
+        self.not_deleted(RetainReason::PruneCancelled.reason(), message)
     }
 
     /// Counts a failed attempt and schedules a retry.
@@ -211,7 +211,7 @@ mod tests {
     fn assignment_clears_the_held_and_blocked_conditions() {
         let held = update().held("MassDeletionBreaker", "held", None);
         assert!(conditions::is_true(&held.status.conditions, DELETION_HELD));
-        let status = assign(held.blocked("BatchLive", "waiting"), true).status;
+        let status = assign(held.blocked("BatchRunning", "waiting"), true).status;
         assert!(!conditions::is_true(&status.conditions, DELETION_HELD));
         assert!(!conditions::is_true(&status.conditions, DELETION_BLOCKED));
         assert_eq!(status.deletion.unwrap().job.as_deref(), Some("job"));

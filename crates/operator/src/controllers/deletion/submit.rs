@@ -322,7 +322,9 @@ impl Reconciler<'_> {
                 self.requeue_after(POLL_DELAY);
             }
             // The next plan handles the terminating namespace.
-            Err(blocked) if blocked.reason == BlockReason::NoPlaceToRun => self.requeue_after(BLOCKED_DELAY),
+            Err(blocked) if blocked.reason == BlockReason::JobNamespaceUnavailable => {
+                self.requeue_after(BLOCKED_DELAY)
+            }
             Err(blocked) => {
                 self.report_blocked(&repository, blocked.reason.as_str(), &blocked.message)
                     .await?

@@ -28,10 +28,10 @@ const FEW: usize = 10;
 const SLOW_JOB: SignedDuration = SignedDuration::from_secs(20);
 /// Ways of waiting for a later Job. A change from one to another is not worth a write.
 const QUEUED: [Wait; 4] = [
-    Wait::BatchLive,
+    Wait::BatchRunning,
     Wait::NextBatch,
-    Wait::RidesAlone,
-    Wait::JobCapReached,
+    Wait::BatchIsolated,
+    Wait::JobLimitReached,
 ];
 const HELD_REASON: &str = "SnapshotDeletionHeld";
 const HELD_ACTION: &str = "AcknowledgeMassDeletion";
@@ -59,7 +59,7 @@ impl Reconciler<'_> {
             .collect();
         plan.decisions
             .iter()
-            .filter(|decision| !decision.releases() && !skipped.contains(&decision.uid))
+            .filter(|decision| !decision.finalizes() && !skipped.contains(&decision.uid))
             .filter_map(|decision| self.status_update(plan, decision, report_short))
             .filter(|update| update.patch().is_some())
             .collect()
@@ -158,7 +158,7 @@ impl Reconciler<'_> {
     pub(super) async fn finish_backups(&self, plan: &Plan) -> Result<BTreeSet<String>, Error> {
         let (ctx, mut updated) = (self.ctx, BTreeSet::new());
         for decision in &plan.decisions {
-            let (Some(view), Some(wait @ (Wait::OwnMoverRunning | Wait::OwnResultUnread))) =
+            let (Some(view), Some(wait @ (Wait::BackupJobRunning | Wait::BackupResultPending))) =
                 (self.observed.views.get(&decision.uid), decision.waits_for())
             else {
                 continue;
@@ -176,7 +176,7 @@ impl Reconciler<'_> {
                 }
                 if lingering && view.snapshot_id().is_some() {
                     jobs::set_ttl(ctx, &job).await?;
-                } else if wait == Wait::OwnMoverRunning && !lingering {
+                } else if wait == Wait::BackupJobRunning && !lingering {
                     if !job.is_terminal() && (job.spec.suspend != Some(true) || job.is_suspended_for_batch())
                     {
                         jobs::suspend(ctx, &job).await?;
@@ -217,13 +217,13 @@ fn should_report(wait: Wait, view: &SnapshotView, report_short: bool) -> bool {
     let blocked = status.and_then(|s| conditions::get(&s.conditions, DELETION_BLOCKED));
     let shows = |wait: &Wait| blocked.is_some_and(|c| c.status == "True" && c.reason == wait.reason());
     let reported = shows(&wait) || (QUEUED.contains(&wait) && QUEUED.iter().any(shows));
-    !is_short(wait) || (!reported && (report_short || wait == Wait::JobCapReached))
+    !is_short(wait) || (!reported && (report_short || wait == Wait::JobLimitReached))
 }
 
 fn is_short(wait: Wait) -> bool {
     QUEUED.contains(&wait)
         || matches!(
             wait,
-            Wait::CacheCold | Wait::QuietWindow(_) | Wait::JobNotStarted | Wait::Withdrawing
+            Wait::CacheNotSynced | Wait::QuietWindow(_) | Wait::JobNotStarted | Wait::JobCancelling
         )
 }

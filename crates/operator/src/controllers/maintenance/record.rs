@@ -239,8 +239,8 @@ pub async fn record(ctx: &Context, observed: &Observed, job: &MoverJob, now: Tim
     let event_action = match &run_result {
         RunResult::Failed(..) if !failed_before => Some("ReadCondition"),
         RunResult::NotOwner(_)
-            if reason == Reason::TakeoverNeeded
-                && previous.is_none_or(|c| c.reason != Reason::TakeoverNeeded.as_str()) =>
+            if reason == Reason::TakeoverRequired
+                && previous.is_none_or(|c| c.reason != Reason::TakeoverRequired.as_str()) =>
         {
             Some("TakeOver")
         }
@@ -265,7 +265,7 @@ fn record_metrics(ctx: &Context, observed: &Observed, parameters: &RunParameters
     };
     let (result, freed) = match run_result {
         RunResult::Succeeded { freed, .. } => (MaintenanceResult::Succeeded, Some(*freed)),
-        RunResult::NotOwner(_) => (MaintenanceResult::LeftToOwner, None),
+        RunResult::NotOwner(_) => (MaintenanceResult::MaintainedElsewhere, None),
         RunResult::Failed(..) => (MaintenanceResult::Failed, None),
     };
     ctx.metrics.maintained(&repository.key, mode, result, freed);

@@ -54,7 +54,9 @@ pub fn idle(observed: &Observed, wait: Option<Reason>) -> (Reason, String) {
     });
     let message = match (reason, failure, status.ownership) {
         (Reason::MaintenanceFailed, Some(failure), _) => failure,
-        (Reason::LeftToOwner | Reason::TakeoverNeeded, _, Some(o)) => not_owner_message(observed, &o.owner),
+        (Reason::MaintainedElsewhere | Reason::TakeoverRequired, _, Some(o)) => {
+            not_owner_message(observed, &o.owner)
+        }
         _ => reason.meaning().to_owned(),
     };
     (reason, observed.message.clone().unwrap_or(message))
@@ -63,14 +65,16 @@ pub fn idle(observed: &Observed, wait: Option<Reason>) -> (Reason, String) {
 pub fn not_owner_reason(observed: &Observed) -> Reason {
     let ownership = observed.view.spec.ownership.as_ref();
     match ownership.map(|o| o.takeover_policy).unwrap_or_default() {
-        TakeoverPolicy::PromptCondition => Reason::TakeoverNeeded,
-        TakeoverPolicy::Never | TakeoverPolicy::Force | TakeoverPolicy::Unknown => Reason::LeftToOwner,
+        TakeoverPolicy::PromptCondition => Reason::TakeoverRequired,
+        TakeoverPolicy::Never | TakeoverPolicy::Force | TakeoverPolicy::Unknown => {
+            Reason::MaintainedElsewhere
+        }
     }
 }
 
 pub fn not_owner_message(observed: &Observed, owner: &str) -> String {
     let message = format!("Maintenance is skipped because {owner} is the repository's maintenance owner.");
-    if not_owner_reason(observed) != Reason::TakeoverNeeded {
+    if not_owner_reason(observed) != Reason::TakeoverRequired {
         return message;
     }
     let (group, namespace, name) = (names::GROUP, &observed.key.namespace, &observed.key.name);

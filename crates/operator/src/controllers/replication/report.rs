@@ -91,7 +91,7 @@ fn describe(
             format!("Replication failed and will be retried: {error}"),
         ),
         (Ok(Replicated::Missing { count, first, token }), _) => (
-            "SnapshotsMissing",
+            "SourceSnapshotsMissing",
             format!(
                 "Replication is stopped, because the source lost {count} snapshots that Holdfast did not \
                  delete, including ID {first}. The destination still has them. To remove them there too and \
@@ -115,7 +115,7 @@ fn describe(
             ),
         ),
         (Ok(Replicated::Copied { blobs, .. }), Some(cause)) => (
-            "DeleteExtraWithheld",
+            "DeleteExtraSkipped",
             format!("Copied {blobs} objects and deleted none, because {cause}."),
         ),
         (Ok(Replicated::Copied { blobs, deleted, .. }), None) => (

@@ -47,7 +47,7 @@ pub fn phase(reason: Reason, connected_before: bool) -> RepositoryPhase {
         | Reason::MissingCredentialsKey
         | Reason::MissingRepositoryClaim
         | Reason::MissingCaBundle
-        | Reason::NoPlaceToRun => RepositoryPhase::Pending,
+        | Reason::JobNamespaceUnavailable => RepositoryPhase::Pending,
     }
 }
 

@@ -69,7 +69,7 @@ pub fn report_failure(ctx: &Context, view: &RepositoryView, reason: Reason, fail
         | Reason::MissingRepositoryClaim
         | Reason::MissingCaBundle
         | Reason::Connecting
-        | Reason::NoPlaceToRun => ProbeOutcome::Failed,
+        | Reason::JobNamespaceUnavailable => ProbeOutcome::Failed,
     };
     let unusable = view.unique_id().is_some() && !usable;
     ctx.metrics.probe_failed(&view.key, outcome, failures, unusable);

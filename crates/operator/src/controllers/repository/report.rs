@@ -49,7 +49,7 @@ pub fn expiring(
         return;
     };
     if *sources == 0 {
-        conditions::clear(list, conditions::OWN_RETENTION);
+        conditions::clear(list, conditions::KOPIA_RETENTION_ENABLED);
         return;
     }
     let mut message = format!(
@@ -67,7 +67,7 @@ pub fn expiring(
              --keep-daily=0 --keep-weekly=0 --keep-monthly=0 --keep-annual=0"
         ));
     }
-    let (kind, reason) = (conditions::OWN_RETENTION, "ExpiresSnapshots");
+    let (kind, reason) = (conditions::KOPIA_RETENTION_ENABLED, "ExpiresSnapshots");
     conditions::set(list, kind, true, reason, &message, generation, now);
 }
 
@@ -78,7 +78,7 @@ pub fn parameters(
     generation: Option<i64>,
     now: Timestamp,
 ) {
-    let (list, kind) = (&mut status.conditions, conditions::PARAMETERS_REFUSED);
+    let (list, kind) = (&mut status.conditions, conditions::PARAMETERS_REJECTED);
     let Some(cause) = error else {
         conditions::clear(list, kind);
         return;

@@ -568,7 +568,7 @@ fn kopia_retention_is_reported_until_it_is_disabled() {
     let reported = &status.conditions[0];
     assert_eq!(
         (reported.type_.as_str(), reported.status.as_str()),
-        ("OwnRetention", "True")
+        ("KopiaRetentionEnabled", "True")
     );
     assert!(
         reported.message.contains("kopia policy set 'wiki@apps:/data'"),
@@ -609,7 +609,7 @@ fn rejected_parameters_are_reported_until_applied() {
     let reported = &status.conditions[0];
     assert_eq!(
         (reported.type_.as_str(), reported.reason.as_str()),
-        ("ParametersRefused", "NotInForce")
+        ("ParametersRejected", "NotInForce")
     );
     assert!(
         reported.message.contains("kopia says why"),

@@ -167,7 +167,7 @@ async fn begin(ctx: &Context, facts: &Facts, pvc: &Pvc, now: Timestamp) -> Resul
                 EventType::Normal,
                 "ClaimRecreated",
                 &note,
-                "FillClaim",
+                "PopulateClaim",
             )
             .await;
     }

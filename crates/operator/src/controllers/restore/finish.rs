@@ -43,11 +43,11 @@ pub async fn written(ctx: &Context, facts: &Facts, written: &Written, now: Times
         match &written.failed {
             Some(cause) => {
                 status.failure = Some(RunFailure {
-                    class: Reason::NotAllSet.as_str().to_owned(),
+                    class: Reason::MetadataNotRestored.as_str().to_owned(),
                     message: cause.clone(),
                 });
                 mark_attempted(status, facts);
-                report::set_phase(status, facts, Reason::NotAllSet, cause, now);
+                report::set_phase(status, facts, Reason::MetadataNotRestored, cause, now);
             }
             None => {
                 let message = "All files are restored. Waiting for the volume to be bound.";
@@ -57,7 +57,7 @@ pub async fn written(ctx: &Context, facts: &Facts, written: &Written, now: Times
     })
     .await?;
     if let Some(cause) = &written.failed {
-        publish_result(ctx, facts, Reason::NotAllSet, cause, now).await;
+        publish_result(ctx, facts, Reason::MetadataNotRestored, cause, now).await;
     }
     // A populator's Job owns the prime PVC, so it must not expire before the volume is rebound.
     if let Some(job) = facts

@@ -205,7 +205,7 @@ impl<'a> Ui<'a> {
         };
         if matches!(written, Err(WriteError::Gone)) {
             return Err(blocked(
-                "NoPlaceToRun",
+                "JobNamespaceUnavailable",
                 format!("{context}: the namespace does not exist. Create it."),
             ));
         }

@@ -138,7 +138,7 @@ pub(super) fn has_reason(view: &SnapshotView, reason: Reason) -> bool {
 
 fn set_recreated(status: &mut SnapshotStatusView, view: &SnapshotView, pruned_at: Timestamp, now: Timestamp) {
     let policy = view.policy().map(|key| key.to_string()).unwrap_or_default();
-    let class = Reason::MadeAgainAfterPrune.as_str().to_owned();
+    let class = Reason::RecreatedAfterPrune.as_str().to_owned();
     let message = format!(
         "No backup is run: SnapshotPolicy {policy} pruned a Snapshot with this name at \
      {pruned_at}, and it was re-created shortly after, probably by a GitOps controller. Running it would \
@@ -157,7 +157,7 @@ async fn report_blocked(
     Blocked { reason, message }: Blocked<Reason>,
     now: Timestamp,
 ) -> Result<Next, Error> {
-    if matches!(reason, Reason::StagingTimedOut | Reason::NotInPolicy) {
+    if matches!(reason, Reason::StagingTimedOut | Reason::SourceNotInPolicy) {
         backup::fail(ctx, view, reason, message, now).await?;
         return Ok(Next::Settled);
     }

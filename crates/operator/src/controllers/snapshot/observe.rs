@@ -147,7 +147,7 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
     let identity = identity::of(&ctx.cache, &key, &policy).map_err(|error| {
         let reason = match error {
             IdentityError::Invalid(_) => Reason::IdentityInvalid,
-            IdentityError::Taken { .. } => Reason::IdentityTaken,
+            IdentityError::Taken { .. } => Reason::IdentityConflict,
         };
         blocked(reason, format!("SnapshotPolicy {key}: {}", error.message()))
     })?;
@@ -215,7 +215,7 @@ fn select_target(
         let message = format!(
             "SnapshotPolicy {key} does not list this Snapshot's spec.pvc or spec.repository. Create a Snapshot that matches the policy."
         );
-        return Err(blocked(Reason::NotInPolicy, message));
+        return Err(blocked(Reason::SourceNotInPolicy, message));
     };
     Ok(target.reduced())
 }

@@ -72,13 +72,7 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<bool, Start
         view.uid()
     );
     ctx.events
-        .publish(
-            view,
-            EventType::Normal,
-            "SnapshotsCreated",
-            &note,
-            "CreateSnapshots",
-        )
+        .publish(view, EventType::Normal, "SnapshotSplit", &note, "CreateSnapshots")
         .await;
     Ok(true)
 }

@@ -352,7 +352,7 @@ fn parse_result(uid: &str, output: &Output) -> Result<TakenSnapshot, RunFailure>
             format!("The backup Job failed: {cause}."),
         ),
         Err(cause) => (
-            BackupReason::MoverLeftNoResult,
+            BackupReason::JobResultMissing,
             format!("The backup Job failed: {cause}. Any data it uploaded remains in the repository."),
         ),
     };

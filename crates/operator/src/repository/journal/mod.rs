@@ -17,7 +17,7 @@ use super::lease::DeletionLease;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use entry::SnapshotSet;
-use holdfast_api::conditions::{self, KEPT_MEMORY_INCOMPLETE};
+use holdfast_api::conditions::{self, JOURNAL_INCOMPLETE};
 use holdfast_api::names;
 use holdfast_api::repository::RepositoryStatus;
 use holdfast_protocol::chunks::ListedSnapshot;
@@ -98,7 +98,7 @@ impl<'a> Journal<'a> {
     pub fn report(&self, status: &mut RepositoryStatus, all_recorded_at: Option<Timestamp>, now: Timestamp) {
         let found = self.entries.names();
         if self.lost {
-            set_incomplete(status, self.repository, "MemoryLost", LOST, now);
+            set_incomplete(status, self.repository, "JournalLost", LOST, now);
             let tracked = &mut status.catalog.get_or_insert_default().journal_config_maps;
             tracked.retain(|name| found.contains(name));
         } else if let Some(at) = self.write_failed.filter(|_| !self.reported) {
@@ -141,11 +141,11 @@ pub fn track(status: &mut RepositoryStatus, config_maps: &[String]) {
 
 /// Sets the repository's condition for an entry that could not be written at `at`.
 pub fn report_write_failure(status: &mut RepositoryStatus, view: &RepositoryView, at: Timestamp) {
-    set_incomplete(status, view, "MemoryRefused", WRITE_FAILED, at);
+    set_incomplete(status, view, "JournalWriteFailed", WRITE_FAILED, at);
 }
 
 fn incomplete_since(status: &RepositoryStatus) -> Option<Timestamp> {
-    let condition = conditions::get(&status.conditions, KEPT_MEMORY_INCOMPLETE)?;
+    let condition = conditions::get(&status.conditions, JOURNAL_INCOMPLETE)?;
     (condition.status == "True").then_some(condition.last_transition_time.0)
 }
 
@@ -173,7 +173,7 @@ fn set_incomplete(
         acceptance_token(at),
     );
     // Re-created so that its time is that of the latest gap, which earlier scans and acceptances do not cover.
-    let (list, kind) = (&mut status.conditions, KEPT_MEMORY_INCOMPLETE);
+    let (list, kind) = (&mut status.conditions, JOURNAL_INCOMPLETE);
     conditions::clear(list, kind);
     conditions::set(list, kind, true, reason, &message, view.metadata.generation, at);
 }
@@ -186,7 +186,7 @@ fn set_complete(
     now: Timestamp,
 ) {
     if incomplete_since(status).is_some_and(|since| since < until) {
-        let (list, kind) = (&mut status.conditions, KEPT_MEMORY_INCOMPLETE);
+        let (list, kind) = (&mut status.conditions, JOURNAL_INCOMPLETE);
         let generation = conditions::get(list, kind).and_then(|c| c.observed_generation);
         conditions::set(list, kind, false, reason, message, generation, now);
     }

@@ -108,7 +108,10 @@ async fn lost_journal_is_detected() {
         }
         let repository = fixture.server.get(&repository_path()).unwrap();
         let reported = fixture.condition(&repository, INCOMPLETE);
-        assert_eq!((reported.0.as_str(), reported.1.as_str()), ("True", "MemoryLost"));
+        assert_eq!(
+            (reported.0.as_str(), reported.1.as_str()),
+            ("True", "JournalLost")
+        );
         let policy = fixture.get_adopter();
         assert_eq!(fixture.condition(&policy, "AdoptionHeld").1, INCOMPLETE);
         // An empty repository has no unrecorded snapshots.

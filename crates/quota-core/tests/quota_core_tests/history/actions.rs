@@ -42,7 +42,7 @@ impl Simulation {
             ..Quota::default()
         };
         let ledger_state = if self.now < self.rejects_until {
-            LedgerState::TakingOver
+            LedgerState::LeaderChanged
         } else {
             LedgerState::Current(self.ledger.usage(namespace_name))
         };

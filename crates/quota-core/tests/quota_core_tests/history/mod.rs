@@ -76,8 +76,8 @@ fn run_shard() {
     assert!(coverage.admitted > 2 * cases as usize, "{coverage:?}");
     assert!(coverage.proofs > cases as usize / 50, "{coverage:?}");
     let mut all: BTreeSet<Reason> = Reason::ALL.iter().copied().collect();
-    all.remove(&Reason::NewerVersion);
-    all.remove(&Reason::MeasuredPrefix);
+    all.remove(&Reason::WrittenByNewerVersion);
+    all.remove(&Reason::UnreferencedBucketData);
     // The histories in `snapshots` reach these.
     all.retain(|reason| !super::snapshots::REASONS.contains(reason));
     assert_eq!(coverage.reasons, all, "the histories must reach every reason");

@@ -135,7 +135,7 @@ fn own_deletion_is_not_recreated_in_either_event_order() {
         let gone = object(&stored, "object", 11);
         let change = Change::Remove {
             name: name.clone(),
-            reason: RemoveReason::Forgotten,
+            reason: RemoveReason::Expired,
         };
         ledger.removing("object");
         if event_first {

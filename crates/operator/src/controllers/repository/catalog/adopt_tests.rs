@@ -446,7 +446,7 @@ fn contested_snapshots_are_not_adopted_and_both_policies_report_it() {
         report,
         at(STARTED),
     );
-    assert!(conditions::is_true(&once.conditions, "AdoptionContested"));
+    assert!(conditions::is_true(&once.conditions, "AdoptionConflict"));
     let message = &once.conditions[0].message;
     assert!(
         message.contains("a/twin") && message.contains("spec.adoption: Ignore"),
@@ -463,7 +463,7 @@ fn contested_snapshots_are_not_adopted_and_both_policies_report_it() {
     let plan = planned(&listing, &alone, &repository);
     assert_eq!(plan.adopt.len(), 2);
     let cleared = policy_status::with_report(once, &plan.reports[0], at(STARTED + 60));
-    assert!(!conditions::is_true(&cleared.conditions, "AdoptionContested"));
+    assert!(!conditions::is_true(&cleared.conditions, "AdoptionConflict"));
     assert_eq!(
         policy_status::with_report(cleared.clone(), &plan.reports[0], at(STARTED + 90)),
         cleared

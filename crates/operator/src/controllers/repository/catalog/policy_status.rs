@@ -55,7 +55,7 @@ pub fn with_report(
     }
     let generation = report.policy.metadata.generation;
     let list = &mut status.conditions;
-    let kind = conditions::ADOPTION_CONTESTED;
+    let kind = conditions::ADOPTION_CONFLICT;
     if !report.contested_with.is_empty() {
         let others: Vec<&str> = report.contested_with.iter().map(String::as_str).collect();
         let message = format!(
@@ -82,9 +82,9 @@ pub fn with_report(
 fn reason_and_message(paused: &PauseReason) -> (&'static str, String) {
     match paused {
         PauseReason::JournalIncomplete => (
-            conditions::KEPT_MEMORY_INCOMPLETE,
+            conditions::JOURNAL_INCOMPLETE,
             "Adoption of existing snapshots is paused: the record of retained snapshots is \
-             incomplete. See the repository's KeptMemoryIncomplete condition."
+             incomplete. See the repository's JournalIncomplete condition."
                 .to_owned(),
         ),
         PauseReason::NoStatus(key, _) => (
@@ -134,7 +134,7 @@ async fn emit_events(
         .await;
     }
     for (kind, action) in [
-        (conditions::ADOPTION_CONTESTED, "ReviewAdoption"),
+        (conditions::ADOPTION_CONFLICT, "ReviewAdoption"),
         (conditions::ADOPTION_HELD, "ReviewSnapshots"),
     ] {
         let before = conditions::is_true(&before.conditions, kind);
