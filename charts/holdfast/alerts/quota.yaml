@@ -10,7 +10,7 @@
     annotations:
       summary: Namespace {{ $labels.namespace }} uses at least 80% of its backup size quota
       description: Usage is at least 80% of backups.cozystack.io/size. If quota is enforced, BackupJobs are rejected
-        at the limit (ExceededQuota).
+        at the limit (QuotaExceeded).
       runbook_url: docs/runbooks/storage-near-limit.md
   - alert: BackupStorageNearLimit
     expr: max by (namespace) (cozystack_backup_quota_used_artifacts) >= 0.8 * max by (namespace) (cozystack_backup_quota_limit_artifacts)
@@ -21,7 +21,7 @@
     annotations:
       summary: Namespace {{ $labels.namespace }} uses at least 80% of its backup count quota
       description: Usage is at least 80% of backups.cozystack.io/count. If quota is enforced, BackupJobs are rejected
-        at the limit (ExceededQuota).
+        at the limit (QuotaExceeded).
       runbook_url: docs/runbooks/storage-near-limit.md
   - alert: BackupStorageOverLimit
     expr: (max by (namespace) (cozystack_backup_quota_used_bytes) >= max by (namespace) (cozystack_backup_quota_limit_bytes))
@@ -31,7 +31,7 @@
       severity: warning
     annotations:
       summary: Namespace {{ $labels.namespace }} has reached its backup size quota
-      description: A backup quota is used up. If quota is enforced, new BackupJobs are rejected (ExceededQuota),
+      description: A backup quota is used up. If quota is enforced, new BackupJobs are rejected (QuotaExceeded),
         including scheduled ones. Restores and deletions still work.
       runbook_url: docs/runbooks/storage-over-limit.md
   - alert: BackupStorageOverLimit
@@ -42,7 +42,7 @@
       severity: warning
     annotations:
       summary: Namespace {{ $labels.namespace }} has reached its backup count quota
-      description: A backup quota is used up. If quota is enforced, new BackupJobs are rejected (ExceededQuota),
+      description: A backup quota is used up. If quota is enforced, new BackupJobs are rejected (QuotaExceeded),
         including scheduled ones. Restores and deletions still work.
       runbook_url: docs/runbooks/storage-over-limit.md
   - alert: SnapshotQuotaExceeded
@@ -63,7 +63,7 @@
       severity: critical
     annotations:
       summary: Backup quota accounting records were lost
-      description: All (LedgerRebuilt) or some (RecordsMissing) Artifacts were deleted while the operator was down.
+      description: All or some Artifacts were deleted while the operator was down.
         Data left by deleted Backups is no longer counted, so usage is too low. The alert fires until the operator
         restarts.
       runbook_url: docs/runbooks/ledger-rebuilt.md
@@ -75,7 +75,7 @@
     annotations:
       summary: Backup quota usage is not up to date
       description: The initial sync is incomplete or a watch has stalled. BackupJobs in namespaces with a backup
-        quota are rejected (LedgerNotSynced, LedgerStale).
+        quota are rejected (QuotaUnknown).
       runbook_url: docs/runbooks/quota-usage-unknown.md
   - alert: BackupLedgerBehind
     expr: min_over_time((max(cozystack_backup_quota_ledger_behind))[10m:1m]) > 0
@@ -85,10 +85,10 @@
     annotations:
       summary: Backup quota accounting is falling behind
       description: Observed changes have been waiting to be recorded for ten minutes. BackupJobs in the affected
-        namespaces may be rejected (LedgerStale).
+        namespaces may be rejected (QuotaUnknown).
       runbook_url: docs/runbooks/quota-usage-unknown.md
   - alert: BackupQuotaUsageUnknown
-    expr: sum by (reason) (increase(cozystack_backup_quota_admissions_total{reason=~"LedgerNotSynced|LedgerStale|LimitUnreadable"}[15m]))
+    expr: sum by (reason) (increase(cozystack_backup_quota_admissions_total{reason=~"QuotaUnknown|InvalidQuota"}[15m]))
       > 0
     for: 15m
     labels:
@@ -104,7 +104,7 @@
       severity: warning
     annotations:
       summary: Cannot write backup usage to ResourceQuota {{ $labels.namespace }}/{{ $labels.quota }}
-      description: A webhook, admission policy or RBAC denies the status update (FigureRefused). Tenants see stale
+      description: A webhook, admission policy or RBAC denies the status update (ApiRequestRejected). Tenants see stale
         usage; enforcement is not affected.
       runbook_url: docs/runbooks/quota-status-update-denied.md
   - alert: BackupBytesUnaccounted
@@ -128,14 +128,14 @@
         until an administrator approves freeing their quota.
       runbook_url: docs/runbooks/backups-missing.md
   - alert: BackupStoreListingFailing
-    expr: sum by (store) (increase(cozystack_backup_store_listings_total{reason=~"ListingFailed|SecretUnusable|BadSpec"}[2d]))
-      > 0 unless sum by (store) (increase(cozystack_backup_store_listings_total{reason=~"Listed|QuotaReleaseHeld"}[2d]))
+    expr: sum by (store) (increase(cozystack_backup_store_listings_total{reason!~"Succeeded|QuotaReleaseHeld"}[2d]))
+      > 0 unless sum by (store) (increase(cozystack_backup_store_listings_total{reason=~"Succeeded|QuotaReleaseHeld"}[2d]))
       > 0
     for: 6h
     labels:
       severity: warning
     annotations:
       summary: BackupStore {{ $labels.store }} cannot be listed
-      description: Every listing in the last two days failed (ListingFailed, SecretUnusable or BadSpec). Size changes
+      description: Every listing in the last two days failed. Size changes
         and externally deleted backups go undetected.
       runbook_url: docs/runbooks/store-listing-failing.md

@@ -3,117 +3,108 @@
 //! `lastTransitionTime` changes only with the condition's status. Setting an identical condition reports no
 //! change, so callers can skip the write and the event.
 
+pub use holdfast_core::reasons::Reason;
+use holdfast_core::reasons::Severity;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
-/// Start of the message for an unfinished Job whose pod is not running. The reason is the same as for a running
-/// Job, so `kubectl holdfast doctor` relies on this prefix.
-pub const WAITING_FOR_JOB_PREFIX: &str = "Waiting for Job";
+/// A condition type. Dereferences to its name.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Type {
+    /// The value of the condition's `type`.
+    pub name: &'static str,
+    /// The kinds that have the condition.
+    pub kinds: &'static str,
+    /// The status that reports a problem. `None` if `Ready` reports the same problems, or there are none.
+    pub problem: Option<bool>,
+    /// The severity of that problem, if it is not that of the reason.
+    pub severity: Option<Severity>,
+    /// The meaning of the status True, as Markdown.
+    pub meaning: &'static str,
+}
 
-// One reason can have several causes, so `kubectl holdfast doctor` searches the condition message for the following
-// text to choose a remedy.
+impl std::ops::Deref for Type {
+    type Target = str;
 
-/// Text in a `MissingCredentialsSecret` or `SecretUnusable` message when the Secret does not exist. `doctor`
-/// suggests creating the Secret.
-pub const SECRET_MISSING_PHRASE: &str = "does not exist";
-/// Text in a `MissingCredentialsKey` or `SecretUnusable` message when a key of the Secret is missing, empty or
-/// invalid. `doctor` suggests setting the key.
-pub const SECRET_KEY_PHRASE: &str = "has no valid value for key";
-/// Text in a [`secret_forbidden`] message. `doctor` suggests extending the Helm value `rbac.secrets`.
-pub const SECRET_FORBIDDEN_PHRASE: &str = "may not read";
-/// Text in a `CredentialProjectionNotAllowed` message when this Helm value is false. `doctor` suggests enabling the
-/// Helm value.
-pub const PROJECTION_HELM_VALUE: &str = "features.credentialProjection.enabled";
-/// Text in a `CredentialProjectionNotAllowed` message when this ClusterRepository field is false. `doctor` suggests
-/// enabling the field.
-pub const PROJECTION_ALLOWED_FIELD: &str = "spec.credentialProjection.allowed";
+    fn deref(&self) -> &str {
+        self.name
+    }
+}
+
+impl std::fmt::Display for Type {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.pad(self.name)
+    }
+}
+
+impl PartialEq<&Type> for String {
+    fn eq(&self, kind: &&Type) -> bool {
+        self == kind.name
+    }
+}
+
+macro_rules! types {
+    ($($constant:ident: $name:literal, $kinds:expr, $problem:expr, $severity:expr, $meaning:literal;)*) => {
+        $(#[doc = $meaning] pub const $constant: &Type =
+            &Type { name: $name, kinds: $kinds, problem: $problem, severity: $severity, meaning: $meaning };)*
+        /// Every condition type.
+        pub const TYPES: &[&Type] = &[$($constant),*];
+    };
+}
+
+const REPOSITORIES: &str = "Repository, ClusterRepository";
+
+types! {
+    READY: "Ready", "all kinds", Some(false), None, "The object has reached its desired state.";
+    RECONCILING: "Reconciling", "all kinds", None, None, "Reconciliation is in progress.";
+    STALLED: "Stalled", "all kinds", Some(true), None, "Progress requires user action.";
+    BOOTSTRAPPED: "Bootstrapped", REPOSITORIES, None, None, "The repository was connected or created, and its unique ID is known.";
+    BACKEND_REACHABLE: "BackendReachable", REPOSITORIES, Some(false), None, "The last health probe succeeded. After `spec.health.probe.failureThreshold` consecutive failures, the repository is Degraded.";
+    MASS_DELETION_HELD: "MassDeletionHeld", REPOSITORIES, Some(true), None, "Deletions need approval, and the message has the command. The repository stays Ready.";
+    DELETION_JOBS_FAILING: "DeletionJobsFailing", REPOSITORIES, Some(true), Some(Severity::Error), "Delete Jobs cannot start or connect. They are retried, and the failures do not count against individual Snapshots.";
+    JOURNAL_INCOMPLETE: "JournalIncomplete", REPOSITORIES, Some(true), None, "Adoption is paused because the record of retained snapshots is incomplete.";
+    STORAGE_AT_RISK: "StorageAtRisk", REPOSITORIES, Some(true), None, "Deleting the namespace would delete the volume that stores the backups.";
+    SHARED_REPOSITORY: "SharedRepository", REPOSITORIES, Some(true), None, "Another object points to the same storage location, or to one that overlaps it.";
+    KOPIA_RETENTION_ENABLED: "KopiaRetentionEnabled", REPOSITORIES, Some(true), None, "kopia's own retention policies apply to this cluster's snapshots.";
+    PARAMETERS_REJECTED: "ParametersRejected", REPOSITORIES, Some(true), None, "`spec.parameters` could not be applied. The repository remains usable, and each probe retries.";
+    INDEX_BLOB_HEALTH: "IndexBlobHealth", REPOSITORIES, Some(false), None, "kopia has at most `spec.health.indexBlobWarnThreshold` index blobs.";
+    MAINTENANCE_CONFIGURED: "MaintenanceConfigured", REPOSITORIES, Some(false), Some(Severity::Warning), "A Maintenance refers to the repository. Without one, deleting snapshots never frees storage.";
+    SERVER_READY: "ServerReady", REPOSITORIES, Some(false), Some(Severity::Warning), "kopia's web UI is running.";
+    SERVER_UNPROTECTED: "ServerUnprotected", REPOSITORIES, Some(true), None, "kopia's web UI is writable or has no login.";
+    MASS_PRUNE_HELD: "MassPruneHeld", "SnapshotPolicy", Some(true), None, "Retention would delete too much history within a day and needs approval.";
+    SOURCE_SHRANK: "SourceShrank", "SnapshotPolicy", Some(true), None, "Retention keeps a snapshot because a later backup was much smaller.";
+    IDENTITY_CHANGE_HELD: "IdentityChangeHeld", "SnapshotPolicy", Some(true), None, "A change of username, hostname or path needs approval.";
+    ADOPTION_CONFLICT: "AdoptionConflict", "SnapshotPolicy", Some(true), None, "Another policy has the same identity, so neither adopts snapshots.";
+    ADOPTION_HELD: "AdoptionHeld", "SnapshotPolicy", Some(true), None, "Adoption is paused because information needed to adopt safely is missing.";
+    VERIFIED: "Verified", "SnapshotPolicy", Some(false), None, "The last verification completed and found no damage.";
+    TIMEZONE_DEFAULT_AMBIGUOUS: "TimezoneDefaultAmbiguous", "SnapshotSchedule", Some(true), None, "The repositories of the selected policies have conflicting `scheduleDefaults`.";
+    FANOUT_CAPPED: "FanoutCapped", "SnapshotSchedule", Some(true), None, "The selector matches too many policies.";
+    DELETION_HELD: "DeletionHeld", "Snapshot", Some(true), None, "The deletion is part of a mass deletion that needs approval.";
+    DELETION_BLOCKED: "DeletionBlocked", "Snapshot", Some(true), Some(Severity::Transient), "The deletion is waiting, but needs no approval.";
+    VANISHED: "Vanished", "Snapshot", Some(true), None, "The data is missing from the repository, although Holdfast did not delete it.";
+    STATUS_LOST: "StatusLost", "Snapshot", Some(true), None, "Another tool restored the object without its status, so the backup does not run.";
+    PINNED: "Pinned", "Snapshot", Some(false), None, "The snapshot is pinned in the repository. Unknown while a pin Job runs, and absent if no pin was requested.";
+    SECURITY_CONTEXT_COMPATIBLE: "SecurityContextCompatible", "Snapshot", Some(false), None, "Only set to False, if the backup skipped unreadable files.";
+    HOOKS_SUCCEEDED: "HooksSucceeded", "Snapshot", Some(false), None, "The policy's hooks succeeded.";
+    CREDENTIALS_AVAILABLE: "CredentialsAvailable", "Snapshot", None, None, "The Secrets of the backup Job exist.";
+    SOURCE_PVC_AVAILABLE: "SourcePvcAvailable", "Snapshot", None, None, "The source PVC exists.";
+    SOURCE_STAGED: "SourceStaged", "Snapshot", None, None, "The temporary copy of the source was created.";
+    MOVER_PERMITTED: "MoverPermitted", "Snapshot, Restore", None, None, "The namespace allows the requested privileged mover. Absent if no privileges were requested.";
+    RESTORE_REFERENT_AVAILABLE: "RestoreReferentAvailable", "Restore", None, None, "The referenced source and target exist.";
+    LEASE_OWNED: "LeaseOwned", "Maintenance", None, None, "This Maintenance is the maintenance owner of the kopia repository.";
+    VERSIONED: "Versioned", "BackupStore", None, None, "The bucket keeps old object versions, which listings do not see.";
+}
 
 /// Returns the condition message for a Secret that the operator cannot read because the API server responded with
 /// 403 Forbidden. `cause` is the message of that response.
 #[must_use]
 pub fn secret_forbidden(namespace: &str, name: &str, cause: &str) -> String {
     format!(
-        "The operator {SECRET_FORBIDDEN_PHRASE} Secret {namespace}/{name}: {}. Add the Secret's name to the Helm \
-         value rbac.secrets.",
+        "The operator may not read Secret {namespace}/{name}: {}. Add the Secret's name to the Helm value \
+         rbac.secrets.",
         cause.trim_end_matches('.')
     )
 }
-
-/// kstatus: the object has reached its desired state.
-pub const READY: &str = "Ready";
-/// kstatus: reconciliation is in progress.
-pub const RECONCILING: &str = "Reconciling";
-/// kstatus: progress requires user action.
-pub const STALLED: &str = "Stalled";
-/// Repository: connected or created successfully.
-pub const BOOTSTRAPPED: &str = "Bootstrapped";
-/// Repository: a mass deletion is held until a user acknowledges it.
-pub const MASS_DELETION_HELD: &str = "MassDeletionHeld";
-/// Repository: its delete Jobs cannot start or connect.
-pub const DELETION_JOBS_FAILING: &str = "DeletionJobsFailing";
-/// Repository: deleting the namespace would delete the volume that stores the backups.
-pub const STORAGE_AT_RISK: &str = "StorageAtRisk";
-/// Repository: False if kopia has more index blobs than `spec.health.indexBlobWarnThreshold`.
-pub const INDEX_BLOB_HEALTH: &str = "IndexBlobHealth";
-/// Repository: kopia's web UI is running.
-pub const SERVER_READY: &str = "ServerReady";
-/// Repository: kopia's web UI is writable or requires no login.
-pub const SERVER_UNPROTECTED: &str = "ServerUnprotected";
-/// Repository: other objects point to the same physical repository.
-pub const SHARED_REPOSITORY: &str = "SharedRepository";
-/// SnapshotPolicy: retention would delete too much history within a day and awaits approval.
-pub const MASS_PRUNE_HELD: &str = "MassPruneHeld";
-/// SnapshotPolicy: retention keeps a snapshot because a later backup was much smaller.
-pub const SOURCE_SHRANK: &str = "SourceShrank";
-/// SnapshotPolicy: a change of username, hostname or path awaits approval.
-pub const IDENTITY_CHANGE_HELD: &str = "IdentityChangeHeld";
-/// Repository: adoption is paused because the journal of retained snapshots is incomplete.
-pub const JOURNAL_INCOMPLETE: &str = "JournalIncomplete";
-/// SnapshotPolicy: another policy has the same identity, so neither adopts snapshots.
-pub const ADOPTION_CONFLICT: &str = "AdoptionConflict";
-/// SnapshotPolicy: adoption is paused because information needed to adopt safely is missing.
-pub const ADOPTION_HELD: &str = "AdoptionHeld";
-/// Snapshot: the mass-deletion breaker holds the deletion.
-pub const DELETION_HELD: &str = "DeletionHeld";
-/// Snapshot: the deletion waits for a reason other than the breaker.
-pub const DELETION_BLOCKED: &str = "DeletionBlocked";
-/// Snapshot: the data is missing from the repository, although Holdfast did not delete it.
-pub const VANISHED: &str = "Vanished";
-/// Snapshot: False if unreadable files were skipped, as `errorHandling` allows.
-pub const SECURITY_CONTEXT_COMPATIBLE: &str = "SecurityContextCompatible";
-/// Snapshot: pinned in the repository. Unknown while a pin Job runs.
-pub const PINNED: &str = "Pinned";
-/// Snapshot: restored by another tool without its status, so the backup is not run.
-pub const STATUS_LOST: &str = "StatusLost";
-/// Snapshot: the mover's Secret and ServiceAccount exist.
-pub const CREDENTIALS_AVAILABLE: &str = "CredentialsAvailable";
-/// Snapshot: the source PVC exists.
-pub const SOURCE_PVC_AVAILABLE: &str = "SourcePvcAvailable";
-/// Snapshot: the temporary copy of the source has been created.
-pub const SOURCE_STAGED: &str = "SourceStaged";
-/// Snapshot: whether the hooks that have run so far succeeded.
-pub const HOOKS_SUCCEEDED: &str = "HooksSucceeded";
-/// SnapshotPolicy: the last verification completed and found no damage.
-pub const VERIFIED: &str = "Verified";
-/// Snapshot and Restore: the namespace allows the requested privileged mover.
-pub const MOVER_PERMITTED: &str = "MoverPermitted";
-/// Restore: the referenced source and target exist.
-pub const RESTORE_REFERENT_AVAILABLE: &str = "RestoreReferentAvailable";
-
-/// SnapshotSchedule: the repositories of its policies have conflicting `scheduleDefaults`.
-pub const TIMEZONE_DEFAULT_AMBIGUOUS: &str = "TimezoneDefaultAmbiguous";
-/// SnapshotSchedule: the selector matches too many policies.
-pub const FANOUT_CAPPED: &str = "FanoutCapped";
-/// Maintenance: the repository records this Maintenance as its maintenance owner.
-pub const LEASE_OWNED: &str = "LeaseOwned";
-/// Repository: the last health probe succeeded.
-pub const BACKEND_REACHABLE: &str = "BackendReachable";
-/// Repository: kopia's own retention policies would expire this cluster's snapshots.
-pub const KOPIA_RETENTION_ENABLED: &str = "KopiaRetentionEnabled";
-/// Repository: `spec.parameters` could not be applied.
-pub const PARAMETERS_REJECTED: &str = "ParametersRejected";
-/// Repository: a Maintenance refers to the repository.
-pub const MAINTENANCE_CONFIGURED: &str = "MaintenanceConfigured";
 
 /// Maximum length of a condition message, in bytes.
 pub const MESSAGE_LIMIT: usize = 32_768;
@@ -133,14 +124,14 @@ pub fn is_true(conditions: &[Condition], kind: &str) -> bool {
 /// Sets one condition. Returns whether anything changed; `lastTransitionTime` moves only with the status.
 pub fn set(
     conditions: &mut Vec<Condition>,
-    kind: &str,
+    kind: &Type,
     status: bool,
-    reason: &str,
+    reason: impl Into<Reason>,
     message: &str,
     generation: Option<i64>,
     now: Timestamp,
 ) -> bool {
-    let mut message = message.to_owned();
+    let (reason, mut message) = (reason.into().as_str(), message.to_owned());
     if message.len() > MESSAGE_LIMIT {
         let mut end = MESSAGE_LIMIT;
         while !message.is_char_boundary(end) {
@@ -168,7 +159,7 @@ pub fn set(
         }
         None => {
             conditions.push(Condition {
-                type_: kind.to_owned(),
+                type_: kind.name.to_owned(),
                 status: status.to_owned(),
                 reason: reason.to_owned(),
                 message,
@@ -183,8 +174,8 @@ pub fn set(
 /// Like [`set`], with status `Unknown`.
 pub fn set_unknown(
     conditions: &mut Vec<Condition>,
-    kind: &str,
-    reason: &str,
+    kind: &Type,
+    reason: impl Into<Reason>,
     message: &str,
     generation: Option<i64>,
     now: Timestamp,
@@ -219,11 +210,12 @@ impl Kstatus {
     pub fn set(
         self,
         conditions: &mut Vec<Condition>,
-        reason: &str,
+        reason: impl Into<Reason>,
         message: &str,
         generation: Option<i64>,
         now: Timestamp,
     ) {
+        let reason = reason.into();
         for (kind, status) in [
             (READY, self.ready),
             (RECONCILING, self.reconciling),
@@ -250,14 +242,14 @@ mod tests {
         let t0 = Timestamp::from_second(100).expect("time");
         let t1 = Timestamp::from_second(200).expect("time");
         let mut list = Vec::new();
-        assert!(set(&mut list, READY, false, "A", "a", Some(1), t0));
+        assert!(set(&mut list, READY, false, Reason::Running, "a", Some(1), t0));
         assert!(
-            !set(&mut list, READY, false, "A", "a", Some(1), t1),
+            !set(&mut list, READY, false, Reason::Running, "a", Some(1), t1),
             "no change, nothing to write"
         );
-        assert!(set(&mut list, READY, false, "B", "a", Some(1), t1));
+        assert!(set(&mut list, READY, false, Reason::Succeeded, "a", Some(1), t1));
         assert_eq!(list[0].last_transition_time.0, t0);
-        assert!(set(&mut list, READY, true, "B", "a", Some(1), t1));
+        assert!(set(&mut list, READY, true, Reason::Succeeded, "a", Some(1), t1));
         assert_eq!(list[0].last_transition_time.0, t1);
     }
 }

@@ -127,7 +127,7 @@ pub struct ReplicationRun {
     pub request: String,
     /// Consecutive failed runs, including this run.
     pub failures: u32,
-    /// Replicated, DeleteExtraSkipped, SourceDamaged, SourceSnapshotsMissing or ReplicationFailed.
+    /// Succeeded, DeleteExtraSkipped, SnapshotsDamaged, SourceSnapshotsMissing or OperationFailed.
     pub reason: String,
     /// Human-readable result.
     pub message: String,

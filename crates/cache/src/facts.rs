@@ -375,7 +375,7 @@ fn pod_started(pod: &Pod) -> bool {
 #[must_use]
 pub fn is_prune_cancelled(view: &SnapshotView) -> bool {
     let deletion = view.status.as_ref().and_then(|s| s.deletion.as_ref());
-    deletion.is_some_and(|d| d.outcome.as_deref() == Some(RetainReason::PruneCancelled.reason()))
+    deletion.is_some_and(|d| d.outcome.as_deref() == Some(RetainReason::PruneCancelled.reason().as_str()))
 }
 
 /// Whether a delete Job confirmed that the data is gone.

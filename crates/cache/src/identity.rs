@@ -20,7 +20,7 @@ use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::identity::{self, Defaults, InForce, Overrides, PolicyContext, SourceIdentity};
-use holdfast_core::reasons::PolicyReason;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::Source;
 
 /// The identity of a policy.
@@ -64,10 +64,10 @@ pub enum IdentityError {
 impl IdentityError {
     /// The condition reason.
     #[must_use]
-    pub fn reason(&self) -> PolicyReason {
+    pub fn reason(&self) -> Reason {
         match self {
-            Self::Invalid(_) => PolicyReason::IdentityInvalid,
-            Self::Taken { by: _, named: _ } => PolicyReason::IdentityConflict,
+            Self::Invalid(_) => Reason::IdentityInvalid,
+            Self::Taken { by: _, named: _ } => Reason::IdentityConflict,
         }
     }
 

@@ -18,7 +18,7 @@ use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, conditions, names};
 use holdfast_core::deletion::breaker::strictest;
 use holdfast_core::identity::InForce;
-use holdfast_core::reasons::PolicyReason;
+use holdfast_core::reasons::Reason;
 use holdfast_core::retention::{self, Completed, Keep, KeepReason, Retained, ended, justify, pruned_by};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,7 +73,7 @@ impl TargetFacts {
     }
 
     /// The reason and message if this target cannot be backed up.
-    fn problem(&self) -> Option<(PolicyReason, String)> {
+    fn problem(&self) -> Option<(Reason, String)> {
         Some(if !self.repository_exists {
             let name = self
                 .target
@@ -85,9 +85,9 @@ impl TargetFacts {
                 "repository"
             };
             let message = format!("The {name} does not exist. Create it, or change spec.{field}.");
-            (PolicyReason::RepositoryNotFound, message)
+            (Reason::RepositoryNotFound, message)
         } else if !self.unsupported.is_empty() {
-            (PolicyReason::InvalidSpec, self.unsupported.join("; "))
+            (Reason::InvalidSpec, self.unsupported.join("; "))
         } else {
             let error = self.identity.as_ref().err()?;
             (error.reason(), error.message())
@@ -95,7 +95,7 @@ impl TargetFacts {
     }
 
     /// Like [`Self::problem`], but a namespace that may not use the repository learns nothing else about it.
-    fn reported_problem(&self) -> Option<(PolicyReason, String)> {
+    fn reported_problem(&self) -> Option<(Reason, String)> {
         let Some(repository) = self.target.repository_key().filter(|_| self.namespace_excluded) else {
             return self.problem();
         };
@@ -103,13 +103,13 @@ impl TargetFacts {
             "This namespace may not use {repository}. Use a Repository in this namespace, or a ClusterRepository \
              whose spec.allowedNamespaces includes this namespace."
         );
-        Some((PolicyReason::NamespaceNotAllowed, message))
+        Some((Reason::NamespaceNotAllowed, message))
     }
 
     /// An identity conflict blocks new backups, but retention of the existing ones continues.
     fn pauses_retention(&self) -> bool {
         self.problem()
-            .is_some_and(|(reason, _)| reason != PolicyReason::IdentityConflict)
+            .is_some_and(|(reason, _)| reason != Reason::IdentityConflict)
     }
 }
 
@@ -121,7 +121,7 @@ pub struct Decision {
     /// The `Stalled` condition: a user must act.
     pub stalled: bool,
     /// The condition reason.
-    pub reason: PolicyReason,
+    pub reason: Reason,
     /// The condition message.
     pub message: String,
     /// The number of successful Snapshots that retention considers.
@@ -216,7 +216,7 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Decision {
     let mut decision = Decision {
         ready: true,
         stalled: false,
-        reason: PolicyReason::PolicyReady,
+        reason: Reason::AsExpected,
         message: "The policy is active.".into(),
         active: active.len(),
         last_success: facts.targets.iter().filter_map(last_success).min(),
@@ -242,7 +242,7 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Decision {
         inactive.or_else(|| facts.targets.iter().find_map(TargetFacts::reported_problem))
     {
         decision.ready = false;
-        decision.stalled = !matches!(reason, PolicyReason::Suspended | PolicyReason::RepositoryNotFound);
+        decision.stalled = !matches!(reason, Reason::Suspended | Reason::RepositoryNotFound);
         (decision.reason, decision.message) = (reason, message);
     }
     if paused {
@@ -257,14 +257,14 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Decision {
 }
 
 /// The reason and message if the policy cannot run backups.
-fn inactive(policy: &SnapshotPolicy) -> Option<(PolicyReason, String)> {
+fn inactive(policy: &SnapshotPolicy) -> Option<(Reason, String)> {
     let errors = holdfast_api::validate::policy(&policy.spec);
     Some(if !errors.is_empty() {
         let errors: Vec<_> = errors.iter().map(ToString::to_string).collect();
-        (PolicyReason::InvalidSpec, errors.join("; "))
+        (Reason::InvalidSpec, errors.join("; "))
     } else if policy.spec.suspend {
         let message = "spec.suspend is true, so backups and pruning are paused. Set it to false to resume.";
-        (PolicyReason::Suspended, message.into())
+        (Reason::Suspended, message.into())
     } else {
         return None;
     })
@@ -490,7 +490,7 @@ pub fn counted(snapshots: &[Arc<SnapshotView>], now: Timestamp) -> Vec<Completed
 fn ended_at(view: &SnapshotView, now: Timestamp) -> Option<Timestamp> {
     let status = view.status.as_ref()?;
     let recorded = conditions::get(&status.conditions, conditions::READY)
-        .filter(|ready| ready.status == "True" && ready.reason == "SnapshotCreated")
+        .filter(|ready| ready.status == "True" && ready.reason == Reason::SnapshotCreated)
         .map_or(now, |ready| ready.last_transition_time.0.min(now));
     Some(ended::known(status.timing.as_ref()?.end_time?, recorded))
 }

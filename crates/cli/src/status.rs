@@ -358,7 +358,7 @@ mod tests {
     fn each_source_has_its_own_history() {
         let mut inventory = Inventory::default();
         let spec = json!({ "repository": { "name": "vault" }, "sources": [{ "pvc": { "name": "db" } }, { "pvc": { "name": "web" } }] });
-        let status = json!({ "lastVerified": "2026-03-17T12:00:00Z", "conditions": [condition("Ready", "True", "PolicyReady", "")] });
+        let status = json!({ "lastVerified": "2026-03-17T12:00:00Z", "conditions": [condition("Ready", "True", "AsExpected", "")] });
         inventory.insert("SnapshotPolicy", "app", 1, spec, status);
         for (pvc, day, succeeded) in [
             ("db", 2, true),
@@ -370,7 +370,7 @@ mod tests {
             inventory.insert_backup(pvc, day, succeeded);
         }
         inventory.objects.last_mut().unwrap().1.data["status"]["conditions"] =
-            json!([condition("Vanished", "True", "NotListed", "")]);
+            json!([condition("Vanished", "True", "SnapshotVanished", "")]);
         let backend = json!({ "backend": { "filesystem": { "volume": { "pvc": { "name": "vault" } } } } });
         let held = json!({ "conditions": [condition("MassDeletionHeld", "True", "ThresholdExceeded", "")] });
         inventory.insert("Repository", "vault", 1, backend, held);

@@ -4,13 +4,10 @@
 mod crds;
 mod decision_table;
 mod fields;
-mod kinds;
-mod maintenance;
 pub mod manifests;
 pub mod monitoring;
 mod quota;
 mod reasons;
-mod restore;
 mod rules;
 mod values;
 
@@ -108,9 +105,6 @@ fn all(workspace: &Path) -> Result<Vec<Generated>> {
     files.push(fields::page());
     files.push(manifests::page(workspace)?);
     files.push(reasons::page());
-    files.extend(kinds::pages());
-    files.push(restore::page());
-    files.push(maintenance::page());
     files.push(rules::page());
     files.push(quota::page());
     files.push(monitoring::page(workspace)?);

@@ -2,6 +2,7 @@
 //!
 //! Skipped unless `HOLDFAST_E2E_KUBECONFIG` is set.
 
+use holdfast_api::conditions::Reason;
 use holdfast_api::names;
 use holdfast_runtime::certs::{self, Certs, KubeCerts};
 use holdfast_runtime::clock::Clock;
@@ -271,7 +272,7 @@ async fn events_are_deduplicated_and_skipped_in_terminating_namespace() {
     let about = map.object_ref(&());
     let events = Events::new(client.clone(), "holdfast-0");
     let note = "🗄".repeat(1_000);
-    let publish = |reason: &'static str| {
+    let publish = |reason: Reason| {
         let (events, about, note) = (events.clone(), about.clone(), note.clone());
         async move {
             events
@@ -285,15 +286,15 @@ async fn events_are_deduplicated_and_skipped_in_terminating_namespace() {
                 .await
         }
     };
-    assert_eq!(publish("SnapshotDeletionHeld").await, Published::Yes);
+    assert_eq!(publish(Reason::SnapshotDeletionHeld).await, Published::Yes);
     assert_eq!(
-        publish("SnapshotDeletionHeld").await,
+        publish(Reason::SnapshotDeletionHeld).await,
         Published::Yes,
         "a repeat is a series"
     );
     delete_namespace(client.clone(), &namespace).await;
     assert_eq!(
-        publish("SnapshotRetainedOnScheduleDelete").await,
+        publish(Reason::SnapshotRetainedOnScheduleDelete).await,
         Published::NamespaceTerminating
     );
     let free = serde_json::json!({ "metadata": { "finalizers": null } });

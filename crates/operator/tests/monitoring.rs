@@ -1,14 +1,14 @@
 //! Checks that dashboards, alerts and docs use valid PromQL and only metrics that the operator exports.
 
 use holdfast_api::ledger::BackupStoreStatus;
+use holdfast_core::reasons::Reason;
 use holdfast_operator::metrics::{
     BackupMetrics, BackupResult, BatchOutcome, DeletionOutcome, MaintenanceMode, MaintenanceResult,
     MemberOutcome, ProbeOutcome,
 };
-use holdfast_quota::inventory::reason::StoreReason;
 use holdfast_quota::metrics::Limits;
 use holdfast_quota_core::convert;
-use holdfast_quota_core::publish::{Published, WarningReason, WriteReason};
+use holdfast_quota_core::publish::{Published, WriteReason};
 use holdfast_runtime::metrics::{ErrorClass, Kind};
 use promql_parser::parser::{self, Expr, VectorSelector};
 use promql_parser::util::{ExprVisitor, walk_expr};
@@ -85,7 +85,7 @@ fn scrape() -> String {
     quota.removed(holdfast_quota_core::RemoveReason::BackupJobNotStarted);
     quota.written(WriteReason::Changed);
     quota.denied("a", "b", Some(true));
-    quota.misconfigured("a", "b", WarningReason::UnknownKey, 1);
+    quota.misconfigured("a", "b", 1);
     let artifact = json!({
         "metadata": { "name": "a" },
         "spec": { "namespace": "a", "applicationRef": { "kind": "Etcd", "name": "b" } },
@@ -100,7 +100,7 @@ fn scrape() -> String {
     quota.invalid_capabilities(1);
     quota.record_decision("NoLimit", Duration::ZERO);
     quota.reserved(1);
-    exported.stores.attempted("a", StoreReason::Listed);
+    exported.stores.attempted("a", Reason::Succeeded);
     let status = json!({ "lastCompleteListing": {
         "startedAt": "2026-01-01T00:00:00Z", "completedAt": "2026-01-01T00:00:00Z", "objects": 1, "bytes": 1,
     } });

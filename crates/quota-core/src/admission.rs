@@ -175,23 +175,23 @@ string_enum! {
         AllowedForPruning => "AllowedForPruning",
     }
 }
-string_enum! {
+holdfast_core::causes! {
     /// Why a BackupJob is rejected.
     RejectReason {
         /// A limit is reached.
-        ExceededQuota => "ExceededQuota",
+        ExceededQuota => QuotaExceeded,
         /// A backup of the same application is running and its size cannot be estimated.
-        SizeUnknown => "SizeUnknown",
+        SizeUnknown => WaitingForBackup,
         /// The initial sync is not complete.
-        LedgerNotSynced => "LedgerNotSynced",
+        LedgerNotSynced => QuotaUnknown,
         /// The watches are behind.
-        LedgerStale => "LedgerStale",
+        LedgerStale => QuotaUnknown,
         /// The previous leader may have admitted jobs that are not visible yet.
-        LeaderChanged => "LeaderChanged",
+        LeaderChanged => LeaderChanged,
         /// A limit is not a valid quantity.
-        LimitUnreadable => "LimitUnreadable",
+        LimitUnreadable => InvalidQuota,
         /// The request changes the application of a job that has started.
-        AlreadyStarted => "AlreadyStarted",
+        AlreadyStarted => InvalidSpec,
     }
 }
 
@@ -226,13 +226,13 @@ impl Decision {
         }
     }
 
-    /// The reason string for metrics and events.
+    /// The value of the `reason` label in the admission metric.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         match self {
             Self::Admit(reason) => reason.as_str(),
             Self::AlreadyExists => "AlreadyExists",
-            Self::Reject { reason, .. } => reason.as_str(),
+            Self::Reject { reason, .. } => reason.reason().as_str(),
         }
     }
 }

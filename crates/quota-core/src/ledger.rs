@@ -7,7 +7,6 @@
 use super::identity::{Location, StrategyKind};
 use super::index::{Entry, Index, update_set};
 use super::record::{Application, BackupEntry, Record, RemoveReason, SizeSource, State};
-use super::string_enum;
 use super::usage::Usage;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -40,16 +39,15 @@ impl Change {
 
 type Entries = BTreeSet<Entry>;
 
-string_enum! {
-    /// The state of the ledger when a replica becomes leader.
-    Start {
-        /// A new installation. Backups deleted earlier are not counted.
-        First => "LedgerFirstStart",
-        /// The existing records were loaded.
-        Resumed => "LedgerResumed",
-        /// The records were lost. Existing Backups are recounted and retained usage restarts at zero.
-        Rebuilt => "LedgerRebuilt",
-    }
+/// The state of the ledger when a replica becomes leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Start {
+    /// A new installation. Backups deleted earlier are not counted.
+    First,
+    /// The existing records were loaded.
+    Resumed,
+    /// The records were lost. Existing Backups are recounted and retained usage restarts at zero.
+    Rebuilt,
 }
 
 /// Compares the marker ConfigMap (`None` if absent) with the records found at startup.

@@ -26,7 +26,6 @@ pub mod inventory;
 pub mod ledger;
 pub mod listing_schedule;
 pub mod publish;
-pub mod reasons;
 pub mod record;
 mod references;
 pub mod reservations;

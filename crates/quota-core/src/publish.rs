@@ -163,19 +163,19 @@ pub struct Warning {
     pub message: String,
 }
 
-string_enum! {
+holdfast_core::causes! {
     /// The ways in which a quota key can be misconfigured.
     WarningReason {
         /// With the `requests.` prefix, Kubernetes treats the key as a Pod resource.
-        RequestsPrefix => "RequestsPrefix",
+        RequestsPrefix => InvalidQuota,
         /// A child tenant has its own quota without a backup limit of its parent.
-        NotInherited => "NotInherited",
+        NotInherited => InvalidQuota,
         /// The native object count rejects a Backup after its data has been written.
-        NativeBackupCount => "NativeBackupCount",
+        NativeBackupCount => InvalidQuota,
         /// The key has the backup prefix but is not a known limit.
-        UnknownKey => "UnknownKey",
+        UnknownKey => InvalidQuota,
         /// The key is in a scoped quota.
-        ScopedQuota => "ScopedQuota",
+        ScopedQuota => InvalidQuota,
     }
 }
 

@@ -192,25 +192,25 @@ impl Reason {
     }
 }
 
-string_enum! {
+holdfast_core::causes! {
     /// Why a record is deleted.
     RemoveReason {
         /// The run's Backup is recorded.
-        Recorded => "Recorded",
+        Recorded => Succeeded,
         /// The run failed.
-        RunFailed => "RunFailed",
+        RunFailed => BackupFailed,
         /// The driver's object reports that the run failed.
-        DriverReportedFailure => "DriverReportedFailure",
+        DriverReportedFailure => BackupFailed,
         /// The BackupJob was deleted before it started.
-        NeverStarted => "NeverStarted",
+        NeverStarted => BackupJobNotStarted,
         /// The driver's deadline, or a day, has passed.
-        DeadlinePassed => "DeadlinePassed",
+        DeadlinePassed => Expired,
         /// No controller started the BackupJob within 24 hours.
-        BackupJobNotStarted => "BackupJobNotStarted",
+        BackupJobNotStarted => BackupJobNotStarted,
         /// The run produced no Backup, and another record covers its data.
-        Replaced => "Replaced",
+        Replaced => Succeeded,
         /// The record was released a week ago and no Backup references it.
-        Expired => "Expired",
+        Expired => Expired,
     }
 }
 

@@ -7,6 +7,7 @@
 
 use super::QuotaContext;
 use holdfast_api::names;
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::Error;
 use holdfast_runtime::store::{Key, Record, Store};
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -119,7 +120,7 @@ pub async fn compare(ctx: &QuotaContext) -> Result<Integrity, Error> {
                 existing Backup, and continues now. Backups that had no record and were deleted in the \
                 meantime do not count against the backup quota. Configure a BackupStore to charge any \
                 data they left";
-            report_loss(ctx, uid, "FirstStartInterrupted", note).await;
+            report_loss(ctx, uid, note).await;
         }
         Integrity::PartlyLost { missing } => {
             let note = format!(
@@ -129,7 +130,7 @@ pub async fn compare(ctx: &QuotaContext) -> Result<Integrity, Error> {
                  just before the last leader stopped can also cause this warning"
             );
             ctx.metrics.quota.missing(missing);
-            report_loss(ctx, uid, "RecordsMissing", &note).await;
+            report_loss(ctx, uid, &note).await;
             store_counts(ctx, now).await?;
         }
         Integrity::Lost { records } => {
@@ -139,7 +140,7 @@ pub async fn compare(ctx: &QuotaContext) -> Result<Integrity, Error> {
                  Check the audit log for deletions of artifacts or their CRD"
             );
             ctx.metrics.quota.rebuilt();
-            report_loss(ctx, uid, "LedgerRebuilt", &note).await;
+            report_loss(ctx, uid, &note).await;
             let reset = RecordCounts {
                 unwritten: counts.map_or(0, |counts| counts.unwritten),
                 ..RecordCounts::default()
@@ -150,8 +151,8 @@ pub async fn compare(ctx: &QuotaContext) -> Result<Integrity, Error> {
     Ok(integrity)
 }
 
-async fn report_loss(ctx: &QuotaContext, uid: Option<String>, reason: &str, note: &str) {
-    tracing::error!(reason, "{note}");
+async fn report_loss(ctx: &QuotaContext, uid: Option<String>, note: &str) {
+    tracing::error!("{note}");
     let regarding = ObjectReference {
         api_version: Some("v1".to_owned()),
         kind: Some("ConfigMap".to_owned()),
@@ -162,7 +163,13 @@ async fn report_loss(ctx: &QuotaContext, uid: Option<String>, reason: &str, note
     };
     let _ = ctx
         .events
-        .publish(&regarding, EventType::Warning, reason, note, "CountRecords")
+        .publish(
+            &regarding,
+            EventType::Warning,
+            Reason::LedgerIncomplete,
+            note,
+            "CountRecords",
+        )
         .await;
 }
 

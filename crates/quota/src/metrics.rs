@@ -6,7 +6,7 @@
 use holdfast_quota_core::Record;
 use holdfast_quota_core::RemoveReason;
 use holdfast_quota_core::admission::RejectReason;
-use holdfast_quota_core::publish::{Published, WarningReason, WriteReason};
+use holdfast_quota_core::publish::{Published, WriteReason};
 use holdfast_runtime::metrics::declare;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -25,13 +25,6 @@ struct ByNamespace {
 struct ByQuota {
     namespace: String,
     quota: String,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ByQuotaAndReason {
-    namespace: String,
-    quota: String,
-    reason: &'static str,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -65,7 +58,7 @@ pub struct QuotaMetrics {
     waiting_snapshots: PerNamespace,
     writes: Family<ByReason, Counter>,
     denied: Family<ByQuota, Gauge>,
-    misconfigured: Family<ByQuotaAndReason, Gauge>,
+    misconfigured: Family<ByQuota, Gauge>,
     transitions: Family<ByTransition, Counter>,
     removed: Family<ByReason, Counter>,
     records: Gauge,
@@ -192,7 +185,7 @@ impl QuotaMetrics {
         );
         r.register(
             "cozystack_backup_quota_misspelt_keys",
-            "Misconfigured backup keys in the ResourceQuota, by reason",
+            "Misconfigured backup keys in the ResourceQuota",
             self.misconfigured.clone(),
         );
     }
@@ -246,8 +239,8 @@ impl QuotaMetrics {
     }
 
     fn register_admission(&self, r: &mut Registry) {
-        for reason in RejectReason::ALL {
-            let reason = reason.as_str();
+        for cause in RejectReason::ALL {
+            let reason = cause.reason().as_str();
             declare(&self.admissions, &ByReason { reason }, true);
         }
         r.register(
@@ -381,11 +374,10 @@ impl QuotaMetrics {
     }
 
     /// Sets the number of misconfigured keys in a quota; zero removes the series.
-    pub fn misconfigured(&self, namespace: &str, quota: &str, reason: WarningReason, keys: usize) {
-        let labels = ByQuotaAndReason {
+    pub fn misconfigured(&self, namespace: &str, quota: &str, keys: usize) {
+        let labels = ByQuota {
             namespace: namespace.to_owned(),
             quota: quota.to_owned(),
-            reason: reason.as_str(),
         };
         if keys == 0 {
             self.misconfigured.remove(&labels);
@@ -406,7 +398,7 @@ impl QuotaMetrics {
 
     /// Counts a deleted record.
     pub fn removed(&self, reason: RemoveReason) {
-        let reason = reason.as_str();
+        let reason = reason.reason().as_str();
         self.removed.get_or_create(&ByReason { reason }).inc();
     }
 

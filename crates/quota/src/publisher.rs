@@ -11,6 +11,7 @@ use super::cache::wire::{self, WireQuota};
 use super::metrics::Limits;
 use super::{DIMENSIONS, QuotaContext};
 use holdfast_api::names;
+use holdfast_core::reasons::Reason;
 use holdfast_quota_core::admission::lowest_limit;
 use holdfast_quota_core::publish::{self, Published, WarningReason, Write, WriteReason};
 use holdfast_quota_core::{Dimension, amount, tenancy};
@@ -190,8 +191,9 @@ async fn apply(ctx: &QuotaContext, view: &QuotaView, write: &Write) -> Result<()
             ctx,
             view,
             EventType::Normal,
-            "FigurePublished",
+            Reason::Succeeded,
             "Holdfast can update the backup usage in this ResourceQuota again",
+            "PublishUsage",
         )
         .await;
     }
@@ -211,7 +213,15 @@ async fn apply(ctx: &QuotaContext, view: &QuotaView, write: &Write) -> Result<()
                 found.join(", ")
             );
             tracing::warn!(namespace = view.namespace, quota = write.quota, "{note}");
-            emit_event(ctx, view, EventType::Warning, "QuotaUsageOverwritten", &note).await;
+            emit_event(
+                ctx,
+                view,
+                EventType::Warning,
+                Reason::QuotaUsageOverwritten,
+                &note,
+                "PublishUsage",
+            )
+            .await;
         }
         WriteReason::Missing | WriteReason::Changed | WriteReason::Breakdown => {}
     }
@@ -249,12 +259,27 @@ async fn denied(ctx: &QuotaContext, view: &QuotaView, error: &kube::Error) -> Du
             "Cannot update the backup usage in this ResourceQuota, so status.used is out of date: \
              {error}. Allow Holdfast to patch resourcequotas/status."
         );
-        emit_event(ctx, view, EventType::Warning, "FigureRefused", &note).await;
+        emit_event(
+            ctx,
+            view,
+            EventType::Warning,
+            Reason::ApiRequestRejected,
+            &note,
+            "PublishUsage",
+        )
+        .await;
     }
     backoff
 }
 
-async fn emit_event(ctx: &QuotaContext, view: &QuotaView, kind: EventType, reason: &str, note: &str) {
+async fn emit_event(
+    ctx: &QuotaContext,
+    view: &QuotaView,
+    kind: EventType,
+    reason: Reason,
+    note: &str,
+    action: &str,
+) {
     let regarding = ObjectReference {
         api_version: Some("v1".to_owned()),
         kind: Some("ResourceQuota".to_owned()),
@@ -264,10 +289,7 @@ async fn emit_event(ctx: &QuotaContext, view: &QuotaView, kind: EventType, reaso
         resource_version: Some(view.resource_version.clone()),
         ..ObjectReference::default()
     };
-    let _ = ctx
-        .events
-        .publish(&regarding, kind, reason, note, "PublishUsage")
-        .await;
+    let _ = ctx.events.publish(&regarding, kind, reason, note, action).await;
 }
 
 /// Emits one Warning event per misconfigured key.
@@ -288,25 +310,24 @@ async fn warn(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>]) {
             }
         }
         .unwrap_or_default();
-        for reason in WarningReason::ALL {
-            let count =
-                |all: &BTreeSet<(WarningReason, String)>| all.iter().filter(|(r, _)| r == reason).count();
-            if count(&before) != count(&now) {
-                ctx.metrics
-                    .quota
-                    .misconfigured(namespace, &view.quota.name, *reason, count(&now));
-            }
+        if before.len() != now.len() {
+            ctx.metrics
+                .quota
+                .misconfigured(namespace, &view.quota.name, now.len());
         }
         for warning in warnings
             .iter()
             .filter(|w| !before.contains(&(w.reason, w.key.clone())))
         {
+            // Events that differ only in their note would be merged into one series.
+            let action = format!("Fix{:?}", warning.reason);
             emit_event(
                 ctx,
                 view,
                 EventType::Warning,
-                warning.reason.as_str(),
+                warning.reason.reason(),
                 &warning.message,
+                &action,
             )
             .await;
         }
@@ -352,12 +373,10 @@ fn forget_quotas(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>]) 
         }
         publish_state.denied.remove(&uid);
         publish_state.published.remove(&uid);
-        let warned = publish_state.warned.remove(&uid).unwrap_or_default();
+        publish_state.warned.remove(&uid);
         // A recreated quota sets its own series.
         ctx.metrics.quota.denied(namespace, &name, None);
-        for (reason, _) in warned {
-            ctx.metrics.quota.misconfigured(namespace, &name, reason, 0);
-        }
+        ctx.metrics.quota.misconfigured(namespace, &name, 0);
     }
 }
 

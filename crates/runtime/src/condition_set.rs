@@ -1,6 +1,6 @@
 //! Sets status conditions with the object's generation and the current time filled in.
 
-use holdfast_api::conditions::{self, Kstatus};
+use holdfast_api::conditions::{self, Kstatus, Reason, Type};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
 
@@ -36,7 +36,7 @@ impl<'a> ConditionSet<'a> {
     }
 
     /// Adds or updates a condition.
-    pub fn set(&mut self, kind: &str, status: bool, reason: &str, message: &str) {
+    pub fn set(&mut self, kind: &Type, status: bool, reason: impl Into<Reason>, message: &str) {
         conditions::set(
             self.list,
             kind,
@@ -49,12 +49,12 @@ impl<'a> ConditionSet<'a> {
     }
 
     /// Removes a condition.
-    pub fn clear(&mut self, kind: &str) {
+    pub fn clear(&mut self, kind: &Type) {
         conditions::clear(self.list, kind);
     }
 
     /// Sets `Ready`, `Reconciling` and `Stalled` with one reason and message.
-    pub fn set_state(&mut self, state: State, reason: &str, message: &str) {
+    pub fn set_state(&mut self, state: State, reason: impl Into<Reason>, message: &str) {
         let all = Kstatus {
             ready: state == State::Ready,
             reconciling: state == State::Reconciling,

@@ -3,6 +3,7 @@
 //! Publishing is best effort and never fails a reconcile. Text is truncated to the API's limits, and repeats
 //! within six minutes are merged into a series.
 
+use holdfast_api::conditions::Reason;
 use holdfast_api::events::Subject;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -15,8 +16,8 @@ use std::time::Duration;
 
 /// Longest note the API accepts, in bytes.
 pub const NOTE_LIMIT: usize = 1_024;
-/// Longest reason and action the API accepts, in bytes.
-const REASON_LIMIT: usize = 128;
+/// Longest action and instance name the API accepts, in bytes.
+const NAME_LIMIT: usize = 128;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of publishing an event.
@@ -44,7 +45,7 @@ impl Events {
     pub fn new(client: kube::Client, instance: &str) -> Self {
         let reporter = Reporter {
             controller: holdfast_api::names::MANAGED_BY.to_owned(),
-            instance: Some(truncate(instance, REASON_LIMIT)),
+            instance: Some(truncate(instance, NAME_LIMIT)),
         };
         Self {
             recorder: Recorder::new(client.clone(), reporter.clone()),
@@ -58,7 +59,7 @@ impl Events {
         &self,
         name: &str,
         about: &ObjectReference,
-        reason: &str,
+        reason: Reason,
         note: &str,
         action: &str,
     ) -> Published {
@@ -70,9 +71,9 @@ impl Events {
                 ..ObjectMeta::default()
             },
             type_: Some("Warning".to_owned()),
-            reason: Some(truncate(reason, REASON_LIMIT)),
+            reason: Some(reason.to_string()),
             note: Some(truncate(note, NOTE_LIMIT)),
-            action: Some(truncate(action, REASON_LIMIT)),
+            action: Some(truncate(action, NAME_LIMIT)),
             event_time: Some(MicroTime(Timestamp::now())),
             regarding: Some(about.clone()),
             reporting_controller: Some(self.reporter.controller.clone()),
@@ -90,7 +91,7 @@ impl Events {
     }
 
     /// Publishes a Warning event.
-    pub async fn warn(&self, about: &impl Subject, reason: &str, note: &str, action: &str) {
+    pub async fn warn(&self, about: &impl Subject, reason: Reason, note: &str, action: &str) {
         self.publish(about, EventType::Warning, reason, note, action)
             .await;
     }
@@ -100,15 +101,15 @@ impl Events {
         &self,
         about: &impl Subject,
         type_: EventType,
-        reason: &str,
+        reason: Reason,
         note: &str,
         action: &str,
     ) -> Published {
         let event = Event {
             type_,
-            reason: truncate(reason, REASON_LIMIT),
+            reason: reason.to_string(),
             note: Some(truncate(note, NOTE_LIMIT)),
-            action: truncate(action, REASON_LIMIT),
+            action: truncate(action, NAME_LIMIT),
             secondary: None,
         };
         let about = about.reference();
@@ -119,7 +120,7 @@ impl Events {
 async fn send(
     request: impl Future<Output = kube::Result<()>>,
     about: &ObjectReference,
-    reason: &str,
+    reason: Reason,
 ) -> Published {
     let error = match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
         Ok(Ok(())) => return Published::Yes,
@@ -128,7 +129,7 @@ async fn send(
     };
     let published = classify(&error);
     if published == Published::No {
-        tracing::warn!(%error, reason, object = about.name, "cannot publish an event");
+        tracing::warn!(%error, %reason, object = about.name, "cannot publish an event");
     }
     published
 }

@@ -5,6 +5,7 @@
 //! have been read. Other namespaces are ignored, because tenants can create Leases there.
 
 use crate::clock::Clock;
+use holdfast_api::conditions::Reason;
 use holdfast_api::names;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::coordination::v1::Lease;
@@ -18,8 +19,6 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// The reason used in conditions, events and logs.
-pub const REASON: &str = "ConflictingOperator";
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum time for which an unchanged Lease counts as active.
 const MIN_LEASE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -166,13 +165,13 @@ impl Foreign {
         }
         match &new {
             Presence::Alive(evidence) => tracing::warn!(
-                reason = REASON,
+                reason = %Reason::ConflictingOperator,
                 evidence,
                 "another operator is managing the same backup resources; pausing backups and \
                  deletions until it stops"
             ),
             Presence::None if is_alive(&before) => {
-                tracing::info!(reason = REASON, "the other backup operator has stopped; resuming");
+                tracing::info!(reason = %Reason::ConflictingOperator, "the other backup operator has stopped; resuming");
             }
             Presence::None | Presence::Unknown => {}
         }
@@ -216,7 +215,7 @@ pub async fn run(
         match leases(&client, &own, &trusted).await {
             Ok(found) => foreign.observe_leases(&found, clock.now(), Instant::now()),
             Err(error) => tracing::warn!(
-                reason = REASON,
+                reason = %Reason::ConflictingOperator,
                 %error,
                 "cannot list Leases to check for another backup operator; check the operator's \
                  ClusterRole"

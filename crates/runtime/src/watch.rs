@@ -8,6 +8,7 @@ use super::worker;
 use super::write::Object;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use holdfast_api::conditions::Reason;
 use holdfast_api::decode::{Decoded, Undecodable};
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::runtime::watcher::{Config, Error, Event};
@@ -80,7 +81,7 @@ impl Warnings {
                     .is_ok()
                 {
                     events
-                        .warn(&object, "UndecodableObject", &note, "CorrectObject")
+                        .warn(&object, Reason::UndecodableObject, &note, "CorrectObject")
                         .await;
                 }
                 drop(slot);

@@ -215,7 +215,7 @@ fn ignores_vanished_snapshots() {
     let mut all = five();
     all[4] = snapshot(4, |o| {
         o["status"]["conditions"] = json!([{
-            "type": "Vanished", "status": "True", "reason": "NotListed", "message": "",
+            "type": "Vanished", "status": "True", "reason": "SnapshotVanished", "message": "",
             "lastTransitionTime": "2026-01-01T00:00:00Z",
         }]);
     });

@@ -1,11 +1,11 @@
 //! Finds problems in backup objects, mostly from their status conditions. Performs no I/O.
 //!
-//! Any `Ready=False` counts as a problem unless its reason is known to mean progress, so new failures are
-//! reported without a change here.
+//! The tables of condition types and reasons say which conditions are problems. An unknown reason is an error.
 
 use std::collections::BTreeMap;
 
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule, conditions as c, names};
+use holdfast_core::reasons::{self, Reason};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -23,34 +23,6 @@ use crate::read::{DEPLOYMENT, is_paused};
 /// How long the operator may take to reconcile an object, or a pod to start.
 const GRACE: SignedDuration = SignedDuration::from_mins(2);
 
-/// Reasons for work that continues without a user.
-pub(super) const IN_PROGRESS: &[&str] = &[
-    "Connecting",
-    "Running",
-    "Resolving",
-    "Restoring",
-    "PreviousRunActive",
-    "Replicating",
-    "RunningHooks",
-    "Deleting",
-    "DeletionsRunning",
-    "OtherMaintenanceRunning",
-    "WaitingForPinJob",
-    "ConcurrencyLimitReached",
-    "SnapshotNotReady",
-    "WaitingForClaim",
-    "WaitingForConsumer",
-    "WaitingForVolumeSnapshot",
-];
-
-/// Reasons that are normal only for a short time.
-const BRIEF: &[&str] = &[
-    "WaitingForVolume",
-    "RepositoryNotReady",
-    "WaitingForHooks",
-    "QuotaUnknown",
-];
-
 /// All problems, errors first.
 pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> Vec<Finding> {
     let mut findings = of_objects(inventory, operator_namespace, now);
@@ -64,7 +36,7 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
                 &policy.name_any(),
                 policy.metadata.namespace.as_deref(),
             );
-            let message = "No SnapshotSchedule runs this policy. Create one, or back up manually.";
+
             let schedule = json!({
                 "apiVersion": names::API_VERSION,
                 "kind": "SnapshotSchedule",
@@ -72,11 +44,16 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
                 "spec": { "policyRef": { "name": policy.name_any() }, "schedule": { "cron": "H 2 * * *" } },
             });
             findings.push(
-                Finding::new(Warning, &object, "NoSchedule", message)
-                    .command(format!(
-                        "echo '{schedule}' | kubectl create -f -  # backs up every night"
-                    ))
-                    .command(format!("kubectl holdfast backup {object}  # or backs up once")),
+                Finding::new(
+                    Warning,
+                    &object,
+                    Reason::NoSchedule,
+                    &Reason::NoSchedule.message(),
+                )
+                .command(format!(
+                    "echo '{schedule}' | kubectl create -f -  # backs up every night"
+                ))
+                .command(format!("kubectl holdfast backup {object}  # or backs up once")),
             );
         }
     }
@@ -103,7 +80,7 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
         };
         let message = format!("{} is at {}. {effect}", limit.resource, limit.usage());
         findings.push(
-            Finding::new(severity, &object, "QuotaReached", &message)
+            Finding::new(severity, &object, Reason::QuotaExceeded, &message)
                 .command(format!(
                     "kubectl holdfast quota -n {}  # shows how to free space",
                     limit.namespace
@@ -137,10 +114,9 @@ pub fn operator(deployment: Option<&Deployment>, namespace: &str) -> Option<Find
         .unwrap_or(0)
         == 0
     {
-        let message = "The operator has no available replica, so no backup or restore starts. If it is \
-                       installed in another namespace, pass --operator-namespace.";
+        let reason = Reason::OperatorUnavailable;
         return Some(
-            Finding::new(Error, &object, "OperatorUnavailable", message)
+            Finding::new(Error, &object, reason, &reason.message())
                 .command(format!("kubectl describe deployments,pods -n {namespace}")),
         );
     }
@@ -149,7 +125,7 @@ pub fn operator(deployment: Option<&Deployment>, namespace: &str) -> Option<Find
         ..Finding::new(
             Warning,
             &object,
-            "DeletionsPaused",
+            Reason::DeletionsPaused,
             "Snapshot deletions are paused in all repositories.",
         )
     })
@@ -185,7 +161,8 @@ fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -
                     c::HOOKS_SUCCEEDED,
                     c::SECURITY_CONTEXT_COMPATIBLE,
                 ]
-                .contains(&x.type_.as_str())
+                .iter()
+                .any(|kind| x.type_ == *kind)
             });
         }
         for finding in of_object(&fixes, kind, object, &conditions, now) {
@@ -239,15 +216,14 @@ fn of_object(
         .creation_timestamp()
         .is_some_and(|created| now.duration_since(created.0) > GRACE);
     if object.data["status"].is_null() && is_old {
-        let message = "The operator has not processed this object. Check that the operator is running, that \
-                       Kopiur is stopped, and the object's events.";
-        let finding = Finding::new(Error, &argument, "NotReconciled", message);
-        return vec![fixes.add(finding, kind, object)];
+        let reason = Reason::NotReconciled;
+        let finding = Finding::new(Error, &argument, reason, &reason.message());
+        return vec![fixes.add(finding, Some(reason), kind, object)];
     }
     let mut findings: Vec<Finding> = Vec::new();
     if let Some(error) = decoding_error(kind, object) {
         findings.push(
-            Finding::new(Error, &argument, "UndecodableObject", &error)
+            Finding::new(Error, &argument, Reason::UndecodableObject, &error)
                 .command(format!("kubectl edit {argument}")),
         );
     }
@@ -264,6 +240,7 @@ fn of_object(
         if findings.iter().all(|earlier| earlier.reason != *reason) {
             findings.push(fixes.add(
                 Finding::new(severity, &argument, reason, &condition.message),
+                Reason::parse(&condition.reason),
                 kind,
                 object,
             ));
@@ -287,50 +264,18 @@ fn decoding_error(kind: &Kind, object: &DynamicObject) -> Option<String> {
 }
 
 fn severity(condition: &Condition, now: Timestamp) -> Option<Severity> {
-    let reason = condition.reason.as_str();
-    let overdue = now.duration_since(condition.last_transition_time.0) > GRACE;
-    match (condition.type_.as_str(), condition.status.as_str()) {
-        (c::READY, "False") if reason.ends_with("Suspended") || reason == "DeletionsPaused" => Some(Warning),
-        // The repository reports the hold itself.
-        (c::READY, "False") if reason == c::MASS_DELETION_HELD => None,
-        // The reason stays the same while a Job's pod cannot start.
-        (c::READY, "False") if IN_PROGRESS.contains(&reason) => {
-            (overdue && condition.message.starts_with(c::WAITING_FOR_JOB_PREFIX)).then_some(Error)
+    let kind = c::TYPES.iter().find(|kind| condition.type_ == **kind)?;
+    if condition.status != if kind.problem? { "True" } else { "False" } {
+        return None;
+    }
+    let of_reason = Reason::parse(&condition.reason).map(Reason::severity);
+    match kind.severity.or(of_reason) {
+        Some(reasons::Severity::Normal) => None,
+        Some(reasons::Severity::Transient) => {
+            (now.duration_since(condition.last_transition_time.0) > GRACE).then_some(Error)
         }
-        (c::READY, "False") if BRIEF.contains(&reason) => overdue.then_some(Error),
-        (c::DELETION_BLOCKED, "True") => overdue.then_some(Error),
-        (c::READY | c::VERIFIED | c::BACKEND_REACHABLE, "False")
-        | (
-            c::STALLED
-            | c::VANISHED
-            | c::STATUS_LOST
-            | c::JOURNAL_INCOMPLETE
-            | c::PARAMETERS_REJECTED
-            | c::ADOPTION_CONFLICT
-            | c::FANOUT_CAPPED,
-            "True",
-        ) => Some(Error),
-        (
-            c::MAINTENANCE_CONFIGURED
-            | c::INDEX_BLOB_HEALTH
-            | c::SERVER_READY
-            | c::SECURITY_CONTEXT_COMPATIBLE,
-            "False",
-        )
-        | (
-            c::STORAGE_AT_RISK
-            | c::SHARED_REPOSITORY
-            | c::KOPIA_RETENTION_ENABLED
-            | c::SERVER_UNPROTECTED
-            | c::SOURCE_SHRANK
-            | c::TIMEZONE_DEFAULT_AMBIGUOUS,
-            "True",
-        ) => Some(Warning),
-        (kind, "True") if kind.ends_with("Held") || kind.ends_with("Failing") => Some(Error),
-        (kind, "False") if kind != c::RECONCILING && kind != c::STALLED && reason.ends_with("Failed") => {
-            Some(Error)
-        }
-        _ => None,
+        Some(reasons::Severity::Warning) => Some(Warning),
+        Some(reasons::Severity::Error) | None => Some(Error),
     }
 }
 
@@ -363,11 +308,11 @@ mod tests {
     fn conditions_map_to_a_severity_and_a_command() {
         let policy = json!({ "repository": { "name": "vault" }, "sources": [{ "pvc": { "name": "db" } }] });
         for (kind, status, reason, message, expected) in [
-            ("Ready", "True", "PolicyReady", "", None),
+            ("Ready", "True", "AsExpected", "", None),
             (
                 "IdentityChangeHeld",
                 "True",
-                "Held",
+                "IdentityChangeHeld",
                 "Path /kubectl delete x --overwrite. Run: kubectl annotate x --overwrite",
                 Some((
                     Error,
@@ -379,9 +324,9 @@ mod tests {
             (
                 "Ready",
                 "False",
-                "Running",
-                "Waiting for Job x: Unschedulable.",
-                Some((Error, "kubectl describe")),
+                "PodNotStarted",
+                "",
+                Some((Error, "kubectl events")),
             ),
             (
                 "Ready",
@@ -403,7 +348,7 @@ mod tests {
             (
                 "MassPruneHeld",
                 "True",
-                "Held",
+                "MassPruneHeld",
                 "Run: kubectl annotate x --overwrite. Or",
                 Some((
                     Error,
@@ -473,7 +418,12 @@ mod tests {
         );
         assert_eq!(
             reasons,
-            ["NotReconciled", "UndecodableObject", "NoSchedule", "QuotaReached"]
+            [
+                "NotReconciled",
+                "UndecodableObject",
+                "NoSchedule",
+                "QuotaExceeded"
+            ]
         );
         assert_eq!(operator(None, "x").unwrap().severity, Error);
     }

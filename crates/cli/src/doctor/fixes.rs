@@ -1,17 +1,17 @@
 //! Chooses the commands that `kubectl holdfast doctor` suggests for a problem.
 //!
 //! An administrator may paste these commands into a shell, and tenants control spec fields and parts of messages.
-//! A command is therefore never copied from a message. Apart from object metadata, which the API server validates,
+//! The commands therefore never depend on a message. Apart from object metadata, which the API server validates,
 //! every variable part passes [`word`], or is replaced by an uppercase placeholder.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::names::GROUP;
 use holdfast_api::{conditions as c, names};
-use holdfast_core::reasons::BackupReason;
+use holdfast_core::reasons::{Reason, Remedy, Target};
 use kube::ResourceExt as _;
 use kube::api::DynamicObject;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::Finding;
 use crate::inventory::Inventory;
@@ -47,8 +47,14 @@ impl<'a> Fixes<'a> {
         }
     }
 
-    /// Adds at least one command to a finding about `object`.
-    pub fn add(&self, mut finding: Finding, kind: &Kind, object: &DynamicObject) -> Finding {
+    /// Adds at least one command to a finding about `object`. `reason` is `None` if this version does not know it.
+    pub fn add(
+        &self,
+        mut finding: Finding,
+        reason: Option<Reason>,
+        kind: &Kind,
+        object: &DynamicObject,
+    ) -> Finding {
         let problem = Problem {
             fixes: self,
             kind: &kind.name,
@@ -59,16 +65,26 @@ impl<'a> Fixes<'a> {
                 .namespace
                 .as_deref()
                 .unwrap_or(self.operator_namespace),
-            message: &finding.message,
         };
-        finding.commands = problem.commands(&finding.reason);
-        let repeats_commands = [
-            c::MASS_DELETION_HELD,
-            c::DELETION_HELD,
-            c::STORAGE_AT_RISK,
-            "QuotaExceeded",
-        ];
-        if repeats_commands.contains(&finding.reason.as_str()) {
+        // These conditions use the reasons of other Jobs, but have their own diagnostics.
+        finding.commands = if finding.reason == c::DELETION_BLOCKED {
+            vec![format!("kubectl holdfast why {}", finding.object)]
+        } else if finding.reason == c::DELETION_JOBS_FAILING {
+            let (label, value) = (names::OP_LABEL, names::OP_DELETE_BATCH);
+            vec![format!(
+                "kubectl describe jobs -A -l {label}={value}  # shows why the delete Jobs fail"
+            )]
+        } else {
+            problem.commands(reason)
+        };
+        // The commands above replace those in these messages.
+        if let Some(
+            Reason::ThresholdExceeded
+            | Reason::SlidingWindowExceeded
+            | Reason::MassDeletionBreaker
+            | Reason::QuotaExceeded,
+        ) = reason
+        {
             finding.message = without_commands(&finding.message).to_owned();
         }
         finding
@@ -96,9 +112,19 @@ fn edit(object: &str, note: &str) -> String {
     format!("kubectl edit {object}  # {note}")
 }
 
-fn patch(object: &str, spec: Value, note: &str) -> String {
-    let patch = json!({ "spec": spec });
-    format!("kubectl patch {object} --type=merge -p '{patch}'  # {note}")
+fn patch(object: &str, spec: &str, note: &str) -> String {
+    format!(r#"kubectl patch {object} --type=merge -p '{{"spec":{spec}}}'  # {note}"#)
+}
+
+/// Collects the fields such as `secretRef` and `passwordSecretRef`, at any depth.
+fn secret_references<'a>(spec: &'a Value, found: &mut Vec<&'a Value>) {
+    for (key, value) in spec.as_object().into_iter().flatten() {
+        if key == "secretRef" || key.ends_with("SecretRef") {
+            found.push(value);
+        } else {
+            secret_references(value, found);
+        }
+    }
 }
 
 fn annotate(object: &str, key: &str, value: &str, note: &str) -> String {
@@ -126,20 +152,19 @@ struct Problem<'a> {
     this: &'a str,
     /// The object's namespace, or the operator's for a cluster-scoped object.
     namespace: &'a str,
-    message: &'a str,
 }
 
 impl Problem<'_> {
     /// The remedy and, after a failed run, the next step, because failed runs are not retried.
-    fn commands(&self, reason: &str) -> Vec<String> {
+    fn commands(&self, reason: Option<Reason>) -> Vec<String> {
         let (this, status) = (self.this, &self.object.data["status"]);
-        let cause = BackupReason::ALL
-            .iter()
-            .map(|class| class.as_str())
-            .find(|class| reason == "SnapshotFailed" && status["failure"]["kopiaErrorClass"] == *class);
-        let mut commands = self
-            .remedy(cause.unwrap_or(reason))
-            .unwrap_or_else(|| vec![format!("kubectl describe {this}")]);
+        let class = status["failure"]["kopiaErrorClass"]
+            .as_str()
+            .and_then(Reason::parse);
+        let cause = class
+            .filter(|_| reason == Some(Reason::SnapshotFailed))
+            .or(reason);
+        let mut commands = self.remedy(cause.map_or(Remedy::NoCommand, Reason::remedy));
         let next = match (self.kind, status["phase"].as_str()) {
             ("Snapshot", Some("Failed")) => Some(self.backup()),
             ("Restore", Some("Failed")) => Some(format!(
@@ -152,347 +177,179 @@ impl Problem<'_> {
         commands
     }
 
-    /// `None` for a reason that this release does not know. Reasons are strings because kinds share them.
-    fn remedy(&self, reason: &str) -> Option<Vec<String>> {
-        if self.message.starts_with(c::WAITING_FOR_JOB_PREFIX) {
-            let (namespace, job) = self.mentioned("Job ");
-            return Some(vec![format!(
-                "kubectl describe pods -n {namespace} -l batch.kubernetes.io/job-name={job}  # shows why the pod cannot start"
-            )]);
-        }
-        self.decision(reason)
-            .or_else(|| self.change(reason).map(|command| vec![command]))
-            .or_else(|| self.investigation(reason))
-    }
-
-    /// Problems that a user can resolve in several ways. The first command loses no data.
-    fn decision(&self, reason: &str) -> Option<Vec<String>> {
-        let (this, namespace) = (self.this, self.namespace);
-        let (first, last) = match reason {
-            c::MASS_DELETION_HELD => (
-                format!("kubectl holdfast reject {this}   # keeps the data"),
-                Some(format!(
-                    "kubectl holdfast approve {this}  # {DELETES} approves the held deletions"
-                )),
-            ),
-            c::MASS_PRUNE_HELD => (
-                edit(this, "keeps the data if you raise spec.retention"),
-                self.approval(names::ALLOW_MASS_PRUNE, "approves the held prune"),
-            ),
-            c::JOURNAL_INCOMPLETE => (
-                self.scan(),
-                self.approval(
-                    names::ALLOW_INCOMPLETE_JOURNAL,
-                    "retention can then prune the adopted snapshots",
-                ),
-            ),
-            "SourceSnapshotsMissing" => (
-                format!("kubectl holdfast suspend {this}  # keeps the copies while you check the source"),
-                self.approval(
-                    names::ALLOW_MISSING_SNAPSHOTS,
-                    "removes the copies from the destination",
-                ),
-            ),
-            "DeletionsPaused" => return Some(resume_deletions(self.fixes.operator_namespace)),
-            c::IDENTITY_CHANGE_HELD => (
-                edit(
-                    this,
-                    "keeps the history if you set spec.identity to the existing identity",
-                ),
-                Some(annotate(
-                    this,
-                    names::ALLOW_IDENTITY_CHANGE,
-                    NOW,
-                    "or starts a separate history",
-                )),
-            ),
-            "OtherIdentity" => (
-                edit(&self.policy(), "set spec.identity to the identity in the message"),
-                Some(annotate(
-                    this,
-                    names::ALLOW_EMPTY_VOLUME,
-                    "true",
-                    "or continues with an EMPTY volume",
-                )),
-            ),
-            "PrivilegedMoverNotPermitted" => (
-                self.edit_settings("remove the privileges from spec.mover"),
-                Some(annotate(
-                    &format!("namespace {namespace}"),
-                    names::PRIVILEGED_MOVERS,
-                    "true",
-                    "or allows Jobs to run as root",
-                )),
-            ),
-            "JobNameTaken" | "ProjectedSecretTaken" => {
-                let kind = if reason == "JobNameTaken" { "Job" } else { "Secret" };
-                let name = self.mentioned(&format!("{kind} ")).1;
-                let other = format!("{}/{name} -n {namespace}", kind.to_lowercase());
-                (
-                    format!("kubectl describe {other}  # check that the {kind} is not needed"),
-                    Some(format!("kubectl delete {other}  # {DELETES} removes that {kind}")),
-                )
-            }
-            "DuplicateMaintenance" | "RepositoryNotFound" | "NamespaceNotAllowed"
-                if self.kind == "Maintenance" =>
-            {
-                (
-                    format!(
-                        "kubectl get maintenances.{GROUP} -A  # each repository needs exactly one, in its own namespace"
-                    ),
-                    Some(format!("kubectl delete {this}  # keeps all backups")),
-                )
-            }
-            _ => return None,
-        };
-        Some(std::iter::once(first).chain(last).collect())
-    }
-
-    /// Problems that one change to an object or to the Helm release resolves.
-    fn change(&self, reason: &str) -> Option<String> {
+    /// The commands of a remedy. If a user can resolve the problem in several ways, the first command loses no data.
+    fn remedy(&self, remedy: Remedy) -> Vec<String> {
         let (this, namespace) = (self.this, self.namespace);
         let upgrade = |flags: &str, note: &str| helm(self.fixes.operator_namespace, flags, note);
-        let secret = |reference: &Value| {
-            format!(
-                "secret {} -n {}",
-                name(&reference["name"]).unwrap_or("NAME"),
-                name(&reference["namespace"]).unwrap_or(namespace)
+        let approve = |object: &str, key, effect| {
+            annotate(
+                object,
+                key,
+                "VALUE",
+                &format!("{DELETES} {effect}; VALUE is in the condition's message"),
             )
         };
-        Some(match reason {
-            "Suspended" if self.kind == "BackupStore" => {
-                patch(this, json!({ "suspend": false }), "resumes listings")
+        match remedy {
+            Remedy::NoCommand => vec![format!("kubectl describe {this}")],
+            Remedy::Edit(target, note) => vec![self.edit(target, note)],
+            Remedy::Patch(target, spec, note) => vec![patch(&self.target(target), spec, note)],
+            Remedy::Run(templates) => templates.iter().map(|template| self.fill(template)).collect(),
+            Remedy::FixSpec => vec![match self.kind {
+                "Snapshot" => self.backup(),
+                "Restore" => self.restore(false),
+                _ => edit(this, "correct the field in the message"),
+            }],
+            Remedy::Resume => vec![self.resume()],
+            Remedy::NewBackup => vec![self.backup()],
+            Remedy::NewRestore => vec![self.restore(false)],
+            Remedy::NewPrivilegedRestore => vec![self.restore(true)],
+            Remedy::ReadLogs => match self.kind {
+                "BackupStore" => vec![self.operator_logs()],
+                "Snapshot" | "Restore" => vec![format!("kubectl holdfast logs {this}")],
+                _ => vec![format!("kubectl holdfast logs {this}"), annotate(this, names::RUN_REQUESTED, NOW, "runs again")],
+            },
+            Remedy::ReadOperatorLogs => vec![self.operator_logs()],
+            Remedy::Scan => vec![self.scan()],
+            Remedy::CreateSecret => self.for_each_secret(|name, namespace| {
+                format!("kubectl create secret generic {name} -n {namespace} --from-env-file=FILE  # FILE has a KEY=VALUE line for each key")
+            }),
+            Remedy::AddSecretKey => self.for_each_secret(|name, namespace| {
+                edit(&format!("secret {name} -n {namespace}"), "set the key under stringData")
+            }),
+            Remedy::AllowSecret => self.for_each_secret(|name, namespace| {
+                let entry = format!(r#"{{"namespace":"{namespace}","names":["{name}"]}}"#);
+                upgrade(&format!("--set-json 'rbac.secrets=[ENTRIES,{entry}]'"), "ENTRIES are the current entries, from helm get values")
+            }),
+            Remedy::EditSecret(pointer, note) => {
+                let reference = self.repository_spec().pointer(pointer).unwrap_or(&Value::Null);
+                let namespace = name(&reference["namespace"]).unwrap_or(namespace);
+                let secret = name(&reference["name"]).unwrap_or("NAME");
+                vec![edit(&format!("secret {secret} -n {namespace}"), note)]
             }
-            "Suspended" => format!("kubectl holdfast resume {this}"),
-            "PolicySuspended" => format!("kubectl holdfast resume {}", self.policy()),
-            "RepositorySuspended" => format!("kubectl holdfast resume {}", self.repository()),
-            "QuotaReleaseHeld" => format!("kubectl holdfast quota approve {}", self.object.name_any()),
-            c::ADOPTION_HELD => self.scan(),
-
-            // The spec of a Snapshot is not edited; a new backup replaces the object.
-            "InvalidSpec" if self.kind == "Snapshot" => self.backup(),
-            "NoPolicy"
-            | "SourceNotInPolicy"
-            | "RecreatedAfterPrune"
-            | c::VANISHED
-            | c::KOPIA_RETENTION_ENABLED => self.backup(),
-            "InvalidSpec" if self.kind == "Restore" => self.restore(false),
-            "TargetExists" | "TargetNotEmpty" | "TargetIsRepository" | "TargetNotFound"
-            | "PopulateHijacked" => self.restore(false),
-            "MetadataNotRestored" => self.restore(true),
-
-            "MissingCredentialsSecret" | "MissingCredentialsKey" | "SecretUnusable" => {
-                let (namespace, name) = self.mentioned("Secret ");
-                if self.message.contains(c::SECRET_FORBIDDEN_PHRASE) {
-                    let entry = format!(r#"{{"namespace":"{namespace}","names":["{name}"]}}"#);
-                    upgrade(
-                        &format!("--set-json 'rbac.secrets=[ENTRIES,{entry}]'"),
-                        "ENTRIES are the current entries, from helm get values",
-                    )
-                } else if self.message.contains(c::SECRET_MISSING_PHRASE) {
-                    format!(
-                        "kubectl create secret generic {name} -n {namespace} --from-env-file=FILE  # FILE has a KEY=VALUE line for each key"
-                    )
-                } else if self.message.contains(c::SECRET_KEY_PHRASE) {
-                    edit(
-                        &format!("secret {name} -n {namespace}"),
-                        "set the key under stringData",
-                    )
-                } else {
-                    // The API server failed a read, or rejected the copy of the credentials.
-                    self.operator_logs()
-                }
+            Remedy::CreateCaBundle => {
+                let reference = &self.repository_spec()["backend"]["s3"]["tls"]["caBundleRef"];
+                let key = name(&reference["key"]).unwrap_or("KEY");
+                let map = name(&reference["configMapName"]).unwrap_or("NAME");
+                vec![format!("kubectl create configmap {map} -n {namespace} --from-file={key}=FILE")]
             }
-            "InvalidPassword" => edit(
-                &secret(&self.repository_spec()["encryption"]["passwordSecretRef"]),
-                "correct the password",
-            ),
-            "CredentialsRefused" => edit(
-                &secret(&self.repository_spec()["backend"]["s3"]["auth"]["secretRef"]),
-                "correct the keys, or else the bucket permissions",
-            ),
-            "MissingCaBundle" => {
-                let (namespace, name) = self.mentioned("ConfigMap ");
-                let key = &self.repository_spec()["backend"]["s3"]["tls"]["caBundleRef"]["key"];
-                let key = key.as_str().and_then(word).unwrap_or("KEY");
-                format!("kubectl create configmap {name} -n {namespace} --from-file={key}=FILE")
+            Remedy::AllowProjection if !self.uses_cluster_repository() => {
+                vec![self.edit(Target::JobSettings, "remove spec.credentialProjection")]
             }
-
-            "CopyMethodUnsupported" => patch(
-                &self.policy(),
-                json!({ "copyMethod": "Direct" }),
-                "reads the live volume",
-            ),
-            "MaintenanceDisabled" | "MaintenanceNotConfigured" => patch(
-                this,
-                json!({ "maintenance": { "enabled": true } }),
-                "only if no other client maintains the repository",
-            ),
-            "TakeoverRequired" => patch(
-                this,
-                json!({ "ownership": { "takeoverPolicy": "Force" } }),
-                "only if the other client no longer exists",
-            ),
-            c::STORAGE_AT_RISK => patch(
-                &format!("pv {}", self.value_after("kubectl patch pv ").unwrap_or("NAME")),
-                json!({ "persistentVolumeReclaimPolicy": "Retain" }),
-                "keeps the volume",
-            ),
-
-            "HooksDisabled" => upgrade(
+            Remedy::AllowProjection => {
+                let is_allowed = self.repository_spec()["credentialProjection"]["allowed"] == true;
+                let allow = (!is_allowed).then(|| edit(&self.repository(), "set spec.credentialProjection.allowed"));
+                let enable = upgrade("--set features.credentialProjection.enabled=true", "only if the message names this value");
+                allow.into_iter().chain([enable]).collect()
+            }
+            Remedy::EnableFeature if self.kind == "Snapshot" => vec![upgrade(
                 "--set features.hooks.enabled=true",
                 "lets policies run commands in pods, see also features.hooks.namespaces",
-            ),
-            "FeatureDisabled" => upgrade("--set features.kopiaUi.enabled=true", "allows the web UI"),
-            "CredentialProjectionNotAllowed" if self.message.contains(c::PROJECTION_HELM_VALUE) => upgrade(
-                &format!("--set {}=true", c::PROJECTION_HELM_VALUE),
-                "lets the operator copy repository credentials to tenants",
-            ),
-            "InvalidWork"
-            | "UnexpectedResult"
-            | "Unknown"
-            | "BlockedOnUnreadableRun"
-            | "UnknownConcurrencyPolicy" => upgrade(
-                "--version VERSION",
-                "run the same, current version of both images",
-            ),
-
-            "InvalidSpec" | "InvalidSchedule" | "BadSpec" => edit(this, "correct the field in the message"),
-            c::PARAMETERS_REJECTED => edit(this, "correct spec.parameters"),
-            c::ADOPTION_CONFLICT => edit(this, "set spec.adoption to Ignore on all but one policy"),
-            c::FANOUT_CAPPED | "FanoutTooLarge" => edit(this, "narrow spec.policySelector"),
-            c::TIMEZONE_DEFAULT_AMBIGUOUS => edit(this, "set spec.schedule.timezone"),
-            c::SERVER_UNPROTECTED | "VolumeNotShared" | "NameTaken" => {
-                edit(this, "correct or remove spec.server")
+            )],
+            Remedy::EnableFeature => vec![upgrade("--set features.kopiaUi.enabled=true", "allows the web UI")],
+            Remedy::Upgrade => vec![upgrade("--version VERSION", "run the same, current version of both images")],
+            Remedy::RetainVolume => {
+                let pvc = &self.repository_spec()["backend"]["filesystem"]["volume"]["pvc"]["name"];
+                let pvc = name(pvc).unwrap_or("NAME");
+                let volume = format!("pv $(kubectl get pvc {pvc} -n {namespace} -o jsonpath={{.spec.volumeName}})");
+                vec![patch(&volume, r#"{"persistentVolumeReclaimPolicy":"Retain"}"#, "keeps the volume")]
             }
-            "TooManyIndexBlobs" => edit(this, "enable spec.maintenance, or schedule it more often"),
-            "MaintenanceNamespaceUnresolved" => edit(this, "correct or remove spec.maintenance.namespace"),
-
-            "PolicyInvalid" => edit(&self.policy(), "correct the field in the message"),
-            "IdentityInvalid" | "IdentityConflict" => edit(&self.policy(), "change spec.identity"),
-            "SourcePvcMissing" => edit(&self.policy(), "correct spec.sources, unless you create the PVC"),
-            "StagedClassMismatch" => edit(&self.policy(), "correct spec.staging.storageClassName"),
-            "StagingTimedOut" => edit(&self.policy(), "raise spec.staging.timeout"),
-            "HookFailed" => edit(&self.policy(), "correct the command or timeout in spec.hooks"),
-            "SourcePodNotFound"
-            | "SecurityContextNotInherited"
-            | "SourceUnreadable"
-            | "SnapshotIncompleteUnreadableEntries" => {
-                self.edit_settings("set spec.mover.securityContext.runAsUser")
+            Remedy::FreeName => vec![
+                format!("kubectl describe KIND/NAME -n {namespace}  # check that the object in the message is not needed"),
+                format!("kubectl delete KIND/NAME -n {namespace}  # {DELETES} removes that object"),
+            ],
+            Remedy::FixRepositoryRef if self.kind != "Maintenance" => {
+                vec![if self.uses_cluster_repository() && !self.repository_spec().is_null() {
+                    let note = format!("add {namespace} to spec.allowedNamespaces, only if that namespace is trusted");
+                    edit(&self.repository(), &note)
+                } else {
+                    self.edit(Target::JobSettings, "refer to an existing repository that this namespace may use")
+                }]
             }
-            "JobResultMissing" => {
-                self.edit_settings("raise spec.mover.resources if the pod ran out of memory")
-            }
-
-            "NamespaceNotAllowed" if self.uses_cluster_repository() => edit(
-                &self.repository(),
-                &format!("add {namespace} to spec.allowedNamespaces, only if that namespace is trusted"),
-            ),
-            "NamespaceNotAllowed" | "RepositoryNotFound" => {
-                self.edit_settings("refer to an existing repository that this namespace may use")
-            }
-            "CredentialProjectionNotAllowed" if self.message.contains(c::PROJECTION_ALLOWED_FIELD) => edit(
-                &self.repository(),
-                &format!("set {}", c::PROJECTION_ALLOWED_FIELD),
-            ),
-            "RepositoryReadOnly" => edit(
-                &self.repository(),
-                "set spec.mode to ReadWrite to allow backups and deletions",
-            ),
-            "MissingRepositoryClaim" => edit(
-                &self.repository(),
-                "correct spec.backend, unless you create the PVC",
-            ),
-            "RepositoryNotInitialized" => edit(
-                &self.repository(),
-                "correct spec.engine or spec.backend, or set spec.create.enabled for a new repository",
-            ),
-            "RepositoryReplaced" => edit(
-                &self.repository(),
-                "point spec.backend at the original repository",
-            ),
-            _ => return None,
-        })
+            Remedy::FixRepositoryRef | Remedy::RemoveMaintenance => vec![
+                format!("kubectl get maintenances.{GROUP} -A  # each repository needs exactly one, in its own namespace"),
+                format!("kubectl delete {this}  # keeps all backups"),
+            ],
+            Remedy::DecidePrivileges => vec![
+                self.edit(Target::JobSettings, "remove the privileges from spec.mover"),
+                annotate(&format!("namespace {namespace}"), names::PRIVILEGED_MOVERS, "true", "or allows Jobs to run as root"),
+            ],
+            Remedy::DecideIdentity => vec![
+                edit(this, "keeps the history if you set spec.identity to the existing identity"),
+                annotate(this, names::ALLOW_IDENTITY_CHANGE, NOW, "or starts a separate history"),
+            ],
+            Remedy::DecideEmptyVolume => vec![
+                edit(&self.policy(), "set spec.identity to the identity in the message"),
+                annotate(this, names::ALLOW_EMPTY_VOLUME, "true", "or continues with an EMPTY volume"),
+            ],
+            Remedy::DecideDeletions => vec![
+                format!("kubectl holdfast reject {this}   # keeps the data"),
+                format!("kubectl holdfast approve {this}  # {DELETES} approves the held deletions"),
+            ],
+            Remedy::DecidePrune => vec![
+                edit(this, "keeps the data if you raise spec.retention"),
+                approve(this, names::ALLOW_MASS_PRUNE, "approves the held prune"),
+            ],
+            Remedy::DecideJournal => vec![
+                self.scan(),
+                approve(this, names::ALLOW_INCOMPLETE_JOURNAL, "retention can then prune the adopted snapshots"),
+            ],
+            Remedy::DecideReplication => vec![
+                format!("kubectl holdfast suspend {this}  # keeps the copies while you check the source"),
+                approve(this, names::ALLOW_MISSING_SNAPSHOTS, "removes the copies from the destination"),
+            ],
+            Remedy::ResumeDeletions => resume_deletions(self.fixes.operator_namespace),
+        }
     }
 
-    /// Problems whose cause is in another object or outside the cluster.
-    fn investigation(&self, reason: &str) -> Option<Vec<String>> {
-        let (this, namespace) = (self.this, self.namespace);
-        let logs = format!("kubectl holdfast logs {this}");
-        let command = match reason {
-            c::DELETION_HELD | c::DELETION_BLOCKED | c::STATUS_LOST => format!("kubectl holdfast why {this}"),
-            "SnapshotFailed" | "OperationFailed" | "RestoreFailed" | "PinJobFailed" => logs,
-            "SnapshotsDamaged" | "VerificationFailed" | "ReplicationFailed" | "MaintenanceFailed"
-            | "SourceDamaged" => {
-                let retry = annotate(this, names::RUN_REQUESTED, NOW, "runs again");
-                return Some(vec![logs, retry]);
-            }
-            "BackendUnreachable"
-            | "BootstrapDeadlineExceeded"
-            | "ProbeDeadlineExceeded"
-            | "BootstrapJobFailed" => {
-                let repository = self.repository();
-                return Some(vec![
-                    format!("kubectl holdfast logs {repository}"),
-                    edit(&repository, "correct spec.backend, unless the storage is down"),
-                ]);
-            }
-            "BackupFailed" | "BackupsOverdue" => {
-                return Some(vec![
-                    format!("kubectl holdfast logs {}", self.policy()),
-                    self.backup(),
-                ]);
-            }
-            c::DELETION_JOBS_FAILING => format!(
-                "kubectl describe jobs -A -l {}={}  # shows why the delete Jobs fail",
-                names::OP_LABEL,
-                names::OP_DELETE_BATCH
-            ),
-            "NotReconciled" | "ListingFailed" | "QuotaUnknown" => self.operator_logs(),
-            "QuotaExceeded" => format!("kubectl holdfast quota -n {namespace}  # shows how to free space"),
-            "JobRefused"
-            | "JobNamespaceUnavailable"
-            | "SnapshotCreationRejected"
-            | "StagingBlocked"
-            | "CredentialProjectionNotAllowed"
-            | "MaintenanceApplyFailed"
-            | "Rejected" => {
-                format!(
-                    "kubectl describe namespace {namespace}  # shows its state, quotas and Pod Security level"
-                )
-            }
-            "PodStartupDeadlineExceeded" | "WaitingForVolume" | "Starting" => {
-                format!(
-                    "kubectl events -n {namespace} --types=Warning  # shows why a pod or volume is not ready"
-                )
-            }
-            "RepositoryNotReady" | "MaintenancePending" => {
-                format!(
-                    "kubectl describe {}  # fix the repository first",
-                    self.repository()
-                )
-            }
-            c::SHARED_REPOSITORY | "MaintenanceOverlaps" => edit(
-                this,
-                "if unintended, give each repository its own location in spec.backend",
-            ),
-            "PolicyNotFound" | "PolicyDeleting" | "PolicyNotReady" => {
-                format!(
-                    "kubectl get snapshotpolicies.{GROUP} -n {namespace}  # create or fix the policy first"
-                )
-            }
-            "SnapshotNotFound" | "SnapshotMissing" | "AmbiguousIdentity" | "IdentityNotAllowed" => {
-                let list = format!("kubectl holdfast snapshots -n {namespace}  # choose an existing backup");
-                let restore = format!("kubectl holdfast restore snapshot/NAME --to NEW-PVC -n {namespace}");
-                return Some(vec![list, restore]);
-            }
-            "PreviousRunPending" | "ReplacementHeld" | "WaitingForHooks" => {
-                format!("kubectl holdfast snapshots -n {namespace}  # fix the unfinished backup first")
-            }
-            c::SOURCE_SHRANK => format!("kubectl holdfast ls {this}  # check that no files were lost"),
-            _ => return None,
+    fn fill(&self, template: &str) -> String {
+        template
+            .replace("{this}", self.this)
+            .replace("{name}", &self.object.name_any())
+            .replace("{namespace}", self.namespace)
+            .replace("{policy}", &self.policy())
+            .replace("{repository}", &self.repository())
+    }
+
+    fn resume(&self) -> String {
+        let policy = self.policy();
+        let suspended = match self.kind {
+            "BackupStore" => return patch(self.this, r#"{"suspend":false}"#, "resumes listings"),
+            "Snapshot" if self.fixes.spec(&policy)["suspend"] == true => policy,
+            "Snapshot" | "Maintenance" => self.repository(),
+            _ => self.this.to_owned(),
         };
-        Some(vec![command])
+        format!("kubectl holdfast resume {suspended}")
+    }
+
+    /// One command for each Secret that the object or its repository references. The message says which one failed.
+    fn for_each_secret(&self, command: impl Fn(&str, &str) -> String) -> Vec<String> {
+        let spec = &self.object.data["spec"];
+        let mut references = vec![&spec["credentials"], &spec["caBundle"]];
+        secret_references(spec, &mut references);
+        secret_references(self.repository_spec(), &mut references);
+        // The Jobs of a namespaced object can only read Secrets in its namespace.
+        let own = self.object.metadata.namespace.as_deref();
+        let mut secrets: BTreeSet<_> = references
+            .into_iter()
+            .filter_map(|r| {
+                Some((
+                    name(&r["name"])?,
+                    own.or(name(&r["namespace"])).unwrap_or(self.namespace),
+                ))
+            })
+            .collect();
+        if secrets.is_empty() {
+            secrets.insert(("NAME", self.namespace));
+        }
+        let hint = if secrets.len() > 1 {
+            " (only if the message names this Secret)"
+        } else {
+            ""
+        };
+        secrets
+            .into_iter()
+            .map(|(name, namespace)| command(name, namespace) + hint)
+            .collect()
     }
 
     fn backup(&self) -> String {
@@ -523,43 +380,6 @@ impl Problem<'_> {
         )
     }
 
-    /// The command that sets `annotation` to the value in the message, if the message offers an approval.
-    fn approval(&self, annotation: &str, effect: &str) -> Option<String> {
-        let value = self.value_after(&format!("{annotation}="))?;
-        Some(annotate(
-            self.this,
-            annotation,
-            value,
-            &format!("{DELETES} {effect}"),
-        ))
-    }
-
-    /// The word after the last `prefix`. The last match is used because tenant text can appear earlier in the
-    /// message.
-    fn value_after(&self, prefix: &str) -> Option<&str> {
-        word(
-            self.message
-                .rsplit_once(prefix)?
-                .1
-                .split(' ')
-                .next()?
-                .trim_matches('"'),
-        )
-    }
-
-    /// The first `namespace/name` that follows `prefix` in the message.
-    fn mentioned(&self, prefix: &str) -> (&str, &str) {
-        let found = self.message.split(prefix).skip(1).find_map(|rest| {
-            let (namespace, name) = rest
-                .split(' ')
-                .next()?
-                .trim_end_matches([':', '.'])
-                .split_once('/')?;
-            word(namespace).zip(word(name))
-        });
-        found.unwrap_or((self.namespace, "NAME"))
-    }
-
     /// The SnapshotPolicy of the reported object, as `kind.group/name -n namespace`.
     fn policy(&self) -> String {
         if self.kind == "SnapshotPolicy" {
@@ -571,18 +391,25 @@ impl Problem<'_> {
         kubectl_argument("SnapshotPolicy", GROUP, policy.unwrap_or("NAME"), Some(namespace))
     }
 
-    /// Edits the spec that configures the object's Jobs. Only a populator's Restore is mutable.
-    fn edit_settings(&self, note: &str) -> String {
-        match self.kind {
-            "Snapshot" => edit(&self.policy(), note),
-            "Restore" if self.object.data["spec"]["target"]["populator"].is_null() => {
-                format!(
-                    "kubectl get {} -o yaml  # copy this to a new Restore, and {note}",
-                    self.this
-                )
-            }
-            _ => edit(self.this, note),
+    fn target(&self, target: Target) -> String {
+        match target {
+            Target::Policy => self.policy(),
+            Target::JobSettings if self.kind == "Snapshot" => self.policy(),
+            Target::This | Target::JobSettings => self.this.to_owned(),
+            Target::Repository => self.repository(),
         }
+    }
+
+    /// The command that edits the target. Only a populator's Restore is mutable.
+    fn edit(&self, target: Target, note: &str) -> String {
+        let object = self.target(target);
+        if object == self.this
+            && self.kind == "Restore"
+            && self.object.data["spec"]["target"]["populator"].is_null()
+        {
+            return format!("kubectl get {object} -o yaml  # copy this to a new Restore, and {note}");
+        }
+        edit(&object, note)
     }
 
     /// The repository of the reported object, as `kind.group/name -n namespace`. A ClusterRepository has no `-n`.
@@ -626,86 +453,69 @@ impl Problem<'_> {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_core::reasons::{PolicyReason, RepositoryReason, ScheduleState};
-    use holdfast_core::schedule::ScheduleWait;
-    use holdfast_core::{maintenance, restore};
-    use holdfast_quota_core::reasons::StoreReason;
+    use holdfast_core::reasons::Severity::Normal;
+    use serde_json::json;
 
     use super::*;
     use crate::doctor::Severity;
-    use crate::doctor::checks::IN_PROGRESS;
 
-    /// Condition types that `doctor` reports as reasons, and reasons that have no enum.
-    const UNTYPED: &str = "MassDeletionHeld MassPruneHeld IdentityChangeHeld AdoptionHeld AdoptionConflict \
-        DeletionHeld DeletionBlocked DeletionJobsFailing JournalIncomplete Vanished StatusLost ParametersRejected \
-        FanoutCapped StorageAtRisk SharedRepository KopiaRetentionEnabled ServerUnprotected SourceShrank \
-        TimezoneDefaultAmbiguous SourceSnapshotsMissing SourceDamaged ReplicationFailed SnapshotsDamaged \
-        VerificationFailed PinJobFailed TooManyIndexBlobs FeatureDisabled VolumeNotShared NotReconciled";
+    const KINDS: [&str; 6] = [
+        "Snapshot",
+        "SnapshotPolicy",
+        "Repository",
+        "Restore",
+        "Maintenance",
+        "BackupStore",
+    ];
 
-    /// Reasons of healthy objects.
-    const HEALTHY: &str = "Connected PolicyReady Scheduled SnapshotCreated Listed RestoreSucceeded NoSnapshot \
-        TargetAlreadyBound MaintainedElsewhere MaintenanceRunning VerificationScanDue MaintenanceConfigured";
-
-    /// Every reason of a problem, with a kind that reports it.
-    fn problems() -> Vec<(&'static str, &'static str)> {
-        let mut all = Vec::from_iter(UNTYPED.split(' ').map(|reason| ("SnapshotPolicy", reason)));
-        all.extend(BackupReason::ALL.iter().map(|r| ("Snapshot", r.as_str())));
-        all.extend(PolicyReason::ALL.iter().map(|r| ("SnapshotPolicy", r.as_str())));
-        all.extend(
-            ScheduleState::ALL
-                .iter()
-                .map(|r| ("SnapshotSchedule", r.as_str())),
-        );
-        all.extend(ScheduleWait::ALL.iter().map(|r| ("SnapshotSchedule", r.as_str())));
-        all.extend(RepositoryReason::ALL.iter().map(|r| ("Repository", r.as_str())));
-        all.extend(
-            maintenance::managed::Reason::ALL
-                .iter()
-                .map(|r| ("Repository", r.as_str())),
-        );
-        all.extend(
-            maintenance::Reason::ALL
-                .iter()
-                .map(|r| ("Maintenance", r.as_str())),
-        );
-        all.extend(restore::Reason::ALL.iter().map(|r| ("Restore", r.as_str())));
-        all.extend(StoreReason::ALL.iter().map(|r| ("BackupStore", r.as_str())));
-        all.retain(|(_, reason)| !IN_PROGRESS.contains(reason) && !HEALTHY.split(' ').any(|r| r == *reason));
-        all
-    }
-
-    /// The commands for object `x`, next to policy `app` and its Repository `vault`.
-    fn commands(kind: &str, reason: &str, message: &str, spec: Value, status: Value) -> Vec<String> {
+    /// The finding for object `x`, next to policy `app`, its Repository `vault` and ClusterRepository `shared`.
+    fn finding(kind: &str, reason: Reason, message: &str, spec: Value, status: Value) -> Finding {
         let mut inventory = Inventory::default();
         inventory.insert(kind, "x", 1, spec, status);
-        let policy = json!({ "repository": { "name": "vault" } });
+        let policy = json!({ "repository": { "name": "vault" }, "suspend": true });
         inventory.insert("SnapshotPolicy", "app", 1, policy, json!({}));
-        let repository = json!({ "encryption": { "passwordSecretRef": { "name": "password" } } });
+        let repository = json!({
+            "encryption": { "passwordSecretRef": { "name": "password" } },
+            "backend": {
+                "filesystem": { "volume": { "pvc": { "name": "store" } } },
+                "s3": { "tls": { "caBundleRef": { "configMapName": "ca", "key": "ca.crt" } } },
+            },
+        });
         inventory.insert("Repository", "vault", 1, repository, json!({}));
+        inventory.insert("ClusterRepository", "shared", 1, json!({}), json!({}));
+        inventory.objects[3].1.metadata.namespace = None;
         let (kind, object) = &inventory.objects[0];
         let finding = Finding::new(Severity::Error, &kind.argument(object), reason, message);
-        Fixes::new(&inventory, "ops").add(finding, kind, object).commands
+        Fixes::new(&inventory, "ops").add(finding, Some(reason), kind, object)
+    }
+
+    fn commands(kind: &str, reason: Reason, spec: Value) -> Vec<String> {
+        finding(kind, reason, "", spec, json!({})).commands
     }
 
     #[test]
-    fn every_reason_has_a_specific_command_that_deletes_no_data() {
-        for (kind, reason) in problems() {
-            let found = commands(kind, reason, "", json!({}), json!({}));
-            let group = &Kind::named(kind).unwrap().resource.group;
-            let fallback = format!("kubectl describe {}.{group}/x -n shop", kind.to_lowercase());
-            assert_ne!(found[0], fallback, "{kind} {reason}");
-            assert!(!found[0].contains(DELETES), "{kind} {reason}: {found:?}");
+    fn every_error_has_a_remedy_whose_first_command_deletes_no_data() {
+        for &reason in Reason::ALL {
+            let is_error = reason.severity() == holdfast_core::reasons::Severity::Error;
+            // `checks::operator` adds its own command.
+            if is_error && reason != Reason::OperatorUnavailable {
+                assert_ne!(reason.remedy(), Remedy::NoCommand, "{reason}");
+            }
+            for kind in KINDS.into_iter().filter(|_| reason.severity() != Normal) {
+                let found = commands(kind, reason, json!({}));
+                let deletes = [DELETES, "kubectl delete", "holdfast approve"];
+                assert!(
+                    !deletes.iter().any(|text| found[0].contains(text)),
+                    "{kind} {reason}: {found:?}"
+                );
+            }
         }
     }
 
     #[test]
     fn quota_command_is_not_repeated_in_the_message() {
-        let mut inventory = Inventory::default();
-        inventory.insert("Snapshot", "x", 1, json!({}), json!({}));
-        let (kind, object) = &inventory.objects[0];
         let message = "Raise the limit. For details: kubectl holdfast quota -n shop";
-        let finding = Finding::new(Severity::Error, &kind.argument(object), "QuotaExceeded", message);
-        let found = Fixes::new(&inventory, "ops").add(finding, kind, object);
+        let found = finding("Snapshot", Reason::QuotaExceeded, message, json!({}), json!({}));
         assert_eq!(found.message, "Raise the limit.");
         assert!(
             found.commands[0].starts_with("kubectl holdfast quota -n shop"),
@@ -714,20 +524,18 @@ mod tests {
     }
 
     #[test]
-    fn approvals_are_rebuilt_marked_and_never_first() {
+    fn approvals_are_marked_and_never_first() {
         for (reason, key) in [
-            (c::MASS_PRUNE_HELD, names::ALLOW_MASS_PRUNE),
-            (c::JOURNAL_INCOMPLETE, names::ALLOW_INCOMPLETE_JOURNAL),
-            ("SourceSnapshotsMissing", names::ALLOW_MISSING_SNAPSHOTS),
+            (Reason::MassPruneHeld, names::ALLOW_MASS_PRUNE),
+            (Reason::JournalIncomplete, names::ALLOW_INCOMPLETE_JOURNAL),
+            (Reason::SourceSnapshotsMissing, names::ALLOW_MISSING_SNAPSHOTS),
         ] {
-            let message =
-                format!("Path {key}=forged . Run: kubectl annotate other {key}=\"12:ab\" --overwrite.");
-            let found = commands("Repository", reason, &message, json!({}), json!({}));
+            let found = commands("Repository", reason, json!({}));
             let expected =
-                format!("kubectl annotate repository.{GROUP}/x -n shop {key}=12:ab --overwrite  # {DELETES}");
+                format!("kubectl annotate repository.{GROUP}/x -n shop {key}=VALUE --overwrite  # {DELETES}");
             assert!(found.len() == 2 && found[1].starts_with(&expected), "{found:?}");
         }
-        let found = commands("Repository", c::MASS_DELETION_HELD, "", json!({}), json!({}));
+        let found = commands("Repository", Reason::ThresholdExceeded, json!({}));
         assert!(
             found[1].contains(" approve ") && found[1].contains(DELETES),
             "{found:?}"
@@ -737,24 +545,34 @@ mod tests {
     #[test]
     fn untrusted_text_never_reaches_a_command() {
         for text in [
-            "a;evil", "$(evil)", "`evil`", "a'evil", "a\"evil", "a\nevil", "a|evil", "--evil",
+            "a;evil", "$(evil)", "`evil`", "a'evil", "a\"evil", "a\nevil", "a|evil", "--evil", "{evil}",
         ] {
-            let reference = json!({ "name": text, "namespace": text, "key": text });
+            let reference = json!({ "name": text, "namespace": text, "key": text, "configMapName": text });
             let spec = json!({
-                "policyRef": reference, "repository": reference,
+                "policyRef": reference, "repository": reference, "credentials": reference,
                 "source": { "fromPolicy": reference, "snapshotRef": reference },
                 "encryption": { "passwordSecretRef": reference },
-                "backend": { "s3": { "auth": { "secretRef": reference }, "tls": { "caBundleRef": reference } } },
+                "backend": {
+                    "s3": { "auth": { "secretRef": reference }, "tls": { "caBundleRef": reference } },
+                    "filesystem": { "volume": { "pvc": reference } },
+                },
             });
-            let message = format!(
-                "Job shop/{text} Secret {text}/a ConfigMap shop/{text} kubectl patch pv {text} {}={text} {}={text} --overwrite",
-                names::ALLOW_MASS_PRUNE,
-                names::ALLOW_MISSING_SNAPSHOTS
-            );
-            for (kind, reason) in problems() {
-                for message in [message.clone(), format!("Waiting for {message}")] {
-                    let found = commands(kind, reason, &message, spec.clone(), json!({ "phase": "Failed" }));
-                    assert!(!found.concat().contains("evil"), "{kind} {reason}: {found:?}");
+            for &reason in Reason::ALL
+                .iter()
+                .filter(|reason| reason.remedy() != Remedy::NoCommand)
+            {
+                for kind in KINDS {
+                    let found = finding(
+                        kind,
+                        reason,
+                        "Secret shop/evil",
+                        spec.clone(),
+                        json!({ "phase": "Failed" }),
+                    );
+                    assert!(
+                        !found.commands.concat().contains("evil"),
+                        "{kind} {reason}: {found:?}"
+                    );
                 }
             }
         }
@@ -763,7 +581,7 @@ mod tests {
     #[test]
     fn excluded_namespace_is_fixed_on_the_cluster_repository() {
         let spec = json!({ "repository": { "kind": "ClusterRepository", "name": "shared" } });
-        let found = commands("SnapshotPolicy", "NamespaceNotAllowed", "", spec, json!({}));
+        let found = commands("SnapshotPolicy", Reason::NamespaceNotAllowed, spec);
         let expected = format!("kubectl edit clusterrepository.{GROUP}/shared  # add shop ");
         assert!(found[0].starts_with(&expected), "{found:?}");
     }
@@ -771,51 +589,51 @@ mod tests {
     #[test]
     fn commands_name_the_object_to_change() {
         let spec = json!({ "policyRef": { "name": "app" } });
-        for (reason, message, expected) in [
+        for (reason, expected) in [
             (
-                "RepositoryReadOnly",
-                "",
+                Reason::RepositoryReadOnly,
                 "kubectl edit repository.kopiur.home-operations.com/vault -n shop ",
             ),
             (
-                "SourcePvcMissing",
-                "",
+                Reason::SourcePvcMissing,
                 "kubectl edit snapshotpolicy.kopiur.home-operations.com/app -n shop ",
             ),
-            ("HooksDisabled", "", "helm upgrade holdfast CHART -n ops "),
             (
-                "MissingCredentialsSecret",
-                "Secret ops/keys does not exist. Create it with A.",
-                "kubectl create secret generic keys -n ops ",
+                Reason::Suspended,
+                "kubectl holdfast resume snapshotpolicy.kopiur.home-operations.com/app -n shop",
             ),
             (
-                "MissingCredentialsKey",
-                "Secret shop/keys has no valid value for key A.",
-                "kubectl edit secret keys -n shop ",
+                Reason::FeatureDisabled,
+                "helm upgrade holdfast CHART -n ops --reuse-values --set features.hooks",
             ),
             (
-                "MissingCredentialsSecret",
-                "The operator may not read Secret shop/keys: forbidden.",
+                Reason::MissingCredentialsSecret,
+                "kubectl create secret generic password -n shop ",
+            ),
+            (
+                Reason::MissingCredentialsKey,
+                "kubectl edit secret password -n shop ",
+            ),
+            (
+                Reason::MissingCaBundle,
+                "kubectl create configmap ca -n shop --from-file=ca.crt=FILE",
+            ),
+            (
+                Reason::ReclaimPolicyDelete,
+                "kubectl patch pv $(kubectl get pvc store -n shop ",
+            ),
+            (
+                Reason::SecretAccessDenied,
                 "helm upgrade holdfast CHART -n ops --reuse-values --set-json \
-                 'rbac.secrets=[ENTRIES,{\"namespace\":\"shop\",\"names\":[\"keys\"]}]' ",
-            ),
-            (
-                "SecretUnusable",
-                "Secret shop/keys cannot be read: connection refused",
-                "kubectl logs deployment/",
-            ),
-            (
-                "Running",
-                "Waiting for Job shop/x-1: Unschedulable.",
-                "kubectl describe pods -n shop -l batch.kubernetes.io/job-name=x-1 ",
+                 'rbac.secrets=[ENTRIES,{\"namespace\":\"shop\",\"names\":[\"password\"]}]' ",
             ),
         ] {
-            let found = commands("Snapshot", reason, message, spec.clone(), json!({}));
+            let found = commands("Snapshot", reason, spec.clone());
             assert!(found[0].starts_with(expected), "{reason}: {found:?}");
         }
         let failed = json!({ "phase": "Failed", "failure": { "kopiaErrorClass": "InvalidPassword" } });
         assert_eq!(
-            commands("Snapshot", "SnapshotFailed", "", spec, failed),
+            finding("Snapshot", Reason::SnapshotFailed, "", spec, failed).commands,
             [
                 "kubectl edit secret password -n shop  # correct the password",
                 "kubectl holdfast backup snapshotpolicy.kopiur.home-operations.com/app -n shop  # takes a new backup"

@@ -1,5 +1,6 @@
 //! `kubectl holdfast doctor -f`: validates manifest files against the CRDs' rules, without a cluster.
 
+use holdfast_core::reasons::Reason;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -82,7 +83,7 @@ impl Checker {
                     "{}. Render templates first.",
                     error.lines().next().unwrap_or_default()
                 );
-                let mut finding = Finding::new(Severity::Error, file, "InvalidYaml", &message);
+                let mut finding = Finding::new(Severity::Error, file, Reason::InvalidSpec, &message);
                 finding.commands.extend(edit(file));
                 let render =
                     "helm template CHART | kubectl holdfast doctor -f -  # if the input is a template";
@@ -110,7 +111,7 @@ impl Checker {
             [&object["kind"], &object["metadata"]["name"]].map(|field| field.as_str().unwrap_or("?"));
         let title = format!("{file}: {kind} {name}");
         for message in &messages {
-            let mut finding = Finding::new(Severity::Error, &title, "InvalidSpec", message);
+            let mut finding = Finding::new(Severity::Error, &title, Reason::InvalidSpec, message);
             finding.commands.extend(edit(file));
             self.findings.push(finding.command(explain(kind, message)));
         }

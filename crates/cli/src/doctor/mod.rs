@@ -68,11 +68,11 @@ pub struct Finding {
 }
 
 impl Finding {
-    fn new(severity: Severity, object: &str, reason: &str, message: &str) -> Self {
+    fn new(severity: Severity, object: &str, reason: impl std::fmt::Display, message: &str) -> Self {
         Self {
             severity,
             object: object.to_owned(),
-            reason: reason.to_owned(),
+            reason: reason.to_string(),
             message: message.to_owned(),
             commands: Vec::new(),
             similar: 0,

@@ -145,8 +145,8 @@ pub fn outcome(decision: &Decision, partial_view: bool) -> Outcome {
 /// The reason to show, ignoring waits that end automatically.
 pub fn reason(decision: &Decision, outcome: Outcome) -> &'static str {
     match outcome {
-        Outcome::Deleted => decision.verdict.reason(),
-        Outcome::Held | Outcome::Kept | Outcome::Waits | Outcome::Unknown => decision.reason(),
+        Outcome::Deleted => decision.verdict.reason().as_str(),
+        Outcome::Held | Outcome::Kept | Outcome::Waits | Outcome::Unknown => decision.reason().as_str(),
     }
 }
 

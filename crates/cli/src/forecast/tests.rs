@@ -145,7 +145,10 @@ fn rows(found: &Forecast) -> Vec<(Outcome, usize, &str, u8)> {
 fn schedule_with_retain_keeps_all_data() {
     let found = forecast_for(nightly(12, "Retain"), "snapshotschedule/nightly");
     assert_eq!(found.snapshots, 12);
-    assert_eq!(rows(&found), [(Outcome::Kept, 12, "RetainOnScheduleDelete", 6)]);
+    assert_eq!(
+        rows(&found),
+        [(Outcome::Kept, 12, "SnapshotRetainedOnScheduleDelete", 6)]
+    );
     let row = &found.repositories[0].asked[0];
     assert_eq!((row.bytes, row.unknown_size), (12 * 1024, 0));
     assert!(
@@ -244,9 +247,9 @@ fn every_snapshot_has_its_own_reason() {
     let mut wanted = vec![
         // The schedule's Delete is propagated to the Snapshot that still has Retain.
         (Outcome::Deleted, 4, "BelowThreshold", 9),
-        (Outcome::Kept, 1, "SkipSnapshotCleanup", 1),
-        (Outcome::Kept, 1, "RetainPolicy", 7),
-        (Outcome::Kept, 1, "NothingRecorded", 3),
+        (Outcome::Kept, 1, "SnapshotOrphaned", 1),
+        (Outcome::Kept, 1, "SnapshotRetained", 7),
+        (Outcome::Kept, 1, "NoSnapshot", 3),
     ];
     wanted.sort_unstable();
     assert_eq!(found_rows, wanted);
@@ -264,7 +267,10 @@ fn every_snapshot_has_its_own_reason() {
 fn deleting_policy_or_repository_keeps_data() {
     let found = forecast_for(nightly(3, "Delete"), "snapshotpolicy/p");
     assert_eq!(found.snapshots, 3);
-    assert_eq!(rows(&found), [(Outcome::Kept, 3, "RetainOnPolicyDelete", 5)]);
+    assert_eq!(
+        rows(&found),
+        [(Outcome::Kept, 3, "SnapshotRetainedOnPolicyDelete", 5)]
+    );
     let mut all = nightly(3, "Delete");
     all.snapshots[0].metadata.deletion_timestamp =
         Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(now()));
@@ -273,7 +279,7 @@ fn deleting_policy_or_repository_keeps_data() {
     let already = &found.repositories[0].already;
     assert_eq!(
         (already[0].outcome, already[0].reason),
-        (Outcome::Kept, "RepositoryUnknown")
+        (Outcome::Kept, "RepositoryNotFound")
     );
     assert!(
         found.notes[0].contains("2 Snapshots that are not being deleted"),
@@ -288,13 +294,13 @@ fn unreadable_objects_give_unknown_outcome() {
     all.schedules.clear();
     all.unread.schedules.insert(ObjectKey::new("a", "nightly"));
     let found = forecast_for(all, "snapshot/s00");
-    assert_eq!(rows(&found), [(Outcome::Unknown, 1, "OwnerUnknown", 6)]);
+    assert_eq!(rows(&found), [(Outcome::Unknown, 1, "ClusterStateUnknown", 6)]);
 
     let mut all = nightly(2, "Delete");
     let main = all.repositories.pop().unwrap();
     all.unread.repositories.insert(main.key);
     let found = forecast_for(all, "snapshotschedule/nightly");
-    assert_eq!(rows(&found), [(Outcome::Unknown, 2, "RepositoryUnreadable", 8)]);
+    assert_eq!(rows(&found), [(Outcome::Unknown, 2, "ClusterStateUnknown", 8)]);
 
     let mut all = nightly(2, "Delete");
     all.namespaces.remove("a");
@@ -343,7 +349,7 @@ fn paused_or_suspended_deletions_are_waiting() {
     suspended.repositories[0].spec.suspend = true;
     assert_eq!(
         rows(&forecast_for(suspended, "snapshotschedule/nightly"))[0].2,
-        "RepositorySuspended"
+        "Suspended"
     );
 }
 

@@ -110,7 +110,7 @@ fn cluster() -> Cluster {
             },
             "unaccounted": [{ "namespace": "tenant-a", "objects": 1, "bytes": 7 }],
             "pendingRelease": {
-                "token": "t", "records": 12, "bytes": 2048, "since": "2026-01-01T00:00:00Z", "reason": "ArtifactThresholdExceeded",
+                "token": "t", "records": 12, "bytes": 2048, "since": "2026-01-01T00:00:00Z", "reason": "ThresholdExceeded",
             },
         },
     }))
@@ -386,12 +386,12 @@ fn approval_prompt_explains_consequences() {
         records: 12,
         bytes: 2048,
         since: at(0),
-        reason: "ArtifactThresholdExceeded".to_owned(),
+        reason: "ThresholdExceeded".to_owned(),
     };
     let text = approve::prompt_text("shared", &pending, at(60));
     for part in [
         "12 quota records (2.0 KiB)",
-        "ArtifactThresholdExceeded, since 60 s ago",
+        "ThresholdExceeded, since 60 s ago",
         "answer no",
     ] {
         assert!(text.contains(part), "{text}");

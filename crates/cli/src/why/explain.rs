@@ -354,7 +354,7 @@ mod tests {
         all.unread.schedules.insert(ObjectKey::new("a", "nightly"));
         let text = text(all, "s00");
         assert!(
-            text.contains("the outcome is unknown, OwnerUnknown, by rule 6"),
+            text.contains("the outcome is unknown, ClusterStateUnknown, by rule 6"),
             "{text}"
         );
         assert!(text.contains("nightly cannot be read"), "{text}");
@@ -389,7 +389,7 @@ mod tests {
         assert!(
             reported["decision"]
                 .to_string()
-                .contains("RetainOnScheduleDelete"),
+                .contains("SnapshotRetainedOnScheduleDelete"),
             "{reported}"
         );
         for list in ["conditions", "notes"] {

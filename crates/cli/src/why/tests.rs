@@ -81,13 +81,13 @@ fn ended_hold_is_not_shown() {
 #[test]
 fn blocked_snapshot_shows_reason_and_last_error() {
     let status = json!({
-        "conditions": [condition("DeletionBlocked", "True", "BackingOff", "the last try failed")],
+        "conditions": [condition("DeletionBlocked", "True", "BackOff", "the last try failed")],
         "deletion": { "job": "snapdel-main-1", "outcome": "Failed", "attempts": 3, "lastError": "no space",
             "nextAttemptAt": "2026-01-02T03:12:00Z" },
     });
     let text = output(&deleted(), &status);
     assert!(
-        text.contains("Deletion is blocked (BackingOff, since 10 min ago).\n  the last try failed"),
+        text.contains("Deletion is blocked (BackOff, since 10 min ago).\n  the last try failed"),
         "{text}"
     );
     assert!(

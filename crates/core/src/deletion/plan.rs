@@ -13,6 +13,7 @@
 use super::breaker::{Reached, is_at};
 use super::facts::{QueueLatch, RecordedAcknowledgement, RepositoryKey};
 use super::verdict::{DeleteReason, Rule, Verdict, Wait, Withdraw};
+use crate::reasons::Reason;
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
@@ -113,7 +114,7 @@ impl Decision {
 
     /// The reason for conditions, events and metrics: that of the wait, if any, or else of the verdict.
     #[must_use]
-    pub fn reason(&self) -> &'static str {
+    pub fn reason(&self) -> Reason {
         self.waits_for()
             .map_or_else(|| self.verdict.reason(), Wait::reason)
     }
@@ -171,12 +172,12 @@ impl RepositoryPlan {
 
     /// Status and reason of the `MassDeletionHeld` condition; `None` leaves it unchanged.
     #[must_use]
-    pub fn condition(&self) -> Option<(bool, &'static str)> {
+    pub fn condition(&self) -> Option<(bool, Reason)> {
         self.threshold?;
         Some(match (&self.hold, self.window) {
-            (Some(_), Some(_)) if !self.is_at_threshold() => (true, "SlidingWindowExceeded"),
-            (Some(_), _) => (true, "ThresholdExceeded"),
-            (None, _) => (false, "BelowThreshold"),
+            (Some(_), Some(_)) if !self.is_at_threshold() => (true, Reason::SlidingWindowExceeded),
+            (Some(_), _) => (true, Reason::ThresholdExceeded),
+            (None, _) => (false, Reason::BelowThreshold),
         })
     }
 }

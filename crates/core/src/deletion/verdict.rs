@@ -1,8 +1,6 @@
-//! The possible outcomes of deleting a Snapshot, and their CamelCase reasons for conditions, events and
-//! metrics.
-//!
-//! Reason strings are public API: users' alerts match on them.
+//! The possible outcomes of deleting a Snapshot, and the reason that reports each one.
 
+use crate::reasons::Reason;
 use jiff::Timestamp;
 
 /// The outcome for a terminating Snapshot.
@@ -25,11 +23,11 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// The CamelCase reason.
+    /// The reason in conditions, events and metrics.
     #[must_use]
-    pub fn reason(self) -> &'static str {
+    pub fn reason(self) -> Reason {
         match self {
-            Self::InFlight => "InFlight",
+            Self::InFlight => Reason::Running,
             Self::NoData(reason) => reason.reason(),
             Self::Orphan(reason) => reason.reason(),
             Self::Retain(reason) => reason.reason(),
@@ -105,95 +103,75 @@ impl Verdict {
     }
 }
 
-/// Defines an enum with one reason string per variant.
-macro_rules! reasons {
-    ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident => $word:literal,)* }) => {
-        $(#[$doc])*
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum $name { $($(#[$vdoc])* $variant,)* }
-
-        impl $name {
-            /// Every variant, for tests and the docs.
-            pub const ALL: &'static [Self] = &[$(Self::$variant),*];
-
-            /// The string used as condition reason, event reason, metric label and docs anchor.
-            #[must_use]
-            pub fn reason(self) -> &'static str {
-                match self { $(Self::$variant => $word,)* }
-            }
-        }
-    };
-}
-
-reasons! {
+crate::causes! {
     /// Why there is nothing to delete.
     NoDataReason {
         /// No snapshot id was ever recorded, and no mover could still record one.
-        NothingRecorded => "NothingRecorded",
+        NothingRecorded => NoSnapshot,
     }
 }
-reasons! {
+crate::causes! {
     /// Why the repository is not contacted.
     OrphanReason {
         /// The annotation `…/skip-snapshot-cleanup`.
-        Skip => "SkipSnapshotCleanup",
+        Skip => SnapshotOrphaned,
         /// The CRD itself is being deleted.
-        ApiGoingAway => "APIGoingAway",
+        ApiGoingAway => SnapshotOrphaned,
         /// The namespace is terminating and `onNamespaceDelete` is Orphan or unknown.
-        NamespaceTerminating => "NamespaceTerminating",
+        NamespaceTerminating => NamespaceTerminating,
         /// The namespace in which the Job would run is terminating, or the operator's is not set.
-        JobNamespaceUnavailable => "JobNamespaceUnavailable",
+        JobNamespaceUnavailable => JobNamespaceUnavailable,
         /// `deletionPolicy: Orphan`.
-        Policy => "OrphanPolicy",
+        Policy => SnapshotOrphaned,
         /// No repository can be resolved any more.
-        RepositoryUnknown => "RepositoryUnknown",
+        RepositoryUnknown => RepositoryNotFound,
     }
 }
-reasons! {
+crate::causes! {
     /// Why the data is kept.
     RetainReason {
         /// Effective policy Retain.
-        Policy => "RetainPolicy",
+        Policy => SnapshotRetained,
         /// The schedule was deleted with `onScheduleDelete: Retain`. Emits a Warning event.
-        ScheduleDelete => "RetainOnScheduleDelete",
+        ScheduleDelete => SnapshotRetainedOnScheduleDelete,
         /// The policy was deleted with `onPolicyDelete: Retain`. Emits a Warning event.
-        PolicyDelete => "RetainOnPolicyDelete",
+        PolicyDelete => SnapshotRetainedOnPolicyDelete,
         /// The snapshot is pinned in the repository, or the snapshots kept in its place are missing. Emits a
         /// Warning event.
-        PruneCancelled => "PruneCancelled",
+        PruneCancelled => PruneCancelled,
         /// A backup cancelled by `concurrencyPolicy: Replace` had already completed.
-        ReplacedRun => "ReplacedRun",
+        ReplacedRun => SnapshotRetained,
         /// Another non-terminating Snapshot records the same snapshot ID.
-        SharedSnapshot => "SharedSnapshot",
+        SharedSnapshot => SharedSnapshot,
     }
 }
-reasons! {
+crate::causes! {
     /// Why a deletion needs user approval.
     HeldReason {
         /// Pending deletions reached the threshold, now or earlier in this hold.
-        MassDeletionBreaker => "MassDeletionBreaker",
+        MassDeletionBreaker => MassDeletionBreaker,
     }
 }
-reasons! {
+crate::causes! {
     /// Why deleting is allowed.
     DeleteReason {
         /// Requested by retention or the failed-run history limit.
-        OperatorPrune => "OperatorPrune",
+        OperatorPrune => Pruned,
         /// Fewer external deletions are pending than the threshold.
-        BelowThreshold => "BelowThreshold",
+        BelowThreshold => BelowThreshold,
         /// Every repository object of the queue sets threshold 0.
-        BreakerDisabled => "BreakerDisabled",
+        BreakerDisabled => BelowThreshold,
         /// A recorded acknowledgement covers the deletion.
-        Acknowledged => "Acknowledged",
+        Acknowledged => Acknowledged,
     }
 }
-reasons! {
+crate::causes! {
     /// Why the active delete Job is cancelled.
     Withdraw {
         /// The Job did not start in time.
-        NotStarted => "BatchNotStarted",
+        NotStarted => PodNotStarted,
         /// A Snapshot in the Job is no longer eligible for deletion.
-        MemberNotDeletable => "MemberNoLongerDeletable",
+        MemberNotDeletable => JobCancelled,
     }
 }
 
@@ -269,43 +247,39 @@ pub enum Wait {
 }
 
 impl Wait {
-    /// The CamelCase reason.
+    /// The reason in conditions, events and metrics.
     #[must_use]
-    pub fn reason(self) -> &'static str {
+    pub fn reason(self) -> Reason {
         match self {
-            Self::ConflictingOperator => "ConflictingOperator",
-            Self::CacheNotSynced => "CacheNotSynced",
-            Self::BackupJobRunning => "BackupJobRunning",
-            Self::BackupResultPending => "BackupResultPending",
-            Self::BackupJobUnknown => "BackupJobUnknown",
-            Self::JobNamespaceUnknown => "JobNamespaceUnknown",
-            Self::UnknownDeletionPolicy => "UnknownDeletionPolicy",
-            Self::UnknownOnScheduleDelete => "UnknownOnScheduleDelete",
-            Self::OwnerUnknown => "OwnerUnknown",
-            Self::SharingUnknown => "SharingUnknown",
-            Self::SharedWithPending => "SharedWithPending",
-            Self::RepositoryUnreadable => "RepositoryUnreadable",
-            Self::RepositoryMismatch => "RepositoryMismatch",
-            Self::NamespaceUnreadable => "NamespaceUnreadable",
-            Self::SourceNotRecorded => "SourceNotRecorded",
-            Self::RepositoryNotConnected => "RepositoryNotConnected",
-            Self::RepositorySuspended => "RepositorySuspended",
-            Self::RepositoryReadOnly => "RepositoryReadOnly",
-            Self::DeletionsPaused => "DeletionsPaused",
-            Self::RepositoryBackingOff(_) => "RepositoryBackingOff",
-            Self::BackingOff(_) => "BackingOff",
-            Self::MetadataTooLarge => "MetadataTooLarge",
-            Self::MinimumAge(_) => "MinimumAge",
-            Self::QuietWindow(_) => "QuietWindow",
-            Self::BatchRunning => "BatchRunning",
-            Self::JobNotStarted => "JobNotStarted",
-            Self::JobCancelling => "JobCancelling",
-            Self::JobLimitReached => "JobLimitReached",
-            Self::BackupsRunning(_) => "BackupsRunning",
-            Self::BackupsHavePriority(_) => "BackupsHavePriority",
-            Self::MaintenanceRunning => "MaintenanceRunning",
-            Self::NextBatch => "NextBatch",
-            Self::BatchIsolated => "BatchIsolated",
+            Self::ConflictingOperator => Reason::ConflictingOperator,
+            Self::CacheNotSynced
+            | Self::BackupJobUnknown
+            | Self::JobNamespaceUnknown
+            | Self::OwnerUnknown
+            | Self::SharingUnknown
+            | Self::RepositoryUnreadable
+            | Self::NamespaceUnreadable => Reason::ClusterStateUnknown,
+            Self::BackupJobRunning | Self::BackupResultPending => Reason::WaitingForBackup,
+            Self::UnknownDeletionPolicy | Self::UnknownOnScheduleDelete => Reason::VersionMismatch,
+            Self::SharedWithPending => Reason::SharedSnapshot,
+            Self::RepositoryMismatch | Self::SourceNotRecorded | Self::MetadataTooLarge => {
+                Reason::InvalidStatus
+            }
+            Self::RepositoryNotConnected => Reason::RepositoryNotReady,
+            Self::RepositorySuspended => Reason::Suspended,
+            Self::RepositoryReadOnly => Reason::RepositoryReadOnly,
+            Self::DeletionsPaused => Reason::DeletionsPaused,
+            Self::RepositoryBackingOff(_) | Self::BackingOff(_) => Reason::BackOff,
+            Self::MinimumAge(_) => Reason::MinimumAge,
+            Self::QuietWindow(_) => Reason::QuietWindow,
+            Self::BatchRunning | Self::NextBatch => Reason::WaitingForDeleteJob,
+            Self::JobNotStarted => Reason::PodNotStarted,
+            Self::JobCancelling => Reason::JobCancelled,
+            Self::JobLimitReached => Reason::ConcurrencyLimitReached,
+            Self::BackupsRunning(_) | Self::BackupsHavePriority(_) | Self::MaintenanceRunning => {
+                Reason::RepositoryBusy
+            }
+            Self::BatchIsolated => Reason::BatchIsolated,
         }
     }
 }

@@ -4,7 +4,7 @@
 //! retried with backoff, and scheduled times missed meanwhile are skipped. The caller records a result before
 //! deleting its Job, and a full run also satisfies a due quick run.
 
-use super::{Effort, Reason};
+use super::{Effort, MaintenanceReason};
 use crate::backoff;
 use crate::schedule::{self, Concurrency, Runs, ScheduleError, ScheduleFacts, Timetable};
 use jiff::{SignedDuration, Timestamp};
@@ -43,7 +43,7 @@ pub enum Repository {
     /// A mover can run. Includes degraded repositories, because maintenance may fix their slowness.
     Usable,
     /// No mover can run, for this reason.
-    Unusable(Reason),
+    Unusable(MaintenanceReason),
 }
 
 /// Deletion activity on the physical repository (`docs/design/deletion.md#deletion-queues`).
@@ -99,7 +99,7 @@ pub struct Plan {
     /// The run to start now.
     pub run: Option<Choice>,
     /// Why the highest-priority due run is blocked, or why no run can start.
-    pub wait: Option<Reason>,
+    pub wait: Option<MaintenanceReason>,
     /// Desired `status.quick.nextScheduledAt`.
     pub quick: Timestamp,
     /// Desired `status.full.nextScheduledAt`.
@@ -150,11 +150,11 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Result<Plan, ScheduleError> {
             }
         }
     }
-    if plan.wait == Some(Reason::VerificationScanDue) {
+    if plan.wait == Some(MaintenanceReason::VerificationScanDue) {
         plan.wake_at = plan.wake_at.into_iter().chain(facts.queue.recheck_at).min();
     }
     if plan.run.is_none() && plan.wait.is_none() && (quick.pause.is_some() || full.pause.is_some()) {
-        plan.wait = Some(Reason::MaintenanceFailed);
+        plan.wait = Some(MaintenanceReason::MaintenanceFailed);
     }
     Ok(plan)
 }
@@ -198,16 +198,16 @@ fn slot(created_at: Timestamp, track: &Track, now: Timestamp) -> Result<Due, Sch
 }
 
 /// Returns the reason, if any, that blocks all runs.
-fn global_blocker(facts: &Facts) -> Option<Reason> {
+fn global_blocker(facts: &Facts) -> Option<MaintenanceReason> {
     match facts.repository {
         Repository::Unusable(reason) => Some(reason),
-        Repository::Usable if facts.another => Some(Reason::DuplicateMaintenance),
+        Repository::Usable if facts.another => Some(MaintenanceReason::DuplicateMaintenance),
         Repository::Usable => None,
     }
 }
 
 /// Returns the reason, if any, that blocks this due run.
-fn run_blocker(facts: &Facts, effort: Effort, now: Timestamp) -> Option<Reason> {
+fn run_blocker(facts: &Facts, effort: Effort, now: Timestamp) -> Option<MaintenanceReason> {
     let frees = match effort {
         Effort::Quick => facts.quick_frees,
         Effort::Full => true,
@@ -217,11 +217,11 @@ fn run_blocker(facts: &Facts, effort: Effort, now: Timestamp) -> Option<Reason> 
         .recheck_at
         .is_some_and(|at| at.duration_since(now) <= VERIFICATION_LEAD);
     [
-        (frees && queue.paused, Reason::DeletionsPaused),
-        (frees && queue.held, Reason::MassDeletionHeld),
-        (frees && scan_due_soon, Reason::VerificationScanDue),
-        (queue.deleting, Reason::DeletionsRunning),
-        (queue.other_running, Reason::OtherMaintenanceRunning),
+        (frees && queue.paused, MaintenanceReason::DeletionsPaused),
+        (frees && queue.held, MaintenanceReason::MassDeletionHeld),
+        (frees && scan_due_soon, MaintenanceReason::VerificationScanDue),
+        (queue.deleting, MaintenanceReason::DeletionsRunning),
+        (queue.other_running, MaintenanceReason::OtherMaintenanceRunning),
     ]
     .into_iter()
     .find_map(|(applies, reason)| applies.then_some(reason))

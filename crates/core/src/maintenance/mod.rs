@@ -10,7 +10,7 @@ pub mod managed;
 mod reason;
 
 pub use decide::{Choice, DeletionQueue, Facts, Plan, Repository, Request, Track, decide};
-pub use reason::{Reason, ReasonClass};
+pub use reason::{MaintenanceReason, ReasonClass};
 
 /// The maintenance mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -52,47 +52,19 @@ pub enum Step {
     },
 }
 
-/// Reason of the `Pinned` condition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum PinReason {
-    /// Pinned by Holdfast.
-    Pinned,
-    /// Pinned directly in the repository by another client.
-    PinnedInRepository,
-    /// The snapshot has no pin.
-    NotPinned,
-    /// A pin Job is running.
-    PinJobRunning,
-    /// The last Job failed.
-    PinJobFailed,
-    /// Another Snapshot records the same snapshot.
-    SharedSnapshot,
+crate::causes! {
+    /// The state that the `Pinned` condition reports.
+    PinReason {
+        Pinned => Pinned,
+        PinnedInRepository => PinnedInRepository,
+        NotPinned => NotPinned,
+        PinJobRunning => PinJobRunning,
+        PinJobFailed => PinJobFailed,
+        SharedSnapshot => SharedSnapshot,
+    }
 }
 
 impl PinReason {
-    /// Every reason, for tests and the docs.
-    pub const ALL: [Self; 6] = [
-        Self::Pinned,
-        Self::PinnedInRepository,
-        Self::NotPinned,
-        Self::PinJobRunning,
-        Self::PinJobFailed,
-        Self::SharedSnapshot,
-    ];
-
-    /// The CamelCase reason.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Pinned => "Pinned",
-            Self::PinnedInRepository => "PinnedInRepository",
-            Self::NotPinned => "NotPinned",
-            Self::PinJobRunning => "PinJobRunning",
-            Self::PinJobFailed => "PinJobFailed",
-            Self::SharedSnapshot => "SharedSnapshot",
-        }
-    }
-
     /// The reason for an observed pin state.
     #[must_use]
     pub fn of(seen: Seen) -> Self {
@@ -211,11 +183,5 @@ mod tests {
     fn failed_pin_job_backs_off() {
         assert_eq!(step(true, false, false, None, Some(101)), Step::Wait(at(101)));
         assert_eq!(step(true, false, false, None, Some(100)), Step::Job { on: true });
-    }
-
-    #[test]
-    fn pin_reasons_are_unique() {
-        let reasons: std::collections::BTreeSet<&str> = PinReason::ALL.iter().map(|r| r.as_str()).collect();
-        assert_eq!(reasons.len(), PinReason::ALL.len());
     }
 }

@@ -12,7 +12,7 @@ mod reason;
 pub use choose::{Candidate, Choice, Wanted, choose};
 pub use missing::{Missing, OnMissing, missing};
 pub use other_identities::{SearchScope, other_names};
-pub use reason::{Reason, ReasonClass};
+pub use reason::{ReasonClass, RestoreReason};
 
 /// Whether `namespace` may restore snapshots with this hostname. A Repository's namespace owns all its
 /// snapshots; in a ClusterRepository the hostname identifies the owner

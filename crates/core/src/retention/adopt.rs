@@ -136,35 +136,6 @@ pub enum SkipReason {
     Unknown,
 }
 
-impl SkipReason {
-    /// Every reason, for tests and the docs.
-    pub const ALL: [Self; 8] = [
-        Self::OtherCluster,
-        Self::AlreadyRecorded,
-        Self::OtherIdentity,
-        Self::OtherNamespace,
-        Self::Contested,
-        Self::RetainedUnderPolicy,
-        Self::CreatedByOtherClient,
-        Self::Unknown,
-    ];
-
-    /// The CamelCase reason.
-    #[must_use]
-    pub fn reason(self) -> &'static str {
-        match self {
-            Self::OtherCluster => "OtherCluster",
-            Self::AlreadyRecorded => "AlreadyRecorded",
-            Self::OtherIdentity => "OtherIdentity",
-            Self::OtherNamespace => "OtherNamespace",
-            Self::Contested => "AdoptionConflict",
-            Self::RetainedUnderPolicy => "RetainedUnderPolicy",
-            Self::CreatedByOtherClient => "CreatedByOtherClient",
-            Self::Unknown => "AdoptionUnknown",
-        }
-    }
-}
-
 /// Decides whether `adopter` adopts `found`. The first matching rule wins.
 #[must_use]
 pub fn adopt(found: &Found<'_>, adopter: &Adopter<'_>) -> Adoption {

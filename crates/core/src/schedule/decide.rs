@@ -9,7 +9,6 @@
 
 use super::cron::ScheduleError;
 use super::timetable::Timetable;
-use crate::reasons::reasons;
 use jiff::{SignedDuration, Timestamp};
 
 /// Maximum number of Snapshots per run. More usually means that the selector is too broad.
@@ -90,21 +89,19 @@ pub enum Turn {
     Wait(ScheduleWait),
 }
 
-reasons! {
+crate::causes! {
     /// Why a due slot does not run.
     ScheduleWait {
-        Suspended: "`spec.schedule.suspend` is set. Scheduled runs are skipped until it is unset.",
-        PolicyNotReady: "The policy is missing, invalid, suspended or terminating, or no selected policy is ready; \
-         see the policies' conditions. The due run starts once a policy is ready.",
-        FanoutTooLarge: "`spec.policySelector` matches too many policies, so the run was skipped. Narrow the selector \
-         or use several schedules.",
-        PreviousRunActive: "The due run is waiting for the previous backup to finish (`concurrencyPolicy: Forbid`).",
-        PreviousRunPending: "The due run was skipped because the previous backup has not started yet; see that Snapshot's \
-         conditions.",
-        ReplacementHeld: "The due run was skipped because the previous backup has not started yet, so replacing it \
-         (`concurrencyPolicy: Replace`) would not help.",
-        BlockedOnUnreadableRun: "A Snapshot of this schedule has an unrecognized phase. Upgrade Holdfast.",
-        UnknownConcurrencyPolicy: "`spec.schedule.concurrencyPolicy` has an unrecognized value. Upgrade Holdfast.",
+        Suspended => Suspended,
+        PolicyNotReady => PolicyNotReady,
+        FanoutTooLarge => FanoutTooLarge,
+        /// The previous backup is running (`concurrencyPolicy: Forbid`).
+        PreviousRunActive => WaitingForBackup,
+        /// The previous backup has not started.
+        PreviousRunPending => WaitingForBackup,
+        ReplacementHeld => ReplacementHeld,
+        BlockedOnUnreadableRun => BlockedOnUnreadableRun,
+        UnknownConcurrencyPolicy => VersionMismatch,
     }
 }
 

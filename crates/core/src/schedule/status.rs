@@ -1,21 +1,18 @@
 //! Derives a SnapshotSchedule's `Ready` condition from the scheduling decision.
 
 use super::{MAX_POLICIES, ScheduleWait, Timetable};
-use crate::reasons::ScheduleState;
+use crate::reasons::Reason;
 use jiff::{SignedDuration, Timestamp};
 
 /// Returns the status, reason and message. Waiting for the previous backup is normal and counts as ready.
 #[must_use]
-pub fn ready_condition(
-    wait: Option<ScheduleWait>,
-    missed: Option<Timestamp>,
-) -> (bool, &'static str, String) {
+pub fn ready_condition(wait: Option<ScheduleWait>, missed: Option<Timestamp>) -> (bool, Reason, String) {
     let Some(wait) = wait else {
         let message = match missed {
             Some(at) => format!("The run at {at} was skipped because it missed startingDeadlineSeconds."),
             None => "The next run is shown in status.nextSchedule.".into(),
         };
-        return (true, ScheduleState::Scheduled.as_str(), message);
+        return (true, Reason::Scheduled, message);
     };
     let too_many = format!(
         "The run was skipped because spec.policySelector matches more than {MAX_POLICIES} policies. Narrow the selector, or use several schedules."
@@ -47,7 +44,7 @@ pub fn ready_condition(
             "This version does not recognize the value of spec.schedule.concurrencyPolicy. Upgrade Holdfast.",
         ),
     };
-    (ready, wait.as_str(), message.into())
+    (ready, wait.reason(), message.into())
 }
 
 /// When a policy's backups become overdue: 15 minutes after the second scheduled time since `last_success`. `None`

@@ -243,14 +243,6 @@ fn unknown_input_prevents_adoption() {
         ..FOUND
     };
     assert_eq!(adopt(&unknown, &ADOPTER), Adoption::Leave(SkipReason::Unknown));
-    assert_eq!(
-        SkipReason::ALL
-            .map(SkipReason::reason)
-            .iter()
-            .collect::<std::collections::BTreeSet<_>>()
-            .len(),
-        SkipReason::ALL.len()
-    );
 }
 
 #[test]

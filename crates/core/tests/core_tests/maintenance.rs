@@ -1,11 +1,11 @@
 //! Tests the scheduling, blocking conditions and ownership of repository maintenance.
+use holdfast_core::maintenance::ReasonClass;
 use holdfast_core::maintenance::lease::{Found, Lease, Takeover, lease};
 use holdfast_core::maintenance::{
-    Choice, DeletionQueue, Effort, Facts, Plan, Reason, ReasonClass, Repository, Request, Track, decide,
+    Choice, DeletionQueue, Effort, Facts, MaintenanceReason, Plan, Repository, Request, Track, decide,
 };
 use holdfast_core::schedule::Timetable;
 use jiff::{SignedDuration, Timestamp};
-use std::collections::BTreeSet;
 
 fn t(text: &str) -> Timestamp {
     text.parse().unwrap()
@@ -109,7 +109,10 @@ fn failed_run_backs_off_without_blocking_other_mode() {
     assert_eq!(plan.run, run(Effort::Quick, "2026-11-30T01:00:00Z"));
     facts.quick.last = facts.quick.pinned;
     let plan = at(&facts, "2026-11-30T03:10:00Z");
-    assert_eq!((plan.run, plan.wait), (None, Some(Reason::MaintenanceFailed)));
+    assert_eq!(
+        (plan.run, plan.wait),
+        (None, Some(MaintenanceReason::MaintenanceFailed))
+    );
     assert_eq!(plan.wake_at, Some(t("2026-11-30T03:30:00Z")));
     let plan = at(&facts, "2026-11-30T03:30:00Z");
     assert_eq!(plan.run, run(Effort::Full, "2026-11-30T03:00:00Z"));
@@ -120,12 +123,12 @@ fn failed_run_backs_off_without_blocking_other_mode() {
 
 #[test]
 fn only_space_reclaiming_runs_wait_for_unresolved_deletions() {
-    let blockers: [(Change, Reason); 3] = [
-        (|l| l.paused = true, Reason::DeletionsPaused),
-        (|l| l.held = true, Reason::MassDeletionHeld),
+    let blockers: [(Change, MaintenanceReason); 3] = [
+        (|l| l.paused = true, MaintenanceReason::DeletionsPaused),
+        (|l| l.held = true, MaintenanceReason::MassDeletionHeld),
         (
             |l| l.recheck_at = Some(t("2026-11-30T03:15:00Z")),
-            Reason::VerificationScanDue,
+            MaintenanceReason::VerificationScanDue,
         ),
     ];
     let now = "2026-11-30T03:00:01Z";
@@ -159,9 +162,12 @@ fn distant_verification_scan_does_not_block() {
 
 #[test]
 fn maintenance_never_overlaps_delete_job_or_other_run() {
-    let others: [(Change, Reason); 2] = [
-        (|l| l.deleting = true, Reason::DeletionsRunning),
-        (|l| l.other_running = true, Reason::OtherMaintenanceRunning),
+    let others: [(Change, MaintenanceReason); 2] = [
+        (|l| l.deleting = true, MaintenanceReason::DeletionsRunning),
+        (
+            |l| l.other_running = true,
+            MaintenanceReason::OtherMaintenanceRunning,
+        ),
     ];
     for (other, reason) in others {
         let mut facts = facts();
@@ -174,13 +180,19 @@ fn maintenance_never_overlaps_delete_job_or_other_run() {
 #[test]
 fn unusable_repository_or_duplicate_blocks_all_runs() {
     let mut facts = facts();
-    facts.repository = Repository::Unusable(Reason::BackendUnreachable);
+    facts.repository = Repository::Unusable(MaintenanceReason::BackendUnreachable);
     facts.another = true;
     let plan = at(&facts, "2026-11-30T00:10:00Z");
-    assert_eq!((plan.run, plan.wait), (None, Some(Reason::BackendUnreachable)));
+    assert_eq!(
+        (plan.run, plan.wait),
+        (None, Some(MaintenanceReason::BackendUnreachable))
+    );
     facts.repository = Repository::Usable;
     let plan = at(&facts, "2026-11-30T03:10:00Z");
-    assert_eq!((plan.run, plan.wait), (None, Some(Reason::DuplicateMaintenance)));
+    assert_eq!(
+        (plan.run, plan.wait),
+        (None, Some(MaintenanceReason::DuplicateMaintenance))
+    );
 }
 
 #[test]
@@ -207,13 +219,7 @@ fn only_force_replaces_owner() {
 }
 
 #[test]
-fn maintenance_reasons_are_unique_and_explained() {
-    let names: BTreeSet<&str> = Reason::ALL.iter().map(|r| r.as_str()).collect();
-    assert_eq!(names.len(), Reason::ALL.len());
-    for reason in Reason::ALL {
-        assert!(reason.meaning().ends_with('.'), "{reason:?}");
-        assert_eq!(format!("{reason:?}"), reason.as_str());
-    }
-    assert_eq!(Reason::MaintainedElsewhere.class(), ReasonClass::Ready);
-    assert_eq!(Reason::TakeoverRequired.class(), ReasonClass::Stalled);
+fn only_a_required_takeover_stalls_skipped_maintenance() {
+    assert_eq!(MaintenanceReason::MaintainedElsewhere.class(), ReasonClass::Ready);
+    assert_eq!(MaintenanceReason::TakeoverRequired.class(), ReasonClass::Stalled);
 }

@@ -1,8 +1,8 @@
 //! Tests when the operator creates, updates or deletes the Maintenance object that it manages for a
 //! repository.
 
-use holdfast_core::maintenance::managed::{Facts, ManagedAction, ManagedState, Reason, decide};
-use std::collections::BTreeSet;
+use holdfast_core::maintenance::managed::{Facts, ManagedAction, ManagedState, decide};
+use holdfast_core::reasons::Reason;
 
 /// A connected kopia repository without `spec.maintenance`.
 const BASELINE: Facts = Facts {
@@ -101,15 +101,8 @@ fn overlapping_repository_has_no_managed_maintenance() {
                 } else {
                     ManagedAction::Remove
                 };
-                assert_eq!(decide(&facts), (act, Reason::MaintenanceOverlaps));
+                assert_eq!(decide(&facts), (act, Reason::OverlappingPrefix));
             }
         }
     }
-}
-
-#[test]
-fn managed_reasons_are_unique_and_prefixed() {
-    let names: BTreeSet<&str> = Reason::ALL.iter().map(|reason| reason.as_str()).collect();
-    assert_eq!(names.len(), Reason::ALL.len());
-    assert!(names.iter().all(|name| name.starts_with("Maintenance")));
 }

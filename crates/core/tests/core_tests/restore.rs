@@ -1,14 +1,13 @@
 //! Tests how a restore selects its snapshot and handles a missing one.
 
 use holdfast_core::restore::{
-    Candidate, Choice, Missing, OnMissing, Reason, ReasonClass, SearchScope, Wanted, choose, may_restore,
-    missing, other_names, pvc_size_for,
+    Candidate, Choice, Missing, OnMissing, SearchScope, Wanted, choose, may_restore, missing, other_names,
+    pvc_size_for,
 };
 use jiff::{SignedDuration, Timestamp};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
-use std::collections::BTreeSet;
 
 fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).expect("a time")
@@ -95,17 +94,6 @@ fn cluster_repository_restricts_restore_to_owning_namespace() {
     assert!(may_restore(false, "anything", "n"));
     assert!(may_restore(true, "n", "n"));
     assert!(!may_restore(true, "other", "n"));
-}
-
-#[test]
-fn restore_reasons_are_unique_and_explained() {
-    let names: BTreeSet<&str> = Reason::ALL.iter().map(|r| r.as_str()).collect();
-    assert_eq!(names.len(), Reason::ALL.len());
-    for reason in Reason::ALL {
-        assert!(reason.meaning().ends_with('.'), "{reason:?}");
-        assert_eq!(format!("{reason:?}"), reason.as_str());
-    }
-    assert!(Reason::ALL.iter().any(|r| r.class() == ReasonClass::Done));
 }
 
 prop_compose! {

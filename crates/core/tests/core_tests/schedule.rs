@@ -448,7 +448,6 @@ fn unknown_input_or_missing_policy_blocks_run() {
     ] {
         let plan = daily(&input, "2026-01-02T03:00:00Z");
         assert_eq!((plan.run, plan.wait), (None, Some(wait)));
-        assert!(!wait.as_str().is_empty());
     }
 }
 

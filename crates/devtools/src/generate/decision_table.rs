@@ -86,7 +86,7 @@ pub fn obstacles() -> Vec<(&'static str, &'static str)> {
             let reason = scenario
                 .member()
                 .and_then(|member| plan.decision(&member.uid))
-                .map_or("", |decision| decision.reason());
+                .map_or("", |decision| decision.reason().as_str());
             (*labels, reason)
         })
         .collect()

@@ -87,7 +87,7 @@ fn decided(verdict: Verdict) -> String {
         | Verdict::Retain(_)
         | Verdict::Wait(_)
         | Verdict::Held(_)
-        | Verdict::Delete(_) => format!("**{}** {}", verdict.kind(), linked(verdict.reason())),
+        | Verdict::Delete(_) => format!("**{}** {}", verdict.kind(), linked(verdict.reason().as_str())),
     }
 }
 

@@ -279,7 +279,7 @@ async fn restore_with_mismatched_identity_is_blocked() -> Result<()> {
     // A second policy for the same PVC with a different identity.
     shared.policy("renamed", "another", true).await?;
     shared.restore("held", "renamed").await?;
-    let status = wait_for_reason(&lab, ns, "held", "OtherIdentity").await?;
+    let status = wait_for_reason(&lab, ns, "held", "IdentityMismatch").await?;
     let ready = conditions::get(&status.conditions, conditions::READY).context("why")?;
     ensure!(
         ready.message.contains(&format!("{USERNAME}@{ns}")),

@@ -97,7 +97,7 @@ async fn full_maintenance_waits_for_verification_scan_then_marks_unused_data() -
     scenario.gone("doomed").await?;
     let at = request_run(&scenario, "full").await?;
     wait_for_status(&scenario, "maintenance to wait for the verification scan", |s| {
-        has_reason(s, "VerificationScanDue")
+        has_reason(s, "RepositoryBusy") && s.conditions.iter().any(|c| c.message.contains("the scan"))
     })
     .await?;
     // Skip the ten-minute wait for the verification scan.

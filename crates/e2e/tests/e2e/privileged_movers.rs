@@ -217,7 +217,7 @@ async fn privileged_mover_requires_namespace_opt_in_and_pod_security() -> Result
     shell(&lab, &format!("{command} --overwrite"), lab.kubeconfig.parent()).await?;
     let rejected = scenario
         .snapshot_condition("asks", conditions::READY, |c| {
-            c.reason == "JobRefused" && c.message.contains("PodSecurity")
+            c.reason == "ApiRequestRejected" && c.message.contains("PodSecurity")
         })
         .await?;
     for word in [
@@ -230,7 +230,7 @@ async fn privileged_mover_requires_namespace_opt_in_and_pod_security() -> Result
     let agreed = scenario
         .snapshot_condition("asks", conditions::MOVER_PERMITTED, |c| c.status == "True")
         .await?;
-    assert_eq!(agreed.reason, "Permitted");
+    assert_eq!(agreed.reason, "AsExpected");
     admit(&lab, ns, "baseline").await?;
     scenario.succeeded_within("asks", TIMEOUT).await?;
     assert_security_context(&pod(&lab, ns, "asks").await?, &["DAC_OVERRIDE", "SETUID"]);
@@ -315,7 +315,7 @@ async fn privileged_restore_preserves_all_metadata() -> Result<()> {
     opt_in(&lab, &ns).await?;
     admit(&lab, &ns, "baseline").await?;
     let status = completed(&lab, &ns, "back").await?;
-    let yes = ("True".to_owned(), "Permitted".to_owned());
+    let yes = ("True".to_owned(), "AsExpected".to_owned());
     assert_eq!(condition(&status, conditions::MOVER_PERMITTED), yes);
     let job = status.job.clone().context("the Job")?.name;
     let given = ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "SETFCAP"];

@@ -169,7 +169,7 @@ async fn restores_into_a_new_namespace() -> Result<()> {
     let status = ended(&lab, &ns, "again").await?;
     assert_eq!(
         (status.phase, reason(&status)),
-        (Some(RestorePhase::Failed), "TargetNotEmpty")
+        (Some(RestorePhase::Failed), "TargetNotUsable")
     );
     assert_eq!(content(&lab, &ns, "back").await?.entries, actual.entries);
     again["metadata"]["name"] = json!("over");
@@ -182,7 +182,7 @@ async fn restores_into_a_new_namespace() -> Result<()> {
     } else {
         // Fails earlier, because kopia would write through a symlink.
         let reported = conditions::get(&status.conditions, conditions::READY).context("why")?;
-        assert_eq!(reported.reason, "RestoreFailed");
+        assert_eq!(reported.reason, "OperationFailed");
         assert!(
             reported
                 .message
@@ -254,7 +254,7 @@ async fn created_pvc_outlives_the_restore() -> Result<()> {
     let status = ended(&lab, ns, "taken").await?;
     assert_eq!(
         (status.phase, reason(&status)),
-        (Some(RestorePhase::Failed), "TargetExists")
+        (Some(RestorePhase::Failed), "TargetNotUsable")
     );
     assert_eq!(content(&lab, ns, DATA_PVC).await?.entries, second.entries);
     scenario.end().await
@@ -301,7 +301,7 @@ async fn missing_snapshot_follows_on_missing_snapshot() -> Result<()> {
         let status = ended(&lab, ns, name).await?;
         assert_eq!(
             (status.phase, reason(&status)),
-            (Some(RestorePhase::Failed), "SnapshotMissing"),
+            (Some(RestorePhase::Failed), "SnapshotNotFound"),
             "{name}"
         );
     }
@@ -310,7 +310,7 @@ async fn missing_snapshot_follows_on_missing_snapshot() -> Result<()> {
         claims.get_opt("never").await?.is_none(),
         "a failed Restore created a PVC"
     );
-    scenario.wait_for_events("SnapshotMissing", 2).await?;
+    scenario.wait_for_events("SnapshotNotFound", 2).await?;
 
     // The waiting Restore uses the next snapshot.
     wait_for_reason(&lab, ns, "waits", "SnapshotNotFound").await?;
@@ -376,7 +376,7 @@ async fn populator_fills_new_and_recreated_pvcs() -> Result<()> {
     let source = json!({ "fromPolicy": { "name": POLICY } });
     lab.create(restore(ns, "fill", source, json!({ "populator": {} })))
         .await?;
-    wait_for_reason(&lab, ns, "fill", "WaitingForClaim").await?;
+    wait_for_reason(&lab, ns, "fill", "WaitingForConsumer").await?;
     lab.create(populated_pvc(ns, "app", "fill")).await?;
     let first = claim(&lab, ns, "app").await?;
     let status = wait_for_reason(&lab, ns, "fill", "RestoreSucceeded").await?;

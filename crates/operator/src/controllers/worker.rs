@@ -8,6 +8,7 @@ use crate::context::{Context, Error};
 use crate::jobs::limits;
 use holdfast_api::events;
 use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::foreign;
 use holdfast_runtime::leader::Role;
 use holdfast_runtime::metrics::Kind;
@@ -114,7 +115,7 @@ async fn is_paused(ctx: &Context, kind: Kind, key: &Dirty) -> bool {
     );
     let object = events::reference(kind, &metadata);
     ctx.events
-        .warn(&object, foreign::REASON, &note, "StopOtherOperator")
+        .warn(&object, Reason::ConflictingOperator, &note, "StopOtherOperator")
         .await;
     true
 }
@@ -146,7 +147,7 @@ async fn resync(ctx: Arc<Context>, end: CancellationToken) {
                 "Backups and deletions are paused until the other backup operator stops: {evidence}."
             );
             ctx.events
-                .warn(&lease, foreign::REASON, &note, "StopOtherOperator")
+                .warn(&lease, Reason::ConflictingOperator, &note, "StopOtherOperator")
                 .await;
         }
     }

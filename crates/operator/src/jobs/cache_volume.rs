@@ -3,10 +3,11 @@
 //! The cache limits always fit the volume, because the kubelet evicts a pod that exceeds an `emptyDir` size
 //! limit.
 
-use super::{BlockReason, Mover, StartError, blocked, job_name, managed_metadata, short_hash};
+use super::{Mover, StartError, blocked, job_name, managed_metadata, short_hash};
 use crate::context::{Context, Error};
 use holdfast_api::mover::{CacheMode, MoverCache};
 use holdfast_api::names;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::CacheSizes;
 use holdfast_quota_core::amount;
 use holdfast_runtime::read::find;
@@ -151,7 +152,7 @@ pub(super) async fn ensure_pvc(ctx: &Context, mover: &Mover) -> Result<(), Start
         }
     };
     Err(blocked(
-        BlockReason::JobRefused,
+        Reason::ApiRequestRejected,
         format!("Cannot create the cache PVC {name}: {cause}"),
     ))
 }

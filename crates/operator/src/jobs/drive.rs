@@ -2,10 +2,11 @@
 
 use super::operation::{Cleanup, Profile};
 use super::projection::{Consumer, ProjectedSecret};
-use super::{BlockReason, Blocked, MoverJob, NoResult, Output, delete, set_ttl, stuck};
+use super::{Blocked, MoverJob, NoResult, Output, delete, set_ttl, stuck};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use holdfast_api::mover::MoverSpec;
+use holdfast_core::reasons::Reason;
 use kube::api::PropagationPolicy;
 use std::sync::Arc;
 
@@ -83,7 +84,7 @@ pub async fn monitor(
     }
     Ok(
         if matches!(job.output, Output::Missing(NoResult::PodRejected(_))) {
-            Progress::Blocked(Blocked::new(BlockReason::JobRefused, job.progress_message()))
+            Progress::Blocked(Blocked::new(Reason::ApiRequestRejected, job.progress_message()))
         } else {
             Progress::Running
         },

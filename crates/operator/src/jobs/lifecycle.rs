@@ -6,11 +6,12 @@ use super::operation::{Cleanup, Lock};
 use super::output::{self, Output};
 use super::projection::ProjectedSecret;
 use super::stuck;
-use super::{BlockReason, Blocked, BuildError, Mover, StartError, blocked};
+use super::{Blocked, BuildError, Mover, StartError, blocked};
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::repository::lock;
 use holdfast_api::names;
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::read::find;
 use holdfast_runtime::tasks::wait_until;
 use holdfast_runtime::write::{WriteError, ignore_gone};
@@ -101,15 +102,15 @@ async fn acquire_lock(ctx: &Context, mover: &Mover) -> Result<Option<lock::Guard
         Ok(guard) => return Ok(Some(guard)),
         Err(blocker) => blocker,
     };
-    let (reason, activity) = match blocker.operation {
-        lock::Operation::Delete => (BlockReason::DeletionsRunning, "snapshot deletion"),
-        lock::Operation::Maintenance => (BlockReason::OtherMaintenanceRunning, "maintenance"),
-        lock::Operation::Pin => (BlockReason::WaitingForPinJob, "another pin or unpin"),
-        lock::Operation::Backup => (BlockReason::JobRefused, "a backup"),
+    let activity = match blocker.operation {
+        lock::Operation::Delete => "snapshot deletion",
+        lock::Operation::Maintenance => "maintenance",
+        lock::Operation::Pin => "another pin or unpin",
+        lock::Operation::Backup => "a backup",
     };
     let (repository, holder) = (&mover.repository.key, blocker.holder);
     let message = format!("Waiting for {activity} in {repository} to finish ({holder}).");
-    Err(blocked(reason, message))
+    Err(blocked(Reason::RepositoryBusy, message))
 }
 
 async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
@@ -118,12 +119,12 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
         mover
             .repository
             .check_writable()
-            .map_err(|message| blocked(BlockReason::JobRefused, message))?;
+            .map_err(|message| blocked(Reason::ApiRequestRejected, message))?;
     }
     let key = mover.key();
     let mut job = mover.job().map_err(|error| match error {
         BuildError::InvalidBackend => blocked(
-            BlockReason::JobRefused,
+            Reason::ApiRequestRejected,
             format!("Cannot create Job {key}: {error}"),
         ),
         BuildError::TooLarge(_) | BuildError::Json(_) => error.into(),
@@ -140,7 +141,13 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
     }
     // Covers every operation, whatever the origin of the settings.
     if mover.settings.elevated_field().is_some() {
-        super::privileged::check(ctx, &mover.owner.kind, &mover.owner.key, BlockReason::JobRefused).await?;
+        super::privileged::check(
+            ctx,
+            &mover.owner.kind,
+            &mover.owner.key,
+            Reason::ApiRequestRejected,
+        )
+        .await?;
     }
     super::mirror::apply(ctx, mover).await?;
     super::cache_volume::ensure_pvc(ctx, mover).await?;
@@ -159,14 +166,14 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
                 return Ok(existing.uid().to_owned());
             }
             let cause = "an unrelated or terminating Job has the same name. Delete that Job.";
-            (BlockReason::JobNameTaken, cause.to_owned())
+            (Reason::NameConflict, cause.to_owned())
         }
         Err(error) if is_namespace_gone(&error) => {
             let cause = format!("namespace {} is terminating or missing.", key.namespace);
-            (BlockReason::JobNamespaceUnavailable, cause)
+            (Reason::JobNamespaceUnavailable, cause)
         }
         Err(error) => match Error::from(error) {
-            error if error.is_rejection() => (BlockReason::JobRefused, error.to_string()),
+            error if error.is_rejection() => (Reason::ApiRequestRejected, error.to_string()),
             error => return Err(error.into()),
         },
     };

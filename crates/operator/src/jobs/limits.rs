@@ -5,12 +5,13 @@
 //! equals, and only that Snapshot is requeued. Grants decide the order only: an uncached count enforces the limit.
 
 use super::operation::{self, Concurrency, Profile};
-use super::{BlockReason, Mover, StartError, blocked};
+use super::{Mover, StartError, blocked};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::Context;
 use crate::repository::access;
 use holdfast_api::names;
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::read;
 use kube::api::{Api, ListParams};
 use std::collections::HashMap;
@@ -276,7 +277,7 @@ fn check(ctx: &Context, repository: &RepositoryView, slots: &[Slot]) -> Result<(
     ] {
         if limit > 0 && count >= limit as usize {
             let message = format!("Waiting for another backup or restore to finish: {setting} is {limit}.");
-            return Err(blocked(BlockReason::ConcurrencyLimitReached, message));
+            return Err(blocked(Reason::ConcurrencyLimitReached, message));
         }
     }
     Ok(())

@@ -5,9 +5,10 @@
 //! never use it; see [`super::projection`].
 
 use super::prerequisites::Credentials;
-use super::{BlockReason, Mover, Owner, StartError, blocked, managed_metadata};
+use super::{Mover, Owner, StartError, blocked, managed_metadata};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::write::WriteError;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::Patch;
@@ -71,7 +72,7 @@ pub(super) async fn apply(ctx: &Context, mover: &Mover) -> Result<(), StartError
                 "Cannot copy the repository credentials to Secret {namespace}/{name}: {error}. If the Helm value \
                  rbac.secrets is set, move the repository's Secrets to namespace {namespace}."
             );
-            Err(blocked(BlockReason::MissingCredentialsSecret, message))
+            Err(blocked(Reason::SecretAccessDenied, message))
         }
         result => Ok(result?),
     }

@@ -41,7 +41,7 @@ mod stuck;
 
 pub use crate::cache::naming::{job_name, name_repository, short_hash};
 pub use backend::second_storage;
-pub use blocked::{BlockReason, Blocked, StartError, blocked};
+pub use blocked::{Blocked, StartError, blocked};
 pub use cache_volume::{empty_dir, ephemeral};
 pub use drive::{Inputs, Progress, drive, monitor};
 pub use lifecycle::{check_capacity, delete, pod_template, set_ttl, start, start_if, suspend};

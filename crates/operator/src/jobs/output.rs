@@ -5,8 +5,8 @@
 use crate::cache::views::{JobState, JobView};
 use crate::context::{Context, Error};
 pub use crate::repository::lock::pods;
-use holdfast_api::conditions::WAITING_FOR_JOB_PREFIX;
-use holdfast_protocol::outcome::Outcome;
+use holdfast_core::reasons::Reason;
+use holdfast_protocol::outcome::{FailureClass, Outcome};
 use holdfast_runtime::read::list;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Event, Pod};
@@ -74,6 +74,21 @@ pub enum NoResult {
     Malformed(String),
 }
 
+/// The reason that reports a failure of the mover.
+#[must_use]
+pub fn failure_reason(class: FailureClass) -> Reason {
+    match class {
+        FailureClass::InvalidPassword => Reason::InvalidPassword,
+        FailureClass::CredentialsRefused => Reason::CredentialsRefused,
+        FailureClass::RepositoryNotInitialized => Reason::RepositoryNotInitialized,
+        FailureClass::RepositoryReplaced => Reason::RepositoryReplaced,
+        FailureClass::BackendUnreachable => Reason::BackendUnreachable,
+        FailureClass::SourceUnreadable => Reason::SourceUnreadable,
+        FailureClass::InvalidWork | FailureClass::Unknown => Reason::VersionMismatch,
+        FailureClass::OperationFailed => Reason::OperationFailed,
+    }
+}
+
 /// A Job and its output.
 #[derive(Debug, Clone)]
 pub struct MoverJob {
@@ -99,12 +114,23 @@ impl MoverJob {
         created.is_some_and(|t| now.duration_since(t.0) > USUAL_STARTUP)
     }
 
+    /// Whether the Job still has no running pod after the usual startup time.
+    #[must_use]
+    pub fn is_slow_to_start(&self, now: Timestamp) -> bool {
+        let cause = self.output.outcome().err();
+        let waiting = matches!(
+            cause,
+            Some(NoResult::NoPod | NoResult::PodRejected(_) | NoResult::Creating | NoResult::Pending(_))
+        );
+        waiting && self.is_past_startup(now)
+    }
+
     /// Describes an unfinished Job for a condition.
     #[must_use]
     pub fn progress_message(&self) -> String {
         match self.output.outcome() {
             Ok(_) | Err(NoResult::Running) => format!("Job {} is running.", self.job.key()),
-            Err(cause) => format!("{WAITING_FOR_JOB_PREFIX} {}: {cause}.", self.job.key()),
+            Err(cause) => format!("Waiting for Job {}: {cause}.", self.job.key()),
         }
     }
 

@@ -1,11 +1,12 @@
 //! Checks that the Secrets, PVC and CA bundle that a Job needs to reach its repository exist.
 
-use super::{BlockReason, Blocked, StartError, blocked, projection};
+use super::{Blocked, StartError, blocked, projection};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use holdfast_api::backend::{ConfigMapKeyRef, Storage};
-use holdfast_api::conditions::{SECRET_KEY_PHRASE, SECRET_MISSING_PHRASE, secret_forbidden};
+use holdfast_api::conditions::secret_forbidden;
 use holdfast_api::names;
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::read::find;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Secret};
@@ -33,7 +34,7 @@ async fn check(
     let mut secret_namespace = namespace;
     if project {
         projection::check_allowed(ctx, repository)
-            .map_err(|message| blocked(BlockReason::CredentialProjectionNotAllowed, message))?;
+            .map_err(|message| blocked(Reason::CredentialProjectionNotAllowed, message))?;
         secret_namespace = repository.job_namespace(&ctx.settings.namespace);
     }
     let version = Credentials::read(ctx, repository, secret_namespace)
@@ -72,7 +73,7 @@ async fn check_volume(
     version: String,
 ) -> Result<String, StartError> {
     if let Some(name) = storage.pvc_name() {
-        require_pvc(ctx, namespace, name, BlockReason::MissingRepositoryClaim).await?;
+        require_pvc(ctx, namespace, name, Reason::PvcNotFound).await?;
     }
     let Some(ConfigMapKeyRef {
         config_map_name: name,
@@ -87,19 +88,19 @@ async fn check_volume(
             "ConfigMap {namespace}/{name} does not exist or has no key {key}. Create it, or correct the \
              repository's tls.caBundleRef."
         );
-        return Err(blocked(BlockReason::MissingCaBundle, message));
+        return Err(blocked(Reason::MissingCaBundle, message));
     };
     let ca_version = map.metadata.resource_version.unwrap_or_default();
     Ok(format!("{version}|{ca_version}"))
 }
 
 /// Blocks with `reason` if the PVC is missing or terminating.
-pub async fn require_pvc<R>(
+pub async fn require_pvc(
     ctx: &Context,
     namespace: &str,
     name: &str,
-    reason: R,
-) -> Result<(), StartError<R>> {
+    reason: Reason,
+) -> Result<(), StartError> {
     let api = ctx.api::<PartialObjectMeta<PersistentVolumeClaim>>(namespace);
     let pvc = find(&api, name).await?;
     if pvc.is_some_and(|pvc| pvc.metadata.deletion_timestamp.is_none()) {
@@ -153,17 +154,17 @@ impl Credentials {
     ) -> Result<BTreeMap<String, ByteString>, StartError> {
         let namespace = api.namespace().unwrap_or_default();
         let source = format!("{namespace}/{name}");
-        let missing = |message| Err(blocked(BlockReason::MissingCredentialsSecret, message));
+
         let secret = match find(api, name).await {
             Ok(Some(secret)) => secret,
             Ok(None) => {
                 let keys = required.join(" and ");
-                return missing(format!(
-                    "Secret {source} {SECRET_MISSING_PHRASE}. Create it with {keys}."
-                ));
+                let message = format!("Secret {source} does not exist. Create it with {keys}.");
+                return Err(blocked(Reason::MissingCredentialsSecret, message));
             }
             Err(kube::Error::Api(status)) if status.code == 403 => {
-                return missing(secret_forbidden(namespace, name, &status.message));
+                let message = secret_forbidden(namespace, name, &status.message);
+                return Err(blocked(Reason::SecretAccessDenied, message));
             }
             Err(error) => return Err(error.into()),
         };
@@ -172,9 +173,10 @@ impl Credentials {
             .iter()
             .find(|k| data.get(**k).is_none_or(|v| v.0.is_empty()))
         {
-            let message =
-                format!("Secret {source} {SECRET_KEY_PHRASE} {key}. Add the key with a non-empty value.");
-            return Err(blocked(BlockReason::MissingCredentialsKey, message));
+            let message = format!(
+                "Secret {source} has no valid value for key {key}. Add the key with a non-empty value."
+            );
+            return Err(blocked(Reason::MissingCredentialsKey, message));
         }
         self.version.extend(secret.metadata.resource_version);
         self.sources.insert(source);
@@ -188,7 +190,7 @@ mod tests {
     use axum::http::StatusCode;
     use serde_json::{Value, json};
 
-    async fn load(code: u16, body: Value) -> Result<Result<String, BlockReason>, Error> {
+    async fn load(code: u16, body: Value) -> Result<Result<String, Reason>, Error> {
         let response = (StatusCode::from_u16(code).unwrap(), axum::Json(body));
         let router = axum::Router::new().fallback(move || async move { response });
         let api = Api::namespaced(kube::Client::new(router, "a"), "a");
@@ -204,13 +206,13 @@ mod tests {
         assert_eq!(load(200, secret("eA==")).await.unwrap(), Ok("7".into()));
         assert_eq!(
             load(200, secret("")).await.unwrap(),
-            Err(BlockReason::MissingCredentialsKey)
+            Err(Reason::MissingCredentialsKey)
         );
-        for (code, reason) in [(403, "Forbidden"), (404, "NotFound")] {
-            assert_eq!(
-                load(code, status(code, reason)).await.unwrap(),
-                Err(BlockReason::MissingCredentialsSecret)
-            );
+        for (code, reason, expected) in [
+            (403, "Forbidden", Reason::SecretAccessDenied),
+            (404, "NotFound", Reason::MissingCredentialsSecret),
+        ] {
+            assert_eq!(load(code, status(code, reason)).await.unwrap(), Err(expected));
         }
         assert!(load(500, status(500, "InternalError")).await.is_err());
     }

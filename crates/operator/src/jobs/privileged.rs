@@ -11,6 +11,7 @@ use crate::cache::keys::ObjectKey;
 use crate::context::Context;
 use holdfast_api::backend::Location;
 use holdfast_api::{conditions, names};
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::condition_set::ConditionSet;
 use holdfast_runtime::read::find;
 use k8s_openapi::api::core::v1::Namespace;
@@ -24,7 +25,7 @@ const BACKUP_CAPABILITIES: &[&str] = &["DAC_OVERRIDE"];
 const RESTORE_CAPABILITIES: &[&str] = &["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "SETFCAP"];
 
 /// Blocks with `reason` unless the namespace of the requesting object allows privileged movers.
-pub async fn check<R>(ctx: &Context, kind: &str, key: &ObjectKey, reason: R) -> Result<(), StartError<R>> {
+pub async fn check(ctx: &Context, kind: &str, key: &ObjectKey, reason: Reason) -> Result<(), StartError> {
     let (namespace, annotation) = (&key.namespace, names::PRIVILEGED_MOVERS);
     let api: Api<PartialObjectMeta<Namespace>> = Api::all(ctx.client.clone());
     let found = find(&api, namespace).await?;
@@ -43,7 +44,7 @@ pub async fn check<R>(ctx: &Context, kind: &str, key: &ObjectKey, reason: R) -> 
 /// Reports that [`check`] passed.
 pub fn set_permitted(list: &mut ConditionSet<'_>) {
     let message = "The namespace allows backup and restore Jobs to run as root.";
-    list.set(conditions::MOVER_PERMITTED, true, "Permitted", message);
+    list.set(conditions::MOVER_PERMITTED, true, Reason::AsExpected, message);
 }
 
 fn configured_user(mover: &Mover) -> i64 {

@@ -9,15 +9,13 @@
 use super::lifecycle::is_namespace_gone;
 use super::owner::controller_reference;
 use super::prerequisites::Credentials;
-use super::{
-    BlockReason, Owner, StartError, blocked, job_name, managed_metadata, name_repository, short_hash,
-};
+use super::{Owner, StartError, blocked, job_name, managed_metadata, name_repository, short_hash};
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
 use crate::repository::access;
-use holdfast_api::conditions::{PROJECTION_ALLOWED_FIELD, PROJECTION_HELM_VALUE};
 use holdfast_api::names;
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::read::find;
 use holdfast_runtime::write::WriteError;
 use k8s_openapi::api::core::v1::Secret;
@@ -35,9 +33,9 @@ pub(super) fn check_allowed(ctx: &Context, view: &RepositoryView) -> Result<(), 
         ));
     }
     let remedy = if !view.allows_projection {
-        format!("Set {PROJECTION_ALLOWED_FIELD}: true on the ClusterRepository")
+        "Set spec.credentialProjection.allowed: true on the ClusterRepository"
     } else if !ctx.settings.credential_projection {
-        format!("Set the Helm value {PROJECTION_HELM_VALUE}: true")
+        "Set the Helm value features.credentialProjection.enabled: true"
     } else {
         return Ok(());
     };
@@ -111,7 +109,7 @@ impl<'a> ProjectedSecret<'a> {
                 "Cannot copy the repository credentials to Secret {key}: {cause}. Check the \
                  operator's RBAC permissions, admission policies and the namespace's ResourceQuota."
             );
-            return Err(blocked(BlockReason::CredentialProjectionNotAllowed, message));
+            return Err(blocked(Reason::CredentialProjectionNotAllowed, message));
         }
         written
     }
@@ -125,7 +123,7 @@ impl<'a> ProjectedSecret<'a> {
                      for this Job. Delete or rename that Secret.",
                     self.key
                 );
-                return Err(blocked(BlockReason::ProjectedSecretTaken, message));
+                return Err(blocked(Reason::NameConflict, message));
             }
             Some(old) if old.data == desired.data && old.owner_references() == desired.owner_references() => {
                 return Ok(());

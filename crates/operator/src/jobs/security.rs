@@ -9,8 +9,7 @@ use crate::context::{Context, Error};
 use holdfast_api::mover::{InheritSecurityContext, MoverSpec};
 use holdfast_api::restore::RecordedUser;
 use holdfast_api::{Restore, SnapshotPolicy};
-use holdfast_core::reasons::BackupReason;
-use holdfast_core::restore::Reason as RestoreReason;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser, GROUPS_LIMIT};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSecurityContext, PodSpec};
 use kube::ResourceExt;
@@ -21,10 +20,7 @@ const NOT_RECORDED: &str = "spec.mover.inheritSecurityContextFrom.snapshot is se
     a user. Use a Restore that sets spec.mover.securityContext.runAsUser.";
 
 /// Returns the policy's `spec.mover` with `inheritSecurityContextFrom` resolved. Blocks if no pod matches and no user is set.
-pub async fn backup_settings(
-    ctx: &Context,
-    policy: &SnapshotPolicy,
-) -> Result<MoverSpec, StartError<BackupReason>> {
+pub async fn backup_settings(ctx: &Context, policy: &SnapshotPolicy) -> Result<MoverSpec, StartError> {
     let spec = policy.spec.mover.clone().unwrap_or_default();
     let Some(from) = &spec.inherit_security_context_from else {
         return Ok(spec);
@@ -34,17 +30,14 @@ pub async fn backup_settings(
     let found = find_workload(ctx, &namespace, from, pvc.map(|pvc| pvc.name.as_str())).await?;
     inherit(spec, found).ok_or_else(|| {
         blocked(
-            BackupReason::SourcePodNotFound,
+            Reason::SecurityContextNotInherited,
             format!("SnapshotPolicy {}: {NO_POD}", policy.name_any()),
         )
     })
 }
 
 /// Like [`backup_settings`], for a Restore whose snapshot has been selected.
-pub async fn restore_settings(
-    ctx: &Context,
-    restore: &Restore,
-) -> Result<MoverSpec, StartError<RestoreReason>> {
+pub async fn restore_settings(ctx: &Context, restore: &Restore) -> Result<MoverSpec, StartError> {
     let spec = restore.spec.mover.clone().unwrap_or_default();
     let Some(from) = &spec.inherit_security_context_from else {
         return Ok(spec);
@@ -55,7 +48,7 @@ pub async fn restore_settings(
         let namespace = restore.namespace().unwrap_or_default();
         (find_workload(ctx, &namespace, from, None).await?, NO_POD)
     };
-    inherit(spec, found).ok_or_else(|| blocked(RestoreReason::SecurityContextNotInherited, message))
+    inherit(spec, found).ok_or_else(|| blocked(Reason::SecurityContextNotInherited, message))
 }
 
 /// The snapshot tag that records the PVC, its application's user and the user of a backup. `spec` is the result of

@@ -10,7 +10,7 @@ use crate::cache::views::{JobView, SnapshotView};
 use crate::context::{Context, Error};
 use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
 use holdfast_api::snapshot::Staged;
-use holdfast_core::reasons::BackupReason;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::SOURCE_DIR;
 
 /// How a backup reads its data.
@@ -66,8 +66,8 @@ impl Source {
     }
 
     /// Checks that the source exists, without changing anything.
-    pub async fn check(&self, ctx: &Context, namespace: &str) -> Result<(), StartError<BackupReason>> {
-        require_pvc(ctx, namespace, self.pvc(), BackupReason::SourcePvcMissing).await?;
+    pub async fn check(&self, ctx: &Context, namespace: &str) -> Result<(), StartError> {
+        require_pvc(ctx, namespace, self.pvc(), Reason::SourcePvcMissing).await?;
         if let Self::Copy(copy) = self {
             copy.inspect(ctx, namespace).await?;
         }
@@ -75,7 +75,7 @@ impl Source {
     }
 
     /// Creates the copy, if any, and adds the volume and its scheduling constraints to the mover.
-    pub async fn prepare(&self, ctx: &Context, mover: &mut Mover) -> Result<(), StartError<BackupReason>> {
+    pub async fn prepare(&self, ctx: &Context, mover: &mut Mover) -> Result<(), StartError> {
         let pvc = match self {
             Self::Direct(pvc) => {
                 colocation::colocate(&ctx.client, mover, pvc).await?;

@@ -7,7 +7,7 @@ use super::{Owner, StartError, blocked, managed_metadata};
 use crate::context::{Context, Error};
 use holdfast_api::names;
 use holdfast_api::policy::{CopyMethod, Staging};
-use holdfast_core::reasons::BackupReason as Reason;
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::read::{find, list};
 use holdfast_runtime::write::ignore_gone;
 use jiff::SignedDuration;
@@ -21,7 +21,7 @@ const GROUP: &str = "snapshot.storage.k8s.io";
 const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
 const DEFAULT_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
 
-type Checked<T> = Result<T, StartError<Reason>>;
+type Checked<T> = Result<T, StartError>;
 
 /// A policy's settings for copying a PVC.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,13 +72,13 @@ impl CsiCopy {
         }
     }
 
-    fn unsupported(&self, cause: &str) -> StartError<Reason> {
+    fn unsupported(&self, cause: &str) -> StartError {
         let (pvc, method) = (&self.pvc, self.method);
         let message = format!(
             "Cannot back up PVC {pvc} with copyMethod {method:?}: {cause}. To read the live volume \
              instead, set copyMethod: Direct in the SnapshotPolicy."
         );
-        blocked(Reason::CopyMethodUnsupported, message)
+        blocked(Reason::StagingFailed, message)
     }
 
     /// Checks that the cluster can copy the PVC. Returns the PVC and, unless it is cloned, the VolumeSnapshotClass.
@@ -93,7 +93,7 @@ impl CsiCopy {
                  Filesystem.",
                 self.pvc
             );
-            return Err(blocked(Reason::CopyMethodUnsupported, message));
+            return Err(blocked(Reason::StagingFailed, message));
         }
         let volume = find(&Api::<PersistentVolume>::all(ctx.client.clone()), volume).await?;
         let Some(driver) = volume.and_then(|v| v.spec?.csi).map(|csi| csi.driver) else {
@@ -233,7 +233,7 @@ async fn ensure(ctx: &Context, owner: &Owner, resource: &ApiResource, spec: Valu
         }
     };
     let message = format!("Cannot create {} {name}: {cause}", resource.kind);
-    Err(blocked(Reason::StagingBlocked, message))
+    Err(blocked(Reason::StagingFailed, message))
 }
 
 /// Whether the driver has fixed the point in time of the owner's VolumeSnapshot. It may still be uploading data.

@@ -7,6 +7,7 @@ use crate::cache::facts::{self, ANNOTATION_KEYS};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use holdfast_core::deletion::{RepositoryFacts, ack, messages};
+use holdfast_core::reasons::Reason;
 use std::sync::Arc;
 
 /// Limits the size of the Lease. The earliest timestamps are forgotten first.
@@ -27,7 +28,7 @@ pub async fn reject_initial(ctx: &Context, view: Arc<RepositoryView>) -> Result<
     })
     .await?;
     ctx.events
-        .warn(&view, "InvalidMassDeletionAck", &note, "CorrectAnnotation")
+        .warn(&view, Reason::InvalidMassDeletionAck, &note, "CorrectAnnotation")
         .await;
     Ok(view)
 }

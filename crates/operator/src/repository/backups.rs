@@ -12,15 +12,13 @@ use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use holdfast_api::{conditions, names};
 use holdfast_core::deletion::exclusive::{self, Turn, Writers};
-use holdfast_core::reasons::BackupReason;
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::write::WriteError;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Condition reason of a backup that is waiting for a delete Job.
-pub const DEFERRED: &str = BackupReason::DeletionsRunning.as_str();
 /// How long to wait for the pods of suspended Jobs to terminate.
 const STOP_POLLS: u32 = 20;
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -181,7 +179,8 @@ impl<'a> Backups<'a> {
         snapshots.retain(|view| {
             let status = view.status.as_ref();
             let ready = status.and_then(|s| conditions::get(&s.conditions, conditions::READY));
-            ready.is_some_and(|c| c.reason == DEFERRED) && self.ctx.cache.jobs_of_snapshot(view).is_empty()
+            ready.is_some_and(|c| c.reason == Reason::RepositoryBusy)
+                && self.ctx.cache.jobs_of_snapshot(view).is_empty()
         });
         snapshots.iter().map(|view| view.key()).collect()
     }

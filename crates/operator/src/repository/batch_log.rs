@@ -77,7 +77,8 @@ impl BatchLog {
     /// The deletions that count towards the sliding window: all but prunes and approved deletions, each once.
     #[must_use]
     pub fn unapproved_deletions(&self) -> Vec<SubmittedDeletion> {
-        let exempt = [DeleteReason::OperatorPrune, DeleteReason::Acknowledged].map(|r| Some(r.reason()));
+        let exempt =
+            [DeleteReason::OperatorPrune, DeleteReason::Acknowledged].map(|r| Some(r.reason().as_str()));
         let mut latest = BTreeMap::new();
         for record in &self.0 {
             for entry in &record.entries {

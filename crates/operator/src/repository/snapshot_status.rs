@@ -7,6 +7,7 @@ use holdfast_api::conditions::{self, PINNED, VANISHED};
 use holdfast_api::diff;
 use holdfast_api::snapshot::{DisplayValues, PinStatus};
 use holdfast_core::pins::{PinReason, Seen};
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::condition_set::ConditionSet;
 use jiff::Timestamp;
 
@@ -59,10 +60,13 @@ pub async fn mark_vanished(
     emit_event: bool,
     now: Timestamp,
 ) -> Result<(), Error> {
-    update_conditions(ctx, view, now, |c| c.set(VANISHED, true, "NotListed", message)).await?;
+    update_conditions(ctx, view, now, |c| {
+        c.set(VANISHED, true, Reason::SnapshotVanished, message)
+    })
+    .await?;
     if emit_event {
         ctx.events
-            .warn(view, "SnapshotVanished", message, "CheckRepository")
+            .warn(view, Reason::SnapshotVanished, message, "CheckRepository")
             .await;
     }
     Ok(())
@@ -73,7 +77,15 @@ pub fn listed_again(status: &mut SnapshotStatusView, generation: Option<i64>, no
     let list = &mut status.conditions;
     if conditions::is_true(list, VANISHED) {
         let message = "The snapshot is in the repository again and counts toward retention.";
-        conditions::set(list, VANISHED, false, "Listed", message, generation, now);
+        conditions::set(
+            list,
+            VANISHED,
+            false,
+            Reason::AsExpected,
+            message,
+            generation,
+            now,
+        );
     }
 }
 
@@ -149,9 +161,9 @@ pub fn set_pinned(
         PinReason::NotPinned => (false, "The snapshot is not pinned in the repository."),
         PinReason::PinJobFailed | PinReason::SharedSnapshot => (false, detail),
         PinReason::PinJobRunning => {
-            conditions::set_unknown(list, PINNED, reason.as_str(), detail, generation, now);
+            conditions::set_unknown(list, PINNED, reason, detail, generation, now);
             return;
         }
     };
-    conditions::set(list, PINNED, pinned, reason.as_str(), message, generation, now);
+    conditions::set(list, PINNED, pinned, reason, message, generation, now);
 }

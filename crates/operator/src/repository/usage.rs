@@ -8,7 +8,7 @@ use crate::context::{Context, Error};
 use holdfast_api::conditions;
 use holdfast_api::shared::Origin;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_core::reasons::BackupReason;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_quota::snapshot_quota::SnapshotQuota;
 use holdfast_quota_core::snapshots::{Listed, Listing, SnapshotFact, Stage, Stored, location};
@@ -84,8 +84,7 @@ pub fn stored(cache: &Cache, view: &SnapshotView) -> Option<Stored> {
 #[must_use]
 pub fn exceeded_message(view: &SnapshotView) -> Option<&str> {
     let ready = conditions::get(&view.status.as_ref()?.conditions, conditions::READY)?;
-    let waiting =
-        ready.reason == BackupReason::QuotaExceeded.as_str() && view.metadata.deletion_timestamp.is_none();
+    let waiting = ready.reason == Reason::QuotaExceeded && view.metadata.deletion_timestamp.is_none();
     waiting.then_some(ready.message.as_str())
 }
 

@@ -859,9 +859,11 @@ async fn unrecordable_snapshot_keeps_finalizer_without_blocking_others() {
     });
     fixture.reconcile().await;
     let waits = fixture.server.get(&snapshot_path("a")).unwrap();
-    assert_eq!(
-        fixture.condition(&waits, "DeletionBlocked").1,
-        "JournalWritePending"
+    fixture.assert_cause(
+        &waits,
+        "DeletionBlocked",
+        "ApiRequestRejected",
+        "Cannot remove the finalizer",
     );
     assert!(fixture.job().is_some());
     fixture.server.on_write(|_, _| None);
@@ -881,9 +883,11 @@ async fn transient_journal_error_keeps_finalizer() {
     });
     fixture.reconcile().await;
     let waits = fixture.server.get(&snapshot_path("a")).unwrap();
-    assert_eq!(
-        fixture.condition(&waits, "DeletionBlocked").1,
-        "JournalWritePending"
+    fixture.assert_cause(
+        &waits,
+        "DeletionBlocked",
+        "ApiRequestRejected",
+        "Cannot remove the finalizer",
     );
     fixture.server.on_write(|_, _| None);
     fixture.reconcile().await;

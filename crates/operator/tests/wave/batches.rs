@@ -311,7 +311,10 @@ async fn job_limit_defers_fourth_job() {
     assert!(fixture.job().is_none());
     let a = fixture.server.get(&snapshot_path("a")).unwrap();
     let (status, reason, message) = fixture.condition(&a, "DeletionBlocked");
-    assert_eq!((status.as_str(), reason.as_str()), ("True", "JobLimitReached"));
+    assert_eq!(
+        (status.as_str(), reason.as_str()),
+        ("True", "ConcurrencyLimitReached")
+    );
     assert!(message.contains("maxConcurrentDeleteJobs"), "{message}");
     fixture
         .server
@@ -381,7 +384,13 @@ async fn batch_waits_for_running_backups() {
     assert!(fixture.job().is_none());
     let a = fixture.server.get(&snapshot_path("a")).unwrap();
     let (status, reason, _) = fixture.condition(&a, "DeletionBlocked");
-    assert_eq!((status.as_str(), reason.as_str()), ("True", "BackupsRunning"));
+    assert_eq!((status.as_str(), reason.as_str()), ("True", "RepositoryBusy"));
+    fixture.assert_cause(
+        &a,
+        "DeletionBlocked",
+        "RepositoryBusy",
+        "waiting for running backups",
+    );
     let since = lease_time(&fixture, "deletion-waiting-since").expect("the wait must survive a restart");
     fixture.reconcile().await;
     assert_eq!(lease_time(&fixture, "deletion-waiting-since"), Some(since));
@@ -454,7 +463,7 @@ async fn backup_waits_for_batch_then_has_priority() {
     );
     let run = fixture.server.get(&snapshot_path("nightly")).unwrap();
     let (_, reason, message) = fixture.condition(&run, "Ready");
-    assert_eq!(reason, "DeletionsRunning");
+    assert_eq!(reason, "RepositoryBusy");
     assert!(message.contains("Waiting for snapshot deletion"), "{message}");
 
     fixture.snapshot("b", json!({}));
@@ -464,7 +473,12 @@ async fn backup_waits_for_batch_then_has_priority() {
     fixture.reconcile().await;
     assert!(fixture.job().is_none(), "the deferred backup has priority");
     let b = fixture.server.get(&snapshot_path("b")).unwrap();
-    assert_eq!(fixture.condition(&b, "DeletionBlocked").1, "BackupsHavePriority");
+    fixture.assert_cause(
+        &b,
+        "DeletionBlocked",
+        "RepositoryBusy",
+        "previous delete Job delayed",
+    );
     fixture.reconcile_snapshot("nightly").await;
     let backup = fixture.server.get(&format!("{JOBS}/nightly")).expect("begun");
     assert_eq!(
@@ -473,17 +487,24 @@ async fn backup_waits_for_batch_then_has_priority() {
     );
     fixture.reconcile().await;
     let b = fixture.server.get(&snapshot_path("b")).unwrap();
-    assert_eq!(
-        fixture.condition(&b, "DeletionBlocked").1,
-        "BackupsHavePriority",
-        "it has not started"
+    // The backup has not started.
+    fixture.assert_cause(
+        &b,
+        "DeletionBlocked",
+        "RepositoryBusy",
+        "previous delete Job delayed",
     );
     fixture.server.edit(&format!("{JOBS}/nightly"), |job| {
         job["status"] = json!({ "active": 1, "ready": 1 });
     });
     fixture.reconcile().await;
     let b = fixture.server.get(&snapshot_path("b")).unwrap();
-    assert_eq!(fixture.condition(&b, "DeletionBlocked").1, "BackupsRunning");
+    fixture.assert_cause(
+        &b,
+        "DeletionBlocked",
+        "RepositoryBusy",
+        "waiting for running backups",
+    );
 }
 
 #[tokio::test]

@@ -218,7 +218,7 @@ async fn new_deletion_waits_for_active_job() {
     fixture.reconcile().await;
     assert_eq!(fixture.members(), ["u-a"]);
     let b = fixture.server.get(&snapshot_path("b")).unwrap();
-    assert_eq!(fixture.condition(&b, "DeletionBlocked").1, "BatchRunning");
+    fixture.assert_cause(&b, "DeletionBlocked", "WaitingForDeleteJob", "another delete Job");
     fixture.finish(&path, Some("D"), None);
     fixture.reconcile().await;
     fixture.reconcile().await;

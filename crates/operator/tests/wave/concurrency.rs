@@ -134,7 +134,7 @@ fn reason(fixture: &Fixture, name: &str) -> String {
 #[tokio::test(start_paused = true)]
 async fn backup_whose_job_is_rejected_is_not_requeued_immediately() {
     let fixture = rejected().await;
-    assert_eq!(reason(&fixture, "a"), "JobRefused");
+    assert_eq!(reason(&fixture, "a"), "ApiRequestRejected");
     assert!(fixture.ctx.queues.snapshots.is_empty());
 }
 
@@ -147,7 +147,7 @@ async fn status_does_not_change_as_soon_as_the_slot_has_passed_on() {
     let key = ObjectKey::new("backup", "a");
     let next = reconcile_snapshot(&fixture.ctx, &key).await.unwrap();
     assert_eq!(next, Next::After(Duration::from_secs(10)));
-    assert_eq!(reason(&fixture, "a"), "JobRefused");
+    assert_eq!(reason(&fixture, "a"), "ApiRequestRejected");
     tokio::time::sleep(Duration::from_secs(10)).await;
     fixture.reconcile_snapshot("a").await;
     assert_eq!(reason(&fixture, "a"), "ConcurrencyLimitReached");

@@ -259,7 +259,7 @@ async fn missing_csi_support_never_falls_back_to_the_live_volume() {
         CLASSES => Handling::Rejected(StatusCode::NOT_FOUND),
         _ => Handling::Normal,
     }));
-    let unsupported = ("CopyMethodUnsupported", "copyMethod: Direct");
+    let unsupported = ("StagingFailed", "copyMethod: Direct");
     for (fixture, (expected, hint)) in [
         (not_csi, unsupported),
         (no_crds, unsupported),
@@ -317,10 +317,7 @@ async fn unrelated_pvc_is_neither_read_nor_deleted() {
     let fixture = csi(json!({ "copyMethod": "Clone" }));
     fixture.server.put(PVC, json!({ "metadata": { "name": NAME } }));
     fixture.runs("a").await;
-    assert_eq!(
-        fixture.condition(&snapshot(&fixture), "Ready").1,
-        "StagingBlocked"
-    );
+    fixture.assert_cause(&snapshot(&fixture), "Ready", "StagingFailed", "Cannot create");
     fixture.server.remove(&policy_path());
     fixture.runs("a").await;
     assert!(fixture.job_of("a").is_none() && fixture.server.get(PVC).is_some());

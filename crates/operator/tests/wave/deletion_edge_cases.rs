@@ -104,15 +104,17 @@ async fn unstarted_job_is_deleted_in_foreground() {
     assert_eq!(deletions.len(), 1);
     assert_eq!(deletions[0].body["propagationPolicy"], "Foreground");
     let repository = fixture.server.get(&repository_path()).unwrap();
-    assert_eq!(
-        fixture.condition(&repository, "DeletionJobsFailing").1,
-        "BatchNotStarted"
+    fixture.assert_cause(
+        &repository,
+        "DeletionJobsFailing",
+        "PodNotStarted",
+        "did not start in time",
     );
     // The fake deletes the Job immediately. The assignment is cleared and the repository backs off.
     fixture.reconcile().await;
     let a = fixture.server.get(&snapshot_path("a")).unwrap();
     assert!(a["status"]["deletion"]["job"].is_null());
-    assert_eq!(fixture.condition(&a, "DeletionBlocked").1, "RepositoryBackingOff");
+    fixture.assert_cause(&a, "DeletionBlocked", "BackOff", "DeletionJobsFailing");
 }
 
 #[tokio::test]
@@ -156,7 +158,7 @@ async fn skip_annotation_has_no_effect_in_flight() {
     let a = fixture.server.get(&snapshot_path("a")).unwrap();
     assert!(fixture.job().is_some());
     let (status, reason, message) = fixture.condition(&a, "DeletionBlocked");
-    assert_eq!((status.as_str(), reason.as_str()), ("False", "InFlight"));
+    assert_eq!((status.as_str(), reason.as_str()), ("False", "Running"));
     assert!(message.contains("too late"), "{message}");
 }
 
@@ -270,7 +272,7 @@ async fn suspended_repository_is_reported_on_snapshots() {
         .edit(&repository_path(), |r| r["spec"]["suspend"] = json!(true));
     fixture.reconcile().await;
     let a = fixture.server.get(&snapshot_path("a")).unwrap();
-    assert_eq!(fixture.condition(&a, "DeletionBlocked").1, "RepositorySuspended");
+    assert_eq!(fixture.condition(&a, "DeletionBlocked").1, "Suspended");
     assert_eq!(a["status"]["phase"], "Deleting");
     assert!(fixture.server.writes(&Method::POST, JOBS).is_empty());
 }
@@ -299,7 +301,12 @@ async fn a_snapshot_of_another_physical_repository_waits() {
     });
     fixture.reconcile().await;
     let a = fixture.server.get(&snapshot_path("a")).unwrap();
-    assert_eq!(fixture.condition(&a, "DeletionBlocked").1, "RepositoryMismatch");
+    fixture.assert_cause(
+        &a,
+        "DeletionBlocked",
+        "InvalidStatus",
+        "status.resolved.repository",
+    );
     assert!(fixture.job().is_none());
 }
 
@@ -310,7 +317,12 @@ async fn repository_missing_only_from_cache_orphans_nothing() {
     fixture.forget_repository();
     fixture.reconcile_unresolved().await;
     let a = fixture.server.get(&snapshot_path("a")).unwrap();
-    assert_eq!(fixture.condition(&a, "DeletionBlocked").1, "RepositoryUnreadable");
+    fixture.assert_cause(
+        &a,
+        "DeletionBlocked",
+        "ClusterStateUnknown",
+        "Repository or ClusterRepository",
+    );
     fixture.server.remove_uncached(&repository_path());
     fixture.reconcile_unresolved().await;
     assert!(

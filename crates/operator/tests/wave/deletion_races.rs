@@ -95,7 +95,7 @@ async fn stuck_pod_is_named_in_condition() {
     assert!(fixture.job().is_none());
     let repository = fixture.server.get(&repository_path()).unwrap();
     let (status, reason, message) = fixture.condition(&repository, "DeletionJobsFailing");
-    assert_eq!((status.as_str(), reason.as_str()), ("True", "LeftoverPod"));
+    assert_eq!((status.as_str(), reason.as_str()), ("True", "RepositoryBusy"));
     assert!(message.contains("backup/left"), "{message}");
 }
 
@@ -183,11 +183,11 @@ async fn rejected_job_is_reported_on_repository_with_server_message() {
         fixture.reconcile().await;
         let repository = fixture.server.get(&repository_path()).unwrap();
         let (_, reason, message) = fixture.condition(&repository, "DeletionJobsFailing");
-        assert_eq!(reason, "JobRefused");
+        assert_eq!(reason, "ApiRequestRejected");
         assert!(message.contains("injected error"), "{message}");
         fixture.reconcile().await;
         let a = fixture.server.get(&snapshot_path("a")).unwrap();
-        assert_eq!(fixture.condition(&a, "DeletionBlocked").1, "RepositoryBackingOff");
+        fixture.assert_cause(&a, "DeletionBlocked", "BackOff", "DeletionJobsFailing");
     }
 }
 
@@ -346,7 +346,10 @@ async fn stalled_watch_during_mass_deletion_submits_nothing() {
     assert!(!(0..9).any(assigned), "no Snapshot should be assigned to a Job");
     let repository = fixture.server.get(&repository_path()).unwrap();
     let (status, reason, message) = fixture.condition(&repository, "DeletionJobsFailing");
-    assert_eq!((status.as_str(), reason.as_str()), ("True", "PendingUnknown"));
+    assert_eq!(
+        (status.as_str(), reason.as_str()),
+        ("True", "ClusterStateUnknown")
+    );
     assert!(message.contains("backup/s"), "{message}");
 }
 
@@ -396,6 +399,6 @@ async fn repeated_assignment_does_not_prove_that_the_cache_is_current() {
     let repository = fixture.server.get(&repository_path()).unwrap();
     assert_eq!(
         fixture.condition(&repository, "DeletionJobsFailing").1,
-        "PendingUnknown"
+        "ClusterStateUnknown"
     );
 }

@@ -31,7 +31,7 @@ async fn third_deletion_failure_emits_one_event() {
         fixture.reconcile().await;
         let a = fixture.server.get(&snapshot_path("a")).unwrap();
         assert_eq!(a["status"]["deletion"]["attempts"], attempt);
-        let reported = fixture.events_with_reason("SnapshotDeletionFailing");
+        let reported = fixture.events_with_reason("OperationFailed");
         assert_eq!(reported.len(), usize::from(attempt >= 3), "attempt {attempt}");
         if let Some(event) = reported.first() {
             assert_eq!(event["type"], "Warning");

@@ -93,9 +93,10 @@ fn is_suspended(fixture: &Fixture) -> (bool, bool) {
     (job["spec"]["suspend"] == true, annotated)
 }
 
-fn blocked(fixture: &Fixture, name: &str) -> String {
+#[track_caller]
+fn assert_busy(fixture: &Fixture, name: &str, text: &str) {
     let object = fixture.server.get(&snapshot_path(name)).unwrap();
-    fixture.condition(&object, "DeletionBlocked").1
+    fixture.assert_cause(&object, "DeletionBlocked", "RepositoryBusy", text);
 }
 
 #[tokio::test]
@@ -120,7 +121,7 @@ async fn unstarted_backup_is_suspended_and_resumes_before_next_batch() {
     fixture.reconcile_snapshot("nightly").await;
     let run = fixture.server.get(&snapshot_path("nightly")).unwrap();
     let (_, reason, message) = fixture.condition(&run, "Ready");
-    assert_eq!(reason, "DeletionsRunning");
+    assert_eq!(reason, "RepositoryBusy");
     assert!(message.contains("is suspended"), "{message}");
     fixture.reconcile().await;
     assert_eq!(is_suspended(&fixture), (true, true), "the batch is still active");
@@ -131,7 +132,7 @@ async fn unstarted_backup_is_suspended_and_resumes_before_next_batch() {
     fixture.reconcile().await;
     assert_eq!(is_suspended(&fixture), (false, false));
     assert!(fixture.job().is_none());
-    assert_eq!(blocked(&fixture, "b"), "BackupsHavePriority");
+    assert_busy(&fixture, "b", "previous delete Job delayed");
     fixture
         .server
         .edit(NIGHTLY, |job| job["status"] = json!({ "active": 1, "ready": 1 }));
@@ -139,7 +140,7 @@ async fn unstarted_backup_is_suspended_and_resumes_before_next_batch() {
     let run = fixture.server.get(&snapshot_path("nightly")).unwrap();
     assert_eq!(fixture.condition(&run, "Ready").1, "Running");
     fixture.reconcile().await;
-    assert_eq!(blocked(&fixture, "b"), "BackupsRunning");
+    assert_busy(&fixture, "b", "waiting for running backups");
 }
 
 #[tokio::test]
@@ -168,7 +169,7 @@ async fn running_backup_blocks_batch_and_is_not_suspended() {
         }
         fixture.reconcile().await;
         assert!(fixture.job().is_none());
-        assert_eq!(blocked(&fixture, "a"), "BackupsRunning");
+        assert_busy(&fixture, "a", "waiting for running backups");
         assert_eq!(is_suspended(&fixture), (false, false));
     }
 }
@@ -187,7 +188,7 @@ async fn backup_that_does_not_stop_counts_as_running() {
     );
     fixture.reconcile().await;
     assert!(fixture.job().is_none());
-    assert_eq!(blocked(&fixture, "a"), "BackupsRunning");
+    assert_busy(&fixture, "a", "waiting for running backups");
     assert_eq!(
         is_suspended(&fixture),
         (true, true),
@@ -219,7 +220,7 @@ async fn backup_started_after_planning_is_not_suspended() {
     fixture.server.edit(NIGHTLY, |_| {});
     fixture.reconcile().await;
     assert!(fixture.job().is_none());
-    assert_eq!(blocked(&fixture, "a"), "BackupsRunning");
+    assert_busy(&fixture, "a", "waiting for running backups");
 }
 
 const WAITING_SINCE: &str = "kopiur.home-operations.com/deletion-waiting-since";

@@ -305,6 +305,13 @@ impl Fixture {
         let text = |key: &str| found[key].as_str().unwrap().to_owned();
         (text("status"), text("reason"), text("message"))
     }
+
+    /// Asserts a condition's reason, and the part of its message that tells the causes of that reason apart.
+    #[track_caller]
+    pub fn assert_cause(&self, object: &Value, kind: &str, reason: &str, text: &str) {
+        let (_, found, message) = self.condition(object, kind);
+        assert!(found == reason && message.contains(text), "{found}: {message}");
+    }
 }
 
 /// Starts an operator's watches, without its workers.

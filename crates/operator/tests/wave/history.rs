@@ -172,7 +172,7 @@ async fn nothing_is_pruned_until_the_loss_is_stored() {
     });
     keep_latest(&fixture, 2).await;
     assert_eq!(fixture.pruned_count(), 0);
-    assert_eq!(fixture.events_with_reason("RetentionStateNotSaved").len(), 1);
+    assert_eq!(fixture.events_with_reason("ApiRequestRejected").len(), 1);
     fixture.server.on_write(|_, _| None);
     fixture.retention().await;
     assert_eq!(fixture.pruned_count(), 1);

@@ -173,7 +173,7 @@ async fn snapshot_deleted_during_its_hooks_releases_its_slot() {
     });
     fixture.reconcile_snapshot("a").await;
     fixture.reconcile_snapshot("b").await;
-    assert_eq!(reason(), "WaitingForHooks");
+    assert_eq!(reason(), "WaitingForBackup");
 }
 
 #[tokio::test(start_paused = true)]
@@ -258,7 +258,7 @@ async fn backup_waits_if_hooks_are_disabled() {
     let mut test = Test::freezing("Direct");
     test.fixture.ctx.settings.hook_namespaces = vec!["other".into()];
     assert_eq!(test.settle().await, "");
-    assert_eq!(test.condition("Ready").1, "HooksDisabled");
+    assert_eq!(test.condition("Ready").1, "FeatureDisabled");
     assert!(test.fixture.job_of("a").is_none());
 }
 
@@ -269,7 +269,7 @@ async fn blocked_backup_resumes_the_application_and_repeats_the_hooks() {
         .server
         .on_write(|write, _| write.path.contains("/jobs").then_some(StatusCode::FORBIDDEN));
     assert_eq!(test.settle().await, "freeze thaw");
-    assert_eq!(test.condition("Ready").1, "JobRefused");
+    assert_eq!(test.condition("Ready").1, "ApiRequestRejected");
     test.fixture.server.on_write(|_, _| None);
     test.advance_clock(31);
     assert_eq!(test.settle().await, "freeze thaw freeze");

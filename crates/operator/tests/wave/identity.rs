@@ -92,7 +92,7 @@ async fn recorded_identity_survives_edits_and_is_used_for_deletion() {
     // The policy keeps the existing identity and reports that once.
     let p = fixture.reconcile_policy("p").await;
     let (status, reason, message) = fixture.condition(&p, "IdentityChangeHeld");
-    assert_eq!((status.as_str(), reason.as_str()), ("True", "IdentityInUse"));
+    assert_eq!((status.as_str(), reason.as_str()), ("True", "IdentityChangeHeld"));
     assert!(
         message.contains("p@backup") && message.contains(ALLOW),
         "{message}"

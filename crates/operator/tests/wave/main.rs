@@ -205,7 +205,7 @@ async fn failed_deletion_backs_off_while_others_complete() {
     fixture.reconcile().await;
     assert!(fixture.job().is_none(), "still backing off");
     let b = fixture.server.get(&snapshot_path("b")).unwrap();
-    assert_eq!(fixture.condition(&b, "DeletionBlocked").1, "BackingOff");
+    fixture.assert_cause(&b, "DeletionBlocked", "BackOff", "lastError");
 }
 
 #[tokio::test]

@@ -49,9 +49,21 @@ fn ready(fixture: &Fixture) -> (String, String) {
     (status, reason)
 }
 
-fn blocked(fixture: &Fixture) -> String {
+#[track_caller]
+fn assert_deletion_waits(fixture: &Fixture) {
     let object = fixture.server.get(&snapshot_path("a")).unwrap();
-    fixture.condition(&object, "DeletionBlocked").1
+    fixture.assert_cause(&object, "DeletionBlocked", "RepositoryBusy", "maintenance Job");
+}
+
+#[track_caller]
+fn assert_waits_for(fixture: &Fixture, text: &str) {
+    assert_eq!(ready(fixture).0, "True");
+    fixture.assert_cause(
+        &fixture.server.get(PATH).unwrap(),
+        "Ready",
+        "RepositoryBusy",
+        text,
+    );
 }
 
 fn success_message(owner: Value) -> String {
@@ -83,7 +95,7 @@ async fn delete_job_waits_for_maintenance() {
     fixture.snapshot("a", json!({}));
     fixture.reconcile().await;
     assert!(fixture.job().is_none());
-    assert_eq!(blocked(&fixture), "MaintenanceRunning");
+    assert_deletion_waits(&fixture);
 
     // The maintenance Job also blocks while it is not cached.
     fixture.forget_job(&path);
@@ -117,12 +129,12 @@ async fn maintenance_waits_for_active_or_pending_delete_job() {
     request_run(&fixture, |_| {});
     reconcile(&fixture).await;
     assert!(run(&fixture.server).is_none());
-    assert_eq!(ready(&fixture), ("True".into(), "DeletionsRunning".into()));
+    assert_waits_for(&fixture, "delete Job");
     fixture.finish(&path, Some("D"), None);
     fixture.reconcile().await;
     reconcile(&fixture).await;
     // The verification scan comes first.
-    assert_eq!(ready(&fixture), ("True".into(), "VerificationScanDue".into()));
+    assert_waits_for(&fixture, "the scan");
     fixture.server.edit(&repository_path(), |repository| {
         repository["status"]["catalog"]["nextVerificationScanAt"] = Value::Null;
     });
@@ -136,7 +148,7 @@ async fn maintenance_waits_for_active_or_pending_delete_job() {
     reconcile(&fixture).await;
     let (path, _) = run(&fixture.server).expect("a run");
     fixture.reconcile().await;
-    assert_eq!(blocked(&fixture), "MaintenanceRunning");
+    assert_deletion_waits(&fixture);
     fixture.end(&path, &success_message(Value::Null), true);
     reconcile(&fixture).await;
     fixture.server.edit(PATH, |maintenance_object| {
@@ -144,7 +156,7 @@ async fn maintenance_waits_for_active_or_pending_delete_job() {
     });
     reconcile(&fixture).await;
     assert!(run(&fixture.server).is_none());
-    assert_eq!(ready(&fixture).1, "DeletionsRunning");
+    assert_waits_for(&fixture, "delete Job");
     fixture.reconcile().await;
     assert!(fixture.job().is_some());
 }
@@ -310,7 +322,7 @@ async fn rejected_pod_is_reported_with_the_admission_error() {
     fixture.server.put("/api/v1/namespaces/backup/events/e", event);
     reconcile(&fixture).await;
     let (_, reason, message) = fixture.condition(&fixture.server.get(PATH).unwrap(), "Ready");
-    assert_eq!(reason, "JobRefused");
+    assert_eq!(reason, "ApiRequestRejected");
     assert!(message.contains("exceeded quota"), "{message}");
 }
 

@@ -109,7 +109,7 @@ async fn user_and_groups_are_inherited_from_the_pvc_consumer() {
     fixture
         .maybe_backup_job(json!({ "mover": mover }), json!({}))
         .await;
-    assert_eq!(reason(&fixture, "a"), "SourcePodNotFound");
+    assert_eq!(reason(&fixture, "a"), "SecurityContextNotInherited");
     for (user, expected) in [(0, "PrivilegedMoverNotPermitted"), (999, "Running")] {
         let pod = json!({
             "metadata": { "name": "app", "namespace": "backup" },
@@ -191,7 +191,7 @@ async fn restore_inherits_the_user_recorded_with_the_snapshot() {
         (Value::Null, "SecurityContextNotInherited"),
         (json!({ "uid": 0 }), "PrivilegedMoverNotPermitted"),
         (json!({ "uid": 5, "fsGroup": 0 }), "PrivilegedMoverNotPermitted"),
-        (json!({ "uid": 5, "gid": 6, "fsGroup": 7 }), "Restoring"),
+        (json!({ "uid": 5, "gid": 6, "fsGroup": 7 }), "Running"),
     ] {
         let fixture = Fixture::new(10);
         fixture.restore_of(json!({ "mover": { "inheritSecurityContextFrom": { "snapshot": {} } } }));
@@ -207,7 +207,7 @@ async fn restore_inherits_the_user_recorded_with_the_snapshot() {
             .get(&snapshot_path("back").replace("/snapshots/", "/restores/"));
         assert_eq!(fixture.condition(&restore.unwrap(), "Ready").1, expected);
         let job = fixture.server.get(&format!("{JOBS}/back-restore"));
-        assert_eq!(job.is_some(), expected == "Restoring");
+        assert_eq!(job.is_some(), expected == "Running");
         if let Some(job) = job {
             assert!(contexts(&job)["podSecurityContext"]["fsGroup"].is_null());
             let container = json!({ "runAsUser": 5, "runAsGroup": 6 });

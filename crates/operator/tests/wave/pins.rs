@@ -465,7 +465,12 @@ async fn delete_job_waits_for_pin_job_and_handles_changed_id() {
     fixture.reconcile().await;
     assert!(fixture.job().is_none());
     let a = fixture.server.get(&snapshot_path("a")).unwrap();
-    assert_eq!(fixture.condition(&a, "DeletionBlocked").1, "MaintenanceRunning");
+    fixture.assert_cause(
+        &a,
+        "DeletionBlocked",
+        "RepositoryBusy",
+        "maintenance Job or pin Job",
+    );
     // The pin Job blocks deletion even if it is missing from the cache.
     fixture.forget_job(&path);
     fixture.reconcile().await;
@@ -503,7 +508,9 @@ async fn pin_waits_for_other_jobs_and_skips_deleted_snapshot() {
     fixture.reconcile_snapshot("a").await;
     fixture.reconcile_snapshot("a").await;
     assert!(job(&fixture).is_none());
-    assert_eq!(pinned_condition(&fixture, "a"), pair("False", "DeletionsRunning"));
+    assert_eq!(pinned_condition(&fixture, "a"), pair("False", "RepositoryBusy"));
+    let waiting = fixture.server.get(&snapshot_path("a")).unwrap();
+    fixture.assert_cause(&waiting, "Pinned", "RepositoryBusy", "snapshot deletion");
     fixture.finish(&batch, Some("D"), None);
     fixture.reconcile().await;
 
@@ -520,7 +527,9 @@ async fn pin_waits_for_other_jobs_and_skips_deleted_snapshot() {
     add_snapshot(&fixture, "c", request_pin);
     fixture.reconcile_snapshot("c").await;
     fixture.reconcile_snapshot("c").await;
-    assert_eq!(pinned_condition(&fixture, "c"), pair("False", "WaitingForPinJob"));
+    assert_eq!(pinned_condition(&fixture, "c"), pair("False", "RepositoryBusy"));
+    let waiting = fixture.server.get(&snapshot_path("c")).unwrap();
+    fixture.assert_cause(&waiting, "Pinned", "RepositoryBusy", "another pin");
     fixture.end(&path, &pin_result("b", "id-new", true, true), true);
     fixture.reconcile_snapshot("b").await;
     fixture.reconcile_snapshot("c").await;
@@ -541,7 +550,7 @@ async fn pin_waits_for_prerequisites() {
         (
             |r| r["spec"]["suspend"] = json!(true),
             |r| r["spec"]["suspend"] = json!(false),
-            "RepositorySuspended",
+            "Suspended",
         ),
         (
             |r| r["status"]["phase"] = json!("Failed"),
@@ -609,7 +618,7 @@ async fn scan_records_external_pin_and_new_id() {
     let fixture = Fixture::new(10);
     add_snapshot(&fixture, "a", |s| {
         s["status"]["conditions"] = json!([{
-            "type": "Vanished", "status": "True", "reason": "NotListed", "message": "",
+            "type": "Vanished", "status": "True", "reason": "SnapshotVanished", "message": "",
             "lastTransitionTime": "2026-01-01T00:00:00Z",
         }]);
     });

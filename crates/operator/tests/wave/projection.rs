@@ -276,11 +276,9 @@ async fn unmanaged_secret_with_same_name_is_reported_and_untouched() {
         fixture.server.get(&path).unwrap()["data"]["KOPIA_PASSWORD"],
         "bm8="
     );
-    let (status, reason, message) = fixture.credentials_condition("a");
-    assert_eq!(
-        (status.as_str(), reason.as_str()),
-        ("False", "ProjectedSecretTaken")
-    );
+    let waiting = fixture.server.get(&snapshot_path("a")).unwrap();
+    let (status, reason, message) = fixture.condition(&waiting, "Ready");
+    assert_eq!((status.as_str(), reason.as_str()), ("False", "NameConflict"));
     assert!(message.contains(&format!("backup/{name}")), "{message}");
     fixture.server.remove(&path);
     fixture.runs("a").await;

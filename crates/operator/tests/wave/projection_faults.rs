@@ -120,10 +120,7 @@ async fn waiting_restore_drops_projected_secret() {
     assert_eq!(fixture.projected_secrets().len(), 1);
     fixture.finish_restore_job(found(json!("another")));
     restores(&fixture).await;
-    assert_eq!(
-        fixture.condition(&fixture.restored(), "Ready").1,
-        "TargetNotFound"
-    );
+    fixture.assert_cause(&fixture.restored(), "Ready", "PvcNotFound", "spec.target.pvcRef");
     assert_eq!(fixture.server.under(JOBS).len(), 1);
     assert!(fixture.projected_secrets().is_empty());
 
@@ -138,10 +135,7 @@ async fn waiting_restore_drops_projected_secret() {
     assert_eq!(fixture.projected_secrets().len(), 1);
     fixture.server.remove(&policy_path());
     restores(&fixture).await;
-    assert_eq!(
-        fixture.condition(&fixture.restored(), "Ready").1,
-        "PolicyNotFound"
-    );
+    fixture.assert_cause(&fixture.restored(), "Ready", "PolicyNotReady", "does not exist");
     assert!(fixture.projected_secrets().is_empty());
 
     // The PVC is deleted during the restore Job; the opt-ins still apply.
@@ -161,10 +155,7 @@ async fn waiting_restore_drops_projected_secret() {
         .server
         .remove("/api/v1/namespaces/backup/persistentvolumeclaims/data");
     restores(&fixture).await;
-    assert_eq!(
-        fixture.condition(&fixture.restored(), "Ready").1,
-        "TargetNotFound"
-    );
+    fixture.assert_cause(&fixture.restored(), "Ready", "PvcNotFound", "spec.target.pvcRef");
     assert_eq!(fixture.projected_secrets().len(), 1);
     fixture.disallow_projection();
     restores(&fixture).await;
@@ -313,7 +304,7 @@ async fn uncached_job_keeps_projected_secret() {
     assert_eq!(copies.len(), 1);
     assert_eq!(copies[0]["metadata"]["ownerReferences"][0]["uid"], uid);
     let run = fixture.server.get(&snapshot_path("a")).unwrap();
-    assert_ne!(fixture.condition(&run, "Ready").1, "JobNameTaken");
+    assert_ne!(fixture.condition(&run, "Ready").1, "NameConflict");
 }
 
 #[tokio::test]

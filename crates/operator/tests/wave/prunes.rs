@@ -194,7 +194,7 @@ async fn known_vanished_snapshot_cancels_prune_without_job() {
     fixture.kept("k2");
     fixture.server.edit(&snapshot_path("k1"), |s| {
         s["status"]["conditions"] = json!([{
-            "type": "Vanished", "status": "True", "reason": "NotListed", "message": "",
+            "type": "Vanished", "status": "True", "reason": "SnapshotVanished", "message": "",
             "lastTransitionTime": "2026-01-01T00:00:00Z",
         }]);
     });

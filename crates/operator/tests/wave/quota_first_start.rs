@@ -147,7 +147,7 @@ async fn crash_keeps_observed_deletions_and_warns_about_unobserved_ones() {
     drop(operator);
     fixture.server.remove(&backup_path("a"));
     assert_eq!(Operator::start(&fixture, 1).used().await, Some((110, 2)));
-    assert_eq!(event_reasons(&fixture), ["FirstStartInterrupted"]);
+    assert_eq!(event_reasons(&fixture), ["LedgerIncomplete"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -405,7 +405,10 @@ async fn rejected_journal_write_is_reported_and_reconcile_completes() {
     fixture.reconcile().await;
     assert!(fixture.job().is_none());
     let after = repository(&fixture);
-    assert_eq!(fixture.condition(&after, "DeletionJobsFailing").1, "JobRefused");
+    assert_eq!(
+        fixture.condition(&after, "DeletionJobsFailing").1,
+        "ApiRequestRejected"
+    );
     assert!(after["status"]["deletionProtection"]["heldThrough"].is_null());
     assert_eq!(fixture.condition(&after, "MassDeletionHeld").0, "False");
 }

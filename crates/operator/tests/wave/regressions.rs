@@ -40,7 +40,7 @@ impl Fixture {
         let snapshot = self.server.get(&snapshot_path(name)).unwrap();
         let list = snapshot["status"]["conditions"].as_array().unwrap();
         list.iter()
-            .any(|c| c["type"] == "Vanished" && c["status"] == "True" && c["reason"] == "NotListed")
+            .any(|c| c["type"] == "Vanished" && c["status"] == "True" && c["reason"] == "SnapshotVanished")
     }
 
     fn statuses_written(&self, name: &str) -> usize {
@@ -234,13 +234,13 @@ fn delete_job(fixture: &Fixture) {
 #[tokio::test]
 async fn blocked_deletions_do_not_block_restore() {
     for (case, kind, reason) in [
-        ("the cap is full", "DeletionBlocked", "JobLimitReached"),
+        ("the cap is full", "DeletionBlocked", "ConcurrencyLimitReached"),
         ("deletions are paused", "DeletionBlocked", "DeletionsPaused"),
         ("deletions are held", "DeletionHeld", "MassDeletionBreaker"),
     ] {
         let mut fixture = Fixture::new(if kind == "DeletionHeld" { 1 } else { 10 });
         match reason {
-            "JobLimitReached" => {
+            "ConcurrencyLimitReached" => {
                 fixture.ctx.settings.max_concurrent_delete_jobs = 1;
                 delete_job(&fixture);
             }

@@ -111,7 +111,7 @@ async fn due_run_copies_once_and_schedules_the_next() {
         &fixture,
         json!({ "mover": mover_settings(), "schedule": schedule }),
     );
-    assert_eq!(reconcile(&fixture).await, "Replicating");
+    assert_eq!(reconcile(&fixture).await, "Running");
     let job = fixture.only_job().1;
     assert_mover_settings(&job);
     let mounts = job["spec"]["template"]["spec"]["containers"][0]["volumeMounts"]
@@ -125,7 +125,7 @@ async fn due_run_copies_once_and_schedules_the_next() {
     assert_eq!(input(&fixture)["parallel"], 6);
     assert_eq!(input(&fixture)["times"], true);
     assert_eq!(input(&fixture)["mustExist"], true);
-    assert_eq!(finish(&fixture, copied(0)).await, "Replicated");
+    assert_eq!(finish(&fixture, copied(0)).await, "Succeeded");
     let status = status(&fixture);
     let timetable = Timetable::new(
         "0 3 1 1 *",
@@ -191,7 +191,7 @@ async fn bucket_destination_has_its_own_credentials() {
                 json!({ "metadata": { "name": name }, "data": data }),
             );
         }
-        assert_eq!(reconcile(&fixture).await, "Replicating");
+        assert_eq!(reconcile(&fixture).await, "Running");
         let bucket = input(&fixture)["destination"]["s3"].take();
         assert_eq!(
             json!(["name", "prefix", "endpoint", "region", flag].map(|key| &bucket[key])),
@@ -255,7 +255,10 @@ async fn hold_damage_or_vanished_snapshot_withholds_delete_extra() {
             json!({ "deletionProtection": { "heldThrough": Timestamp::now() } }),
         ),
         (policy_path(), condition("Verified", "False", "SnapshotsDamaged")),
-        (snapshot_path("a"), condition("Vanished", "True", "NotListed")),
+        (
+            snapshot_path("a"),
+            condition("Vanished", "True", "SnapshotVanished"),
+        ),
     ] {
         let fixture = kopia_fixture();
         fixture.run("a");
@@ -302,9 +305,9 @@ async fn missing_snapshots_and_damage_alert_until_a_run_succeeds() {
     let missing = json!({ "missing": { "count": 2, "first": "id", "token": "abc" } });
     for (result, reason) in [
         (missing, "SourceSnapshotsMissing"),
-        (copied(1), "SourceDamaged"),
-        (json!("garbled"), "ReplicationFailed"),
-        (copied(0), "Replicated"),
+        (copied(1), "SnapshotsDamaged"),
+        (json!("garbled"), "OperationFailed"),
+        (copied(0), "Succeeded"),
     ] {
         fixture.server.edit(PATH, |r| {
             r["metadata"]["annotations"][names::ALLOW_MISSING_SNAPSHOTS] = json!(reason)
@@ -312,7 +315,7 @@ async fn missing_snapshots_and_damage_alert_until_a_run_succeeds() {
         reconcile(&fixture).await;
         assert_eq!(input(&fixture)["deleteExtra"]["approved"], reason);
         assert_eq!(finish(&fixture, result).await, reason);
-        let (status, failed) = (status(&fixture), reason != "Replicated");
+        let (status, failed) = (status(&fixture), reason != "Succeeded");
         assert_eq!(
             status.to_string().contains("allow-missing-snapshots=abc"),
             reason == "SourceSnapshotsMissing"

@@ -121,5 +121,5 @@ async fn empty_pvc_gets_the_fs_group_once() {
     let job = finish(&fixture, problem.clone()).await;
     assert_eq!(ids(&job.unwrap()), json!([1000, 1001, 1002, [7, 65532]]));
     assert_eq!(finish(&fixture, problem).await, None);
-    assert_eq!(ready(&fixture).0, "RestoreFailed");
+    assert_eq!(ready(&fixture).0, "OperationFailed");
 }

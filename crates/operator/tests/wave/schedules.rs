@@ -176,7 +176,7 @@ async fn active_backup_does_not_block_other_policies() {
     fixture.schedule_now().await;
     assert_eq!(fixture.children().len(), 3, "only web gets another Snapshot");
     assert_eq!(fixture.children().iter().filter(db).count(), 1);
-    assert_eq!(fixture.event_count("PreviousRunActive"), 1);
+    assert_eq!(fixture.event_count("WaitingForBackup"), 1);
 }
 
 #[tokio::test]

@@ -315,7 +315,7 @@ async fn waiting_deletion_reports_a_later_pod_rejection() {
             "DeletionBlocked",
         )
     };
-    assert_eq!(blocked().1, "JobNotStarted");
+    assert_eq!(blocked().1, "PodNotStarted");
     reject_pods(&fixture, &fixture.job().unwrap().0, 30);
     fixture.reconcile().await;
     assert!(blocked().2.contains("limits.cpu"), "{:?}", blocked());

@@ -135,9 +135,11 @@ async fn interrupted_split_creates_no_duplicates() {
     });
     fixture.runs("a").await;
     let snapshot = fixture.server.get(&snapshot_path("a")).unwrap();
-    assert_eq!(
-        fixture.condition(&snapshot, "Ready").1,
-        "SnapshotCreationRejected"
+    fixture.assert_cause(
+        &snapshot,
+        "Ready",
+        "ApiRequestRejected",
+        "Cannot create the Snapshot",
     );
     fixture.server.on_write(|_, _| None);
     assert_eq!(start_all(&fixture).await, ALL);

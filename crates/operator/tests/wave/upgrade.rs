@@ -70,7 +70,7 @@ async fn stuck_legacy_job_is_reported_and_unrelated_one_is_ignored() {
     assert_eq!(fixture.created_jobs(), 0);
     let repository = fixture.server.get(&repository_path()).unwrap();
     let (_, reason, message) = fixture.condition(&repository, "DeletionJobsFailing");
-    assert_eq!(reason, "LegacyDeleteJob");
+    assert_eq!(reason, "RepositoryBusy");
     assert!(message.contains("backup/a-delete"), "{message}");
 
     // These Jobs belong to another repository.
@@ -117,7 +117,7 @@ async fn possibly_related_legacy_job_delays_batch_until_timeout() {
             if minutes == 3 {
                 let repository = fixture.server.get(&repository_path()).unwrap();
                 let (_, reason, message) = fixture.condition(&repository, "DeletionJobsFailing");
-                assert_eq!(reason, "LegacyDeleteJob");
+                assert_eq!(reason, "RepositoryBusy");
                 assert!(
                     message.contains("may still be deleting") && message.contains(", or at "),
                     "{message}"

@@ -210,10 +210,10 @@ async fn damage_is_reported_until_a_full_read_succeeds() {
     let fixture = verifying(json!({ "quick": {} }));
     fixture.snapshot("monday", Value::Null);
     let steps = [
-        (checked(0, &[]), 1, "VerificationFailed"),
+        (checked(0, &[]), 1, "OperationFailed"),
         (checked(3, &["id-monday", "other"]), 1, "SnapshotsDamaged"),
         (String::new(), 100, "SnapshotsDamaged"),
-        (checked(1, &[]), 100, "Verified"),
+        (checked(1, &[]), 100, "Succeeded"),
     ];
     for (request, (result, percent, expected)) in steps.into_iter().enumerate() {
         assert!(fixture.server.get(&policy_path()).unwrap()["status"]["lastVerified"].is_null());
@@ -235,7 +235,7 @@ async fn damage_is_reported_until_a_full_read_succeeds() {
                 .runtime
                 .text()
                 .contains("verification_failed{"),
-            reason != "Verified"
+            reason != "Succeeded"
         );
     }
 }
@@ -317,7 +317,7 @@ async fn success_expr_can_only_fail_a_run() {
         let fixture = verifying(json!({ mode: yearly(), "successExpr": expression }));
         run(&fixture, &checked(1, &[])).await;
         let (_, reason, message) = verified(&fixture);
-        let expected = failure.map_or("Verified", |_| "VerificationFailed");
+        let expected = failure.map_or("Succeeded", |_| "OperationFailed");
         assert_eq!(reason, expected, "{expression}: {message}");
         assert!(failure.is_none_or(|text| message.contains(text)), "{message}");
         let policy = fixture.server.get(&policy_path()).unwrap();
@@ -325,7 +325,7 @@ async fn success_expr_can_only_fail_a_run() {
     }
     for (result, reason) in [
         (checked(1, &["id"]), "SnapshotsDamaged"),
-        (checked(0, &[]), "VerificationFailed"),
+        (checked(0, &[]), "OperationFailed"),
     ] {
         let fixture = verifying(json!({ "quick": yearly(), "successExpr": "true" }));
         run(&fixture, &result).await;

@@ -50,7 +50,7 @@ async fn settings_reach_the_objects_and_the_password_is_stable() {
     fixture
         .server
         .edit(&repository_path(), |r| r["spec"]["moverDefaults"] = defaults);
-    assert_eq!(apply(&fixture, &spec).await, "Starting");
+    assert_eq!(apply(&fixture, &spec).await, "PodNotStarted");
     assert_mover_settings(&fixture.server.get(DEPLOYMENT).unwrap());
     let service = fixture.server.get(SERVICE).unwrap();
     assert_eq!(service["spec"]["type"], "NodePort");
@@ -59,7 +59,7 @@ async fn settings_reach_the_objects_and_the_password_is_stable() {
     fixture.server.edit(DEPLOYMENT, |d| {
         d["status"] = json!({ "updatedReplicas": 1, "availableReplicas": 1 })
     });
-    assert_eq!(apply(&fixture, &spec).await, "Available");
+    assert_eq!(apply(&fixture, &spec).await, "AsExpected");
     assert!(fixture.server.writes(&Method::PUT, "kopia-ui").is_empty());
 
     let password = fixture.server.get(SECRET).unwrap()["data"]["password"].take();
@@ -85,9 +85,9 @@ async fn settings_reach_the_objects_and_the_password_is_stable() {
 async fn writable_or_unauthenticated_ui_warns_once() {
     for (read_only, insecure, expected) in [
         (true, false, json!([])),
-        (false, false, json!(["ServerWritable"])),
-        (true, true, json!(["ServerUnauthenticated"])),
-        (false, true, json!(["ServerUnauthenticated"])),
+        (false, false, json!(["ServerUnprotected"])),
+        (true, true, json!(["ServerUnprotected"])),
+        (false, true, json!(["ServerUnprotected"])),
     ] {
         let fixture = enabled(kopia_fixture());
         let auth = insecure.then(|| json!({ "insecure": { "acknowledgeInsecure": true } }));
@@ -122,7 +122,7 @@ async fn ui_stops_while_its_login_is_unusable() {
         "/api/v1/namespaces/backup/secrets/ui",
         json!({ "metadata": { "name": "ui" }, "data": { "U": "eA==", "P": "eA==" } }),
     );
-    assert_eq!(apply(&fixture, &spec).await, "Starting");
+    assert_eq!(apply(&fixture, &spec).await, "PodNotStarted");
     let volumes = fixture.server.get(DEPLOYMENT).unwrap()["spec"]["template"]["spec"]["volumes"].take();
     let login = &volumes.as_array().unwrap().last().unwrap()["secret"];
     assert_eq!(login["secretName"], "ui");
@@ -142,18 +142,18 @@ async fn ui_needs_the_feature_a_shared_volume_and_a_free_name() {
     let mut fixture = kopia_fixture();
     assert_eq!(apply(&fixture, &json!({})).await, "FeatureDisabled");
     fixture.ctx.settings.kopia_ui = true;
-    assert_eq!(apply(&fixture, &json!({})).await, "VolumeNotShared");
+    assert_eq!(apply(&fixture, &json!({})).await, "InvalidSpec");
     let fixture = enabled(fixture);
     fixture.server.put(
         DEPLOYMENT,
         json!({ "metadata": { "name": "nas-kopia-ui", "namespace": "backup" } }),
     );
-    assert_eq!(apply(&fixture, &json!({})).await, "NameTaken");
+    assert_eq!(apply(&fixture, &json!({})).await, "NameConflict");
     let labels = json!({ names::MANAGED_BY_LABEL: "kopiur", names::COMPONENT_LABEL: "kopia-server" });
     fixture
         .server
         .edit(DEPLOYMENT, |d| d["metadata"]["labels"] = labels);
-    assert_eq!(apply(&fixture, &json!({})).await, "Starting");
+    assert_eq!(apply(&fixture, &json!({})).await, "PodNotStarted");
 }
 
 #[tokio::test]

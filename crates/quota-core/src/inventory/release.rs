@@ -5,7 +5,7 @@
 
 use super::Scope;
 use crate::transitions::released;
-use crate::{Application, Change, Ledger, Reason, Record, State, string_enum};
+use crate::{Application, Change, Ledger, Reason, Record, State};
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -31,15 +31,15 @@ impl Default for ReleaseThreshold {
     }
 }
 
-string_enum! {
+holdfast_core::causes! {
     /// Why freeing quota requires an administrator's approval.
     HeldReason {
         /// The record threshold is exceeded.
-        ArtifactThresholdExceeded => "ArtifactThresholdExceeded",
+        ArtifactThresholdExceeded => ThresholdExceeded,
         /// The percentage threshold is exceeded.
-        PercentThresholdExceeded => "PercentThresholdExceeded",
+        PercentThresholdExceeded => ThresholdExceeded,
         /// The listing was empty.
-        EmptyListing => "EmptyListing",
+        EmptyListing => EmptyListing,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests quota admission decisions for BackupJobs and their rejection messages.
 
 use crate::support::*;
+use holdfast_quota_core::admission::RejectReason;
 use holdfast_quota_core::admission::*;
 use holdfast_quota_core::ledger::Estimate;
 use holdfast_quota_core::reservations::{Reservation, Reservations};
@@ -62,6 +63,13 @@ fn decide_with(quotas: &[Quota], usage: Usage, in_flight: &[InFlight]) -> Decisi
         &LedgerState::Current(usage),
         in_flight,
     )
+}
+
+fn rejection(decision: &Decision) -> Option<RejectReason> {
+    match decision {
+        Decision::Reject { reason, .. } => Some(*reason),
+        Decision::Admit(_) | Decision::AlreadyExists => None,
+    }
 }
 
 fn message(decision: &Decision) -> &str {
@@ -133,9 +141,9 @@ fn decision_table() {
 fn unknown_usage_rejects_only_limited_namespaces() {
     let limited = quota("tenant-quota", Some("10Gi"), None);
     for (ledger_state, reason) in [
-        (LedgerState::LedgerNotSynced, "LedgerNotSynced"),
-        (LedgerState::Stale, "LedgerStale"),
-        (LedgerState::LeaderChanged, "LeaderChanged"),
+        (LedgerState::LedgerNotSynced, RejectReason::LedgerNotSynced),
+        (LedgerState::Stale, RejectReason::LedgerStale),
+        (LedgerState::LeaderChanged, RejectReason::LeaderChanged),
     ] {
         let decision = decide(
             DIMENSIONS,
@@ -144,7 +152,7 @@ fn unknown_usage_rejects_only_limited_namespaces() {
             &ledger_state,
             &[],
         );
-        assert_eq!(decision.reason(), reason);
+        assert_eq!(rejection(&decision), Some(reason));
         let text = message(&decision);
         assert!(
             text.starts_with(
@@ -230,7 +238,7 @@ fn unknown_size_allows_one_run_per_application() {
     );
     same[0].application = app("billing");
     let decision = decide_with(&limit, used(0, 0), &same);
-    assert_eq!(decision.reason(), "SizeUnknown");
+    assert_eq!(rejection(&decision), Some(RejectReason::SizeUnknown));
     assert!(message(&decision).contains("quota: q") && message(&decision).contains("billing"));
     let counted = decide_with(&[quota("q", None, Some("9"))], used(0, 0), &same);
     assert_eq!(
@@ -371,7 +379,7 @@ fn message_names_first_quota_alphabetically() {
 fn decision_is_independent_of_user() {
     // A request has no user field, so system:masters is not exempt.
     let decision = decide_with(&[quota("q", None, Some("0"))], used(0, 0), &[]);
-    assert_eq!(decision.reason(), "ExceededQuota");
+    assert_eq!(rejection(&decision), Some(RejectReason::ExceededQuota));
 }
 
 #[test]
@@ -426,7 +434,7 @@ fn run_is_counted_once_from_reservation_to_backup() {
 #[test]
 fn invalid_limit_rejects_and_is_quoted() {
     let decision = decide_with(&[quota("q", None, Some("many"))], used(0, 0), &[]);
-    assert_eq!(decision.reason(), "LimitUnreadable");
+    assert_eq!(rejection(&decision), Some(RejectReason::LimitUnreadable));
     assert!(message(&decision).contains("\"many\""));
 }
 

@@ -233,7 +233,7 @@ fn lost_ledger_is_detected_and_rebuilt() {
     assert_eq!(start(Some(true), false), Start::Rebuilt);
     assert_eq!(start(Some(true), true), Start::Resumed);
     assert_eq!(start(None, true), Start::Resumed);
-    assert_eq!(Start::Rebuilt.as_str(), "LedgerRebuilt");
+
     let mut ledger = Ledger::default();
     observe(&mut ledger, &backup("a", GI), 0);
     assert_eq!(usage(&ledger), (GI, 0, 1), "retained begins at zero");

@@ -82,7 +82,7 @@ pub(super) async fn handle(
         tracing::info!(
             namespace = quota_request.namespace,
             job = request.name,
-            reason = reason.as_str(),
+            cause = ?reason,
             message,
             "quota webhook rejected a BackupJob"
         );
@@ -90,7 +90,7 @@ pub(super) async fn handle(
             admission.plans.report(RejectedJob {
                 plan: plan.name.clone(),
                 job: request.name.clone(),
-                reason: reason.as_str(),
+                reason: reason.reason(),
                 message: message.clone(),
                 request: quota_request.clone(),
             });

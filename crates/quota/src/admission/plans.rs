@@ -11,6 +11,7 @@
 use super::AdmissionWebhook;
 use holdfast_api::backups::Plan;
 use holdfast_api::names;
+use holdfast_core::reasons::Reason;
 use holdfast_quota_core::admission::Request;
 use holdfast_runtime::events::{Events, Published};
 use holdfast_runtime::write::{WriteError, Writer};
@@ -46,8 +47,8 @@ pub struct RejectedJob {
     pub plan: String,
     /// Name of the BackupJob.
     pub job: String,
-    /// The reason string for metrics and events.
-    pub reason: &'static str,
+    /// The reason of the event.
+    pub reason: Reason,
     /// The message shown to the user.
     pub message: String,
     /// The rejected request.

@@ -499,7 +499,10 @@ async fn rejection_matches_native_format_and_notifies_plan_unless_dry_run() {
          backups.cozystack.io/count=1, used: backups.cozystack.io/count=0, limited: backups.cozystack.io/count=0"
     );
     let reported = fixture.rejections.try_recv().expect("reported");
-    assert_eq!((reported.plan.as_str(), reported.reason), ("db", "ExceededQuota"));
+    assert_eq!(
+        (reported.plan.as_str(), reported.reason),
+        ("db", holdfast_core::reasons::Reason::QuotaExceeded)
+    );
     assert!(
         fixture.rejections.try_recv().is_err(),
         "the dry run was reported to the Plan"
@@ -597,7 +600,7 @@ async fn application_of_started_job_cannot_change_under_a_limit() {
 #[tokio::test]
 async fn floor_admits_one_job_above_the_limit() {
     let fixture = fixture("0", Server::default());
-    for (uid, reason) in [("first", "AllowedForPruning"), ("second", "ExceededQuota")] {
+    for (uid, reason) in [("first", "AllowedForPruning"), ("second", "QuotaExceeded")] {
         let request = Request {
             application: application("floor-due"),
             ..request(uid)

@@ -3,8 +3,9 @@
 //! Credentials never appear in errors, logs or `Debug` output. Path-style addressing is the default, as
 //! self-hosted S3 servers expect.
 
-use super::reason::{ListingError, StoreReason};
+use super::reason::ListingError;
 use holdfast_api::ledger::BackupStoreSpec;
+use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsAuthorizer, AwsCredential};
 use object_store::client::{HttpConnector, HttpRequest, HttpRequestBody, ReqwestConnector};
@@ -50,14 +51,14 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// Builds a client without sending a request. Fails with [`StoreReason::BadSpec`] if the endpoint or CA
+    /// Builds a client without sending a request. Fails with [`Reason::InvalidSpec`] if the endpoint or CA
     /// bundle is invalid.
     pub fn open(
         spec: &BackupStoreSpec,
         keys: Credentials,
         certificates: Option<&[u8]>,
     ) -> Result<Self, ListingError> {
-        let bad_spec = |message: String| ListingError::new(StoreReason::BadSpec, message);
+        let bad_spec = |message: String| ListingError::new(Reason::InvalidSpec, message);
         let endpoint = spec.endpoint.trim_end_matches('/');
         let (scheme, host) = endpoint
             .split_once("://")

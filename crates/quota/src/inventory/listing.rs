@@ -4,7 +4,8 @@
 //! After an error, the listing can resume from the last full page.
 
 use super::bucket::Pages;
-use super::reason::{ListingError, StoreReason};
+use super::reason::ListingError;
+use holdfast_core::reasons::Reason;
 use holdfast_quota_core::Ledger;
 use holdfast_quota_core::inventory::{CompletedListing, ListingAccumulator, Scope, Sum};
 use jiff::Timestamp;
@@ -43,10 +44,10 @@ impl Listing {
         }
     }
 
-    /// Reads one page. A failed request or invalid response returns [`StoreReason::ListingFailed`] and leaves
+    /// Reads one page. A failed request or invalid response returns [`Reason::OperationFailed`] and leaves
     /// the listing unchanged.
     pub async fn step(&mut self, pages: &impl Pages) -> Result<Step, ListingError> {
-        let failed = |message: String| ListingError::new(StoreReason::ListingFailed, message);
+        let failed = |message: String| ListingError::new(Reason::OperationFailed, message);
         let page = pages
             .page(&self.prefix, self.token.clone())
             .await

@@ -1,13 +1,24 @@
 //! Prometheus metrics for BackupStore bucket listings.
 
-use super::reason::StoreReason;
 use holdfast_api::ledger::BackupStoreStatus;
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::metrics::declare;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+
+/// The results of a listing attempt. Alerts need their series to start at zero.
+const OUTCOMES: [Reason; 7] = [
+    Reason::Succeeded,
+    Reason::QuotaReleaseHeld,
+    Reason::InvalidSpec,
+    Reason::MissingCredentialsSecret,
+    Reason::MissingCredentialsKey,
+    Reason::SecretAccessDenied,
+    Reason::OperationFailed,
+];
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ByStore {
@@ -72,7 +83,7 @@ impl StoreMetrics {
     }
 
     /// Counts a listing attempt.
-    pub fn attempted(&self, store: &str, reason: StoreReason) {
+    pub fn attempted(&self, store: &str, reason: Reason) {
         self.listings
             .get_or_create(&ByOutcome {
                 store: store.to_owned(),
@@ -82,7 +93,7 @@ impl StoreMetrics {
     }
 
     fn declare_listings(&self, store: &str, exists: bool) {
-        for reason in StoreReason::ALL {
+        for reason in OUTCOMES {
             let labels = ByOutcome {
                 store: store.to_owned(),
                 reason: reason.as_str(),

@@ -1,13 +1,13 @@
 //! The error type for bucket listings, reported in a BackupStore's `Ready` condition.
 
-pub use holdfast_quota_core::reasons::StoreReason;
+use holdfast_core::reasons::Reason;
 
 /// Why a listing could not start or complete.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ListingError {
     /// The condition reason.
-    pub reason: StoreReason,
+    pub reason: Reason,
     /// The message shown to the user.
     pub message: String,
 }
@@ -15,7 +15,7 @@ pub struct ListingError {
 impl ListingError {
     /// Creates an error from a condition reason and message.
     #[must_use]
-    pub fn new(reason: StoreReason, message: String) -> Self {
+    pub fn new(reason: Reason, message: String) -> Self {
         Self { reason, message }
     }
 }

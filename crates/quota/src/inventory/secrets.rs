@@ -1,14 +1,15 @@
 //! Reads a BackupStore's S3 credentials and CA bundle from Secrets. Errors never include Secret values.
 
 use super::bucket::Credentials;
-use super::reason::{ListingError, StoreReason};
+use super::reason::ListingError;
 use crate::QuotaContext;
-use holdfast_api::conditions::{SECRET_KEY_PHRASE, SECRET_MISSING_PHRASE, secret_forbidden};
+use holdfast_api::conditions::secret_forbidden;
 use holdfast_api::ledger::BackupStoreSpec;
+use holdfast_core::reasons::Reason;
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
 
-/// Returns the credentials and the optional PEM CA bundle. Fails with [`StoreReason::SecretUnusable`] if a
+/// Returns the credentials and the optional PEM CA bundle. Fails if a
 /// Secret or key is missing or unreadable.
 pub async fn read(
     ctx: &QuotaContext,
@@ -46,12 +47,9 @@ struct SecretRef<'a> {
 }
 
 impl SecretRef<'_> {
-    fn unusable(&self, problem: &str) -> ListingError {
+    fn unusable(&self, reason: Reason, problem: &str) -> ListingError {
         let Self { namespace, name } = self;
-        ListingError::new(
-            StoreReason::SecretUnusable,
-            format!("Secret {namespace}/{name} {problem}"),
-        )
+        ListingError::new(reason, format!("Secret {namespace}/{name} {problem}"))
     }
 
     async fn get(&self, ctx: &QuotaContext) -> Result<Secret, ListingError> {
@@ -62,16 +60,20 @@ impl SecretRef<'_> {
     fn read_failed(&self, error: &kube::Error) -> ListingError {
         if let kube::Error::Api(status) = error {
             if status.code == 404 {
-                return self.unusable(&format!(
-                    "{SECRET_MISSING_PHRASE}: create it or fix its name in the BackupStore spec"
-                ));
+                return self.unusable(
+                    Reason::MissingCredentialsSecret,
+                    "does not exist: create it or fix its name in the BackupStore spec",
+                );
             }
             if status.code == 403 {
                 let message = secret_forbidden(self.namespace, self.name, &status.message);
-                return ListingError::new(StoreReason::SecretUnusable, message);
+                return ListingError::new(Reason::SecretAccessDenied, message);
             }
         }
-        self.unusable(&format!("cannot be read: {error}; the listing will be retried"))
+        self.unusable(
+            Reason::OperationFailed,
+            &format!("cannot be read: {error}; the listing will be retried"),
+        )
     }
 
     fn bytes(&self, secret: &Secret, key: &str) -> Result<Vec<u8>, ListingError> {
@@ -82,8 +84,7 @@ impl SecretRef<'_> {
             .map(|value| value.0.clone())
             .filter(|value| !value.is_empty())
             .ok_or_else(|| {
-                self.unusable(&format!(
-                    "{SECRET_KEY_PHRASE} {key}: add the key or set another key in the BackupStore spec"
+                self.unusable(Reason::MissingCredentialsKey, &format!("has no valid value for key {key}: add the key or set another key in the BackupStore spec"
                 ))
             })
     }
@@ -92,37 +93,35 @@ impl SecretRef<'_> {
         let bytes = self.bytes(secret, key)?;
         String::from_utf8(bytes)
             .map(|text| text.trim().to_owned())
-            .map_err(|_| self.unusable(&format!("{SECRET_KEY_PHRASE} {key}: the value must be UTF-8")))
+            .map_err(|_| {
+                self.unusable(
+                    Reason::MissingCredentialsKey,
+                    &format!("has no valid value for key {key}: the value must be UTF-8"),
+                )
+            })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_api::conditions::SECRET_FORBIDDEN_PHRASE;
     use kube::core::Status;
 
     #[test]
-    fn read_failure_has_only_the_phrase_for_its_cause() {
+    fn read_failure_has_the_reason_for_its_cause() {
         let secret = SecretRef {
             namespace: "ops",
             name: "keys",
         };
-        for (code, expected) in [
-            (404, vec![SECRET_MISSING_PHRASE]),
-            (403, vec![SECRET_FORBIDDEN_PHRASE, "server cause"]),
-            (503, vec!["server cause"]),
+        for (code, reason, text) in [
+            (404, Reason::MissingCredentialsSecret, "does not exist"),
+            (403, Reason::SecretAccessDenied, "server cause"),
+            (503, Reason::OperationFailed, "server cause"),
         ] {
             let status = Status::failure("server cause", "Any").with_code(code);
-            let message = secret.read_failed(&kube::Error::Api(status.boxed())).message;
-            let mut found = vec![
-                SECRET_MISSING_PHRASE,
-                SECRET_FORBIDDEN_PHRASE,
-                SECRET_KEY_PHRASE,
-                "server cause",
-            ];
-            found.retain(|phrase| message.contains(phrase));
-            assert_eq!(found, expected, "{message}");
+            let error = secret.read_failed(&kube::Error::Api(status.boxed()));
+            assert_eq!(error.reason, reason);
+            assert!(error.message.contains(text), "{error}");
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Patches are conditional on a freshly read resourceVersion and preserve unknown fields. A failed listing
 //! keeps the results of the last complete listing.
 
-use super::reason::{ListingError, StoreReason};
+use super::reason::ListingError;
 use crate::QuotaContext;
 use holdfast_api::conditions::{self, Kstatus};
 use holdfast_api::diff;
@@ -11,6 +11,7 @@ use holdfast_api::ledger::{
     ApprovedRelease, BackupStore, BackupStoreStatus, CompleteListing, ListingProgress, PendingRelease,
     UnaccountedBytes, UnaccountedElsewhere,
 };
+use holdfast_core::reasons::Reason;
 use holdfast_quota_core::inventory::{CompletedListing, HeldRelease, Sum};
 use holdfast_runtime::Error;
 use holdfast_runtime::write::WriteError;
@@ -18,8 +19,6 @@ use jiff::Timestamp;
 use kube::Api;
 use std::collections::BTreeMap;
 
-/// Condition: the bucket keeps old versions, which listings do not see.
-pub const VERSIONED: &str = "Versioned";
 /// Maximum number of namespaces in `status.unaccounted`.
 const MAX_NAMESPACES: usize = 100;
 /// Maximum length of `status.lastError`, in characters.
@@ -54,7 +53,7 @@ pub async fn update(
 fn ready(
     status: &mut BackupStoreStatus,
     is_ready: bool,
-    reason: StoreReason,
+    reason: Reason,
     message: &str,
     generation: Option<i64>,
     now: Timestamp,
@@ -62,9 +61,9 @@ fn ready(
     let kstatus = Kstatus {
         ready: is_ready,
         reconciling: false,
-        stalled: matches!(reason, StoreReason::BadSpec),
+        stalled: reason == Reason::InvalidSpec,
     };
-    kstatus.set(&mut status.conditions, reason.as_str(), message, generation, now);
+    kstatus.set(&mut status.conditions, reason, message, generation, now);
     status.observed_generation = generation;
 }
 
@@ -73,7 +72,7 @@ pub fn suspended(status: &mut BackupStoreStatus, generation: Option<i64>, now: T
     status.next_listing_at = None;
     status.progress = None;
     let message = "bucket listing is paused because spec.suspend is true; earlier measurements still apply";
-    ready(status, false, StoreReason::Suspended, message, generation, now);
+    ready(status, false, Reason::Suspended, message, generation, now);
 }
 
 /// Records the progress of a running listing.
@@ -125,20 +124,20 @@ pub fn complete(
     // An unknown result clears the previous value, which may be stale.
     status.versioned = versioned;
     match versioned {
-        None => _ = conditions::clear(&mut status.conditions, VERSIONED),
+        None => _ = conditions::clear(&mut status.conditions, conditions::VERSIONED),
         Some(enabled) => {
             let (reason, message) = if enabled {
                 (
-                    "BucketVersioningEnabled",
+                    Reason::BucketVersioningEnabled,
                     "bucket versioning is or was enabled: listings do not see old object versions, so \
                      their storage is not counted against any quota",
                 )
             } else {
-                ("NoVersions", "the bucket keeps no old versions")
+                (Reason::AsExpected, "the bucket keeps no old versions")
             };
             conditions::set(
                 &mut status.conditions,
-                VERSIONED,
+                conditions::VERSIONED,
                 enabled,
                 reason,
                 message,
@@ -161,7 +160,7 @@ pub fn waiting(status: &mut BackupStoreStatus, held: Option<&HeldRelease>, now: 
         token: held.token.clone(),
         records: u32::try_from(held.names.len()).unwrap_or(u32::MAX),
         bytes: held.bytes,
-        reason: held.reason.as_str().to_owned(),
+        reason: held.reason.reason().to_string(),
     });
 }
 
@@ -186,7 +185,7 @@ pub fn approved(
 fn set_listed(status: &mut BackupStoreStatus, generation: Option<i64>, now: Timestamp) {
     let (reason, message) = match &status.pending_release {
         Some(pending) => (
-            StoreReason::QuotaReleaseHeld,
+            Reason::QuotaReleaseHeld,
             format!(
                 "{} backups ({}) were missing from two consecutive bucket listings ({}) but still count \
                  against quota. If the data was deleted on purpose, run `kubectl holdfast quota approve`; \
@@ -197,7 +196,7 @@ fn set_listed(status: &mut BackupStoreStatus, generation: Option<i64>, now: Time
             ),
         ),
         None => (
-            StoreReason::Listed,
+            Reason::Succeeded,
             "the bucket was listed completely and quota usage was updated".to_owned(),
         ),
     };

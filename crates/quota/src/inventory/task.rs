@@ -5,7 +5,7 @@
 
 use super::bucket::Bucket;
 use super::listing::{Listing, Step};
-use super::reason::{ListingError, StoreReason};
+use super::reason::ListingError;
 use super::{Stores, secrets, status};
 use crate::QuotaContext;
 use crate::ledger::persist;
@@ -13,6 +13,7 @@ use futures::StreamExt as _;
 use holdfast_api::ledger::{BackupStore, BackupStoreStatus};
 use holdfast_api::names;
 use holdfast_api::shared::duration;
+use holdfast_core::reasons::Reason;
 use holdfast_quota_core::inventory::{self, CompletedListing, HeldRelease, Scope};
 use holdfast_quota_core::scope::scope;
 use holdfast_quota_core::unaccounted::StoreReport;
@@ -129,10 +130,7 @@ async fn reconcile(
     stores.learn(ctx, name, &reported);
     if store.spec.suspend {
         *interrupted = None;
-        let up_to_date = reported
-            .conditions
-            .iter()
-            .any(|c| c.reason == StoreReason::Suspended.as_str())
+        let up_to_date = reported.conditions.iter().any(|c| c.reason == Reason::Suspended)
             && reported.observed_generation == store.metadata.generation;
         if up_to_date {
             return Ok((None, MAX_SLEEP));
@@ -151,7 +149,7 @@ async fn reconcile(
             return Ok((None, MAX_SLEEP));
         }
         Err(error) => {
-            let failure = ListingError::new(StoreReason::BadSpec, error.to_string());
+            let failure = ListingError::new(Reason::InvalidSpec, error.to_string());
             return record_failure(ctx, store, &failure)
                 .await
                 .map(|updated| (Some(updated), MAX_SLEEP));
@@ -234,8 +232,8 @@ async fn record_success(
     })
     .await?;
     let reason = match &held {
-        Some(_) => StoreReason::QuotaReleaseHeld,
-        None => StoreReason::Listed,
+        Some(_) => Reason::QuotaReleaseHeld,
+        None => Reason::Succeeded,
     };
     ctx.metrics.stores.attempted(name, reason);
     tracing::info!(
@@ -255,7 +253,7 @@ async fn record_failure(
 ) -> Result<BackupStore, Error> {
     let name = store.metadata.name.as_deref().unwrap_or_default();
     let generation = store.metadata.generation;
-    tracing::warn!(store = name, reason = failure.reason.as_str(), error = %failure, "bucket listing failed");
+    tracing::warn!(store = name, reason = %failure.reason, error = %failure, "bucket listing failed");
     ctx.metrics.stores.attempted(name, failure.reason);
     let now = ctx.clock.now();
     let written = status::update(ctx, name, |status, _| {

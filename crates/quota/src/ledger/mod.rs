@@ -15,6 +15,7 @@ use super::QuotaContext;
 use super::cache::Kind;
 use super::cache::views::{BackupView, StrategyRef};
 use holdfast_api::names;
+use holdfast_core::reasons::Reason;
 use holdfast_quota_core::runs::StrategyGroup;
 use holdfast_quota_core::transitions::{self, BackupFact, BackupRemoval};
 use holdfast_quota_core::{Change, Ledger, Location, Record};
@@ -121,7 +122,7 @@ async fn backup(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
             if fact.has_negative_size() {
                 let note = "status.artifact.sizeBytes is negative, so the backup quota treats the size as \
                  unknown; check the backup driver";
-                warn_backup(ctx, &view, "InvalidBackupSize", note).await;
+                warn_backup(ctx, &view, Reason::InvalidBackupSize, note).await;
             }
             ctx.ledger
                 .decide(|ledger| transitions::backup_seen(ledger, &fact, now))
@@ -239,14 +240,14 @@ async fn validate_capabilities(ctx: &QuotaContext, strategy: &StrategyRef) {
         .publish(
             &regarding,
             EventType::Warning,
-            "InvalidCapabilities",
+            Reason::InvalidCapabilities,
             &note,
             "ReadCapabilities",
         )
         .await;
 }
 
-async fn warn_backup(ctx: &QuotaContext, view: &BackupView, reason: &str, note: &str) {
+async fn warn_backup(ctx: &QuotaContext, view: &BackupView, reason: Reason, note: &str) {
     let regarding = ObjectReference {
         api_version: Some(format!("{}/{}", names::BACKUPS_GROUP, names::BACKUPS_VERSION)),
         kind: Some("Backup".to_owned()),

@@ -48,18 +48,13 @@ async fn report_removal(ctx: &QuotaContext, step: &Step, reason: RemoveReason) {
     let job = before.and_then(|run| run.job.as_ref());
     let name = job.map(|job| job.name.as_str());
     if reason != RemoveReason::BackupJobNotStarted {
-        tracing::debug!(
-            namespace,
-            job = name,
-            reason = reason.as_str(),
-            "deleted Artifact"
-        );
+        tracing::debug!(namespace, job = name, ?reason, "deleted Artifact");
         return;
     }
     tracing::warn!(
         namespace,
         job = name,
-        reason = reason.as_str(),
+        ?reason,
         "no controller started the BackupJob within a day; it no longer counts against the quota"
     );
     let Some(job) = job else { return };
@@ -77,7 +72,7 @@ async fn report_removal(ctx: &QuotaContext, step: &Step, reason: RemoveReason) {
     let event = format!("{}.never-taken-up", job.uid);
     let _ = ctx
         .events
-        .publish_once(&event, &regarding, reason.as_str(), note, "Account")
+        .publish_once(&event, &regarding, reason.reason(), note, "Account")
         .await;
 }
 

@@ -444,7 +444,7 @@ async fn limit_rendered_by_tenant_chart_is_published_and_enforced() {
     let (code, message) = rejection(webhook.submit("two", false).await);
     assert_eq!(code, 403, "{message}");
     assert!(message.contains(&format!("limited: {alias}=1")), "{message}");
-    assert!(tenant.events("RequestsPrefix").await.is_empty());
+    assert!(tenant.events("InvalidQuota").await.is_empty());
     webhook.close().await;
     tenant.end().await;
 }

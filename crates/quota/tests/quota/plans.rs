@@ -204,7 +204,7 @@ async fn rejected_run_emits_one_event_and_plan_is_annotated_when_quota_frees() {
     let [event] = events.as_slice() else {
         panic!("{events:?}");
     };
-    assert_eq!(event.reason.as_deref(), Some("ExceededQuota"));
+    assert_eq!(event.reason.as_deref(), Some("QuotaExceeded"));
     assert_eq!(event.type_.as_deref(), Some("Warning"));
     assert!(event.series.is_none(), "the event was repeated: {event:?}");
     let note = event.note.clone().unwrap_or_default();

@@ -143,7 +143,7 @@ async fn lost_ledger_is_rebuilt_and_reported() {
         listed
             .items
             .iter()
-            .any(|event| event.reason.as_deref() == Some("LedgerRebuilt"))
+            .any(|event| event.reason.as_deref() == Some("LedgerIncomplete"))
     );
     tenant.end().await;
 }

@@ -166,7 +166,7 @@ async fn listing_measures_and_releases_with_approval_for_large_releases() {
     tenant.until_used("5Mi", "2").await;
     let status = archive
         .until("the store to be listed", |status| {
-            is_ready(status, "True", "Listed")
+            is_ready(status, "True", "Succeeded")
         })
         .await;
     assert_eq!(status.unaccounted, [], "the leftover object is charged");
@@ -190,7 +190,7 @@ async fn listing_measures_and_releases_with_approval_for_large_releases() {
     let pending = status.pending_release.clone().expect("a pending release");
     assert_eq!(
         (pending.records, pending.bytes, pending.reason.as_str()),
-        (1, 3 << 20, "PercentThresholdExceeded")
+        (1, 3 << 20, "ThresholdExceeded")
     );
     assert!(
         is_ready(&status, "True", "QuotaReleaseHeld"),
@@ -228,7 +228,7 @@ async fn failed_listing_keeps_usage_and_reports_error() {
     tenant.until_used("1Mi", "1").await;
     let before = archive
         .until("the store to be listed", |status| {
-            is_ready(status, "True", "Listed")
+            is_ready(status, "True", "Succeeded")
         })
         .await;
     let secrets: Api<Secret> = tenant.fixture.api();
@@ -238,7 +238,7 @@ async fn failed_listing_keeps_usage_and_reports_error() {
     archive.request_listing().await;
     let status = archive
         .until("the listing to fail", |status| {
-            is_ready(status, "False", "ListingFailed")
+            is_ready(status, "False", "OperationFailed")
         })
         .await;
     assert_eq!(status.failures, 1);
@@ -252,7 +252,7 @@ async fn failed_listing_keeps_usage_and_reports_error() {
     archive.request_listing().await;
     let status = archive
         .until("the missing Secret to be reported", |status| {
-            is_ready(status, "False", "SecretUnusable")
+            is_ready(status, "False", "MissingCredentialsSecret")
         })
         .await;
     assert!(status.last_error.expect("why").contains("/keys does not exist"));
@@ -273,7 +273,7 @@ async fn versioned_condition_follows_bucket_setting() {
     let name = tenant.namespace();
     for (versioned, reason, expected) in [
         (Some(true), Some("BucketVersioningEnabled"), "listings do not see"),
-        (Some(false), Some("NoVersions"), "no old versions"),
+        (Some(false), Some("AsExpected"), "no old versions"),
         (None, None, ""),
     ] {
         tenant

@@ -117,8 +117,8 @@ async fn usage_is_published_to_every_unscoped_quota() {
         .await;
     tenant
         .fixture
-        .until("the ScopedQuota warning", async || {
-            !tenant.events("ScopedQuota").await.is_empty()
+        .until("the warning about the scoped quota", async || {
+            !tenant.events("InvalidQuota").await.is_empty()
         })
         .await;
     assert!(!tenant.fixture.used("scoped").await.contains_key(SIZE));
@@ -206,18 +206,20 @@ async fn misconfigured_keys_get_one_warning_each() {
         .try_quota("cap", json!({ "hard": hard }))
         .await
         .expect("accepted");
-    for reason in ["RequestsPrefix", "NativeBackupCount", "UnknownKey"] {
-        tenant
-            .fixture
-            .until(reason, async || tenant.events(reason).await.len() == 1)
-            .await;
-    }
+    tenant
+        .fixture
+        .until("one event for each key", async || {
+            tenant.events("InvalidQuota").await.len() == 3
+        })
+        .await;
     for _ in 0..3 {
         tenant.operator.ctx().queue_publish(tenant.namespace().to_owned());
         tokio::time::sleep(Duration::from_millis(1_500)).await;
     }
-    for reason in ["RequestsPrefix", "NativeBackupCount", "UnknownKey"] {
-        assert_eq!(tenant.events(reason).await.len(), 1, "{reason}");
+    let notes = tenant.events("InvalidQuota").await;
+    assert_eq!(notes.len(), 3, "{notes:?}");
+    for key in hard.as_object().expect("a map").keys() {
+        assert!(notes.iter().any(|note| note.contains(key)), "{key}: {notes:?}");
     }
     assert!(
         !tenant
@@ -347,8 +349,8 @@ async fn denied_status_write_emits_event_backs_off_and_recovers() {
     tenant.etcd("two", 1).await;
     tenant
         .fixture
-        .until("the FigureRefused event", async || {
-            !tenant.events("FigureRefused").await.is_empty()
+        .until("the ApiRequestRejected event", async || {
+            !tenant.events("ApiRequestRejected").await.is_empty()
         })
         .await;
     assert_eq!(tenant.operator.metric(&rejected), Some(1.0));
@@ -358,7 +360,7 @@ async fn denied_status_write_emits_event_backs_off_and_recovers() {
         tokio::time::sleep(Duration::from_millis(1_500)).await;
     }
     assert_eq!(
-        tenant.events("FigureRefused").await.len(),
+        tenant.events("ApiRequestRejected").await.len(),
         1,
         "reported only once"
     );

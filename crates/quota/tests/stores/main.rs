@@ -6,7 +6,7 @@ mod scripted;
 use holdfast_api::ledger::{BackupStore, BackupStoreSpec};
 use holdfast_quota::inventory::bucket::{Bucket, Credentials, Page, Pages};
 use holdfast_quota::inventory::listing::{Listing, Step};
-use holdfast_quota::inventory::reason::{ListingError, StoreReason};
+use holdfast_quota::inventory::reason::ListingError;
 use holdfast_quota_core::References;
 use holdfast_quota_core::capability::{CONSERVATIVE, DeclaredBy, EffectiveCapabilities};
 use holdfast_quota_core::inventory::{HeldReason, Outcome, evaluate, pending_release};
@@ -296,7 +296,7 @@ async fn interrupted_listing_resumes_after_last_page() {
     let halfway = walk.progress();
     assert_eq!(halfway.objects, 1_000);
     let error = walk.step(&failing).await.expect_err("the page fails");
-    assert_eq!(error.reason, StoreReason::ListingFailed);
+    assert_eq!(error.reason, holdfast_core::reasons::Reason::OperationFailed);
     assert!(error.message.contains("connection reset"), "{error}");
     assert_eq!(walk.progress(), halfway, "a failed page is not counted");
     assert_eq!(walk.last_key.as_deref(), Some("tenant-a/00999"));
@@ -316,7 +316,7 @@ async fn wrong_credentials_are_an_error_not_an_empty_bucket() {
         .step(&server.bucket_with_secret("hunter2"))
         .await
         .expect_err("wrong credentials");
-    assert_eq!(error.reason, StoreReason::ListingFailed);
+    assert_eq!(error.reason, holdfast_core::reasons::Reason::OperationFailed);
     assert!(!error.message.contains("hunter2"), "{error}");
     assert_eq!(walk.progress().objects, 0);
 }
@@ -327,7 +327,7 @@ async fn missing_bucket_is_an_error() {
     std::fs::remove_dir_all(server.directory.join(BUCKET)).expect("removed");
     let mut walk = begin(&server, &Ledger::default(), 100);
     let error = walk.step(&server.bucket()).await.expect_err("nothing to list");
-    assert_eq!(error.reason, StoreReason::ListingFailed);
+    assert_eq!(error.reason, holdfast_core::reasons::Reason::OperationFailed);
 }
 
 #[tokio::test]
@@ -467,7 +467,7 @@ fn invalid_endpoint_error_names_field() {
             secret: String::new(),
         };
         let error = Bucket::open(&spec, keys, None).err().expect("refused");
-        assert_eq!(error.reason, StoreReason::BadSpec);
+        assert_eq!(error.reason, holdfast_core::reasons::Reason::InvalidSpec);
         assert!(error.message.contains("spec.endpoint"), "{error}");
     }
 }

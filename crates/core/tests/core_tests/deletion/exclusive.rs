@@ -109,8 +109,8 @@ fn plan_reports_wait_for_backups_and_requeues() {
         Some(Wait::BackupsRunning(t(1600)))
     );
     assert_eq!(
-        decision_for(&plan, "m0000").waits_for().map(Wait::reason),
-        Some("BackupsRunning")
+        decision_for(&plan, "m0000").waits_for(),
+        Some(Wait::BackupsRunning(t(1600)))
     );
     assert!(plan.waits_for_writers());
     assert_eq!(plan.wake_at, Some(t(1015)), "a finished backup triggers no event");

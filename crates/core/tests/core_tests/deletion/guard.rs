@@ -390,7 +390,10 @@ fn crd_deletion_keeps_data() {
             .all(|d| d.verdict == Verdict::Orphan(OrphanReason::ApiGoingAway))
     );
     assert_eq!(plan.repositories[0].count, 0);
-    assert_eq!(plan.decisions[0].reason(), "APIGoingAway");
+    assert_eq!(
+        plan.decisions[0].verdict,
+        Verdict::Orphan(OrphanReason::ApiGoingAway)
+    );
 }
 
 #[test]

@@ -112,24 +112,9 @@ fn invalid_acknowledgement_is_quoted_and_truncated() {
 }
 
 #[test]
-fn reasons_are_unique_and_camel_case() {
-    let mut reasons: Vec<&str> = Vec::new();
-    reasons.extend(NoDataReason::ALL.iter().map(|r| r.reason()));
-    reasons.extend(OrphanReason::ALL.iter().map(|r| r.reason()));
-    reasons.extend(RetainReason::ALL.iter().map(|r| r.reason()));
-    reasons.extend(HeldReason::ALL.iter().map(|r| r.reason()));
-    reasons.extend(DeleteReason::ALL.iter().map(|r| r.reason()));
-    reasons.extend(Withdraw::ALL.iter().map(|r| r.reason()));
-    reasons.extend(waits().iter().map(|w| w.reason()));
-    reasons.push(Verdict::InFlight.reason());
-    for reason in &reasons {
-        assert!(reason.starts_with(|c: char| c.is_ascii_uppercase()), "{reason}");
-        assert!(reason.chars().all(|c| c.is_ascii_alphanumeric()), "{reason}");
-    }
-    let total = reasons.len();
-    reasons.sort_unstable();
-    reasons.dedup();
-    assert_eq!(reasons.len(), total);
+fn waits_that_share_a_reason_have_different_messages() {
+    let messages: std::collections::BTreeSet<_> = waits().into_iter().map(waiting).collect();
+    assert_eq!(messages.len(), waits().len());
 }
 
 #[test]

@@ -112,13 +112,14 @@ pub fn at(point: &Point, decide: Decide, differences: &mut Differences) {
         let waits = decision
             .waits_for()
             .filter(|_| decision.verdict.wait().is_none())
-            .map(|wait| wait.reason());
+            // The variant's name, because several waits share a reason.
+            .and_then(|wait| format!("{wait:?}").split('(').next().map(str::to_owned));
         let submitted = plan
             .submit
             .as_ref()
             .is_some_and(|batch| batch.members.contains(&member.uid));
         let obstacles = &expected.obstacles;
-        let correct = match waits {
+        let correct = match waits.as_deref() {
             Some(reason) => obstacles.contains(&reason),
             None => obstacles.is_empty(),
         };

@@ -319,7 +319,7 @@ async fn backup_store_spec_and_status_are_protected() -> Result<()> {
             "an administrator's change",
             fixture.admin.patch("BackupStore", &name, elsewhere).await,
         )?;
-        let found = json!({ "pendingRelease": { "token": "t", "records": 1, "bytes": 1, "reason": "ArtifactThresholdExceeded", "since": THEN } });
+        let found = json!({ "pendingRelease": { "token": "t", "records": 1, "bytes": 1, "reason": "ThresholdExceeded", "since": THEN } });
         for user in [&clerk, &fixture.admin] {
             let response = user.patch_status("BackupStore", &name, found.clone()).await;
             rejected("editing the status", response, &["only Holdfast writes it"])?;

@@ -108,6 +108,6 @@ async fn tenant_backs_up_lists_and_restores() -> Result<()> {
             "Nothing was written",
         )
         .await?;
-    tenant.expect("doctor", 6, "TargetIsRepository").await?;
+    tenant.expect("doctor", 6, "TargetNotUsable").await?;
     scenario.end().await
 }

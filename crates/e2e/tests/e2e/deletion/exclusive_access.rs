@@ -132,7 +132,7 @@ async fn delete_job_excludes_backups_only_if_the_engine_requires_it() -> Result<
         for member in &to_delete {
             scenario
                 .snapshot_condition(&member.name, conditions::DELETION_BLOCKED, |c| {
-                    c.reason == "BackupsRunning"
+                    c.reason == "RepositoryBusy" && c.message.contains("waiting for running backups")
                 })
                 .await?;
         }
@@ -226,7 +226,7 @@ fn phase(snapshot: &Snapshot) -> Option<SnapshotPhase> {
 /// Waits until the backup is deferred by a delete Job and returns the message.
 async fn held_back(scenario: &Scenario, name: &str) -> Result<String> {
     let reported = scenario
-        .snapshot_condition(name, conditions::READY, |c| c.reason == "DeletionsRunning")
+        .snapshot_condition(name, conditions::READY, |c| c.reason == "RepositoryBusy")
         .await?;
     Ok(reported.message)
 }

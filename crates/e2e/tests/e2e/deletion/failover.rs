@@ -28,7 +28,7 @@ async fn copy_repository(scenario: &Scenario, backend: &Value) -> Result<()> {
     let api = lab.api::<RepositoryReplication>(ns);
     eventually("the replication", || async {
         let status = json!(api.get(REPOSITORY).await?.status);
-        ensure!(status["lastRun"]["reason"] == "Replicated", "{status}");
+        ensure!(status["lastRun"]["reason"] == "Succeeded", "{status}");
         Ok(())
     })
     .await?;

@@ -61,7 +61,7 @@ async fn missing_secret_blocks_deletion_until_restored() -> Result<()> {
         );
         scenario
             .snapshot_condition("doomed", conditions::DELETION_BLOCKED, |c| {
-                c.status == "True" && c.reason == "RepositoryBackingOff"
+                c.status == "True" && c.reason == "BackOff" && c.message.contains("DeletionJobsFailing")
             })
             .await?;
         scenario

@@ -108,7 +108,7 @@ async fn backup_is_deferred(scenario: &Scenario, stuck: Instant) -> Result<()> {
         .create(objects::snapshot(ns, "meanwhile", POLICY))
         .await?;
     let reported = scenario
-        .snapshot_condition("meanwhile", conditions::READY, |c| c.reason == "DeletionsRunning")
+        .snapshot_condition("meanwhile", conditions::READY, |c| c.reason == "RepositoryBusy")
         .await?;
     assert!(
         reported.message.contains("Waiting for snapshot deletion"),

@@ -89,10 +89,10 @@ async fn off_site_copy_follows_own_deletions_and_survives_others() -> Result<()>
         anyhow::ensure!(status["lastRun"]["reason"] == reason, "{status}");
         Ok(())
     };
-    replicate("first", "Replicated").await?;
+    replicate("first", "Succeeded").await?;
     scenario.delete("one").await?;
     scenario.gone("one").await?;
-    replicate("after-deletion", "Replicated").await?;
+    replicate("after-deletion", "Succeeded").await?;
     let id = json!(two.status)["snapshot"]["kopiaSnapshotID"].take();
     let attack = ["snapshot", "delete", id.as_str().context("no ID")?, "--delete"];
     count::kopia(&lab, ns, VAULT_PVC, "attack", None, &attack).await?;
@@ -149,7 +149,14 @@ async fn cluster_repository_with_secrets_elsewhere_serves_the_web_ui() -> Result
     };
 
     let change = json!({ "spec": { "server": { "namespace": ns, "readOnly": true } } });
-    let status = patch_and_wait(&api, ns, change, |s| has_reason(s, "Available")).await?;
+    let status = patch_and_wait(&api, ns, change, |s| {
+        s["conditions"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|c| c["type"] == "ServerReady" && c["status"] == "True")
+    })
+    .await?;
     assert!(
         status["storageStats"]["indexBlobCount"].as_u64() > Some(0),
         "{status}"
@@ -163,7 +170,10 @@ async fn cluster_repository_with_secrets_elsewhere_serves_the_web_ui() -> Result
 
     let auth = json!({ "insecure": { "acknowledgeInsecure": true } });
     let change = json!({ "spec": { "server": { "namespace": null, "readOnly": false, "auth": auth } } });
-    let status = patch_and_wait(&api, ns, change, |s| has_reason(s, "ServerUnauthenticated")).await?;
+    let status = patch_and_wait(&api, ns, change, |s| {
+        has_reason(s, "ServerUnprotected") && s.to_string().contains("auth.insecure")
+    })
+    .await?;
     expect_code("", &status, 200).await?;
     assert!(
         lab.api::<Deployment>(ns)

@@ -40,20 +40,24 @@ async fn take_turns(lab: &Lab) -> Result<()> {
     )?;
     let deleted = Instant::now();
     tokio::try_join!(left.delete_each(&left_members), right.delete_each(&right_members))?;
-    until("a Snapshot to report JobLimitReached", TIMEOUT, || async {
-        let waits = |s: &holdfast_api::Snapshot| {
-            let list = s.status.as_ref().map(|s| s.conditions.as_slice());
-            conditions::get(list.unwrap_or_default(), conditions::DELETION_BLOCKED)
-                .is_some_and(|c| c.status == "True" && c.reason == "JobLimitReached")
-        };
-        let all = [left.recorded().await?, right.recorded().await?].concat();
-        let waiting = all.iter().filter(|s| waits(s)).count();
-        Ok(if waiting > 0 {
-            Poll::Ready(())
-        } else {
-            Poll::Pending(format!("none of {} does", all.len()))
-        })
-    })
+    until(
+        "a Snapshot to report ConcurrencyLimitReached",
+        TIMEOUT,
+        || async {
+            let waits = |s: &holdfast_api::Snapshot| {
+                let list = s.status.as_ref().map(|s| s.conditions.as_slice());
+                conditions::get(list.unwrap_or_default(), conditions::DELETION_BLOCKED)
+                    .is_some_and(|c| c.status == "True" && c.reason == "ConcurrencyLimitReached")
+            };
+            let all = [left.recorded().await?, right.recorded().await?].concat();
+            let waiting = all.iter().filter(|s| waits(s)).count();
+            Ok(if waiting > 0 {
+                Poll::Ready(())
+            } else {
+                Poll::Pending(format!("none of {} does", all.len()))
+            })
+        },
+    )
     .await?;
     tokio::try_join!(left.left(&[]), right.left(&[]))?;
     assert_eq!(watch.peak(), 1, "two delete Jobs ran concurrently");

@@ -9,6 +9,7 @@ use crate::context::{Context, Error};
 use crate::metrics::DeletionOutcome;
 use holdfast_api::names;
 use holdfast_core::deletion::{Decision, Plan, RetainReason, Verdict};
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::events::Published;
 use holdfast_runtime::tasks::{run_all, wait_until};
 use kube::runtime::events::EventType::{self, Normal, Warning};
@@ -60,7 +61,7 @@ impl Reconciler<'_> {
         plan: &Plan,
         decision: &'d Decision,
         view: &SnapshotView,
-    ) -> Result<(Written, &'d Decision, Option<&'static str>), Error> {
+    ) -> Result<(Written, &'d Decision, Option<Reason>), Error> {
         let ctx = self.ctx;
         ctx.leadership.guard()?;
         let mut dropped_event = None;
@@ -79,22 +80,18 @@ impl Reconciler<'_> {
     }
 }
 
-fn event(
-    view: &SnapshotView,
-    verdict: Verdict,
-    message: String,
-) -> Option<(EventType, &'static str, String)> {
+fn event(view: &SnapshotView, verdict: Verdict, message: String) -> Option<(EventType, Reason, String)> {
     let error = deletion_status(view).and_then(|d| d.last_error.as_deref());
     let error = error.unwrap_or_default();
     Some(match verdict {
         Verdict::Orphan(_) if facts::is_never_seen(view) => {
-            (Warning, "SnapshotOrphaned", format!("{error} {message}"))
+            (Warning, Reason::SnapshotOrphaned, format!("{error} {message}"))
         }
-        Verdict::Orphan(_) => (Normal, "SnapshotOrphaned", message),
+        Verdict::Orphan(_) => (Normal, Reason::SnapshotOrphaned, message),
         Verdict::Retain(reason) => match reason {
-            RetainReason::ScheduleDelete => (Warning, "SnapshotRetainedOnScheduleDelete", message),
-            RetainReason::PolicyDelete => (Warning, "SnapshotRetainedOnPolicyDelete", message),
-            RetainReason::PruneCancelled => (Warning, "PruneCancelled", format!("{message} {error}")),
+            RetainReason::ScheduleDelete => (Warning, Reason::SnapshotRetainedOnScheduleDelete, message),
+            RetainReason::PolicyDelete => (Warning, Reason::SnapshotRetainedOnPolicyDelete, message),
+            RetainReason::PruneCancelled => (Warning, Reason::PruneCancelled, format!("{message} {error}")),
             RetainReason::Policy | RetainReason::ReplacedRun | RetainReason::SharedSnapshot => return None,
         },
         Verdict::NoData(_) | Verdict::InFlight | Verdict::Wait(_) | Verdict::Held(_) | Verdict::Delete(_) => {

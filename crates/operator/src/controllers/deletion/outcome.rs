@@ -3,8 +3,9 @@
 //! A deletion is confirmed only by a complete result from the expected repository. A failure of the whole Job
 //! counts against the repository, not against individual Snapshots.
 
-use crate::cache::facts::NO_RESULT;
 use crate::jobs::Output;
+use crate::jobs::output::failure_reason;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::result_codes::ResultCode;
 
@@ -18,7 +19,7 @@ pub enum JobOutcome {
         missing: Vec<String>,
     },
     /// The Job could not start, could not connect, or reported no usable result.
-    Repository { reason: String, message: String },
+    Repository { reason: Reason, message: String },
 }
 
 /// The result for one snapshot.
@@ -36,7 +37,7 @@ pub fn interpret(members: usize, unique_id: &str, output: &Output) -> JobOutcome
         Output::Reported { outcome, .. } => outcome,
         Output::Missing(explanation) => {
             return JobOutcome::Repository {
-                reason: NO_RESULT.to_owned(),
+                reason: Reason::JobResultMissing,
                 message: format!(
                     "The delete Job reported no result: {explanation}. No deletion is confirmed."
                 ),
@@ -47,7 +48,7 @@ pub fn interpret(members: usize, unique_id: &str, output: &Output) -> JobOutcome
     let error = failure.map(|f| f.message.clone());
     let Some(result_codes) = outcome.result_codes(members) else {
         return JobOutcome::Repository {
-            reason: failure.map_or_else(|| "NoResult".to_owned(), |f| format!("{:?}", f.class)),
+            reason: failure.map_or(Reason::JobResultMissing, |f| failure_reason(f.class)),
             message: error.unwrap_or_else(|| {
                 "The delete Job did not report one result per snapshot, so no deletion is confirmed. Check \
                  that the Helm values image.operator and image.mover have the same version."
@@ -58,7 +59,7 @@ pub fn interpret(members: usize, unique_id: &str, output: &Output) -> JobOutcome
     // Absence from a different repository proves nothing.
     if outcome.unique_id.as_deref() != Some(unique_id) {
         return JobOutcome::Repository {
-            reason: "RepositoryReplaced".to_owned(),
+            reason: Reason::RepositoryReplaced,
             message: error.unwrap_or_else(|| {
                 format!(
                     "The delete Job connected to repository {} instead of {unique_id}. No deletion is \
@@ -75,7 +76,7 @@ pub fn interpret(members: usize, unique_id: &str, output: &Output) -> JobOutcome
             .all(|l| matches!(l, ResultCode::Failed | ResultCode::RepositoryReplaced))
     {
         return JobOutcome::Repository {
-            reason: format!("{:?}", failure.class),
+            reason: failure_reason(failure.class),
             message: failure.message.clone(),
         };
     }

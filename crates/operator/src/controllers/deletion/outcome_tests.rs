@@ -1,4 +1,5 @@
 use super::*;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::outcome::{Failure, OperationResult, Outcome};
 
 fn read(unique_id: &str, result_codes: Option<&str>, class: Option<FailureClass>) -> Output {
@@ -26,10 +27,10 @@ fn result_codes(verdict: &JobOutcome) -> Vec<ResultCode> {
     }
 }
 
-fn is_repository(verdict: &JobOutcome, expected: &str) -> bool {
+fn is_repository(verdict: &JobOutcome, expected: Reason) -> bool {
     match verdict {
         JobOutcome::Members { .. } => false,
-        JobOutcome::Repository { reason, .. } => reason == expected,
+        JobOutcome::Repository { reason, .. } => *reason == expected,
     }
 }
 
@@ -64,21 +65,21 @@ fn each_snapshot_has_its_own_result() {
 #[test]
 fn an_unreadable_outcome_confirms_nothing() {
     let verdict = interpret(1, "id", &Output::Missing(crate::jobs::NoResult::NoPod));
-    assert!(is_repository(&verdict, "NoResult"));
+    assert!(is_repository(&verdict, Reason::JobResultMissing));
 }
 
 #[test]
 fn wrong_number_of_results_confirms_nothing() {
     assert!(is_repository(
         &interpret(3, "id", &read("id", Some("DD"), None)),
-        "NoResult"
+        Reason::JobResultMissing
     ));
 }
 
 #[test]
 fn results_from_another_repository_confirm_nothing() {
     let verdict = interpret(2, "id", &read("other", Some("DD"), None));
-    assert!(is_repository(&verdict, "RepositoryReplaced"));
+    assert!(is_repository(&verdict, Reason::RepositoryReplaced));
 }
 
 #[test]
@@ -88,7 +89,7 @@ fn unreachable_repository_counts_against_no_snapshot() {
         "id",
         &read("id", Some("FF"), Some(FailureClass::BackendUnreachable)),
     );
-    assert!(is_repository(&verdict, "BackendUnreachable"));
+    assert!(is_repository(&verdict, Reason::BackendUnreachable));
     let one_worked = interpret(
         2,
         "id",

@@ -12,6 +12,7 @@ use crate::context::{Context, Error};
 use crate::repository::snapshot_status::{mark_vanished, pin_is_older_than, pin_result_lost_at};
 use holdfast_api::names;
 use holdfast_core::deletion::{DeleteReason, PrunedBy};
+use holdfast_core::reasons::Reason;
 use holdfast_core::retention::justify::{Justified, KeptState, justify};
 use holdfast_protocol::WORK_LIMIT;
 use holdfast_protocol::work::short_id;
@@ -187,7 +188,7 @@ async fn mark(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
         result => result?,
     }
     ctx.events
-        .warn(view, "SnapshotVanished", &message, "CheckRepository")
+        .warn(view, Reason::SnapshotVanished, &message, "CheckRepository")
         .await;
     Ok(())
 }

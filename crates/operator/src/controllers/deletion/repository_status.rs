@@ -14,6 +14,7 @@ use holdfast_api::repository::{DeletionJobsStatus, DeletionProtectionStatus, Rep
 use holdfast_core::backoff;
 use holdfast_core::deletion::split::{self, SplitState, SplitStep};
 use holdfast_core::deletion::{LatchChange, Plan, QueueLatchChange, messages, verification};
+use holdfast_core::reasons::Reason;
 use std::sync::Arc;
 
 impl Reconciler<'_> {
@@ -35,7 +36,7 @@ impl Reconciler<'_> {
         Ok(())
     }
 
-    pub(super) async fn warn(&self, key: &RepositoryKey, reason: &str, note: &str, action: &str) {
+    pub(super) async fn warn(&self, key: &RepositoryKey, reason: Reason, note: &str, action: &str) {
         if let Some(view) = self.repository(key) {
             self.ctx.events.warn(&view, reason, note, action).await;
         }
@@ -56,8 +57,13 @@ impl Reconciler<'_> {
                 && let Some(value) = after.invalid_acknowledgement
             {
                 let note = messages::invalid_acknowledgement(ANNOTATION_KEYS, &value);
-                self.warn(&view.key, "InvalidMassDeletionAck", &note, "CorrectAnnotation")
-                    .await;
+                self.warn(
+                    &view.key,
+                    Reason::InvalidMassDeletionAck,
+                    &note,
+                    "CorrectAnnotation",
+                )
+                .await;
             }
         }
         Ok(())
@@ -105,7 +111,7 @@ impl Reconciler<'_> {
     pub(super) async fn report_blocked(
         &mut self,
         view: &RepositoryView,
-        reason: &str,
+        reason: Reason,
         message: &str,
     ) -> Result<(), Error> {
         self.requeue_after(BLOCKED_DELAY);
@@ -119,7 +125,7 @@ impl Reconciler<'_> {
         view: &RepositoryView,
         job_uid: Option<&str>,
         after_crash: Option<SplitStep>,
-        reason: &str,
+        reason: Reason,
         message: &str,
     ) -> Result<(), Error> {
         let before = view.protection().jobs.unwrap_or_default();
@@ -150,7 +156,8 @@ impl Reconciler<'_> {
         })
         .await?;
         if before.failures == 0 {
-            self.warn(&view.key, kind, message, "CheckRepository").await;
+            self.warn(&view.key, Reason::DeletionJobsFailing, message, "CheckRepository")
+                .await;
         }
         Ok(())
     }
@@ -184,7 +191,7 @@ impl Reconciler<'_> {
             let list = &mut status.conditions;
             if conditions::is_true(list, kind) {
                 let message = "The last delete Job reached the repository.";
-                conditions::set(list, kind, false, "Working", message, generation, now);
+                conditions::set(list, kind, false, Reason::AsExpected, message, generation, now);
             }
         })
         .await

@@ -21,6 +21,7 @@ use crate::repository::lease::DeletionLease;
 use crate::repository::{batch_log, lock, usage};
 use holdfast_core::deletion::split::{self, SplitState, SplitStep};
 use holdfast_core::deletion::{Withdraw, messages};
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::result_codes::ResultCode;
 use holdfast_runtime::tasks::run_all;
 use jiff::Timestamp;
@@ -68,7 +69,7 @@ impl Reconciler<'_> {
             JobOutcome::Repository { reason, message } => {
                 let crashed =
                     matches!(output, Output::Missing(NoResult::Crashed(_))) || batch.job.exceeded_deadline();
-                self.record_job_failure(batch, crashed, &reason, &message).await?;
+                self.record_job_failure(batch, crashed, reason, &message).await?;
             }
             JobOutcome::Members { results, missing } => {
                 self.log_deleted(batch, &results).await?;
@@ -180,7 +181,7 @@ impl Reconciler<'_> {
                 let note =
                     format!("The snapshot could not be deleted in {WARN_AT_ATTEMPT} attempts. {error}");
                 ctx.events
-                    .warn(view, "SnapshotDeletionFailing", &note, "CheckRepository")
+                    .warn(view, Reason::OperationFailed, &note, "CheckRepository")
                     .await;
             }
         }
@@ -193,7 +194,7 @@ impl Reconciler<'_> {
         &mut self,
         batch: &BatchJob,
         crashed: bool,
-        reason: &str,
+        reason: Reason,
         message: &str,
     ) -> Result<(), Error> {
         let mut views: Vec<_> = batch
@@ -265,7 +266,7 @@ impl Reconciler<'_> {
                 self.record_failure(&view, Some(batch.job.uid()), None, cause.reason(), &message)
                     .await?;
             }
-            tracing::info!(job = %batch.job.key(), reason = cause.reason(), "cancelling a delete Job");
+            tracing::info!(job = %batch.job.key(), ?cause, "cancelling a delete Job");
             jobs::delete(self.ctx, &batch.job, PropagationPolicy::Foreground).await?;
         }
         Ok(())

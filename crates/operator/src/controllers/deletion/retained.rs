@@ -16,6 +16,7 @@ use crate::repository::scan;
 use holdfast_api::conditions;
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_core::deletion::{Decision, NoDataReason, OrphanReason, Plan, Policy, RetainReason, Verdict};
+use holdfast_core::reasons::Reason;
 use jiff::SignedDuration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -62,7 +63,7 @@ impl Reconciler<'_> {
         }
         self.requeue_after(RETRY_DELAY);
         let blocked = self.record_gaps(plan, &report).await?;
-        let block = |view| StatusUpdate::new(view, self.now).blocked("JournalWritePending", BLOCKED);
+        let block = |view| StatusUpdate::new(view, self.now).blocked(Reason::ApiRequestRejected, BLOCKED);
         let updates = blocked.iter().map(block).collect();
         self.write_statuses(updates).await?;
         Ok(blocked.iter().map(|view| view.uid().to_owned()).collect())
@@ -170,7 +171,10 @@ impl Reconciler<'_> {
             let update = self.update_repository(&view, |s| journal::report_write_failure(s, &view, now));
             match update.await {
                 Ok(()) if conditions::is_true(&view.status.conditions, kind) => {}
-                Ok(()) => self.warn(&view.key, kind, WRITE_FAILED, action).await,
+                Ok(()) => {
+                    self.warn(&view.key, Reason::JournalIncomplete, WRITE_FAILED, action)
+                        .await
+                }
                 Err(Error::NotLeader) => return Err(Error::NotLeader),
                 Err(error) => tracing::warn!(repository = %view.key, %error, "cannot set condition {kind}"),
             }
@@ -178,7 +182,10 @@ impl Reconciler<'_> {
         if self.observed.repositories.is_empty() {
             for (view, _) in views {
                 tracing::warn!(snapshot = %view.key(), "{WRITE_FAILED}");
-                self.ctx.events.warn(view, kind, WRITE_FAILED, action).await;
+                self.ctx
+                    .events
+                    .warn(view, Reason::JournalIncomplete, WRITE_FAILED, action)
+                    .await;
             }
         }
         Ok(())

@@ -9,7 +9,8 @@ use holdfast_api::conditions::{self, DELETION_BLOCKED, DELETION_HELD};
 use holdfast_api::diff;
 use holdfast_api::snapshot::{DeletionStatus, SnapshotPhase};
 use holdfast_core::backoff;
-use holdfast_core::deletion::{DeleteReason, RetainReason};
+use holdfast_core::deletion::DeleteReason;
+use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -71,13 +72,13 @@ impl StatusUpdate {
         }
     }
 
-    pub fn condition(mut self, kind: &str, value: bool, reason: &str, message: &str) -> Self {
+    pub fn condition(mut self, kind: &conditions::Type, value: bool, reason: Reason, message: &str) -> Self {
         let (list, generation) = (&mut self.status.conditions, self.view.metadata.generation);
         conditions::set(list, kind, value, reason, message, generation, self.now);
         self
     }
 
-    pub fn held(mut self, reason: &str, message: &str, repository: Option<RepositoryKey>) -> Self {
+    pub fn held(mut self, reason: Reason, message: &str, repository: Option<RepositoryKey>) -> Self {
         self.status.phase = Some(SnapshotPhase::Deleting);
         self.hold_event = Some((message.to_owned(), repository));
         let see = "The deletion needs approval; see the DeletionHeld condition.";
@@ -85,12 +86,12 @@ impl StatusUpdate {
             .unblocked(reason, see)
     }
 
-    pub fn blocked(mut self, reason: &str, message: &str) -> Self {
+    pub fn blocked(mut self, reason: Reason, message: &str) -> Self {
         self.status.phase = Some(SnapshotPhase::Deleting);
         self.condition(DELETION_BLOCKED, true, reason, message)
     }
 
-    pub fn unblocked(self, reason: &str, message: &str) -> Self {
+    pub fn unblocked(self, reason: Reason, message: &str) -> Self {
         if !conditions::is_true(&self.status.conditions, DELETION_BLOCKED) {
             return self;
         }
@@ -139,7 +140,7 @@ impl StatusUpdate {
     }
 
     pub fn prune_cancelled(self, message: &str) -> Self {
-        self.not_deleted(RetainReason::PruneCancelled.reason(), message)
+        self.not_deleted(Reason::PruneCancelled.as_str(), message)
     }
 
     /// Counts a failed attempt and schedules a retry.
@@ -209,9 +210,9 @@ mod tests {
 
     #[test]
     fn assignment_clears_the_held_and_blocked_conditions() {
-        let held = update().held("MassDeletionBreaker", "held", None);
+        let held = update().held(Reason::MassDeletionBreaker, "held", None);
         assert!(conditions::is_true(&held.status.conditions, DELETION_HELD));
-        let status = assign(held.blocked("BatchRunning", "waiting"), true).status;
+        let status = assign(held.blocked(Reason::WaitingForDeleteJob, "waiting"), true).status;
         assert!(!conditions::is_true(&status.conditions, DELETION_HELD));
         assert!(!conditions::is_true(&status.conditions, DELETION_BLOCKED));
         assert_eq!(status.deletion.unwrap().job.as_deref(), Some("job"));

@@ -17,7 +17,7 @@ use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::queue::{Observed, Uncached, UnseenDeletion, queue};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
-use crate::jobs::{self, BlockReason, Mover, Owner};
+use crate::jobs::{self, Mover, Owner};
 use crate::repository::access::slowness;
 use crate::repository::backups::Backups;
 use crate::repository::batch_log::{self, LogEntry};
@@ -25,6 +25,7 @@ use crate::repository::lock::{self, Operation};
 use holdfast_api::names;
 use holdfast_core::deletion::names::repository_label;
 use holdfast_core::deletion::{Batch, HeldCondition, Plan, Verdict, wave};
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::{self, BatchMember};
 use holdfast_runtime::tasks::{run_all, wait_until};
 use jiff::{SignedDuration, Timestamp};
@@ -253,7 +254,7 @@ impl Reconciler<'_> {
                         snapshot: spec.snapshot_id.clone(),
                         source: spec.source.clone(),
                         start_time: spec.start_time,
-                        reason: Some(reason.reason().to_owned()),
+                        reason: Some(reason.reason().to_string()),
                     };
                     let was_held = member.held != HeldCondition::NotHeld;
                     let assignment = update.assigned(&repository.key, &job_name, reason, was_held);
@@ -281,7 +282,7 @@ impl Reconciler<'_> {
     async fn prepare(&mut self, repository: &RepositoryView, uncached: &Uncached) -> Result<bool, Error> {
         let namespace = repository.job_namespace(&self.ctx.settings.namespace);
         if let Err(blocked) = jobs::check_prerequisites(self.ctx, repository, namespace, false).await? {
-            self.report_blocked(repository, blocked.reason.as_str(), &blocked.message)
+            self.report_blocked(repository, blocked.reason, &blocked.message)
                 .await?;
             return Ok(false);
         }
@@ -311,7 +312,9 @@ impl Reconciler<'_> {
         match batch_log::append(ctx, &repository, &job, entries, self.now).await {
             Err(error) if error.is_permanent() => {
                 let message = format!("Cannot write the ConfigMap that logs delete Job {job}: {error}");
-                return self.report_blocked(&repository, "JobRefused", &message).await;
+                return self
+                    .report_blocked(&repository, Reason::ApiRequestRejected, &message)
+                    .await;
             }
             result => result?,
         }
@@ -322,11 +325,11 @@ impl Reconciler<'_> {
                 self.requeue_after(POLL_DELAY);
             }
             // The next plan handles the terminating namespace.
-            Err(blocked) if blocked.reason == BlockReason::JobNamespaceUnavailable => {
+            Err(blocked) if blocked.reason == Reason::JobNamespaceUnavailable => {
                 self.requeue_after(BLOCKED_DELAY)
             }
             Err(blocked) => {
-                self.report_blocked(&repository, blocked.reason.as_str(), &blocked.message)
+                self.report_blocked(&repository, blocked.reason, &blocked.message)
                     .await?
             }
         }
@@ -348,7 +351,7 @@ impl Reconciler<'_> {
                 .deletion_timestamp
                 .clone()
                 .or(pod.creation_timestamp());
-            self.wait_for(vec![view], since.map(|t| t.0), "LeftoverPod", &message)
+            self.wait_for(vec![view], since.map(|t| t.0), Reason::RepositoryBusy, &message)
                 .await?;
             return Ok(true);
         }
@@ -369,7 +372,7 @@ impl Reconciler<'_> {
             running.job.key()
         );
         let since = running.job.creation_timestamp().map(|t| t.0);
-        self.wait_for(self.repositories(), since, "LegacyDeleteJob", &message)
+        self.wait_for(self.repositories(), since, Reason::RepositoryBusy, &message)
             .await?;
         Ok(true)
     }
@@ -384,7 +387,7 @@ impl Reconciler<'_> {
         self.wait_for(
             self.repositories(),
             deletion.deleted_at,
-            "PendingUnknown",
+            Reason::ClusterStateUnknown,
             &message,
         )
         .await
@@ -395,10 +398,10 @@ impl Reconciler<'_> {
         &mut self,
         repositories: Vec<Arc<RepositoryView>>,
         since: Option<Timestamp>,
-        reason: &str,
+        reason: Reason,
         message: &str,
     ) -> Result<(), Error> {
-        tracing::info!(queue = %self.key, reason, "{message}");
+        tracing::info!(queue = %self.key, %reason, "{message}");
         self.requeue_after(BLOCKED_DELAY);
         if since.is_some_and(|at| self.now.duration_since(at) > GRACE_PERIOD) {
             for view in repositories {

@@ -15,6 +15,7 @@ use crate::jobs;
 use holdfast_api::conditions::{self, DELETION_BLOCKED};
 use holdfast_api::names;
 use holdfast_core::deletion::{Decision, HeldChange, Plan, Verdict, Wait, messages};
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::events::Published;
 use holdfast_runtime::tasks::run_all;
 use jiff::SignedDuration;
@@ -33,7 +34,7 @@ const QUEUED: [Wait; 4] = [
     Wait::BatchIsolated,
     Wait::JobLimitReached,
 ];
-const HELD_REASON: &str = "SnapshotDeletionHeld";
+const HELD_REASON: Reason = Reason::SnapshotDeletionHeld;
 const HELD_ACTION: &str = "AcknowledgeMassDeletion";
 
 impl Reconciler<'_> {

@@ -10,7 +10,8 @@ use holdfast_api::maintenance::{MaintenanceSpec, ManualRun, TakeoverPolicy};
 use holdfast_api::{Maintenance, names};
 use holdfast_core::deletion::names::repository_label;
 use holdfast_core::maintenance::lease::{cluster_owner, kopiur_owner};
-use holdfast_core::maintenance::{Choice, Effort, Plan, Reason};
+use holdfast_core::maintenance::{Choice, Effort, MaintenanceReason, Plan};
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::{self, Operation, Ownership};
 use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
@@ -37,7 +38,7 @@ pub async fn apply(
             };
             let reason = match jobs::drive(ctx, job, inputs, record::record(ctx, observed, job, now)).await? {
                 Progress::Finished => return Ok(Next::Settled),
-                Progress::Running | Progress::Replaced => Reason::MaintenanceRunning,
+                Progress::Running | Progress::Replaced => MaintenanceReason::MaintenanceRunning,
                 Progress::Blocked(blocked) => blocked.reason.into(),
             };
             report::write(ctx, observed, reason, &job.progress_message(), now, |_| {}).await?;
@@ -70,7 +71,12 @@ async fn reject_request(
     let (reason, message) = report::idle(observed, None);
     if report::write(ctx, observed, reason, &message, now, |s| s.manual_run = Some(run)).await? {
         ctx.events
-            .warn(&observed.view, "InvalidRunRequest", &note, "CorrectAnnotation")
+            .warn(
+                &observed.view,
+                Reason::InvalidRunRequest,
+                &note,
+                "CorrectAnnotation",
+            )
             .await;
     }
     Ok(BLOCKED_POLL.into())
@@ -98,7 +104,7 @@ async fn schedule(ctx: &Context, observed: &Observed, plan: &Plan, now: Timestam
     let mover = mover(ctx, &observed.view, repository, choice);
     let running = format!("Job {} is running.", mover.key());
     let (reason, message, delay) = match jobs::start(ctx, mover).await? {
-        Ok(_) => (Reason::MaintenanceRunning, running, RUNNING_POLL),
+        Ok(_) => (MaintenanceReason::MaintenanceRunning, running, RUNNING_POLL),
         Err(blocked) => (blocked.reason.into(), blocked.message, BLOCKED_POLL),
     };
     report::write(ctx, observed, reason, &message, now, |_| {}).await?;

@@ -2,13 +2,13 @@
 
 use super::observe::Observed;
 use crate::jobs::MoverJob;
-use holdfast_core::maintenance::{self, Plan, Reason};
+use holdfast_core::maintenance::{self, MaintenanceReason, Plan};
 use jiff::Timestamp;
 
 pub enum Step<'a> {
     /// Monitor the existing Job, or record its result.
     Drive(&'a MoverJob),
-    Invalid(Reason, String),
+    Invalid(MaintenanceReason, String),
     /// The value of an invalid `run-requested` annotation, and the error.
     RejectRequest(&'a str, &'a str),
     /// Record the next run times, then start the run that is due, if any.
@@ -20,7 +20,7 @@ pub fn decide(observed: &Observed, now: Timestamp) -> Step<'_> {
         return Step::Drive(job);
     }
     if !observed.spec_errors.is_empty() {
-        return Step::Invalid(Reason::InvalidSpec, observed.spec_errors.join("; "));
+        return Step::Invalid(MaintenanceReason::InvalidSpec, observed.spec_errors.join("; "));
     }
     if let Some((value, error)) = &observed.bad_request {
         return Step::RejectRequest(value, error);
@@ -28,6 +28,6 @@ pub fn decide(observed: &Observed, now: Timestamp) -> Step<'_> {
     let facts = observed.facts.as_ref().map_err(String::clone);
     match facts.and_then(|facts| maintenance::decide(facts, now).map_err(|error| error.to_string())) {
         Ok(plan) => Step::Schedule(plan),
-        Err(error) => Step::Invalid(Reason::InvalidSchedule, error),
+        Err(error) => Step::Invalid(MaintenanceReason::InvalidSchedule, error),
     }
 }

@@ -10,7 +10,9 @@ use holdfast_api::maintenance::{
 };
 use holdfast_api::repository::Engine;
 use holdfast_api::{conditions, names, shared, validate};
-use holdfast_core::maintenance::{DeletionQueue, Effort, Facts, Reason, Repository, Request, Track};
+use holdfast_core::maintenance::{
+    DeletionQueue, Effort, Facts, MaintenanceReason, Repository, Request, Track,
+};
 use holdfast_core::schedule::ScheduleError;
 use jiff::Timestamp;
 use std::sync::Arc;
@@ -109,7 +111,7 @@ async fn state(
 ) -> Result<(Repository, Option<String>), Error> {
     let unusable = |cause, message| Ok((Repository::Unusable(cause), message));
     let Some(view) = repository else {
-        return unusable(Reason::RepositoryNotFound, None);
+        return unusable(MaintenanceReason::RepositoryNotFound, None);
     };
     let namespace = view.maintenance_namespace(&ctx.settings.namespace);
     if !access::may_maintain(ctx, view, &key.namespace) {
@@ -118,21 +120,23 @@ async fn state(
              Create the Maintenance in that namespace.",
             view.key
         );
-        return unusable(Reason::NamespaceNotAllowed, Some(message));
+        return unusable(MaintenanceReason::NamespaceNotAllowed, Some(message));
     }
     if view.is_read_only() {
-        return unusable(Reason::RepositoryReadOnly, None);
+        return unusable(MaintenanceReason::RepositoryReadOnly, None);
     }
     if view.spec.suspend {
-        return unusable(Reason::RepositorySuspended, None);
+        return unusable(MaintenanceReason::RepositorySuspended, None);
     }
     if !access::is_initialized(view) || view.metadata.deletion_timestamp.is_some() {
-        return unusable(Reason::RepositoryNotReady, None);
+        return unusable(MaintenanceReason::RepositoryNotReady, None);
     }
     // A slow repository is still maintained, because maintenance may speed it up.
     let reached = conditions::get(&view.status.conditions, conditions::BACKEND_REACHABLE);
-    if reached.is_some_and(|c| c.status == "False" && c.reason == Reason::BackendUnreachable.as_str()) {
-        return unusable(Reason::BackendUnreachable, None);
+    if reached
+        .is_some_and(|c| c.status == "False" && c.reason == MaintenanceReason::BackendUnreachable.reason())
+    {
+        return unusable(MaintenanceReason::BackendUnreachable, None);
     }
     if let Err(blocked) = jobs::check_prerequisites(ctx, view, namespace, false).await? {
         return unusable(blocked.reason.into(), Some(blocked.message));

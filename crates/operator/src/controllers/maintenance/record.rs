@@ -8,7 +8,8 @@ use crate::metrics::{MaintenanceMode, MaintenanceResult};
 use holdfast_api::maintenance::{MaintenanceStatus, ManualRun, OwnershipStatus, RunStatus};
 use holdfast_api::{conditions, names};
 use holdfast_core::backoff;
-use holdfast_core::maintenance::{Effort, Reason};
+use holdfast_core::maintenance::{Effort, MaintenanceReason};
+use holdfast_core::reasons::Reason;
 use holdfast_core::units;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use jiff::Timestamp;
@@ -28,11 +29,11 @@ pub enum RunResult {
     },
     /// Skipped because another client is the maintenance owner.
     NotOwner(String),
-    Failed(Reason, String),
+    Failed(MaintenanceReason, String),
 }
 
 fn parse_result(job: &MoverJob) -> RunResult {
-    let failed = |message| RunResult::Failed(Reason::MaintenanceFailed, message);
+    let failed = |message| RunResult::Failed(MaintenanceReason::MaintenanceFailed, message);
     let outcome = match job.output.outcome() {
         Ok(outcome) => outcome,
         Err(cause) if job.job.exceeded_deadline() => {
@@ -44,7 +45,7 @@ fn parse_result(job: &MoverJob) -> RunResult {
     };
     match (outcome.error.clone(), outcome.result.clone()) {
         (Some(failure), _) if failure.class == FailureClass::RepositoryReplaced => {
-            RunResult::Failed(Reason::RepositoryReplaced, failure.message)
+            RunResult::Failed(MaintenanceReason::RepositoryReplaced, failure.message)
         }
         (Some(failure), _) => failed(failure.message),
         (
@@ -198,7 +199,11 @@ pub async fn record(ctx: &Context, observed: &Observed, job: &MoverJob, now: Tim
                 units::bytes(*freed),
                 units::bytes(*marked)
             );
-            (Reason::Scheduled, message, owner.as_ref().map(|_| true))
+            (
+                MaintenanceReason::Scheduled,
+                message,
+                owner.as_ref().map(|_| true),
+            )
         }
         RunResult::NotOwner(owner) => (
             report::not_owner_reason(observed),
@@ -214,11 +219,11 @@ pub async fn record(ctx: &Context, observed: &Observed, job: &MoverJob, now: Tim
         if let Some(ours) = owned {
             let (owned_reason, text) = if ours {
                 (
-                    "LeaseOwned",
+                    Reason::AsExpected,
                     "This Maintenance is the repository's maintenance owner.",
                 )
             } else {
-                (reason.as_str(), message.as_str())
+                (reason.reason(), message.as_str())
             };
             let list = &mut status.conditions;
             conditions::set(
@@ -239,8 +244,8 @@ pub async fn record(ctx: &Context, observed: &Observed, job: &MoverJob, now: Tim
     let event_action = match &run_result {
         RunResult::Failed(..) if !failed_before => Some("ReadCondition"),
         RunResult::NotOwner(_)
-            if reason == Reason::TakeoverRequired
-                && previous.is_none_or(|c| c.reason != Reason::TakeoverRequired.as_str()) =>
+            if reason == MaintenanceReason::TakeoverRequired
+                && previous.is_none_or(|c| c.reason != MaintenanceReason::TakeoverRequired.reason()) =>
         {
             Some("TakeOver")
         }
@@ -249,7 +254,7 @@ pub async fn record(ctx: &Context, observed: &Observed, job: &MoverJob, now: Tim
     if let Some(action) = event_action {
         let kind = EventType::Warning;
         ctx.events
-            .publish(&observed.view, kind, reason.as_str(), &message, action)
+            .publish(&observed.view, kind, reason.reason(), &message, action)
             .await;
     }
     Ok(())

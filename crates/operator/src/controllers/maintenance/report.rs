@@ -5,7 +5,7 @@ use crate::context::{Context, Error};
 use holdfast_api::diff;
 use holdfast_api::maintenance::{MaintenanceStatus, TakeoverPolicy};
 use holdfast_api::{conditions, names};
-use holdfast_core::maintenance::{Effort, Reason, ReasonClass};
+use holdfast_core::maintenance::{Effort, MaintenanceReason, ReasonClass};
 use holdfast_runtime::condition_set::{ConditionSet, State};
 use jiff::Timestamp;
 
@@ -13,7 +13,7 @@ use jiff::Timestamp;
 pub async fn write(
     ctx: &Context,
     observed: &Observed,
-    reason: Reason,
+    reason: MaintenanceReason,
     message: &str,
     now: Timestamp,
     change: impl FnOnce(&mut MaintenanceStatus),
@@ -28,7 +28,7 @@ pub async fn write(
         ReasonClass::Reconciling => State::Reconciling,
         ReasonClass::Stalled => State::Stalled,
     };
-    ConditionSet::new(&mut status.conditions, &view.metadata, now).set_state(state, reason.as_str(), message);
+    ConditionSet::new(&mut status.conditions, &view.metadata, now).set_state(state, reason.reason(), message);
     let Some(patch) = diff::merge_patch(&before, &status) else {
         return Ok(false);
     };
@@ -37,13 +37,13 @@ pub async fn write(
 }
 
 /// The reason and message while no Job runs. `wait` is the reason why a due run is delayed.
-pub fn idle(observed: &Observed, wait: Option<Reason>) -> (Reason, String) {
+pub fn idle(observed: &Observed, wait: Option<MaintenanceReason>) -> (MaintenanceReason, String) {
     let status = observed.view.status.clone().unwrap_or_default();
     let owned = conditions::get(&status.conditions, conditions::LEASE_OWNED);
     let not_owner = owned
         .is_some_and(|c| c.status == "False")
         .then(|| not_owner_reason(observed));
-    let reason = wait.or(not_owner).unwrap_or(Reason::Scheduled);
+    let reason = wait.or(not_owner).unwrap_or(MaintenanceReason::Scheduled);
     let failure = [Effort::Full, Effort::Quick].into_iter().find_map(|effort| {
         let run = run_status(&observed.view, effort);
         let next = run.next_attempt_at.map(|at| at.to_string()).unwrap_or_default();
@@ -53,28 +53,28 @@ pub fn idle(observed: &Observed, wait: Option<Reason>) -> (Reason, String) {
         ))
     });
     let message = match (reason, failure, status.ownership) {
-        (Reason::MaintenanceFailed, Some(failure), _) => failure,
-        (Reason::MaintainedElsewhere | Reason::TakeoverRequired, _, Some(o)) => {
+        (MaintenanceReason::MaintenanceFailed, Some(failure), _) => failure,
+        (MaintenanceReason::MaintainedElsewhere | MaintenanceReason::TakeoverRequired, _, Some(o)) => {
             not_owner_message(observed, &o.owner)
         }
-        _ => reason.meaning().to_owned(),
+        _ => reason.message(),
     };
     (reason, observed.message.clone().unwrap_or(message))
 }
 
-pub fn not_owner_reason(observed: &Observed) -> Reason {
+pub fn not_owner_reason(observed: &Observed) -> MaintenanceReason {
     let ownership = observed.view.spec.ownership.as_ref();
     match ownership.map(|o| o.takeover_policy).unwrap_or_default() {
-        TakeoverPolicy::PromptCondition => Reason::TakeoverRequired,
+        TakeoverPolicy::PromptCondition => MaintenanceReason::TakeoverRequired,
         TakeoverPolicy::Never | TakeoverPolicy::Force | TakeoverPolicy::Unknown => {
-            Reason::MaintainedElsewhere
+            MaintenanceReason::MaintainedElsewhere
         }
     }
 }
 
 pub fn not_owner_message(observed: &Observed, owner: &str) -> String {
     let message = format!("Maintenance is skipped because {owner} is the repository's maintenance owner.");
-    if not_owner_reason(observed) != Reason::TakeoverRequired {
+    if not_owner_reason(observed) != MaintenanceReason::TakeoverRequired {
         return message;
     }
     let (group, namespace, name) = (names::GROUP, &observed.key.namespace, &observed.key.name);

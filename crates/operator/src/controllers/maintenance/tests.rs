@@ -2,7 +2,7 @@
 
 use super::record::{RunParameters, RunResult, apply};
 use holdfast_api::maintenance::{MaintenanceStatus, RunStatus};
-use holdfast_core::maintenance::{Effort, Reason};
+use holdfast_core::maintenance::{Effort, MaintenanceReason};
 use jiff::Timestamp;
 
 fn t(second: i64) -> Timestamp {
@@ -72,7 +72,7 @@ fn future_slot_is_not_marked_handled() {
 #[test]
 fn failures_back_off_until_a_success() {
     let mut status = scheduled();
-    let failed = RunResult::Failed(Reason::MaintenanceFailed, "why".into());
+    let failed = RunResult::Failed(MaintenanceReason::MaintenanceFailed, "why".into());
     for (n, at) in [(1, 1_600), (2, 2_200)] {
         apply(&mut status, &parameters(Effort::Full), &failed, t(1_000));
         let full = status.full.clone().unwrap();
@@ -100,7 +100,7 @@ fn manual_run_is_not_retried() {
         effort: Effort::Full,
         request: Some("2026-01-31T12:00:00Z".into()),
     };
-    let failed = RunResult::Failed(Reason::MaintenanceFailed, "why".into());
+    let failed = RunResult::Failed(MaintenanceReason::MaintenanceFailed, "why".into());
     apply(&mut status, &manual, &failed, t(1_000));
     let run = status.manual_run.clone().unwrap();
     assert_eq!((run.succeeded, run.message.as_str()), (false, "why"));

@@ -81,7 +81,7 @@ fn clear_job(pin: &mut PinStatus, now: Timestamp) {
 async fn report_blocked(
     ctx: &Context,
     view: &SnapshotView,
-    blocked: Blocked<&'static str>,
+    blocked: Blocked,
     now: Timestamp,
 ) -> Result<Next, Error> {
     let Blocked { reason, message } = blocked;
@@ -99,7 +99,7 @@ async fn drive(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timestam
     };
     match jobs::drive(ctx, job, inputs, result::record(ctx, view, job, now)).await? {
         Progress::Finished | Progress::Replaced => return Ok(POLL_INTERVAL.into()),
-        Progress::Blocked(blocked) => return report_blocked(ctx, view, blocked.convert(), now).await,
+        Progress::Blocked(blocked) => return report_blocked(ctx, view, blocked, now).await,
         Progress::Running => {}
     }
     let action = match job.job.annotation(names::PIN_TARGET) {

@@ -66,7 +66,7 @@ async fn record_failure(
     .await?;
     if attempts == WARN_AT_ATTEMPT {
         ctx.events
-            .warn(view, reason.as_str(), &message, "CheckRepository")
+            .warn(view, reason.reason(), &message, "CheckRepository")
             .await;
     }
     Ok(())

@@ -8,6 +8,7 @@ use crate::repository::access;
 use crate::repository::snapshot_status::{pin_status, update};
 use holdfast_api::names;
 use holdfast_api::repository::RepositoryPhase;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::{Operation, PinItem};
 use holdfast_runtime::read::find;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 const DEADLINE_SECONDS: i64 = 600;
 
 /// Records the Job's name in one reconcile and creates the Job in the next.
-pub async fn start(ctx: &Context, view: &SnapshotView, on: bool) -> Result<(), StartError<&'static str>> {
+pub async fn start(ctx: &Context, view: &SnapshotView, on: bool) -> Result<(), StartError> {
     let repository = usable_repository(ctx, view)?;
     let project = backup::credential_consumer(ctx, view).requested;
     jobs::check_prerequisites(ctx, &repository, &view.key().namespace, project).await??;
@@ -43,26 +44,23 @@ pub async fn start(ctx: &Context, view: &SnapshotView, on: bool) -> Result<(), S
     Ok(())
 }
 
-fn usable_repository(
-    ctx: &Context,
-    view: &SnapshotView,
-) -> Result<Arc<RepositoryView>, StartError<&'static str>> {
+fn usable_repository(ctx: &Context, view: &SnapshotView) -> Result<Arc<RepositoryView>, StartError> {
     let Some(repository) = view
         .recorded_repository()
         .and_then(|key| ctx.cache.repository(&key))
     else {
         let message = "Cannot change the pin: the Snapshot's repository object was deleted. Re-create it.";
-        return Err(blocked("RepositoryNotFound", message));
+        return Err(blocked(Reason::RepositoryNotFound, message));
     };
     access::check_namespace(&ctx.cache, &repository, &view.key().namespace)
-        .map_err(|message| blocked("NamespaceNotAllowed", message))?;
+        .map_err(|message| blocked(Reason::NamespaceNotAllowed, message))?;
     repository
         .check_writable()
-        .map_err(|message| blocked("RepositoryReadOnly", message))?;
+        .map_err(|message| blocked(Reason::RepositoryReadOnly, message))?;
     let key = &repository.key;
     if repository.spec.suspend {
         let message = format!("Cannot change the pin while {key} is suspended.");
-        return Err(blocked("RepositorySuspended", message));
+        return Err(blocked(Reason::Suspended, message));
     }
     let ready = repository.status.phase == Some(RepositoryPhase::Ready);
     if !ready || repository.unique_id() != view.pinned_unique_id() {
@@ -70,7 +68,7 @@ fn usable_repository(
             "Cannot change the pin: {key} is not ready or now points to another repository. Check \
              its conditions."
         );
-        return Err(blocked("RepositoryNotReady", message));
+        return Err(blocked(Reason::RepositoryNotReady, message));
     }
     Ok(repository)
 }

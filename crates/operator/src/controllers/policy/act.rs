@@ -10,6 +10,7 @@ use crate::repository::history::Stored;
 use crate::repository::prune;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::policy::PrunedName;
+use holdfast_core::reasons::Reason;
 use holdfast_core::retention::recreated::{self, Pruned};
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read;
@@ -144,7 +145,7 @@ async fn save_histories(
                  Check for a ResourceQuota or admission webhook. {error}"
             );
             ctx.events
-                .warn(policy, "RetentionStateNotSaved", &note, "Prune")
+                .warn(policy, Reason::ApiRequestRejected, &note, "Prune")
                 .await;
             Ok(false)
         }

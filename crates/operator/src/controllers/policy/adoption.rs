@@ -14,6 +14,7 @@ use crate::repository::{access, scan};
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::repository::CatalogStatus;
 use holdfast_api::shared::AdoptionMode;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::Source;
 use jiff::Timestamp;
 use kube::runtime::events::EventType;
@@ -138,7 +139,7 @@ pub async fn request_scan(
             .publish(
                 &**policy,
                 normal,
-                "AdoptionScanRequested",
+                Reason::AdoptionScanRequested,
                 &note,
                 "AwaitCatalogScan",
             )

@@ -6,7 +6,7 @@ use crate::context::{Context, Error};
 use holdfast_api::conditions::{self, IDENTITY_CHANGE_HELD, Kstatus, MASS_PRUNE_HELD, SOURCE_SHRANK};
 use holdfast_api::diff;
 use holdfast_api::policy::{PolicyResolved, ResolvedIdentity, SnapshotPolicyStatus};
-use holdfast_core::reasons::PolicyReason;
+use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
@@ -44,19 +44,30 @@ pub async fn update(
         return Ok(());
     };
     ctx.writer.update_status(policy, patch).await?;
-    for (condition, message, action) in [
+    for (condition, reason, message, action) in [
         (
             IDENTITY_CHANGE_HELD,
+            Reason::IdentityChangeHeld,
             &decision.identity_held,
             "AllowIdentityChange",
         ),
-        (MASS_PRUNE_HELD, &decision.held, "AllowMassPrune"),
-        (SOURCE_SHRANK, &decision.shrank, "CheckSource"),
+        (
+            MASS_PRUNE_HELD,
+            Reason::MassPruneHeld,
+            &decision.held,
+            "AllowMassPrune",
+        ),
+        (
+            SOURCE_SHRANK,
+            Reason::SourceShrank,
+            &decision.shrank,
+            "CheckSource",
+        ),
     ] {
         if let Some(message) = message
             && !conditions::is_true(&before.conditions, condition)
         {
-            ctx.events.warn(policy, condition, message, action).await;
+            ctx.events.warn(policy, reason, message, action).await;
         }
     }
     Ok(())
@@ -128,34 +139,34 @@ fn set_conditions(list: &mut Vec<Condition>, facts: &Facts, decision: &Decision,
     let generation = facts.policy.metadata.generation;
     Kstatus {
         ready: decision.ready,
-        reconciling: !decision.ready && !decision.stalled && decision.reason != PolicyReason::Suspended,
+        reconciling: !decision.ready && !decision.stalled && decision.reason != Reason::Suspended,
         stalled: decision.stalled,
     }
-    .set(list, decision.reason.as_str(), &decision.message, generation, now);
-    let mut set = |kind, held, reason, message: &str| {
+    .set(list, decision.reason, &decision.message, generation, now);
+    let mut set = |kind: &conditions::Type, held, reason: Reason, message: &str| {
         if held || conditions::is_true(list, kind) {
             conditions::set(list, kind, held, reason, message, generation, now);
         }
     };
     if let Some(message) = &decision.held {
-        set(MASS_PRUNE_HELD, true, "ThresholdExceeded", message);
+        set(MASS_PRUNE_HELD, true, Reason::MassPruneHeld, message);
     } else if decision.evaluated {
-        set(MASS_PRUNE_HELD, false, "NotHeld", "Pruning has resumed.");
+        set(MASS_PRUNE_HELD, false, Reason::AsExpected, "Pruning has resumed.");
     }
     if let Some(message) = &decision.shrank {
-        set(SOURCE_SHRANK, true, "LargerSnapshotKept", message);
+        set(SOURCE_SHRANK, true, Reason::SourceShrank, message);
     } else if decision.evaluated {
         set(
             SOURCE_SHRANK,
             false,
-            "NoExemption",
+            Reason::AsExpected,
             "Retention applies to every Snapshot: none is being kept because later backups are much smaller.",
         );
     }
     if let Some(message) = &decision.identity_held {
-        set(IDENTITY_CHANGE_HELD, true, "IdentityInUse", message);
+        set(IDENTITY_CHANGE_HELD, true, Reason::IdentityChangeHeld, message);
     } else if facts.targets.iter().any(|t| connected_identity(t).is_some()) {
         let message = "Backups use the requested identity.";
-        set(IDENTITY_CHANGE_HELD, false, "InForce", message);
+        set(IDENTITY_CHANGE_HELD, false, Reason::AsExpected, message);
     }
 }

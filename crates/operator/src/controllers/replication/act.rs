@@ -8,6 +8,7 @@ use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::jobs::{self, MoverJob, StartError, blocked};
 use holdfast_api::{RepositoryReplication, names};
+use holdfast_core::reasons::Reason;
 use holdfast_core::replication::Step;
 use holdfast_protocol::replication::DeleteExtra;
 use holdfast_runtime::read::find;
@@ -28,9 +29,14 @@ pub async fn apply(
     match step {
         Step::Suspend => Ok(Activity::Suspended),
         Step::Monitor | Step::Replace => Ok(Activity::Running(
+            if job.is_some_and(|job| job.is_slow_to_start(ctx.clock.now())) {
+                Reason::PodNotStarted
+            } else {
+                Reason::Running
+            },
             job.map(MoverJob::progress_message).unwrap_or_default(),
         )),
-        Step::Invalid(error) => Err(blocked("InvalidSchedule", error.to_string())),
+        Step::Invalid(error) => Err(blocked(Reason::InvalidSchedule, error.to_string())),
         Step::Wait(due) => Ok(Activity::Scheduled(due)),
         Step::Start => {
             source::check_ready(source)?;
@@ -63,5 +69,8 @@ async fn start(
         Ok(latest.is_some_and(|latest| latest.resource_version() == replication.resource_version()))
     };
     jobs::start_if(ctx, mover, is_current).await??;
-    Ok(Activity::Running(format!("Job {job} is starting.")))
+    Ok(Activity::Running(
+        Reason::Running,
+        format!("Job {job} is starting."),
+    ))
 }

@@ -9,6 +9,7 @@ use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::repository::batch_log::BatchLog;
 use holdfast_api::{RepositoryReplication, conditions, names};
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::replication::{DELETED_LIMIT, DeleteExtra, digest, snapshot_key};
 use holdfast_runtime::store::{Key, Record};
 use jiff::Timestamp;
@@ -47,7 +48,7 @@ pub fn obstacle(ctx: &Context, source: &RepositoryView) -> Option<String> {
             .status
             .as_ref()
             .and_then(|s| conditions::get(&s.conditions, conditions::VERIFIED));
-        if verified.is_some_and(|c| c.reason == "SnapshotsDamaged") {
+        if verified.is_some_and(|c| c.reason == Reason::SnapshotsDamaged) {
             return Some(format!("verification of SnapshotPolicy {key} found damage"));
         }
         let snapshots = ctx.cache.snapshots_of_policy(&key);

@@ -24,7 +24,7 @@ const POLL: Next = Next::After(Duration::from_secs(15));
 /// Much shorter than the lifetime of the deletion log that [`delete_extra`] reads.
 const RESYNC: SignedDuration = SignedDuration::from_mins(10);
 
-type Checked<T> = Result<T, StartError<&'static str>>;
+type Checked<T> = Result<T, StartError>;
 
 /// Reconciles one RepositoryReplication.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
@@ -77,7 +77,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
             .clamp(SignedDuration::ZERO, RESYNC)
             .into(),
         Activity::Suspended => RESYNC.into(),
-        Activity::Running(_) | Activity::Blocked(_) => POLL,
+        Activity::Running(..) | Activity::Blocked(_) => POLL,
     })
 }
 

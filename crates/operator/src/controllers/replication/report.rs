@@ -6,20 +6,19 @@ use crate::jobs::{Blocked, MoverJob, UNEXPECTED_RESULT};
 use holdfast_api::diff;
 use holdfast_api::replication::{ReplicationRun, ReplicationStatus};
 use holdfast_api::{RepositoryReplication, names};
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::replication::Replicated;
 use holdfast_runtime::condition_set::{ConditionSet, State};
 use jiff::Timestamp;
-
-const REPLICATED: &str = "Replicated";
 
 /// The current state of a replication.
 pub enum Activity {
     /// Waiting for the run at this time.
     Scheduled(Timestamp),
     /// A Job exists. Holds a description of its progress.
-    Running(String),
-    Blocked(Blocked<&'static str>),
+    Running(Reason, String),
+    Blocked(Blocked),
     Suspended,
 }
 
@@ -47,7 +46,7 @@ pub async fn record(ctx: &Context, replication: &RepositoryReplication, job: &Mo
         status.last_replicated = Some(now);
         (status.last_replicated_blobs, status.last_replicated_bytes) = (Some(blobs), Some(bytes));
     }
-    if reason == REPLICATED && replication.spec.sync.iter().any(|sync| sync.delete_extra) {
+    if reason == Reason::Succeeded && replication.spec.sync.iter().any(|sync| sync.delete_extra) {
         status.last_pruned_at = job.job.metadata.creation_timestamp.as_ref().map(|t| t.0);
     }
     status.last_run = Some(ReplicationRun {
@@ -59,11 +58,11 @@ pub async fn record(ctx: &Context, replication: &RepositoryReplication, job: &Mo
             .unwrap_or_default()
             .to_owned(),
         failures,
-        reason: reason.to_owned(),
+        reason: reason.to_string(),
         message: message.clone(),
     });
     update(ctx, replication, &status).await?;
-    if reason != REPLICATED {
+    if reason != Reason::Succeeded {
         ctx.events
             .warn(replication, reason, &message, "CheckRepository")
             .await;
@@ -84,14 +83,14 @@ fn describe(
     key: &ObjectKey,
     result: &Result<Replicated, String>,
     withheld: Option<&str>,
-) -> (&'static str, String) {
+) -> (Reason, String) {
     match (result, withheld) {
         (Err(error), _) => (
-            "ReplicationFailed",
+            Reason::OperationFailed,
             format!("Replication failed and will be retried: {error}"),
         ),
         (Ok(Replicated::Missing { count, first, token }), _) => (
-            "SourceSnapshotsMissing",
+            Reason::SourceSnapshotsMissing,
             format!(
                 "Replication is stopped, because the source lost {count} snapshots that Holdfast did not \
                  delete, including ID {first}. The destination still has them. To remove them there too and \
@@ -108,18 +107,18 @@ fn describe(
             }),
             _,
         ) => (
-            "SourceDamaged",
+            Reason::SnapshotsDamaged,
             format!(
                 "{damaged} snapshots are damaged in the source. New data was copied, and no object was \
                  deleted from the destination. Run verification to find the snapshots."
             ),
         ),
         (Ok(Replicated::Copied { blobs, .. }), Some(cause)) => (
-            "DeleteExtraSkipped",
+            Reason::DeleteExtraSkipped,
             format!("Copied {blobs} objects and deleted none, because {cause}."),
         ),
         (Ok(Replicated::Copied { blobs, deleted, .. }), None) => (
-            REPLICATED,
+            Reason::Succeeded,
             format!("Copied {blobs} objects and deleted {deleted}."),
         ),
     }
@@ -132,30 +131,34 @@ pub async fn write(
     activity: &Activity,
 ) -> Result<(), Error> {
     let mut status = replication.status.clone().unwrap_or_default();
-    let (phase, state, reason, message): (_, _, &str, &str) = match (activity, &status.last_run) {
+    let (phase, state, reason, message): (_, _, _, &str) = match (activity, &status.last_run) {
         (Activity::Suspended, _) => (
             "Suspended",
             State::Suspended,
-            "Suspended",
+            Reason::Suspended,
             "Replication is paused because spec.suspend is set. Unset it to resume.",
         ),
-        (Activity::Blocked(Blocked { reason, message }), _) => match *reason {
-            "InvalidSpec" | "InvalidSchedule" | "NamespaceNotAllowed" => {
+        (Activity::Blocked(Blocked { reason, message }), _) => {
+            if matches!(
+                reason,
+                Reason::InvalidSpec | Reason::InvalidSchedule | Reason::NamespaceNotAllowed
+            ) {
                 ("Failed", State::Stalled, *reason, message)
+            } else {
+                ("Pending", State::Reconciling, *reason, message)
             }
-            _ => ("Pending", State::Reconciling, *reason, message),
-        },
-        (Activity::Running(message), _) => ("Replicating", State::Reconciling, "Replicating", message),
+        }
+        (Activity::Running(reason, message), _) => ("Replicating", State::Reconciling, *reason, message),
         (Activity::Scheduled(_), None) => (
             "Pending",
             State::Ready,
-            "Scheduled",
+            Reason::Scheduled,
             "Waiting for the first scheduled replication.",
         ),
         (Activity::Scheduled(_), Some(run)) if run.failures > 0 => {
-            ("Failed", State::Stalled, &run.reason, &run.message)
+            ("Failed", State::Stalled, reason_of(run), &run.message)
         }
-        (Activity::Scheduled(_), Some(run)) => ("Succeeded", State::Ready, &run.reason, &run.message),
+        (Activity::Scheduled(_), Some(run)) => ("Succeeded", State::Ready, reason_of(run), &run.message),
     };
     ConditionSet::new(&mut status.conditions, &replication.metadata, ctx.clock.now())
         .set_state(state, reason, message);
@@ -165,7 +168,7 @@ pub async fn write(
     match activity {
         Activity::Scheduled(at) => status.next_scheduled_at = Some(*at),
         Activity::Suspended => status.next_scheduled_at = None,
-        Activity::Running(_) | Activity::Blocked(_) => {}
+        Activity::Running(..) | Activity::Blocked(_) => {}
     }
     let failed =
         matches!(activity, Activity::Blocked(_)) || status.last_run.iter().any(|run| run.failures > 0);
@@ -177,6 +180,10 @@ pub async fn write(
         failed && !replication.spec.suspend,
     );
     update(ctx, replication, &status).await
+}
+
+fn reason_of(run: &ReplicationRun) -> Reason {
+    Reason::parse(&run.reason).unwrap_or(Reason::VersionMismatch)
 }
 
 async fn update(

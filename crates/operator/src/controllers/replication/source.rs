@@ -8,6 +8,7 @@ use crate::jobs::blocked;
 use crate::repository::access;
 use holdfast_api::repository::{Engine, RepositoryPhase};
 use holdfast_api::{RepositoryReplication, validate};
+use holdfast_core::reasons::Reason;
 use std::sync::Arc;
 
 pub fn resolve(ctx: &Context, replication: &RepositoryReplication) -> Checked<Arc<RepositoryView>> {
@@ -16,13 +17,13 @@ pub fn resolve(ctx: &Context, replication: &RepositoryReplication) -> Checked<Ar
         replication.metadata.namespace.as_deref().unwrap_or_default(),
     );
     if let Some(error) = validate::replication(spec, Some(namespace)).first() {
-        return Err(blocked("InvalidSpec", error.to_string()));
+        return Err(blocked(Reason::InvalidSpec, error.to_string()));
     }
     let source = access::find(&ctx.cache, keys::resolve(&spec.source_ref, namespace).as_ref())
-        .map_err(|message| blocked("RepositoryNotFound", message))?;
+        .map_err(|message| blocked(Reason::RepositoryNotFound, message))?;
     if namespace != source.job_namespace(&ctx.settings.namespace) {
         access::check_namespace(&ctx.cache, &source, namespace)
-            .map_err(|message| blocked("NamespaceNotAllowed", message))?;
+            .map_err(|message| blocked(Reason::NamespaceNotAllowed, message))?;
     }
     let problem = if source.spec.engine != Engine::Kopia {
         "spec.sourceRef: RepositoryReplication requires engine Kopia. Use spec.repositories in the \
@@ -34,7 +35,7 @@ pub fn resolve(ctx: &Context, replication: &RepositoryReplication) -> Checked<Ar
     } else {
         return Ok(source);
     };
-    Err(blocked("InvalidSpec", problem))
+    Err(blocked(Reason::InvalidSpec, problem))
 }
 
 pub fn check_ready(source: &RepositoryView) -> Checked<()> {
@@ -43,7 +44,7 @@ pub fn check_ready(source: &RepositoryView) -> Checked<()> {
         return Ok(());
     }
     Err(blocked(
-        "RepositoryNotReady",
+        Reason::RepositoryNotReady,
         format!("Waiting for {} to become Ready.", source.key),
     ))
 }

@@ -1,8 +1,9 @@
 //! Carries out one step for a repository: starts the Jobs that connect to it or list its snapshots, and records
 //! their results before deleting them.
 
-use super::decide::{CONNECTED, Connection, Reason, Step, failed_reason, last_message};
+use super::decide::{CONNECTED, Connection, Step, failed_reason, last_message};
 use super::observe::{Facts, job_name};
+use super::reason::RepositoryReason;
 use super::{catalog, health, object_lock, report};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
@@ -77,7 +78,7 @@ async fn connect(ctx: &Context, facts: &Facts, create: bool, now: Timestamp) -> 
     let connecting = format!("Job {} is connecting to the repository.", mover.key());
     let (mut reason, mut message) = match jobs::start(ctx, mover).await? {
         Ok(_) if facts.is_probe() => return Ok(POLL),
-        Ok(_) => (Reason::Connecting, connecting),
+        Ok(_) => (RepositoryReason::Connecting, connecting),
         Err(blocked) => (blocked.reason.into(), blocked.message),
     };
     if let Some(earlier) = unresolved_error(view, reason) {
@@ -145,7 +146,7 @@ async fn record_connection(
     } else {
         CONNECTED
     };
-    report::write(ctx, facts, Reason::Connected, message, now, |status| {
+    report::write(ctx, facts, RepositoryReason::Connected, message, now, |status| {
         let catalog = status.catalog.take().unwrap_or_default();
         status.catalog = Some(scan::after_connect(catalog, snapshots, changed, now));
         status.unique_id = Some(connection.unique_id);
@@ -173,7 +174,7 @@ async fn record_connection(
 }
 
 /// An earlier definite error, such as a wrong password, that a connectivity failure must not hide.
-fn unresolved_error(view: &RepositoryView, reason: Reason) -> Option<Reason> {
+fn unresolved_error(view: &RepositoryView, reason: RepositoryReason) -> Option<RepositoryReason> {
     let earlier = failed_reason(view);
     (view.unique_id().is_some() && reason.is_unreachable() && !earlier.is_unreachable()).then_some(earlier)
 }
@@ -181,7 +182,7 @@ fn unresolved_error(view: &RepositoryView, reason: Reason) -> Option<Reason> {
 async fn record_failure(
     ctx: &Context,
     facts: &Facts,
-    reason: Reason,
+    reason: RepositoryReason,
     message: &str,
     retry_at: Timestamp,
     now: Timestamp,
@@ -191,11 +192,11 @@ async fn record_failure(
     let tolerated = reason.is_unreachable() && core_health::is_usable(access::probe(view), failures);
     let (reported, text) = match unresolved_error(view, reason) {
         Some(earlier) => (earlier, last_message(view)),
-        None if facts.is_probe() && tolerated => (Reason::Connected, CONNECTED.to_owned()),
+        None if facts.is_probe() && tolerated => (RepositoryReason::Connected, CONNECTED.to_owned()),
         None => (reason, message.to_owned()),
     };
     let mut deadline = access::deadline(view);
-    if let Reason::BootstrapDeadlineExceeded | Reason::ProbeDeadlineExceeded = reason {
+    if let RepositoryReason::BootstrapDeadlineExceeded | RepositoryReason::ProbeDeadlineExceeded = reason {
         deadline = core_health::extended_deadline(deadline);
     }
     report::write(ctx, facts, reported, &text, now, |status| {
@@ -208,7 +209,13 @@ async fn record_failure(
         health::not_reached(status, view, (reason, message), now);
     })
     .await?;
-    health::report_failure(ctx, view, reason, failures, reported == Reason::Connected);
+    health::report_failure(
+        ctx,
+        view,
+        reason,
+        failures,
+        reported == RepositoryReason::Connected,
+    );
     Ok(())
 }
 

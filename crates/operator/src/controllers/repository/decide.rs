@@ -2,6 +2,7 @@
 
 use super::object_lock;
 use super::observe::Facts;
+use super::reason::RepositoryReason;
 use crate::cache::views::{JobState, RepositoryView};
 use crate::jobs::{MoverJob, NoResult, UNEXPECTED_RESULT};
 use crate::repository::access::{deadline, probe};
@@ -10,51 +11,46 @@ use holdfast_api::names;
 use holdfast_api::repository::{Catalog, RepositoryPhase};
 use holdfast_core::backoff;
 use holdfast_core::health::{self, Due, Probe};
-pub use holdfast_core::reasons::RepositoryReason as Reason;
 use holdfast_protocol::outcome::{Expiring, FailureClass, OperationResult};
 use jiff::{SignedDuration, Timestamp};
 
 /// The phase for a reason. `connected_before` is whether a unique ID was ever recorded.
 #[must_use]
-pub fn phase(reason: Reason, connected_before: bool) -> RepositoryPhase {
+pub fn phase(reason: RepositoryReason, connected_before: bool) -> RepositoryPhase {
     match reason {
-        Reason::Connected => RepositoryPhase::Ready,
-        Reason::InvalidSpec
-        | Reason::InvalidPassword
-        | Reason::CredentialsRefused
-        | Reason::RepositoryNotInitialized
-        | Reason::RepositoryReplaced => RepositoryPhase::Failed,
+        RepositoryReason::Connected => RepositoryPhase::Ready,
+        RepositoryReason::InvalidSpec
+        | RepositoryReason::InvalidPassword
+        | RepositoryReason::CredentialsRefused
+        | RepositoryReason::RepositoryNotInitialized
+        | RepositoryReason::RepositoryReplaced => RepositoryPhase::Failed,
         // A slow repository gets a longer deadline.
-        Reason::Connecting | Reason::BootstrapDeadlineExceeded if !connected_before => {
+        RepositoryReason::Connecting | RepositoryReason::BootstrapDeadlineExceeded if !connected_before => {
             RepositoryPhase::Initializing
         }
-        Reason::BackendUnreachable
-        | Reason::BootstrapDeadlineExceeded
-        | Reason::ProbeDeadlineExceeded
-        | Reason::BootstrapJobFailed
-        | Reason::Connecting
+        RepositoryReason::BackendUnreachable
+        | RepositoryReason::BootstrapDeadlineExceeded
+        | RepositoryReason::ProbeDeadlineExceeded
+        | RepositoryReason::BootstrapJobFailed
+        | RepositoryReason::Connecting
             if connected_before =>
         {
             RepositoryPhase::Degraded
         }
-        Reason::Connecting
-        | Reason::BackendUnreachable
-        | Reason::BootstrapDeadlineExceeded
-        | Reason::ProbeDeadlineExceeded
-        | Reason::BootstrapJobFailed
-        | Reason::Suspended
-        | Reason::MissingCredentialsSecret
-        | Reason::MissingCredentialsKey
-        | Reason::MissingRepositoryClaim
-        | Reason::MissingCaBundle
-        | Reason::JobNamespaceUnavailable => RepositoryPhase::Pending,
+        RepositoryReason::Connecting
+        | RepositoryReason::BackendUnreachable
+        | RepositoryReason::BootstrapDeadlineExceeded
+        | RepositoryReason::ProbeDeadlineExceeded
+        | RepositoryReason::BootstrapJobFailed
+        | RepositoryReason::Suspended
+        | RepositoryReason::Blocked(_) => RepositoryPhase::Pending,
     }
 }
 
 #[derive(Debug, Clone)]
 pub enum Step {
     /// Set the conditions and requeue after the delay, if any.
-    Report(Reason, String, Option<SignedDuration>),
+    Report(RepositoryReason, String, Option<SignedDuration>),
     /// Create the bootstrap Job, which also serves as the health probe.
     Connect {
         /// Whether the Job may create the repository.
@@ -65,7 +61,7 @@ pub enum Step {
     /// Record the connection, then delete the Job.
     Record(Connection),
     /// Record the failure and the next attempt time, then delete the Job.
-    Failed(Reason, String, Timestamp),
+    Failed(RepositoryReason, String, Timestamp),
     /// Create a Job that lists the repository's snapshots.
     List(ScanRequest),
     /// Apply the result of the list Job.
@@ -122,20 +118,24 @@ fn check_spec(facts: &Facts) -> Option<Step> {
     let view = &facts.view;
     let stop = |reason, message: &str| Some(Step::Report(reason, message.to_owned(), None));
     if !view.spec_errors.is_empty() {
-        return stop(Reason::InvalidSpec, &view.spec_errors.join("; "));
+        return stop(RepositoryReason::InvalidSpec, &view.spec_errors.join("; "));
     }
     if view.metadata.deletion_timestamp.is_some() {
         return stop(
-            Reason::Suspended,
+            RepositoryReason::Suspended,
             "The object is being deleted. The backup data is kept.",
         );
     }
     if view.spec.suspend {
         let message = "spec.suspend is set, so backups, probes and deletions are paused. Unset it to resume.";
-        return stop(Reason::Suspended, message);
+        return stop(RepositoryReason::Suspended, message);
     }
     let overlap = facts.overlap_message().filter(|_| view.unique_id().is_none())?;
-    Some(Step::Report(Reason::InvalidSpec, overlap, Some(MISSING_RECHECK)))
+    Some(Step::Report(
+        RepositoryReason::InvalidSpec,
+        overlap,
+        Some(MISSING_RECHECK),
+    ))
 }
 
 fn decide_connected(facts: &Facts, now: Timestamp) -> Step {
@@ -157,7 +157,7 @@ fn decide_connected(facts: &Facts, now: Timestamp) -> Step {
 /// Repeats the outcome of the previous connection attempts.
 fn keep_state(view: &RepositoryView, failures: u32, delay: SignedDuration) -> Step {
     if view.unique_id().is_some() && is_usable(view, failures) {
-        Step::Report(Reason::Connected, CONNECTED.into(), Some(delay))
+        Step::Report(RepositoryReason::Connected, CONNECTED.into(), Some(delay))
     } else {
         Step::Report(failed_reason(view), last_message(view), Some(delay))
     }
@@ -198,7 +198,7 @@ fn decide_bootstrap(facts: &Facts, job: &MoverJob, failures: u32, now: Timestamp
     if facts.is_probe() {
         return keep_state(&facts.view, failures, delay);
     }
-    Step::Report(Reason::Connecting, job.progress_message(), Some(delay))
+    Step::Report(RepositoryReason::Connecting, job.progress_message(), Some(delay))
 }
 
 fn bootstrap_result(facts: &Facts, job: &MoverJob, retry_at: Timestamp) -> Step {
@@ -208,7 +208,7 @@ fn bootstrap_result(facts: &Facts, job: &MoverJob, retry_at: Timestamp) -> Step 
         Err(_) if job.job.exceeded_deadline() => return timed_out(facts, retry_at),
         Err(cause) => {
             let message = format!("Job {} failed and will be retried: {cause}.", job.job.key());
-            return failed(Reason::BootstrapJobFailed, message);
+            return failed(RepositoryReason::BootstrapJobFailed, message);
         }
     };
     if let Some(failure) = outcome.error {
@@ -226,14 +226,14 @@ fn bootstrap_result(facts: &Facts, job: &MoverJob, retry_at: Timestamp) -> Step 
         Some(unique_id),
     ) = (outcome.result, outcome.unique_id)
     else {
-        return failed(Reason::BootstrapJobFailed, UNEXPECTED_RESULT.into());
+        return failed(RepositoryReason::BootstrapJobFailed, UNEXPECTED_RESULT.into());
     };
     if let Some(recorded) = facts.view.unique_id().filter(|id| *id != unique_id) {
         let message = format!(
             "The repository in storage was replaced: its unique ID is {unique_id}, but {recorded} \
              was expected. Restore the original, or create a new Repository object for the replacement."
         );
-        return failed(Reason::RepositoryReplaced, message);
+        return failed(RepositoryReason::RepositoryReplaced, message);
     }
     Step::Record(Connection {
         unique_id,
@@ -250,7 +250,7 @@ fn bootstrap_result(facts: &Facts, job: &MoverJob, retry_at: Timestamp) -> Step 
 const DIAGNOSIS_MARGIN: SignedDuration = SignedDuration::from_secs(20);
 
 /// Detects a pod that cannot start, which would otherwise look like a slow repository.
-fn never_started(facts: &Facts, job: &MoverJob, now: Timestamp) -> Option<(Reason, String)> {
+fn never_started(facts: &Facts, job: &MoverJob, now: Timestamp) -> Option<(RepositoryReason, String)> {
     let created = job.job.metadata.creation_timestamp.as_ref()?.0;
     let timeout = SignedDuration::from_secs(deadline(&facts.view)) - DIAGNOSIS_MARGIN;
     if now.duration_since(created) < timeout || !job.is_past_startup(now) {
@@ -261,7 +261,7 @@ fn never_started(facts: &Facts, job: &MoverJob, now: Timestamp) -> Option<(Reaso
             "Job {} could not start and will be retried: {cause}.",
             job.job.key()
         );
-        return Some((Reason::BootstrapJobFailed, message));
+        return Some((RepositoryReason::BootstrapJobFailed, message));
     }
     facts.mounting.then(|| {
         let message = format!(
@@ -271,7 +271,7 @@ fn never_started(facts: &Facts, job: &MoverJob, now: Timestamp) -> Option<(Reaso
             timeout.as_secs(),
             job.job.key().namespace
         );
-        (Reason::BackendUnreachable, message)
+        (RepositoryReason::BackendUnreachable, message)
     })
 }
 
@@ -288,16 +288,16 @@ fn timed_out(facts: &Facts, at: Timestamp) -> Step {
      {longer} s."
     );
     let reason = if view.unique_id().is_some() {
-        Reason::ProbeDeadlineExceeded
+        RepositoryReason::ProbeDeadlineExceeded
     } else {
-        Reason::BootstrapDeadlineExceeded
+        RepositoryReason::BootstrapDeadlineExceeded
     };
     Step::Failed(reason, message, at)
 }
 
 fn decide_list(facts: &Facts, now: Timestamp) -> Step {
     let view = &facts.view;
-    let settled = |delay| Step::Report(Reason::Connected, CONNECTED.into(), delay);
+    let settled = |delay| Step::Report(RepositoryReason::Connected, CONNECTED.into(), delay);
     if let Some(job) = &facts.list {
         return match job.state {
             // A sidecar can keep the Job from changing when the mover exits.
@@ -324,38 +324,38 @@ fn decide_list(facts: &Facts, now: Timestamp) -> Step {
 }
 
 #[must_use]
-pub fn reason_of(class: FailureClass) -> Reason {
+pub fn reason_of(class: FailureClass) -> RepositoryReason {
     match class {
-        FailureClass::InvalidPassword => Reason::InvalidPassword,
-        FailureClass::CredentialsRefused => Reason::CredentialsRefused,
-        FailureClass::RepositoryNotInitialized => Reason::RepositoryNotInitialized,
-        FailureClass::RepositoryReplaced => Reason::RepositoryReplaced,
-        FailureClass::BackendUnreachable => Reason::BackendUnreachable,
+        FailureClass::InvalidPassword => RepositoryReason::InvalidPassword,
+        FailureClass::CredentialsRefused => RepositoryReason::CredentialsRefused,
+        FailureClass::RepositoryNotInitialized => RepositoryReason::RepositoryNotInitialized,
+        FailureClass::RepositoryReplaced => RepositoryReason::RepositoryReplaced,
+        FailureClass::BackendUnreachable => RepositoryReason::BackendUnreachable,
         FailureClass::SourceUnreadable
         | FailureClass::InvalidWork
         | FailureClass::OperationFailed
-        | FailureClass::Unknown => Reason::BootstrapJobFailed,
+        | FailureClass::Unknown => RepositoryReason::BootstrapJobFailed,
     }
 }
 
 /// The reason of the last failed connection.
-pub(super) fn failed_reason(view: &RepositoryView) -> Reason {
+pub(super) fn failed_reason(view: &RepositoryView) -> RepositoryReason {
     let known = [
-        Reason::InvalidPassword,
-        Reason::CredentialsRefused,
-        Reason::RepositoryNotInitialized,
-        Reason::RepositoryReplaced,
-        Reason::BackendUnreachable,
-        Reason::BootstrapDeadlineExceeded,
-        Reason::ProbeDeadlineExceeded,
+        RepositoryReason::InvalidPassword,
+        RepositoryReason::CredentialsRefused,
+        RepositoryReason::RepositoryNotInitialized,
+        RepositoryReason::RepositoryReplaced,
+        RepositoryReason::BackendUnreachable,
+        RepositoryReason::BootstrapDeadlineExceeded,
+        RepositoryReason::ProbeDeadlineExceeded,
     ];
     let condition =
         holdfast_api::conditions::get(&view.status.conditions, holdfast_api::conditions::BOOTSTRAPPED);
     let condition = condition.map(|c| c.reason.as_str()).unwrap_or_default();
     known
         .into_iter()
-        .find(|r| r.as_str() == condition)
-        .unwrap_or(Reason::BootstrapJobFailed)
+        .find(|known| known.reason().as_str() == condition)
+        .unwrap_or(RepositoryReason::BootstrapJobFailed)
 }
 
 pub(super) fn last_message(view: &RepositoryView) -> String {

@@ -2,12 +2,13 @@
 //!
 //! `BackendReachable` turns False on the first failed probe, even before the repository counts as degraded.
 
-use super::decide::Reason;
+use super::reason::RepositoryReason;
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::metrics::ProbeOutcome;
 use holdfast_api::repository::{HealthStatus, RepositoryStatus};
 use holdfast_api::{conditions, names};
+use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use kube::runtime::events::EventType;
 
@@ -31,45 +32,51 @@ pub fn reached(status: &mut RepositoryStatus, view: &RepositoryView, now: Timest
     let message = "The last probe reached the repository.";
     let (kind, generation) = (conditions::BACKEND_REACHABLE, view.metadata.generation);
     let list = &mut status.conditions;
-    conditions::set(list, kind, true, "Reachable", message, generation, now);
+    conditions::set(list, kind, true, Reason::Reachable, message, generation, now);
 }
 
 /// Records a failed connection.
 pub fn not_reached(
     status: &mut RepositoryStatus,
     view: &RepositoryView,
-    (reason, message): (Reason, &str),
+    (reason, message): (RepositoryReason, &str),
     now: Timestamp,
 ) {
     let mut health = probed(status, view, now);
     // With rejected credentials the server responded, but the repository is still inaccessible.
-    if reason.is_unreachable() || reason == Reason::CredentialsRefused {
+    if reason.is_unreachable() || reason == RepositoryReason::CredentialsRefused {
         health.consecutive_probe_failures = health.consecutive_probe_failures.saturating_add(1);
         health.first_failure_at = health.first_failure_at.or(Some(whole_seconds(now)));
         let (kind, generation) = (conditions::BACKEND_REACHABLE, view.metadata.generation);
         let list = &mut status.conditions;
-        conditions::set(list, kind, false, reason.as_str(), message, generation, now);
+        conditions::set(list, kind, false, reason.reason(), message, generation, now);
     }
     status.health = Some(health);
 }
 
 /// Updates the metrics for a failed probe.
-pub fn report_failure(ctx: &Context, view: &RepositoryView, reason: Reason, failures: u32, usable: bool) {
+pub fn report_failure(
+    ctx: &Context,
+    view: &RepositoryView,
+    reason: RepositoryReason,
+    failures: u32,
+    usable: bool,
+) {
     let outcome = match reason {
-        Reason::BackendUnreachable => ProbeOutcome::Unreachable,
-        Reason::BootstrapDeadlineExceeded | Reason::ProbeDeadlineExceeded => ProbeOutcome::Slow,
-        Reason::InvalidPassword | Reason::CredentialsRefused => ProbeOutcome::Credentials,
-        Reason::RepositoryNotInitialized | Reason::RepositoryReplaced => ProbeOutcome::Vanished,
-        Reason::BootstrapJobFailed
-        | Reason::Connected
-        | Reason::InvalidSpec
-        | Reason::Suspended
-        | Reason::MissingCredentialsSecret
-        | Reason::MissingCredentialsKey
-        | Reason::MissingRepositoryClaim
-        | Reason::MissingCaBundle
-        | Reason::Connecting
-        | Reason::JobNamespaceUnavailable => ProbeOutcome::Failed,
+        RepositoryReason::BackendUnreachable => ProbeOutcome::Unreachable,
+        RepositoryReason::BootstrapDeadlineExceeded | RepositoryReason::ProbeDeadlineExceeded => {
+            ProbeOutcome::Slow
+        }
+        RepositoryReason::InvalidPassword | RepositoryReason::CredentialsRefused => ProbeOutcome::Credentials,
+        RepositoryReason::RepositoryNotInitialized | RepositoryReason::RepositoryReplaced => {
+            ProbeOutcome::Vanished
+        }
+        RepositoryReason::BootstrapJobFailed
+        | RepositoryReason::Connected
+        | RepositoryReason::InvalidSpec
+        | RepositoryReason::Suspended
+        | RepositoryReason::Blocked(_)
+        | RepositoryReason::Connecting => ProbeOutcome::Failed,
     };
     let unusable = view.unique_id().is_some() && !usable;
     ctx.metrics.probe_failed(&view.key, outcome, failures, unusable);
@@ -81,7 +88,7 @@ pub async fn report_success(ctx: &Context, view: &RepositoryView, was_degraded: 
     if was_degraded {
         let note = "The repository is reachable again. Pending operations will resume.";
         ctx.events
-            .publish(view, EventType::Normal, "Reachable", note, "Probe")
+            .publish(view, EventType::Normal, Reason::Reachable, note, "Probe")
             .await;
     }
 }

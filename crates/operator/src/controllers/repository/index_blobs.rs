@@ -4,11 +4,11 @@ use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use holdfast_api::conditions::{self, INDEX_BLOB_HEALTH};
 use holdfast_api::repository::{Health, RepositoryStatus};
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::condition_set::ConditionSet;
 use jiff::Timestamp;
 
 const DEFAULT_THRESHOLD: u32 = 1_000;
-const TOO_MANY: &str = "TooManyIndexBlobs";
 
 pub fn set_condition(status: &mut RepositoryStatus, view: &RepositoryView, now: Timestamp) {
     let Health {
@@ -29,12 +29,12 @@ pub fn set_condition(status: &mut RepositoryStatus, view: &RepositoryView, now: 
                  ({threshold}), which slows down every Job. Check that maintenance runs, or lower \
                  spec.parameters.epoch.minDuration."
             );
-            list.set(INDEX_BLOB_HEALTH, false, TOO_MANY, &message);
+            list.set(INDEX_BLOB_HEALTH, false, Reason::TooManyIndexBlobs, &message);
         }
         Some(_) => list.set(
             INDEX_BLOB_HEALTH,
             true,
-            "BelowThreshold",
+            Reason::BelowThreshold,
             &format!("The repository has at most {threshold} index blobs."),
         ),
     }
@@ -43,11 +43,17 @@ pub fn set_condition(status: &mut RepositoryStatus, view: &RepositoryView, now: 
 /// Emits an event if the count has just crossed the threshold.
 pub async fn warn_once(ctx: &Context, before: &RepositoryView, after: &RepositoryStatus) {
     let exceeded = [&before.status, after].map(|status| {
-        conditions::get(&status.conditions, INDEX_BLOB_HEALTH).filter(|c| c.reason == TOO_MANY)
+        conditions::get(&status.conditions, INDEX_BLOB_HEALTH)
+            .filter(|c| c.reason == Reason::TooManyIndexBlobs)
     });
     if let [None, Some(condition)] = exceeded {
         ctx.events
-            .warn(before, TOO_MANY, &condition.message, "CheckMaintenance")
+            .warn(
+                before,
+                Reason::TooManyIndexBlobs,
+                &condition.message,
+                "CheckMaintenance",
+            )
             .await;
     }
 }

@@ -16,7 +16,8 @@ use holdfast_api::maintenance::{
 use holdfast_api::repository::{Engine, ScheduleDefaults};
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{conditions, names};
-use holdfast_core::maintenance::managed::{self, Facts, ManagedAction, ManagedState, Reason};
+use holdfast_core::maintenance::managed::{self, Facts, ManagedAction, ManagedState};
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::write::WriteError;
 use kube::api::PropagationPolicy;
 use serde_json::json;
@@ -86,7 +87,7 @@ pub async fn reconcile(
     } else if reason == Reason::MaintenanceConfigured {
         configured_message(ctx, &other.unwrap_or(key))
     } else {
-        reason.meaning().to_owned()
+        reason.message()
     };
     Ok(MaintenanceCondition { reason, message })
 }

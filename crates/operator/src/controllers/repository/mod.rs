@@ -12,6 +12,7 @@ mod index_blobs;
 mod managed_maintenance;
 mod object_lock;
 mod observe;
+mod reason;
 mod report;
 mod sharing;
 #[cfg(test)]
@@ -20,7 +21,7 @@ mod tests;
 use crate::cache::keys::RepositoryKey;
 use crate::context::{Context, Error};
 use crate::jobs::{self, Progress};
-use holdfast_core::maintenance::managed;
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::queue::Next;
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     let maintenance = managed_maintenance::reconcile(ctx, &view, !overlaps.is_empty()).await?;
     let configured = maintenance.is_configured();
     ctx.metrics.maintenance_configured(key, configured);
-    let rejected = maintenance.reason == managed::Reason::MaintenanceApplyFailed;
+    let rejected = maintenance.reason == Reason::MaintenanceApplyFailed;
     let facts = observe::facts(ctx, view, overlaps, maintenance).await?;
     for job in facts.bootstrap.iter().chain(&facts.list) {
         if jobs::monitor(ctx, job, Some(&facts.view), None).await? == Progress::Replaced {

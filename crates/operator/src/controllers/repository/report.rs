@@ -1,11 +1,13 @@
 //! Writes the phase and conditions of a Repository or ClusterRepository.
 
-use super::decide::{Reason, phase};
+use super::decide::phase;
 use super::observe::Facts;
+use super::reason::RepositoryReason;
 use crate::context::{Context, Error};
 use crate::repository::status;
 use holdfast_api::conditions::{self, BOOTSTRAPPED, MAINTENANCE_CONFIGURED, SHARED_REPOSITORY};
 use holdfast_api::repository::{RepositoryPhase, RepositoryStatus};
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::outcome::{Expiring, SOURCE_LIMIT};
 use holdfast_runtime::condition_set::{ConditionSet, State};
 use jiff::Timestamp;
@@ -14,7 +16,7 @@ use jiff::Timestamp;
 pub async fn write(
     ctx: &Context,
     facts: &Facts,
-    reason: Reason,
+    reason: RepositoryReason,
     message: &str,
     now: Timestamp,
     change: impl FnOnce(&mut RepositoryStatus),
@@ -32,7 +34,7 @@ pub async fn write(
         Some(RepositoryPhase::Failed) => "FixSpec",
         _ => return Ok(()),
     };
-    ctx.events.warn(view, reason.as_str(), message, action).await;
+    ctx.events.warn(view, reason.reason(), message, action).await;
     Ok(())
 }
 
@@ -67,7 +69,7 @@ pub fn expiring(
              --keep-daily=0 --keep-weekly=0 --keep-monthly=0 --keep-annual=0"
         ));
     }
-    let (kind, reason) = (conditions::KOPIA_RETENTION_ENABLED, "ExpiresSnapshots");
+    let (kind, reason) = (conditions::KOPIA_RETENTION_ENABLED, Reason::KopiaRetentionEnabled);
     conditions::set(list, kind, true, reason, &message, generation, now);
 }
 
@@ -87,11 +89,17 @@ pub fn parameters(
         "Cannot apply or verify spec.parameters. Backups continue, and every health \
      probe retries. {cause}"
     );
-    conditions::set(list, kind, true, "NotInForce", &message, generation, now);
+    conditions::set(list, kind, true, Reason::InvalidSpec, &message, generation, now);
 }
 
-fn fill(status: &mut RepositoryStatus, facts: &Facts, reason: Reason, message: &str, now: Timestamp) {
-    let (connected, connected_before) = (reason == Reason::Connected, status.unique_id.is_some());
+fn fill(
+    status: &mut RepositoryStatus,
+    facts: &Facts,
+    reason: RepositoryReason,
+    message: &str,
+    now: Timestamp,
+) {
+    let (connected, connected_before) = (reason == RepositoryReason::Connected, status.unique_id.is_some());
     status.phase = Some(phase(reason, connected_before));
     status.observed_generation = facts.view.metadata.generation;
     status.backend = Some(facts.view.storage().name().to_owned());
@@ -100,20 +108,21 @@ fn fill(status: &mut RepositoryStatus, facts: &Facts, reason: Reason, message: &
         State::Ready
     } else if reason.is_stalled() {
         State::Stalled
-    } else if reason == Reason::Suspended {
+    } else if reason == RepositoryReason::Suspended {
         State::Suspended
     } else {
         State::Reconciling
     };
     let first_report = !connected_before && conditions::get(&status.conditions, BOOTSTRAPPED).is_none();
-    let attempt_failed = reason.is_unreachable() || (reason.is_stalled() && reason != Reason::InvalidSpec);
+    let attempt_failed =
+        reason.is_unreachable() || (reason.is_stalled() && reason != RepositoryReason::InvalidSpec);
     let mut list = ConditionSet::new(&mut status.conditions, &facts.view.metadata, now);
-    list.set_state(state, reason.as_str(), message);
+    list.set_state(state, reason.reason(), message);
     if connected || attempt_failed || first_report {
-        list.set(BOOTSTRAPPED, connected, reason.as_str(), message);
+        list.set(BOOTSTRAPPED, connected, reason.reason(), message);
     }
     if connected_before {
-        let (maintenance, reason) = (&facts.maintenance, facts.maintenance.reason.as_str());
+        let (maintenance, reason) = (&facts.maintenance, facts.maintenance.reason);
         let configured = maintenance.is_configured();
         list.set(MAINTENANCE_CONFIGURED, configured, reason, &maintenance.message);
     }
@@ -123,12 +132,17 @@ fn fill(status: &mut RepositoryStatus, facts: &Facts, reason: Reason, message: &
              kubectl patch pv {volume} -p '{{\"spec\":{{\"persistentVolumeReclaimPolicy\":\"Retain\"}}}}'",
             facts.namespace
         );
-        list.set(conditions::STORAGE_AT_RISK, true, "ReclaimPolicyDelete", &message);
+        list.set(
+            conditions::STORAGE_AT_RISK,
+            true,
+            Reason::ReclaimPolicyDelete,
+            &message,
+        );
     } else {
         list.clear(conditions::STORAGE_AT_RISK);
     }
     if let Some(message) = facts.overlap_message() {
-        list.set(SHARED_REPOSITORY, true, "OverlappingPrefix", &message);
+        list.set(SHARED_REPOSITORY, true, Reason::OverlappingPrefix, &message);
     } else if facts.shared_with.is_empty() {
         list.clear(SHARED_REPOSITORY);
     } else {
@@ -137,6 +151,6 @@ fn fill(status: &mut RepositoryStatus, facts: &Facts, reason: Reason, message: &
             "This object points to the same storage as {others}. Their snapshot deletions are \
              counted together, against the strictest mass-deletion threshold."
         );
-        list.set(SHARED_REPOSITORY, true, "SamePhysicalRepository", &message);
+        list.set(SHARED_REPOSITORY, true, Reason::SamePhysicalRepository, &message);
     }
 }

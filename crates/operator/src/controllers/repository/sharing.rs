@@ -3,7 +3,8 @@
 //! Objects with the same ID share locks and mass-deletion protection. A tenant who controls the new Repository's
 //! storage or pods can report any ID, so the ID alone does not prove access.
 
-use super::decide::{Reason, Step};
+use super::decide::Step;
+use super::reason::RepositoryReason;
 use crate::cache::keys::QueueKey;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
@@ -36,7 +37,11 @@ pub async fn check(ctx: &Context, view: &RepositoryView, step: Step, now: Timest
          both objects.",
         connection.unique_id
     );
-    Ok(Step::Failed(Reason::InvalidPassword, message, now + RETRY))
+    Ok(Step::Failed(
+        RepositoryReason::InvalidPassword,
+        message,
+        now + RETRY,
+    ))
 }
 
 async fn password(ctx: &Context, view: &RepositoryView) -> Result<Option<Vec<u8>>, Error> {

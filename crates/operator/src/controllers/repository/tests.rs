@@ -1,12 +1,14 @@
 //! Tests the connection, probe and scan decisions for a repository.
 
-use super::decide::{Reason, Step, decide};
+use super::decide::{Step, decide};
 use super::managed_maintenance::MaintenanceCondition;
 use super::observe::{Facts, overlap};
+use super::reason::RepositoryReason;
 use crate::cache::views::{JobState, JobView, RepositoryView};
-use crate::jobs::{BlockReason, Blocked, MoverJob, NoResult, Output};
+use crate::jobs::{Blocked, MoverJob, NoResult, Output};
 use holdfast_api::Repository;
 use holdfast_core::maintenance::managed;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -90,7 +92,7 @@ fn outcome(unique_id: Option<&str>, error: Option<FailureClass>) -> Output {
     }
 }
 
-fn reported_reason(step: &Step) -> Option<Reason> {
+fn reported_reason(step: &Step) -> Option<RepositoryReason> {
     match step {
         Step::Report(reason, message, _) => {
             assert!(!message.is_empty());
@@ -126,13 +128,16 @@ fn missing_prerequisite_is_reported_and_polled() {
     let mut missing = facts(json!({}), json!({}));
     for (cause, reason) in [
         (
-            BlockReason::MissingCredentialsSecret,
             Reason::MissingCredentialsSecret,
+            RepositoryReason::Blocked(Reason::MissingCredentialsSecret),
         ),
-        (BlockReason::MissingCredentialsKey, Reason::MissingCredentialsKey),
         (
-            BlockReason::MissingRepositoryClaim,
-            Reason::MissingRepositoryClaim,
+            Reason::MissingCredentialsKey,
+            RepositoryReason::Blocked(Reason::MissingCredentialsKey),
+        ),
+        (
+            Reason::PvcNotFound,
+            RepositoryReason::Blocked(Reason::PvcNotFound),
         ),
     ] {
         missing.blocked = Some(Blocked::new(cause, "missing"));
@@ -145,11 +150,14 @@ fn missing_prerequisite_is_reported_and_polled() {
 #[test]
 fn invalid_or_suspended_repository_starts_no_job() {
     let error = facts(json!({ "seed": {} }), json!({}));
-    assert_eq!(reported_reason(&decide(&error, now())), Some(Reason::InvalidSpec));
+    assert_eq!(
+        reported_reason(&decide(&error, now())),
+        Some(RepositoryReason::InvalidSpec)
+    );
     let suspended = facts(json!({ "suspend": true }), json!({}));
     assert_eq!(
         reported_reason(&decide(&suspended, now())),
-        Some(Reason::Suspended)
+        Some(RepositoryReason::Suspended)
     );
 }
 
@@ -159,7 +167,7 @@ fn changed_unique_id_means_the_repository_was_replaced() {
     f.bootstrap = Some(job(JobState::Succeeded, "in", outcome(Some("u2"), None)));
     let step = decide(&f, now());
     assert!(
-        matches!(step, Step::Failed(Reason::RepositoryReplaced, _, _)),
+        matches!(step, Step::Failed(RepositoryReason::RepositoryReplaced, _, _)),
         "{step:?}"
     );
     f.bootstrap = Some(job(JobState::Succeeded, "in", outcome(Some("u1"), None)));
@@ -183,14 +191,20 @@ fn job_with_outdated_inputs_is_deleted() {
 #[test]
 fn failure_classes_map_to_reasons_and_are_retried() {
     let classes = [
-        (FailureClass::InvalidPassword, Reason::InvalidPassword),
-        (FailureClass::CredentialsRefused, Reason::CredentialsRefused),
+        (FailureClass::InvalidPassword, RepositoryReason::InvalidPassword),
+        (
+            FailureClass::CredentialsRefused,
+            RepositoryReason::CredentialsRefused,
+        ),
         (
             FailureClass::RepositoryNotInitialized,
-            Reason::RepositoryNotInitialized,
+            RepositoryReason::RepositoryNotInitialized,
         ),
-        (FailureClass::BackendUnreachable, Reason::BackendUnreachable),
-        (FailureClass::Unknown, Reason::BootstrapJobFailed),
+        (
+            FailureClass::BackendUnreachable,
+            RepositoryReason::BackendUnreachable,
+        ),
+        (FailureClass::Unknown, RepositoryReason::BootstrapJobFailed),
     ];
     for (class, expected) in classes {
         let mut f = facts(json!({}), json!({}));
@@ -211,8 +225,10 @@ fn changed_secret_skips_the_backoff() {
     } });
     let waiting = decide(&facts(json!({}), status.clone()), now());
     assert!(
-        matches!(waiting, Step::Report(Reason::BootstrapJobFailed, _, Some(_)))
-            || reported_reason(&waiting).is_some()
+        matches!(
+            waiting,
+            Step::Report(RepositoryReason::BootstrapJobFailed, _, Some(_))
+        ) || reported_reason(&waiting).is_some()
     );
     let mut changed = facts(json!({}), status);
     changed.inputs = "other".into();
@@ -236,7 +252,7 @@ fn missing_result_is_a_failed_connection() {
     f.bootstrap = Some(job(JobState::Succeeded, "in", Output::Missing(NoResult::NoPod)));
     assert!(matches!(
         decide(&f, now()),
-        Step::Failed(Reason::BootstrapJobFailed, _, _)
+        Step::Failed(RepositoryReason::BootstrapJobFailed, _, _)
     ));
 }
 
@@ -253,7 +269,10 @@ fn each_scan_request_causes_one_scan() {
     );
     connected["catalog"] = json!({ "lastRefreshAt": "1970-01-01T00:00:00Z" });
     let mut f = facts(json!({}), connected);
-    assert_eq!(reported_reason(&decide(&f, now())), Some(Reason::Connected));
+    assert_eq!(
+        reported_reason(&decide(&f, now())),
+        Some(RepositoryReason::Connected)
+    );
     let mut view = (*f.view).clone();
     view.metadata.annotations = Some(
         [(
@@ -272,7 +291,7 @@ fn each_scan_request_causes_one_scan() {
     f.view = Arc::new(view);
     assert_eq!(
         reported_reason(&decide(&f, now())),
-        Some(Reason::Connected),
+        Some(RepositoryReason::Connected),
         "the request was already handled"
     );
 }
@@ -306,7 +325,7 @@ fn nested_kopia_prefixes_block_the_first_connection() {
     let mut fresh = facts(json!({}), json!({}));
     fresh.overlaps = known.overlaps;
     let step = decide(&fresh, now());
-    assert_eq!(reported_reason(&step), Some(Reason::InvalidSpec));
+    assert_eq!(reported_reason(&step), Some(RepositoryReason::InvalidSpec));
     let Step::Report(_, message, _) = step else {
         panic!()
     };
@@ -370,7 +389,7 @@ fn unmountable_volume_is_unreachable_rather_than_slow() {
         f.mounting = mounting;
         decide(&f, now())
     };
-    let Step::Failed(Reason::BackendUnreachable, message, _) = waits(101, true) else {
+    let Step::Failed(RepositoryReason::BackendUnreachable, message, _) = waits(101, true) else {
         panic!("expected a failure shortly before the deadline");
     };
     assert!(
@@ -378,14 +397,17 @@ fn unmountable_volume_is_unreachable_rather_than_slow() {
         "{message}"
     );
     for step in [waits(60, true), waits(101, false)] {
-        assert!(matches!(step, Step::Report(Reason::Connected, ..)), "{step:?}");
+        assert!(
+            matches!(step, Step::Report(RepositoryReason::Connected, ..)),
+            "{step:?}"
+        );
     }
 }
 
 #[test]
 fn connected_repository_is_probed_once_per_interval() {
     let f = connected(json!({ "interval": "30s" }));
-    let Step::Report(Reason::Connected, _, Some(delay)) = decide(&f, now()) else {
+    let Step::Report(RepositoryReason::Connected, _, Some(delay)) = decide(&f, now()) else {
         panic!("expected a requeue for the next probe");
     };
     assert_eq!(delay.as_secs(), 29);
@@ -395,7 +417,7 @@ fn connected_repository_is_probed_once_per_interval() {
     let much_later = Timestamp::from_second(9_000_000).unwrap();
     assert!(matches!(
         decide(&off, much_later),
-        Step::Report(Reason::Connected, _, None)
+        Step::Report(RepositoryReason::Connected, _, None)
     ));
 }
 
@@ -414,7 +436,7 @@ fn probe_request_causes_one_probe() {
     view.status.health.as_mut().unwrap().reverify_honored = Some("t".into());
     f.view = Arc::new(view);
     assert!(
-        matches!(decide(&f, soon), Step::Report(Reason::Connected, ..)),
+        matches!(decide(&f, soon), Step::Report(RepositoryReason::Connected, ..)),
         "once"
     );
 }
@@ -422,9 +444,9 @@ fn probe_request_causes_one_probe() {
 #[test]
 fn repository_stays_usable_below_the_failure_threshold() {
     for (failures, reason) in [
-        (0, Reason::Connected),
-        (2, Reason::Connected),
-        (3, Reason::BootstrapJobFailed),
+        (0, RepositoryReason::Connected),
+        (2, RepositoryReason::Connected),
+        (3, RepositoryReason::BootstrapJobFailed),
     ] {
         let mut f = with_failures(connected(json!({})), failures);
         if failures > 0 {
@@ -438,16 +460,19 @@ fn repository_stays_usable_below_the_failure_threshold() {
         assert_eq!(reported, reason, "{failures}");
     }
     let alert = with_failures(connected(json!({ "onFailure": "Alert" })), 30);
-    assert_eq!(reported_reason(&decide(&alert, now())), Some(Reason::Connected));
+    assert_eq!(
+        reported_reason(&decide(&alert, now())),
+        Some(RepositoryReason::Connected)
+    );
 }
 
 /// The failure threshold applies only to connectivity failures.
 #[test]
 fn definite_error_is_reported_until_a_connection_succeeds() {
     for (name, reason) in [
-        ("InvalidPassword", Reason::InvalidPassword),
-        ("CredentialsRefused", Reason::CredentialsRefused),
-        ("RepositoryReplaced", Reason::RepositoryReplaced),
+        ("InvalidPassword", RepositoryReason::InvalidPassword),
+        ("CredentialsRefused", RepositoryReason::CredentialsRefused),
+        ("RepositoryReplaced", RepositoryReason::RepositoryReplaced),
     ] {
         for probe in [json!({}), json!({ "onFailure": "Alert" })] {
             let mut f = with_failures(connected(probe), 1);
@@ -481,7 +506,7 @@ fn backoff_never_exceeds_the_probe_interval() {
         "in",
         outcome(None, Some(FailureClass::BackendUnreachable)),
     ));
-    let Step::Failed(Reason::BackendUnreachable, _, at) = decide(&f, now()) else {
+    let Step::Failed(RepositoryReason::BackendUnreachable, _, at) = decide(&f, now()) else {
         panic!("a failure");
     };
     assert!(at.duration_since(now()).as_secs() <= 30, "{at}");
@@ -491,12 +516,15 @@ fn backoff_never_exceeds_the_probe_interval() {
 fn slow_first_connection_gets_a_longer_deadline() {
     let mut f = facts(json!({}), json!({}));
     f.bootstrap = Some(job(JobState::Active, "in", Output::Missing(NoResult::Running)));
-    assert_eq!(reported_reason(&decide(&f, now())), Some(Reason::Connecting));
+    assert_eq!(
+        reported_reason(&decide(&f, now())),
+        Some(RepositoryReason::Connecting)
+    );
     f.bootstrap = Some(timed_out_job());
     let Step::Failed(reason, message, _) = decide(&f, now()) else {
         panic!("expected a timeout");
     };
-    assert_eq!(reason, Reason::BootstrapDeadlineExceeded);
+    assert_eq!(reason, RepositoryReason::BootstrapDeadlineExceeded);
     assert!(
         message.contains("120 s") && message.contains("240 s"),
         "{message}"
@@ -511,14 +539,17 @@ fn slow_first_connection_gets_a_longer_deadline() {
     known.bootstrap = Some(timed_out_job());
     let step = decide(&known, now());
     assert!(
-        matches!(step, Step::Failed(Reason::ProbeDeadlineExceeded, ..)),
+        matches!(step, Step::Failed(RepositoryReason::ProbeDeadlineExceeded, ..)),
         "{step:?}"
     );
 }
 
 #[test]
 fn custom_failure_threshold_is_used() {
-    for (threshold, reason) in [(3, Reason::BootstrapJobFailed), (5, Reason::Connected)] {
+    for (threshold, reason) in [
+        (3, RepositoryReason::BootstrapJobFailed),
+        (5, RepositoryReason::Connected),
+    ] {
         let failing = with_failures(connected(json!({ "failureThreshold": threshold })), 3);
         assert_eq!(
             reported_reason(&decide(&failing, now())),
@@ -609,7 +640,7 @@ fn rejected_parameters_are_reported_until_applied() {
     let reported = &status.conditions[0];
     assert_eq!(
         (reported.type_.as_str(), reported.reason.as_str()),
-        ("ParametersRejected", "NotInForce")
+        ("ParametersRejected", "InvalidSpec")
     );
     assert!(
         reported.message.contains("kopia says why"),

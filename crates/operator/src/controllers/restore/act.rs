@@ -14,7 +14,8 @@ use holdfast_api::restore::{
 use holdfast_api::snapshot::{JobStatus, Timing};
 use holdfast_api::{conditions, names};
 use holdfast_core::backoff;
-use holdfast_core::restore::{Reason, pvc_size_for};
+use holdfast_core::reasons::Reason;
+use holdfast_core::restore::{RestoreReason, pvc_size_for};
 use holdfast_protocol::work::Operation;
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::write::WriteError;
@@ -81,16 +82,18 @@ pub(super) async fn cleanup(ctx: &Context, facts: &Facts) -> Result<(), Error> {
 async fn report_blocked(
     ctx: &Context,
     facts: &Facts,
-    reason: Reason,
+    reason: RestoreReason,
     message: &str,
     now: Timestamp,
 ) -> Result<Next, Error> {
     report::write(ctx, facts, |s| report::set_phase(s, facts, reason, message, now)).await?;
     let status = facts.view.status.as_ref();
     let previous = status.and_then(|s| conditions::get(&s.conditions, conditions::READY));
-    if reason == Reason::PrivilegedMoverNotPermitted && previous.is_none_or(|c| c.reason != reason.as_str()) {
+    if reason == RestoreReason::Blocked(Reason::PrivilegedMoverNotPermitted)
+        && previous.is_none_or(|c| c.reason != reason.reason())
+    {
         ctx.events
-            .warn(&facts.view, reason.as_str(), message, "AnnotateNamespace")
+            .warn(&facts.view, reason.reason(), message, "AnnotateNamespace")
             .await;
     }
     Ok(Next::After(Duration::from_secs(10)))
@@ -102,7 +105,7 @@ async fn abandon_pvc(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<Nex
     let message = "The PVC being populated was deleted. Waiting for a new PVC.";
     report::write(ctx, facts, |status| {
         reset_status(status, facts);
-        report::set_phase(status, facts, Reason::WaitingForClaim, message, now);
+        report::set_phase(status, facts, RestoreReason::WaitingForClaim, message, now);
     })
     .await?;
     Ok(Next::After(PROGRESS_INTERVAL))
@@ -118,7 +121,7 @@ async fn restart(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<Next, E
             ..target
         });
         let message = "The spec changed, so the restore starts over.";
-        report::set_phase(status, facts, Reason::Resolving, message, now);
+        report::set_phase(status, facts, RestoreReason::Resolving, message, now);
     })
     .await?;
     Ok(Next::Settled)
@@ -153,7 +156,7 @@ async fn begin(ctx: &Context, facts: &Facts, pvc: &Pvc, now: Timestamp) -> Resul
             }),
             ..TargetStatus::default()
         });
-        report::set_phase(status, facts, Reason::Resolving, &message, now);
+        report::set_phase(status, facts, RestoreReason::Resolving, &message, now);
     })
     .await?;
     if before {
@@ -165,7 +168,7 @@ async fn begin(ctx: &Context, facts: &Facts, pvc: &Pvc, now: Timestamp) -> Resul
             .publish(
                 &facts.view,
                 EventType::Normal,
-                "ClaimRecreated",
+                Reason::ClaimRecreated,
                 &note,
                 "PopulateClaim",
             )
@@ -199,7 +202,7 @@ async fn record_resolved(
                 ..TargetStatus::default()
             });
         }
-        report::set_phase(status, facts, Reason::Restoring, &message, now);
+        report::set_phase(status, facts, RestoreReason::Restoring, &message, now);
     })
     .await?;
     if let Some(job) = &facts.job {
@@ -220,7 +223,9 @@ async fn start(
     let mut mover = job::mover(ctx, &facts.view, repository, operation, target.clone());
     let user = match StartError::split(set_user(ctx, facts, &mut mover).await)? {
         Ok(user) => user,
-        Err(blocked) => return report_blocked(ctx, facts, blocked.reason, &blocked.message, now).await,
+        Err(blocked) => {
+            return report_blocked(ctx, facts, blocked.reason.into(), &blocked.message, now).await;
+        }
     };
     let (key, status) = (mover.key(), facts.view.status.clone().unwrap_or_default());
     if status.job.is_none_or(|job| job.name != key.name) {
@@ -240,7 +245,7 @@ async fn start(
 }
 
 /// Sets the Job's user and groups. For a Job that writes files, returns a description of them.
-async fn set_user(ctx: &Context, facts: &Facts, mover: &mut Mover) -> Result<String, StartError<Reason>> {
+async fn set_user(ctx: &Context, facts: &Facts, mover: &mut Mover) -> Result<String, StartError> {
     if mover.target.is_none() {
         restore_user::keep_repository_group(mover);
         return Ok(String::new());
@@ -267,14 +272,14 @@ fn set_started(
     status.next_attempt_at = None;
     let Some(pvc) = target else {
         let message = format!("Job {key} is searching the repository for the snapshot.");
-        return report::set_phase(status, facts, Reason::Resolving, &message, now);
+        return report::set_phase(status, facts, RestoreReason::Resolving, &message, now);
     };
     status.timing.insert(Timing::default()).start_time = Some(now);
     if facts.populates() {
         status.target.get_or_insert_default().pvc_prime = Some(job::prime(&facts.view));
     }
     let message = format!("Job {key} is restoring to PVC {pvc}. {user}");
-    report::set_phase(status, facts, Reason::Restoring, &message, now);
+    report::set_phase(status, facts, RestoreReason::Restoring, &message, now);
 }
 
 async fn monitor(ctx: &Context, facts: &Facts, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
@@ -289,8 +294,9 @@ async fn monitor(ctx: &Context, facts: &Facts, job: &MoverJob, now: Timestamp) -
     ctx.results.progress().expect(&id, &job.job.key().namespace);
     let reason = match (state, job.job.label(names::OP_LABEL)) {
         (jobs::Progress::Blocked(blocked), _) => blocked.reason.into(),
-        (_, Some(names::OP_RESTORE)) => Reason::Restoring,
-        (_, _) => Reason::Resolving,
+        _ if job.is_slow_to_start(now) => Reason::PodNotStarted.into(),
+        (_, Some(names::OP_RESTORE)) => RestoreReason::Restoring,
+        (_, _) => RestoreReason::Resolving,
     };
     let slow = job.output.outcome().is_err() && job.is_past_startup(now);
     report::write(ctx, facts, |status| {
@@ -320,7 +326,7 @@ async fn monitor(ctx: &Context, facts: &Facts, job: &MoverJob, now: Timestamp) -
 async fn retry(
     ctx: &Context,
     facts: &Facts,
-    reason: Reason,
+    reason: RestoreReason,
     cause: &str,
     next: Option<Timestamp>,
     now: Timestamp,
@@ -362,7 +368,7 @@ async fn change_user(
         end_attempt(status);
         status.access = Some(findings);
         let message = "The Job needs another user or other groups and is replaced. See status.access.";
-        report::set_phase(status, facts, Reason::Restoring, message, now);
+        report::set_phase(status, facts, RestoreReason::Restoring, message, now);
     })
     .await?;
     delete_job(ctx, facts).await?;
@@ -485,5 +491,5 @@ async fn create_pvc(
         "Cannot create PVC {}: {error}",
         pvc.metadata.name.unwrap_or_default()
     );
-    report_blocked(ctx, facts, Reason::WaitingForVolume, &message, now).await
+    report_blocked(ctx, facts, RestoreReason::WaitingForVolume, &message, now).await
 }

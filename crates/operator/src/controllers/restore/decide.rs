@@ -12,7 +12,7 @@ use holdfast_api::repository::Engine;
 use holdfast_api::restore::{AccessFindings, OnMissingSnapshot, Resolution, ResolvedRestore, RestorePhase};
 use holdfast_api::shared::duration;
 use holdfast_core::backoff;
-use holdfast_core::restore::{Missing, OnMissing, Reason, may_restore, missing};
+use holdfast_core::restore::{Missing, OnMissing, RestoreReason, may_restore, missing};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{Rejection, RestoreResult, Unrestored};
 use jiff::{SignedDuration, Timestamp};
@@ -28,9 +28,9 @@ pub enum Step {
     /// Requeue after the delay, if any.
     Idle(Option<SignedDuration>),
     /// Report an obstacle and requeue.
-    Wait(Reason, String, SignedDuration),
-    Fail(Reason, String),
-    Finish(Reason, String),
+    Wait(RestoreReason, String, SignedDuration),
+    Fail(RestoreReason, String),
+    Finish(RestoreReason, String),
     /// Start populating this PVC.
     Begin(Box<Pvc>),
     /// The PVC being populated was deleted.
@@ -50,7 +50,7 @@ pub enum Step {
     StartRestore(Arc<RepositoryView>, String),
     Running(Box<MoverJob>),
     /// Retry with a new Job at the given time, or after the default backoff.
-    Retry(Reason, String, Option<Timestamp>),
+    Retry(RestoreReason, String, Option<Timestamp>),
     /// Record what the Job could not access, and replace it with one that has another user or other groups.
     ChangeUser(AccessFindings),
     /// Record the statistics of the finished Job.
@@ -80,7 +80,7 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
         return leftovers.unwrap_or_else(|| next_pvc(facts));
     }
     if !facts.spec_errors.is_empty() {
-        return Step::Fail(Reason::InvalidSpec, facts.spec_errors.join("; "));
+        return Step::Fail(RestoreReason::InvalidSpec, facts.spec_errors.join("; "));
     }
     if let Some(step) = leftovers {
         return step;
@@ -95,7 +95,7 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
     }
     if let (Some(repository), false) = (&facts.stored_repository, facts.is_written()) {
         return Step::Fail(
-            Reason::TargetIsRepository,
+            RestoreReason::TargetIsRepository,
             format!(
                 "The target PVC stores the data of {repository}. Nothing was written. Restore to a \
              different PVC."
@@ -107,7 +107,7 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
         && status
             .conditions
             .iter()
-            .any(|c| c.reason == Reason::OtherIdentity.as_str());
+            .any(|c| c.reason == RestoreReason::OtherIdentity.reason());
     if let Some(next) = status
         .next_attempt_at
         .filter(|next| !released && backoff::REPOSITORY.waits(*next, now))
@@ -158,14 +158,14 @@ fn choose_pvc(facts: &Facts, populate: &Populate) -> Option<Step> {
         None => Some(match (populate.unbound.first(), populate.bound.first()) {
             (Some(pvc), _) => Step::Begin(Box::new(pvc.clone())),
             (None, Some(bound)) => Step::Finish(
-                Reason::TargetAlreadyBound,
+                RestoreReason::TargetAlreadyBound,
                 format!(
                     "PVC {} was already bound, so nothing was restored to it.",
                     bound.name
                 ),
             ),
             (None, None) => Step::Wait(
-                Reason::WaitingForClaim,
+                RestoreReason::WaitingForClaim,
                 "Waiting for an unbound PVC whose spec.dataSourceRef names this Restore.".into(),
                 PVC_POLL_INTERVAL,
             ),
@@ -191,7 +191,7 @@ fn resolve(facts: &Facts, now: Timestamp) -> Step {
 fn with_repository(facts: &Facts, next: impl FnOnce(Arc<RepositoryView>) -> Step) -> Step {
     match facts.repository.clone() {
         Some(Ok(view)) => next(view),
-        Some(Err(blocked)) => Step::Wait(blocked.reason, blocked.message, POLL_INTERVAL),
+        Some(Err(blocked)) => Step::Wait(blocked.reason.into(), blocked.message, POLL_INTERVAL),
         None => Step::Idle(Some(POLL_INTERVAL)),
     }
 }
@@ -213,19 +213,19 @@ fn job_failure(job: &MoverJob) -> Step {
         .map(|o| o.error.clone().map(|f| (f.class, f.message)));
     let message = match failure {
         Ok(Some((FailureClass::BackendUnreachable, message))) => {
-            return Step::Retry(Reason::BackendUnreachable, message, None);
+            return Step::Retry(RestoreReason::BackendUnreachable, message, None);
         }
         Ok(Some((FailureClass::CredentialsRefused, message))) => {
-            return Step::Retry(Reason::CredentialsRefused, message, None);
+            return Step::Retry(RestoreReason::CredentialsRefused, message, None);
         }
         Ok(Some((FailureClass::RepositoryReplaced, message))) => {
-            return Step::Fail(Reason::RepositoryReplaced, message);
+            return Step::Fail(RestoreReason::RepositoryReplaced, message);
         }
         Ok(Some((_, message))) => message,
         Ok(None) => UNEXPECTED_RESULT.to_owned(),
         Err(cause) => format!("The Job failed: {cause}. The target may be partially restored."),
     };
-    Step::Fail(Reason::RestoreFailed, message)
+    Step::Fail(RestoreReason::RestoreFailed, message)
 }
 
 fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) -> Step {
@@ -255,7 +255,7 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
             "The source identity (username and hostname) has snapshots of several paths: {paths}. Create a \
              new Restore that sets spec.source.identity.sourcePath."
         );
-        return Step::Fail(Reason::AmbiguousIdentity, message);
+        return Step::Fail(RestoreReason::AmbiguousIdentity, message);
     }
     let (user, host) = (&query.wanted.username, &query.wanted.hostname);
     let path = query.wanted.path.as_deref().unwrap_or("any path");
@@ -298,21 +298,21 @@ fn no_snapshot(facts: &Facts, problem: &str, own: u64, others: &[String], now: T
             let pause = POLL_INTERVAL.min(until.duration_since(now));
             if facts.job.is_some() {
                 let next = now.checked_add(pause).unwrap_or(until);
-                Step::Retry(Reason::SnapshotNotFound, message, Some(next))
+                Step::Retry(RestoreReason::SnapshotNotFound, message, Some(next))
             } else {
-                Step::Wait(Reason::SnapshotNotFound, message, pause)
+                Step::Wait(RestoreReason::SnapshotNotFound, message, pause)
             }
         }
         // `onMissingSnapshot: Continue` would fail too, so it is not suggested.
         Missing::Fail if own > 0 => Step::Fail(
-            Reason::SnapshotMissing,
+            RestoreReason::SnapshotMissing,
             format!(
                 "{problem}. List them with `kubectl holdfast snapshots`, and try again with another time, \
                  offset or snapshot ID."
             ),
         ),
         Missing::Fail => Step::Fail(
-            Reason::SnapshotMissing,
+            RestoreReason::SnapshotMissing,
             format!(
                 "{problem}. Create a new Restore once a snapshot exists, or with \
              spec.policy.onMissingSnapshot: Continue to proceed without data."
@@ -341,7 +341,7 @@ fn prevent_empty_volume(facts: &Facts, problem: &str, own: u64) -> Step {
             "{problem}. The Restore does not proceed with an empty volume while the source has snapshots. \
              Correct offset, asOf or snapshotID in spec.source."
         );
-        return Step::Fail(Reason::SnapshotMissing, message);
+        return Step::Fail(RestoreReason::SnapshotMissing, message);
     }
     let ObjectKey { namespace, name } = ObjectKey::of(&*facts.view);
     let message = format!(
@@ -350,12 +350,12 @@ fn prevent_empty_volume(facts: &Facts, problem: &str, own: u64) -> Step {
          data, run `kubectl -n {namespace} annotate kopiarestore/{name} {}=true`.",
         names::ALLOW_EMPTY_VOLUME
     );
-    Step::Retry(Reason::OtherIdentity, message, None)
+    Step::Retry(RestoreReason::OtherIdentity, message, None)
 }
 
 fn write(facts: &Facts, resolved: &ResolvedRestore) -> Step {
     if facts.is_written() {
-        return rebind(facts, Reason::RestoreSucceeded);
+        return rebind(facts, RestoreReason::RestoreSucceeded);
     }
     if let Some(step) = target_missing(facts) {
         return step;
@@ -364,7 +364,7 @@ fn write(facts: &Facts, resolved: &ResolvedRestore) -> Step {
         if job::runs_once(&facts.view) && facts.view.status.iter().any(|s| s.progress.is_some()) {
             let message = "The restore Job was deleted, and the target may be partly overwritten. The restore is \
                 not repeated, because that could overwrite newer data. Create a new Restore.";
-            return Step::Fail(Reason::RestoreFailed, message.into());
+            return Step::Fail(RestoreReason::RestoreFailed, message.into());
         }
         return with_repository(facts, |view| start_restore(facts, resolved, view));
     };
@@ -374,7 +374,7 @@ fn write(facts: &Facts, resolved: &ResolvedRestore) -> Step {
         Some((RestoreResult::NoAccess(problem), error)) => {
             match restore_user::next_findings(&facts.view, problem) {
                 Some(findings) => Step::ChangeUser(findings),
-                None => Step::Fail(Reason::RestoreFailed, error.unwrap_or_default()),
+                None => Step::Fail(RestoreReason::RestoreFailed, error.unwrap_or_default()),
             }
         }
         _ if !job.is_finished() => {
@@ -399,7 +399,7 @@ fn write(facts: &Facts, resolved: &ResolvedRestore) -> Step {
             failed,
         })),
         Some((RestoreResult::Incomplete, error)) => {
-            Step::Fail(Reason::RestoreFailed, error.unwrap_or_default())
+            Step::Fail(RestoreReason::RestoreFailed, error.unwrap_or_default())
         }
         _ => job_failure(job),
     }
@@ -414,19 +414,19 @@ fn start_restore(facts: &Facts, resolved: &ResolvedRestore, view: Arc<Repository
             "{key} was replaced: its unique ID is {actual}, but the snapshot is in {expected}. \
              Nothing was written."
         );
-        return Step::Fail(Reason::RepositoryReplaced, message);
+        return Step::Fail(RestoreReason::RepositoryReplaced, message);
     }
     if !is_allowed(facts, &view) {
         let message = "The snapshot in status.resolved belongs to another namespace. Nothing was written. \
          Create a new Restore.";
-        return Step::Fail(Reason::IdentityNotAllowed, message.into());
+        return Step::Fail(RestoreReason::IdentityNotAllowed, message.into());
     }
     if view.spec.engine != Engine::Kopia
         && let Some(options) = &facts.view.spec.options
         && let Some(field) = options.kopia_only_field()
     {
         let message = format!("spec.options.{field} requires a Kopia repository: remove the field.");
-        return Step::Fail(Reason::InvalidSpec, message);
+        return Step::Fail(RestoreReason::InvalidSpec, message);
     }
     Step::StartRestore(view, job::target(&facts.view))
 }
@@ -440,11 +440,11 @@ fn rejected(cause: Rejection, message: String, resolved: &ResolvedRestore) -> St
                 "Snapshot {id} was deleted from the repository after it was selected. Create a new \
                  Restore for another snapshot."
             );
-            Step::Fail(Reason::SnapshotMissing, message)
+            Step::Fail(RestoreReason::SnapshotMissing, message)
         }
-        Rejection::TargetNotEmpty => Step::Fail(Reason::TargetNotEmpty, message),
-        Rejection::TargetIsRepository => Step::Fail(Reason::TargetIsRepository, message),
-        Rejection::Unknown => Step::Fail(Reason::RestoreFailed, message),
+        Rejection::TargetNotEmpty => Step::Fail(RestoreReason::TargetNotEmpty, message),
+        Rejection::TargetIsRepository => Step::Fail(RestoreReason::TargetIsRepository, message),
+        Rejection::Unknown => Step::Fail(RestoreReason::RestoreFailed, message),
     }
 }
 
@@ -462,7 +462,7 @@ fn target_missing(facts: &Facts) -> Option<Step> {
     match &facts.target {
         Target::New(None) => Some(Step::CreatePvc),
         Target::New(Some(pvc)) if pvc.created_by.as_deref() != uid => Some(Step::Fail(
-            Reason::TargetExists,
+            RestoreReason::TargetExists,
             format!(
                 "PVC {} already exists and was not created by this Restore. To restore into an existing \
                  PVC, create a new Restore with spec.target.pvcRef.",
@@ -470,7 +470,7 @@ fn target_missing(facts: &Facts) -> Option<Step> {
             ),
         )),
         Target::Existing(None) => Some(Step::Wait(
-            Reason::TargetNotFound,
+            RestoreReason::TargetNotFound,
             "The PVC in spec.target.pvcRef does not exist. Create it.".into(),
             POLL_INTERVAL,
         )),
@@ -484,7 +484,7 @@ fn target_missing(facts: &Facts) -> Option<Step> {
             }
             pvc.waits_for_consumer.then(|| {
                 Step::Wait(
-                    Reason::WaitingForConsumer,
+                    RestoreReason::WaitingForConsumer,
                     format!(
                         "Waiting for a pod to use PVC {}, because its StorageClass uses \
                          WaitForFirstConsumer.",
@@ -500,7 +500,7 @@ fn target_missing(facts: &Facts) -> Option<Step> {
 
 fn hijacked(pvc: &Pvc) -> Step {
     Step::Fail(
-        Reason::PopulateHijacked,
+        RestoreReason::PopulateHijacked,
         format!(
             "PVC {} was bound to volume {} before the restored volume was ready, so it does not contain \
              the restored data. Re-create the PVC with a StorageClass whose provisioner honors \
@@ -526,7 +526,7 @@ fn restored_volume(facts: &Facts, populate: &Populate) -> Option<String> {
 
 fn prime_name_taken(prime: &Pvc) -> Step {
     Step::Fail(
-        Reason::RestoreFailed,
+        RestoreReason::RestoreFailed,
         format!(
             "PVC {} has the name of this Restore's temporary PVC but was not created by it. Delete that \
              PVC and re-create the target PVC.",
@@ -539,7 +539,7 @@ fn prime_name_taken(prime: &Pvc) -> Step {
 fn leave_empty(facts: &Facts) -> Step {
     let done = || {
         Step::Finish(
-            Reason::NoSnapshot,
+            RestoreReason::NoSnapshot,
             "No snapshot was found and onMissingSnapshot is Continue, so the target is unchanged.".into(),
         )
     };
@@ -554,16 +554,16 @@ fn leave_empty(facts: &Facts) -> Step {
                 (None, Some(pvc)) if pvc.volume.is_none() && facts.volume().is_none() => {
                     Step::CreatePrime(Box::new(pvc))
                 }
-                (_, _) => rebind(facts, Reason::NoSnapshot),
+                (_, _) => rebind(facts, RestoreReason::NoSnapshot),
             }
         }
     }
 }
 
 /// Finishes the restore. A volume populator first rebinds the volume to the target PVC.
-fn rebind(facts: &Facts, reason: Reason) -> Step {
+fn rebind(facts: &Facts, reason: RestoreReason) -> Step {
     let message = || {
-        if reason == Reason::NoSnapshot {
+        if reason == RestoreReason::NoSnapshot {
             "No snapshot was found and onMissingSnapshot is Continue, so the volume is empty.".to_owned()
         } else {
             done_message(facts)
@@ -587,7 +587,7 @@ fn rebind(facts: &Facts, reason: Reason) -> Step {
         // If the prime PVC is gone, the volume's claimRef shows whether it was rebound in time.
         (None, Some(restored)) => Step::Rebind(restored, Box::new(pvc)),
         (None, None) if prime.is_none() => Step::Fail(
-            Reason::RestoreFailed,
+            RestoreReason::RestoreFailed,
             format!(
                 "The temporary PVC was deleted before its volume was bound to PVC {}. Re-create the target \
                  PVC.",
@@ -600,7 +600,7 @@ fn rebind(facts: &Facts, reason: Reason) -> Step {
 
 fn waiting_for_volume(pvc: &Pvc) -> Step {
     Step::Wait(
-        Reason::WaitingForVolume,
+        RestoreReason::WaitingForVolume,
         format!("Waiting for PVC {} to be bound.", pvc.name),
         SignedDuration::from_secs(2),
     )

@@ -12,7 +12,7 @@ use crate::jobs::{self, Owner};
 use crate::metrics::BackupResult;
 use holdfast_api::restore::{NotRestored, RestoreProgress, RestoreStatus};
 use holdfast_api::snapshot::RunFailure;
-use holdfast_core::restore::{Reason, ReasonClass};
+use holdfast_core::restore::{ReasonClass, RestoreReason};
 use holdfast_protocol::restore::Unrestored;
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read::find;
@@ -43,21 +43,21 @@ pub async fn written(ctx: &Context, facts: &Facts, written: &Written, now: Times
         match &written.failed {
             Some(cause) => {
                 status.failure = Some(RunFailure {
-                    class: Reason::MetadataNotRestored.as_str().to_owned(),
+                    class: RestoreReason::MetadataNotRestored.reason().to_string(),
                     message: cause.clone(),
                 });
                 mark_attempted(status, facts);
-                report::set_phase(status, facts, Reason::MetadataNotRestored, cause, now);
+                report::set_phase(status, facts, RestoreReason::MetadataNotRestored, cause, now);
             }
             None => {
                 let message = "All files are restored. Waiting for the volume to be bound.";
-                report::set_phase(status, facts, Reason::WaitingForVolume, message, now);
+                report::set_phase(status, facts, RestoreReason::WaitingForVolume, message, now);
             }
         }
     })
     .await?;
     if let Some(cause) = &written.failed {
-        publish_result(ctx, facts, Reason::MetadataNotRestored, cause, now).await;
+        publish_result(ctx, facts, RestoreReason::MetadataNotRestored, cause, now).await;
     }
     // A populator's Job owns the prime PVC, so it must not expire before the volume is rebound.
     if let Some(job) = facts
@@ -115,7 +115,7 @@ pub async fn rebind(
     let Some(found) = find(&api, volume).await? else {
         let message =
             format!("The restored PersistentVolume {volume} was deleted. Re-create the target PVC.");
-        return end(ctx, facts, Reason::RestoreFailed, &message, now).await;
+        return end(ctx, facts, RestoreReason::RestoreFailed, &message, now).await;
     };
     let reference = found
         .spec
@@ -135,14 +135,14 @@ pub async fn rebind(
             "The temporary PVC was deleted before volume {volume} was rebound. Re-create the \
              target PVC."
         );
-        return end(ctx, facts, Reason::RestoreFailed, &message, now).await;
+        return end(ctx, facts, RestoreReason::RestoreFailed, &message, now).await;
     };
     if reference.uid.as_deref() != Some(prime.uid.as_str()) {
         let message = format!(
             "The restored PersistentVolume {volume} is now bound to an unrelated PVC. \
             Re-create the target PVC to restore again."
         );
-        return end(ctx, facts, Reason::PopulateHijacked, &message, now).await;
+        return end(ctx, facts, RestoreReason::PopulateHijacked, &message, now).await;
     }
     let patch = json!({ "spec": { "claimRef": {
         "apiVersion": "v1",
@@ -161,7 +161,7 @@ pub async fn rebind(
 pub async fn end(
     ctx: &Context,
     facts: &Facts,
-    reason: Reason,
+    reason: RestoreReason,
     message: &str,
     now: Timestamp,
 ) -> Result<Next, Error> {
@@ -169,7 +169,7 @@ pub async fn end(
     cleanup(ctx, facts).await?;
     let written = report::write(ctx, facts, |status| {
         status.failure = failed.then(|| RunFailure {
-            class: reason.as_str().to_owned(),
+            class: reason.reason().to_string(),
             message: message.to_owned(),
         });
         status.next_attempt_at = None;
@@ -199,7 +199,7 @@ pub async fn end(
     Ok(Next::Settled)
 }
 
-async fn publish_result(ctx: &Context, facts: &Facts, reason: Reason, message: &str, now: Timestamp) {
+async fn publish_result(ctx: &Context, facts: &Facts, reason: RestoreReason, message: &str, now: Timestamp) {
     // A mistyped path in `kubectl holdfast ls` must not count as a failed restore.
     if facts.lists_files() {
         return;
@@ -218,6 +218,6 @@ async fn publish_result(ctx: &Context, facts: &Facts, reason: Reason, message: &
     let took = start.map_or(0.0, |start| now.duration_since(start).as_secs_f64());
     ctx.metrics.restored(result, took);
     ctx.events
-        .publish(&facts.view, kind, reason.as_str(), message, action)
+        .publish(&facts.view, kind, reason.reason(), message, action)
         .await;
 }

@@ -11,7 +11,8 @@ use crate::repository::access;
 use holdfast_api::Restore;
 use holdfast_api::restore::{ResolvedRestore, RestorePhase};
 use holdfast_core::identity::SourceIdentity;
-use holdfast_core::restore::Reason;
+use holdfast_core::reasons::Reason;
+use holdfast_core::restore::RestoreReason;
 use jiff::Timestamp;
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ pub struct Facts {
     /// Set until a snapshot is recorded.
     pub source: Option<Source>,
     /// The usable repository. Set only when the next step can need it.
-    pub repository: Option<Result<Arc<RepositoryView>, Blocked<Reason>>>,
+    pub repository: Option<Result<Arc<RepositoryView>, Blocked>>,
     /// The namespace that owns the selected snapshot.
     pub owning_namespace: Option<String>,
     /// The Job of the current stage.
@@ -202,7 +203,7 @@ async fn observe_repository(ctx: &Context, facts: &mut Facts) -> Result<(), Erro
 }
 
 /// A degraded or suspended repository can still be restored from.
-async fn usable_repository(ctx: &Context, facts: &Facts) -> Result<Arc<RepositoryView>, StartError<Reason>> {
+async fn usable_repository(ctx: &Context, facts: &Facts) -> Result<Arc<RepositoryView>, StartError> {
     let key = ObjectKey::of(&*facts.view);
     let view = access::find(&ctx.cache, facts.repository_key().as_ref())
         .map_err(|message| blocked(Reason::RepositoryNotFound, message))?;

@@ -7,22 +7,24 @@ use crate::jobs::privileged;
 use holdfast_api::conditions::{MOVER_PERMITTED, RESTORE_REFERENT_AVAILABLE};
 use holdfast_api::diff;
 use holdfast_api::restore::{RestorePhase, RestoreStatus};
-use holdfast_core::restore::{Reason, ReasonClass};
+use holdfast_core::reasons::Reason;
+use holdfast_core::restore::{ReasonClass, RestoreReason};
 use holdfast_runtime::condition_set::{ConditionSet, State};
 use jiff::Timestamp;
 
 /// Reasons that mean a referenced object is unavailable.
-const MISSING_REFERENT: &[Reason] = &[
-    Reason::SnapshotNotFound,
-    Reason::PolicyNotFound,
-    Reason::RepositoryNotFound,
-    Reason::MissingCredentialsSecret,
-    Reason::CredentialProjectionNotAllowed,
-    Reason::ProjectedSecretTaken,
-    Reason::MissingRepositoryClaim,
-    Reason::MissingCaBundle,
-    Reason::TargetNotFound,
-    Reason::SnapshotMissing,
+const MISSING_REFERENT: &[RestoreReason] = &[
+    RestoreReason::SnapshotNotFound,
+    RestoreReason::PolicyNotFound,
+    RestoreReason::Blocked(Reason::RepositoryNotFound),
+    RestoreReason::Blocked(Reason::MissingCredentialsSecret),
+    RestoreReason::Blocked(Reason::MissingCredentialsKey),
+    RestoreReason::Blocked(Reason::SecretAccessDenied),
+    RestoreReason::Blocked(Reason::CredentialProjectionNotAllowed),
+    RestoreReason::Blocked(Reason::PvcNotFound),
+    RestoreReason::Blocked(Reason::MissingCaBundle),
+    RestoreReason::TargetNotFound,
+    RestoreReason::SnapshotMissing,
 ];
 
 /// Patches the status if it changes and returns whether it did. Returns a conflict if the object is stale.
@@ -43,8 +45,14 @@ pub async fn write(
 }
 
 /// Sets the phase and conditions that correspond to a reason.
-pub fn set_phase(status: &mut RestoreStatus, facts: &Facts, reason: Reason, message: &str, now: Timestamp) {
-    let restoring = matches!(reason, Reason::Restoring | Reason::WaitingForVolume);
+pub fn set_phase(
+    status: &mut RestoreStatus,
+    facts: &Facts,
+    reason: RestoreReason,
+    message: &str,
+    now: Timestamp,
+) {
+    let restoring = matches!(reason, RestoreReason::Restoring | RestoreReason::WaitingForVolume);
     let started = status.resolved.is_some() && status.job.is_some();
     let (phase, state) = match reason.class() {
         ReasonClass::Running if !restoring => (RestorePhase::Resolving, State::Reconciling),
@@ -56,18 +64,20 @@ pub fn set_phase(status: &mut RestoreStatus, facts: &Facts, reason: Reason, mess
     status.observed_generation = facts.view.metadata.generation;
     status.phase = Some(phase);
     let mut list = ConditionSet::new(&mut status.conditions, &facts.view.metadata, now);
-    list.set_state(state, reason.as_str(), message);
-    if reason == Reason::PrivilegedMoverNotPermitted {
-        list.set(MOVER_PERMITTED, false, reason.as_str(), message);
+    list.set_state(state, reason.reason(), message);
+    if reason == RestoreReason::Blocked(Reason::PrivilegedMoverNotPermitted) {
+        list.set(MOVER_PERMITTED, false, reason.reason(), message);
     } else if !job::is_privileged(&facts.view) {
         list.clear(MOVER_PERMITTED);
     } else if status.job.is_some() {
         privileged::set_permitted(&mut list);
     }
     if MISSING_REFERENT.contains(&reason) {
-        list.set(RESTORE_REFERENT_AVAILABLE, false, reason.as_str(), message);
-    } else if let Reason::Resolving | Reason::Restoring | Reason::RestoreSucceeded = reason {
+        list.set(RESTORE_REFERENT_AVAILABLE, false, reason.reason(), message);
+    } else if let RestoreReason::Resolving | RestoreReason::Restoring | RestoreReason::RestoreSucceeded =
+        reason
+    {
         let message = "All referenced objects exist.";
-        list.set(RESTORE_REFERENT_AVAILABLE, true, "Available", message);
+        list.set(RESTORE_REFERENT_AVAILABLE, true, Reason::AsExpected, message);
     }
 }

@@ -12,7 +12,8 @@ use holdfast_api::shared::{Identity, LocalRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
 use holdfast_api::{Restore, SnapshotPolicy, names};
 use holdfast_core::identity::SourceIdentity;
-use holdfast_core::restore::{Reason, may_restore};
+use holdfast_core::reasons::Reason;
+use holdfast_core::restore::{RestoreReason, may_restore};
 use holdfast_protocol::restore::{IdentityScope, SnapshotQuery};
 use holdfast_runtime::read::find;
 use jiff::Timestamp;
@@ -21,9 +22,9 @@ use kube::api::Api;
 #[derive(Debug, Clone)]
 pub enum Source {
     /// A referenced object is missing or not ready.
-    Pending(Reason, String),
+    Pending(RestoreReason, String),
     /// The source can never be restored.
-    Rejected(Reason, String),
+    Rejected(RestoreReason, String),
     Missing(String),
     Known(Box<ResolvedRestore>),
     /// A Job has to search the repository.
@@ -62,7 +63,7 @@ pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<
     }
     let Some(spec) = source.identity.clone() else {
         let message = "spec.source needs exactly one of snapshotRef, fromPolicy, identity";
-        return Ok(Source::Rejected(Reason::InvalidSpec, message.into()));
+        return Ok(Source::Rejected(RestoreReason::InvalidSpec, message.into()));
     };
     let wanted = SnapshotQuery {
         username: spec.username,
@@ -91,9 +92,14 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
     let key = ObjectKey::new(namespace, &spec.name);
     let Some(policy) = ctx.cache.policy(&key) else {
         let message = format!("SnapshotPolicy {key} does not exist. Create it.");
-        return Source::Pending(Reason::PolicyNotFound, message);
+        return Source::Pending(RestoreReason::PolicyNotFound, message);
     };
-    let invalid = |cause| Source::Pending(Reason::PolicyInvalid, format!("SnapshotPolicy {key}: {cause}"));
+    let invalid = |cause| {
+        Source::Pending(
+            RestoreReason::PolicyInvalid,
+            format!("SnapshotPolicy {key}: {cause}"),
+        )
+    };
     let errors = holdfast_api::validate::policy(&policy.spec);
     if !errors.is_empty() {
         return invalid(Vec::from_iter(errors.iter().map(ToString::to_string)).join("; "));
@@ -208,7 +214,7 @@ fn authorize(ctx: &Context, restore: &Restore, namespace: &str, query: Query) ->
     } else if let Some(key @ RepositoryKey::ClusterRepository { .. }) = &query.repository {
         // Ownership depends on the repository's spec and cannot be decided yet.
         let message = format!("{key} does not exist. Create it.");
-        return Source::Pending(Reason::RepositoryNotFound, message);
+        return Source::Pending(RestoreReason::Blocked(Reason::RepositoryNotFound), message);
     }
     Source::Query(Box::new(query))
 }
@@ -284,7 +290,7 @@ fn ownership_error(
              {owning_namespace}, not {namespace}. Create the Restore in that namespace."
             )
         };
-        Source::Rejected(Reason::IdentityNotAllowed, message)
+        Source::Rejected(RestoreReason::IdentityNotAllowed, message)
     })
 }
 
@@ -295,7 +301,7 @@ async fn snapshot(ctx: &Context, key: &ObjectKey, now: Timestamp) -> Result<Sour
     let Some(id) = view.snapshot_id() else {
         return Ok(match view.phase() {
             Some(SnapshotPhase::Pending | SnapshotPhase::Running) | None => Source::Pending(
-                Reason::SnapshotNotReady,
+                RestoreReason::SnapshotNotReady,
                 format!("Waiting for Snapshot {key} to complete."),
             ),
             Some(_) => Source::Missing(format!("Snapshot {key} has no data in a repository")),
@@ -303,7 +309,10 @@ async fn snapshot(ctx: &Context, key: &ObjectKey, now: Timestamp) -> Result<Sour
     };
     let ResolvedTo::Repository(repository) = ctx.cache.resolve(&view) else {
         let message = format!("The repository of Snapshot {key} does not exist. Create it.");
-        return Ok(Source::Pending(Reason::RepositoryNotFound, message));
+        return Ok(Source::Pending(
+            RestoreReason::Blocked(Reason::RepositoryNotFound),
+            message,
+        ));
     };
     let identity = identity(&view);
     let repository_view = ctx.cache.repository(&repository);

@@ -11,7 +11,7 @@ use crate::cache::keys::RepositoryKey;
 use crate::cache::views::{JobState, JobView, RepositoryView};
 use holdfast_api::Restore;
 use holdfast_api::restore::{Resolution, RestoreOptions};
-use holdfast_core::restore::Reason;
+use holdfast_core::restore::RestoreReason;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
 use holdfast_protocol::restore::{Existing, Rejection, ResolvedSnapshot, RestoreResult, SnapshotQuery};
 use holdfast_protocol::work::Source as SourceIdentity;
@@ -134,7 +134,7 @@ fn resolved_status() -> Value {
     })
 }
 
-fn failed(step: Step) -> Reason {
+fn failed(step: Step) -> RestoreReason {
     let shown = format!("{step:?}");
     let Step::Fail(reason, _) = step else {
         panic!("no failure: {shown}");
@@ -203,7 +203,7 @@ fn snapshot_is_recorded_before_data_is_written() {
 fn replaced_repository_fails_the_restore() {
     let mut facts = facts(json!({}), resolved_status());
     facts.repository = Some(Ok(repository("another")));
-    assert_eq!(failed(decide(&facts, at(3))), Reason::RepositoryReplaced);
+    assert_eq!(failed(decide(&facts, at(3))), RestoreReason::RepositoryReplaced);
 }
 
 #[test]
@@ -225,14 +225,14 @@ fn missing_snapshot_policy_applies_after_the_wait_timeout() {
     assert_eq!(resolved.resolution, Resolution::NoSnapshot);
     assert_eq!(
         failed(with(json!({ "onMissingSnapshot": "Fail" }), 0)),
-        Reason::SnapshotMissing
+        RestoreReason::SnapshotMissing
     );
     let waits = json!({ "onMissingSnapshot": "Fail", "waitTimeout": "1m" });
-    let Step::Retry(Reason::SnapshotNotFound, _, Some(next)) = with(waits.clone(), 59) else {
+    let Step::Retry(RestoreReason::SnapshotNotFound, _, Some(next)) = with(waits.clone(), 59) else {
         panic!("expected a retry");
     };
     assert_eq!(next, at(60), "the last retry is at the timeout");
-    assert_eq!(failed(with(waits, 60)), Reason::SnapshotMissing);
+    assert_eq!(failed(with(waits, 60)), RestoreReason::SnapshotMissing);
     let mut named = facts(
         json!({ "source": { "snapshotRef": { "name": "s" } } }),
         json!(null),
@@ -240,7 +240,7 @@ fn missing_snapshot_policy_applies_after_the_wait_timeout() {
     named.source = Some(Source::Missing("Snapshot a/s does not exist".into()));
     assert_eq!(
         failed(decide(&named, at(0))),
-        Reason::SnapshotMissing,
+        RestoreReason::SnapshotMissing,
         "snapshotRef fails by default"
     );
 }
@@ -258,7 +258,8 @@ fn existing_data_allows_an_empty_volume_only_by_annotation() {
         facts.job = Some(ended(OperationResult::Restore(nothing), None));
         assert!(matches!(
             (of_identity, decide(&facts, at(0))),
-            (3, Step::Fail(Reason::SnapshotMissing, _)) | (0, Step::Retry(Reason::OtherIdentity, ..))
+            (3, Step::Fail(RestoreReason::SnapshotMissing, _))
+                | (0, Step::Retry(RestoreReason::OtherIdentity, ..))
         ));
         let annotation = (
             holdfast_api::names::ALLOW_EMPTY_VOLUME.to_owned(),
@@ -283,7 +284,8 @@ fn snapshots_under_another_identity_prevent_an_empty_volume() {
         decide(&facts, at(now))
     };
     for policy in [json!({}), json!({ "onMissingSnapshot": "Continue" })] {
-        let Step::Retry(Reason::OtherIdentity, message, None) = with(&["q@a", "p@b"], policy, 0) else {
+        let Step::Retry(RestoreReason::OtherIdentity, message, None) = with(&["q@a", "p@b"], policy, 0)
+        else {
             panic!("must not continue with an empty volume");
         };
         assert!(message.contains("q@a, p@b"), "{message}");
@@ -291,7 +293,7 @@ fn snapshots_under_another_identity_prevent_an_empty_volume() {
     }
     assert!(matches!(with(&[], json!({}), 0), Step::Select(_)));
     let fails = json!({ "onMissingSnapshot": "Fail" });
-    let Step::Fail(Reason::SnapshotMissing, message) = with(&["q@a"], fails, 0) else {
+    let Step::Fail(RestoreReason::SnapshotMissing, message) = with(&["q@a"], fails, 0) else {
         panic!("expected a failure");
     };
     assert!(message.contains("q@a"), "{message}");
@@ -322,36 +324,39 @@ fn restore_job_results_map_to_steps() {
     let class = Some(FailureClass::OperationFailed);
     assert_eq!(
         failed(end(rejected(Rejection::TargetNotEmpty), class)),
-        Reason::TargetNotEmpty
+        RestoreReason::TargetNotEmpty
     );
     assert_eq!(
         failed(end(rejected(Rejection::TargetIsRepository), class)),
-        Reason::TargetIsRepository
+        RestoreReason::TargetIsRepository
     );
     assert_eq!(
         failed(end(rejected(Rejection::SnapshotNotFound), class)),
-        Reason::SnapshotMissing,
+        RestoreReason::SnapshotMissing,
         "Continue does not apply to a snapshot that was deleted after it was selected"
     );
     let incomplete = OperationResult::Restore(RestoreResult::Incomplete);
-    assert_eq!(failed(end(incomplete, class)), Reason::RestoreFailed);
+    assert_eq!(failed(end(incomplete, class)), RestoreReason::RestoreFailed);
     let mut trying = facts(json!({}), resolved_status());
     let mut job = ended(rejected(Rejection::TargetNotEmpty), class);
     job.state = JobState::Active;
     trying.job = Some(job);
     assert_eq!(
         failed(decide(&trying, at(5))),
-        Reason::TargetNotEmpty,
+        RestoreReason::TargetNotEmpty,
         "must not wait for the Job's retries"
     );
     assert!(matches!(
         end(OperationResult::None, Some(FailureClass::BackendUnreachable)),
-        Step::Retry(Reason::BackendUnreachable, _, None)
+        Step::Retry(RestoreReason::BackendUnreachable, _, None)
     ));
     for (class, reason) in [
-        (FailureClass::RepositoryReplaced, Reason::RepositoryReplaced),
-        (FailureClass::InvalidPassword, Reason::RestoreFailed),
-        (FailureClass::OperationFailed, Reason::RestoreFailed),
+        (
+            FailureClass::RepositoryReplaced,
+            RestoreReason::RepositoryReplaced,
+        ),
+        (FailureClass::InvalidPassword, RestoreReason::RestoreFailed),
+        (FailureClass::OperationFailed, RestoreReason::RestoreFailed),
     ] {
         assert_eq!(failed(end(OperationResult::None, Some(class))), reason);
     }
@@ -393,7 +398,7 @@ fn existing_pvc_is_not_mistaken_for_a_created_one() {
     facts.target = Target::New(None);
     assert!(matches!(decide(&facts, at(3)), Step::CreatePvc));
     facts.target = Target::New(Some(pvc("c", "cu", None)));
-    assert_eq!(failed(decide(&facts, at(3))), Reason::TargetExists);
+    assert_eq!(failed(decide(&facts, at(3))), RestoreReason::TargetExists);
     let mut own = pvc("c", "cu", None);
     own.created_by = Some("u".into());
     facts.target = Target::New(Some(own));
@@ -411,7 +416,7 @@ fn each_pvc_is_populated_once() {
     let none = populating(json!(null), Populate::default());
     assert!(matches!(
         decide(&none, at(1)),
-        Step::Wait(Reason::WaitingForClaim, ..)
+        Step::Wait(RestoreReason::WaitingForClaim, ..)
     ));
     let bound = Populate {
         bound: vec![pvc("app", "1", Some("pv"))],
@@ -420,7 +425,7 @@ fn each_pvc_is_populated_once() {
     let before = populating(json!(null), bound.clone());
     assert!(matches!(
         decide(&before, at(1)),
-        Step::Finish(Reason::TargetAlreadyBound, _)
+        Step::Finish(RestoreReason::TargetAlreadyBound, _)
     ));
     let requesting = Populate {
         unbound: vec![pvc("app", "1", None)],
@@ -469,11 +474,11 @@ fn volume_is_rebound_unless_the_pvc_was_bound_elsewhere() {
     ));
     assert!(matches!(
         with(pvc("app", "1", Some("pv-1")), Some(prime.clone()), true),
-        Step::Finish(Reason::RestoreSucceeded, _)
+        Step::Finish(RestoreReason::RestoreSucceeded, _)
     ));
     for written in [false, true] {
         let step = with(pvc("app", "1", Some("pv-9")), Some(prime.clone()), written);
-        assert_eq!(failed(step), Reason::PopulateHijacked);
+        assert_eq!(failed(step), RestoreReason::PopulateHijacked);
     }
     let gone = with(pvc("other", "2", None), Some(prime), true);
     assert!(matches!(gone, Step::AbandonPvc), "{gone:?}");
@@ -511,7 +516,7 @@ fn repository_pvc_is_rejected_as_target() {
         for status in [json!(null), resolved_status()] {
             let mut facts = facts(json!({ "target": target }), status);
             facts.stored_repository = Some(named.clone());
-            let Step::Fail(Reason::TargetIsRepository, message) = decide(&facts, at(1)) else {
+            let Step::Fail(RestoreReason::TargetIsRepository, message) = decide(&facts, at(1)) else {
                 panic!("must not write to the repository PVC");
             };
             assert!(message.contains("a/r"), "{message}");
@@ -562,7 +567,7 @@ fn spec_change_discards_progress() {
     let written = edit(&facts(json!({}), status));
     assert!(matches!(
         decide(&written, at(3)),
-        Step::Finish(Reason::RestoreSucceeded, _)
+        Step::Finish(RestoreReason::RestoreSucceeded, _)
     ));
     assert_eq!(job::current(&written.view), "did-it");
 }
@@ -654,18 +659,22 @@ fn success_requires_the_restored_volume() {
     let snapshot = || json!("Snapshot");
     assert_eq!(
         failed(with(snapshot(), json!(null), None, None)),
-        Reason::RestoreFailed,
+        RestoreReason::RestoreFailed,
         "the prime PVC is gone"
     );
     assert_eq!(
         failed(with(snapshot(), json!(null), Some("pv-9"), None)),
-        Reason::PopulateHijacked,
+        RestoreReason::PopulateHijacked,
         "the bound volume is not known to be the restored one"
     );
     for resolved in ["Snapshot", "NoSnapshot"] {
         let end = |bound| with(json!(resolved), json!("pv-1"), bound, None);
         assert!(matches!(end(Some("pv-1")), Step::Finish(..)), "{resolved}");
-        assert_eq!(failed(end(Some("pv-9"))), Reason::PopulateHijacked, "{resolved}");
+        assert_eq!(
+            failed(end(Some("pv-9"))),
+            RestoreReason::PopulateHijacked,
+            "{resolved}"
+        );
         assert!(
             matches!(end(None), Step::Rebind(volume, _) if volume == "pv-1"),
             "{resolved}"
@@ -674,7 +683,7 @@ fn success_requires_the_restored_volume() {
     let foreign = pvc("p", "pu", Some("pv-2"));
     for resolved in ["Snapshot", "NoSnapshot"] {
         let step = with(json!(resolved), json!(null), None, Some(foreign.clone()));
-        assert_eq!(failed(step), Reason::RestoreFailed, "unrelated prime PVC");
+        assert_eq!(failed(step), RestoreReason::RestoreFailed, "unrelated prime PVC");
     }
 }
 
@@ -693,7 +702,7 @@ fn snapshot_ownership_is_checked_again_before_writing() {
         if allowed {
             assert!(matches!(step, Step::StartRestore(..)), "{step:?}");
         } else {
-            assert_eq!(failed(step), Reason::IdentityNotAllowed);
+            assert_eq!(failed(step), RestoreReason::IdentityNotAllowed);
         }
     }
 }

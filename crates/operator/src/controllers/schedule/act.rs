@@ -9,6 +9,7 @@ use crate::cache::naming::scheduled_name;
 use crate::context::{Context, Error};
 use holdfast_api::SnapshotSchedule;
 use holdfast_api::shared::CascadePolicy;
+use holdfast_core::reasons::Reason;
 use holdfast_core::schedule::{SchedulePlan, Turn};
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read;
@@ -68,12 +69,12 @@ pub async fn apply(
 
 /// Publishes an event for the policies that this run skipped.
 async fn report_skipped(ctx: &Context, observed: &Observed, plan: &SchedulePlan, slot: Timestamp) {
-    let mut skipped = BTreeMap::<&str, Vec<String>>::new();
+    let mut skipped = BTreeMap::<Reason, Vec<String>>::new();
     for (member, turn) in observed.ready.iter().zip(&plan.turns) {
         match turn {
             Turn::Run | Turn::Replace => {}
             Turn::Wait(wait) => skipped
-                .entry(wait.as_str())
+                .entry(wait.reason())
                 .or_default()
                 .push(member.target.to_string()),
         }

@@ -3,7 +3,7 @@
 use super::observe::{Observed, ScheduledPolicy};
 use crate::repository::usage;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_core::reasons::ScheduleState;
+use holdfast_core::reasons::Reason;
 use holdfast_core::schedule::status::overdue_at;
 use jiff::Timestamp;
 use kube::ResourceExt;
@@ -54,11 +54,11 @@ pub fn next_check(observed: &Observed, now: Timestamp) -> Option<Timestamp> {
 }
 
 /// The reason and message for the first policy whose backups wait for quota, fail or are overdue.
-pub fn problem(observed: &Observed, now: Timestamp) -> Option<(ScheduleState, String)> {
+pub fn problem(observed: &Observed, now: Timestamp) -> Option<(Reason, String)> {
     for child in &observed.children {
         if let Some(message) = usage::exceeded_message(child) {
             return Some((
-                ScheduleState::QuotaExceeded,
+                Reason::QuotaExceeded,
                 format!("Snapshot {}: {message}", child.name_any()),
             ));
         }
@@ -74,13 +74,13 @@ pub fn problem(observed: &Observed, now: Timestamp) -> Option<(ScheduleState, St
             .max();
         if let Some((_, name)) = latest.filter(|(created, _)| *created >= since) {
             let message = format!("The last backup of SnapshotPolicy {policy} failed. See Snapshot {name}.");
-            return Some((ScheduleState::BackupFailed, message));
+            return Some((Reason::BackupFailed, message));
         }
         deadline(observed, member).filter(|at| *at <= now)?;
         let message = format!(
             "SnapshotPolicy {policy} has had no successful backup since {since}, although at least \
              two were due. Check the conditions of its latest Snapshot."
         );
-        Some((ScheduleState::BackupsOverdue, message))
+        Some((Reason::BackupsOverdue, message))
     })
 }

@@ -9,6 +9,7 @@ use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::repository::prune;
 use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::write::WriteError;
 use kube::runtime::events::EventType;
 use std::sync::Arc;
@@ -43,7 +44,7 @@ pub async fn apply(
             .publish(
                 &observed.schedule,
                 EventType::Normal,
-                "ReplacedActiveRun",
+                Reason::ReplacedActiveRun,
                 &note,
                 "Replace",
             )

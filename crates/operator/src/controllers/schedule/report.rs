@@ -10,7 +10,7 @@ use holdfast_api::diff;
 use holdfast_api::schedule::{Slot, SnapshotScheduleStatus};
 use holdfast_api::shared::LocalRef;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_core::reasons::ScheduleState;
+use holdfast_core::reasons::Reason;
 use holdfast_core::schedule::{SchedulePlan, ScheduleWait, status::ready_condition};
 use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
@@ -23,7 +23,7 @@ pub async fn invalid(ctx: &Context, observed: &Observed, why: &str, now: Timesta
     let generation = observed.schedule.metadata.generation;
     write_status(ctx, observed, |status| {
         status.observed_generation = generation;
-        let (list, word) = (&mut status.conditions, ScheduleState::InvalidSchedule.as_str());
+        let (list, word) = (&mut status.conditions, Reason::InvalidSchedule);
         conditions::Kstatus {
             ready: false,
             reconciling: false,
@@ -84,7 +84,7 @@ pub async fn report(
     let (failures, succeeded) = history(&observed.children);
     let (mut ready, mut reason, mut message) = ready_condition(plan.wait, plan.missed);
     if ready && let Some((state, problem)) = super::health::problem(observed, now) {
-        (ready, reason, message) = (false, state.as_str(), problem);
+        (ready, reason, message) = (false, state, problem);
     }
     let stalled = !ready && !observed.facts.suspend;
     ctx.metrics
@@ -142,13 +142,13 @@ fn report_flags(
         (
             conditions::TIMEZONE_DEFAULT_AMBIGUOUS,
             !observed.effective.conflicting.is_empty(),
-            "RepositoryDefaultsDisagree",
+            Reason::RepositoryDefaultsDisagree,
             ambiguous.as_str(),
         ),
         (
             conditions::FANOUT_CAPPED,
             wait == Some(ScheduleWait::FanoutTooLarge),
-            "FanoutTooLarge",
+            Reason::FanoutTooLarge,
             "spec.policySelector matches too many policies for one schedule.",
         ),
     ];
@@ -161,7 +161,7 @@ fn report_flags(
                 list,
                 kind,
                 false,
-                "Resolved",
+                Reason::AsExpected,
                 "The problem that this condition reported is resolved.",
                 generation,
                 now,

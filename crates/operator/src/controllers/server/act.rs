@@ -9,6 +9,7 @@ use crate::repository::status;
 use holdfast_api::conditions::{self, SERVER_READY, SERVER_UNPROTECTED};
 use holdfast_api::server::Server;
 use holdfast_api::{ClusterRepository, names};
+use holdfast_core::reasons::Reason;
 use holdfast_core::server::Plan;
 use holdfast_runtime::condition_set::ConditionSet;
 use holdfast_runtime::queue::Next;
@@ -39,13 +40,19 @@ pub async fn apply(ctx: &Context, view: &RepositoryView, plan: Plan<'_>) -> Resu
     if !plan.deploy {
         let message = "spec.server is not applied, because the kopia web UI is disabled. Set the Helm \
             value features.kopiaUi.enabled: true.";
-        report(ctx, &view, server, Some(Blocked::new("FeatureDisabled", message))).await?;
+        report(
+            ctx,
+            &view,
+            server,
+            Some(Blocked::new(Reason::FeatureDisabled, message)),
+        )
+        .await?;
         return Ok(Next::Settled);
     }
     let obstacle = match StartError::split(Box::pin(deploy(&ui, server)).await)? {
         Ok(true) => None,
         Ok(false) => Some(Blocked::new(
-            "Starting",
+            Reason::PodNotStarted,
             format!(
                 "Waiting for Deployment {namespace}/{} to become available.",
                 ui.name
@@ -65,7 +72,7 @@ async fn deploy(ui: &Ui<'_>, server: &Server) -> Checked<bool> {
     let (ctx, view) = (ui.ctx, ui.repository);
     if view.unique_id().is_none() || view.spec.suspend || !view.spec_errors.is_empty() {
         return Err(blocked(
-            "RepositoryNotReady",
+            Reason::RepositoryNotReady,
             "Cannot start the web UI: the repository is invalid, suspended or not connected yet. Check its \
              conditions.",
         ));
@@ -79,7 +86,7 @@ async fn deploy(ui: &Ui<'_>, server: &Server) -> Checked<bool> {
                 "The web UI would keep PVC {name} attached to one node and block backups on other nodes. \
                  Use a ReadWriteMany PVC."
             );
-            return Err(blocked("VolumeNotShared", message));
+            return Err(blocked(Reason::InvalidSpec, message));
         }
     }
     let login = Box::pin(ui.login(server)).await?;
@@ -90,25 +97,22 @@ async fn deploy(ui: &Ui<'_>, server: &Server) -> Checked<bool> {
 }
 
 /// The reason and message of the warning about a UI that is writable or has no login.
-fn risk(server: &Server) -> Option<(&'static str, &'static str)> {
+fn risk(server: &Server) -> Option<&'static str> {
     let anonymous = server.auth.as_ref().is_some_and(|auth| auth.insecure.is_some());
     match (anonymous, server.read_only) {
         (false, true) => None,
-        (false, false) => Some((
-            "ServerWritable",
+        (false, false) => Some(
             "Users of the web UI can delete snapshots without deletion protection. Set \
              spec.server.readOnly: true.",
-        )),
-        (true, true) => Some((
-            "ServerUnauthenticated",
+        ),
+        (true, true) => Some(
             "Every client that reaches the web UI can read all backups and obtain the repository's \
              credentials. Remove spec.server.auth.insecure, or restrict access with a NetworkPolicy.",
-        )),
-        (true, false) => Some((
-            "ServerUnauthenticated",
+        ),
+        (true, false) => Some(
             "Every client that reaches the web UI can read and delete all backups, without deletion \
              protection. Remove spec.server.auth.insecure and set spec.server.readOnly: true.",
-        )),
+        ),
     }
 }
 
@@ -116,24 +120,26 @@ async fn report(
     ctx: &Context,
     view: &RepositoryView,
     server: &Server,
-    obstacle: Option<Blocked<&'static str>>,
+    obstacle: Option<Blocked>,
 ) -> Result<(), Error> {
     status::update(ctx, view, |status| {
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, ctx.clock.now());
         match obstacle {
             Some(obstacle) => list.set(SERVER_READY, false, obstacle.reason, &obstacle.message),
-            None => list.set(SERVER_READY, true, "Available", "The web UI is running."),
+            None => list.set(SERVER_READY, true, Reason::AsExpected, "The web UI is running."),
         }
         match risk(server) {
-            Some((reason, message)) => list.set(SERVER_UNPROTECTED, true, reason, message),
+            Some(message) => list.set(SERVER_UNPROTECTED, true, Reason::ServerUnprotected, message),
             None => list.clear(SERVER_UNPROTECTED),
         }
     })
     .await?;
-    if let Some((reason, message)) = risk(server)
+    if let Some(message) = risk(server)
         && conditions::get(&view.status.conditions, SERVER_UNPROTECTED).is_none_or(|c| c.message != message)
     {
-        ctx.events.warn(view, reason, message, "FixSpec").await;
+        ctx.events
+            .warn(view, Reason::ServerUnprotected, message, "FixSpec")
+            .await;
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use holdfast_api::names;
 use holdfast_core::server::{Facts, decide};
 use holdfast_runtime::queue::Next;
 
-type Checked<T> = Result<T, StartError<&'static str>>;
+type Checked<T> = Result<T, StartError>;
 
 /// Reconciles the web UI of one Repository or ClusterRepository.
 pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error> {

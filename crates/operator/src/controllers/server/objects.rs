@@ -12,6 +12,7 @@ use holdfast_api::conditions::secret_forbidden;
 use holdfast_api::names;
 use holdfast_api::server::{GeneratedLogin, LoginSecretRef, Server, ServerAuth, ServerService, ServerStatus};
 use holdfast_api::shared::LocalRef;
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::read::find;
 use holdfast_runtime::write::{Namespaced, WriteError};
 use k8s_openapi::ByteString;
@@ -74,7 +75,7 @@ impl<'a> Ui<'a> {
         let existing = match find::<Secret>(&self.ctx.api(self.namespace), &name).await {
             Err(kube::Error::Api(status)) if status.code == 403 => {
                 let message = secret_forbidden(self.namespace, &name, &status.message);
-                return Err(blocked("MissingCredentialsSecret", message));
+                return Err(blocked(Reason::SecretAccessDenied, message));
             }
             found => found?,
         };
@@ -185,7 +186,7 @@ impl<'a> Ui<'a> {
             None => writer.create(&api, &desired).await,
             Some(old) if !self.owns(&old) => {
                 return Err(blocked(
-                    "NameTaken",
+                    Reason::NameConflict,
                     format!("{context}: an unrelated object has that name. Delete or rename it."),
                 ));
             }
@@ -205,12 +206,14 @@ impl<'a> Ui<'a> {
         };
         if matches!(written, Err(WriteError::Gone)) {
             return Err(blocked(
-                "JobNamespaceUnavailable",
+                Reason::JobNamespaceUnavailable,
                 format!("{context}: the namespace does not exist. Create it."),
             ));
         }
         match written.map_err(Error::from) {
-            Err(error) if error.is_rejection() => Err(blocked("Rejected", format!("{context}: {error}"))),
+            Err(error) if error.is_rejection() => {
+                Err(blocked(Reason::ApiRequestRejected, format!("{context}: {error}")))
+            }
             result => Ok(result?),
         }
     }

@@ -21,7 +21,7 @@ use holdfast_api::shared::{Identity, Origin};
 use holdfast_api::snapshot::{JobStatus, Resolved, ResolvedSource, RunFailure, SnapshotPhase};
 use holdfast_api::source_options::{Compression, ErrorHandling, Files, Upload};
 use holdfast_api::{names, source_options};
-use holdfast_core::reasons::BackupReason as Reason;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::{BackupItem, BackupOptions, Operation};
 use holdfast_runtime::condition_set::{ConditionSet, State};
 use holdfast_runtime::queue::Next;
@@ -34,11 +34,8 @@ const DEFAULT_DEADLINE_SECONDS: i64 = 48 * 3600;
 /// Obstacles that end with a watch event. All others are polled.
 const WATCHED: &[Reason] = &[
     Reason::InvalidSpec,
-    Reason::NoPolicy,
-    Reason::PolicyNotFound,
-    Reason::PolicyInvalid,
-    Reason::PolicySuspended,
-    Reason::PolicyDeleting,
+    Reason::PolicyNotReady,
+    Reason::Suspended,
     Reason::RepositoryReadOnly,
     Reason::RepositoryNotFound,
     Reason::NamespaceNotAllowed,
@@ -48,15 +45,14 @@ const WATCHED: &[Reason] = &[
 ];
 
 /// Obstacles that also set a more specific condition to False.
-const DETAIL_CONDITIONS: &[(Reason, &str)] = &[
+const DETAIL_CONDITIONS: &[(Reason, &conditions::Type)] = &[
     (Reason::MissingCredentialsSecret, CREDENTIALS_AVAILABLE),
     (Reason::MissingCredentialsKey, CREDENTIALS_AVAILABLE),
     (Reason::CredentialProjectionNotAllowed, CREDENTIALS_AVAILABLE),
-    (Reason::ProjectedSecretTaken, CREDENTIALS_AVAILABLE),
-    (Reason::CopyMethodUnsupported, SOURCE_STAGED),
+    (Reason::SecretAccessDenied, CREDENTIALS_AVAILABLE),
+    (Reason::StagingFailed, SOURCE_STAGED),
     (Reason::StagedClassMismatch, SOURCE_STAGED),
     (Reason::WaitingForVolumeSnapshot, SOURCE_STAGED),
-    (Reason::StagingBlocked, SOURCE_STAGED),
     (Reason::SourcePvcMissing, SOURCE_PVC_AVAILABLE),
     (Reason::PrivilegedMoverNotPermitted, MOVER_PERMITTED),
 ];
@@ -87,13 +83,19 @@ pub async fn apply(
         Step::Done {
             status_restored: true,
         } => {
-            let (reason, message) = ("StatusFound", "The Snapshot's lost status has been restored.");
+            let (reason, message) = (
+                Reason::AsExpected,
+                "The Snapshot's lost status has been restored.",
+            );
             update_conditions(ctx, view, now, |c| c.set(STATUS_LOST, false, reason, message)).await?;
         }
         Step::StatusLost => {
             let message = "This Snapshot has lost its status, for example because another tool restored \
              the object. No backup is run and no data is changed until the status is restored.";
-            update_conditions(ctx, view, now, |c| c.set(STATUS_LOST, true, STATUS_LOST, message)).await?;
+            update_conditions(ctx, view, now, |c| {
+                c.set(STATUS_LOST, true, Reason::StatusLost, message)
+            })
+            .await?;
         }
         Step::Wait(delay) => next = delay.into(),
         Step::Blocked(blocked) => {
@@ -133,7 +135,7 @@ async fn cleanup_abandoned_start(ctx: &Context, view: &SnapshotView) -> Result<(
 pub(super) fn has_reason(view: &SnapshotView, reason: Reason) -> bool {
     let status = view.status.as_ref();
     let ready = status.and_then(|s| conditions::get(&s.conditions, conditions::READY));
-    ready.is_some_and(|c| c.reason == reason.as_str())
+    ready.is_some_and(|c| c.reason == reason)
 }
 
 fn set_recreated(status: &mut SnapshotStatusView, view: &SnapshotView, pruned_at: Timestamp, now: Timestamp) {
@@ -145,7 +147,7 @@ fn set_recreated(status: &mut SnapshotStatusView, view: &SnapshotView, pruned_at
      trigger another prune. Remove it from your manifests, or use a different name for a new backup."
     );
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
-    list.set_state(State::Stalled, &class, &message);
+    list.set_state(State::Stalled, Reason::RecreatedAfterPrune, &message);
     status.phase = Some(SnapshotPhase::Failed);
     status.origin = Some(Origin::Manual);
     status.failure = Some(RunFailure { class, message });
@@ -154,7 +156,7 @@ fn set_recreated(status: &mut SnapshotStatusView, view: &SnapshotView, pruned_at
 async fn report_blocked(
     ctx: &Context,
     view: &SnapshotView,
-    Blocked { reason, message }: Blocked<Reason>,
+    Blocked { reason, message }: Blocked,
     now: Timestamp,
 ) -> Result<Next, Error> {
     if matches!(reason, Reason::StagingTimedOut | Reason::SourceNotInPolicy) {
@@ -165,7 +167,7 @@ async fn report_blocked(
     if reason == Reason::ConcurrencyLimitReached && jobs::limits::recently_released(ctx, &view.key()) {
         return Ok(Next::After(Duration::from_secs(10)));
     }
-    let stalled = matches!(reason, Reason::InvalidSpec | Reason::NoPolicy);
+    let stalled = reason == Reason::InvalidSpec;
     let state = if stalled {
         State::Stalled
     } else {
@@ -173,21 +175,22 @@ async fn report_blocked(
     };
     update(ctx, view, |status| {
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
-        list.set_state(state, reason.as_str(), &message);
+        list.set_state(state, reason, &message);
         if let Some((_, kind)) = DETAIL_CONDITIONS.iter().find(|(r, _)| *r == reason) {
-            list.set(kind, false, reason.as_str(), &message);
+            list.set(kind, false, reason, &message);
         }
     })
     .await?;
     if reason == Reason::PrivilegedMoverNotPermitted && !has_reason(view, reason) {
-        ctx.events
-            .warn(view, reason.as_str(), &message, "AnnotateNamespace")
-            .await;
+        ctx.events.warn(view, reason, &message, "AnnotateNamespace").await;
     }
     if WATCHED.contains(&reason) {
         return Ok(Next::Settled);
     }
-    let soon = matches!(reason, Reason::WaitingForVolumeSnapshot | Reason::WaitingForHooks);
+    let soon = matches!(
+        reason,
+        Reason::WaitingForVolumeSnapshot | Reason::WaitingForBackup
+    );
     Ok(Next::After(Duration::from_secs(if soon { 3 } else { 10 })))
 }
 
@@ -197,7 +200,7 @@ async fn start(
     view: &SnapshotView,
     inputs: &BackupInputs,
     now: Timestamp,
-) -> Result<Next, StartError<Reason>> {
+) -> Result<Next, StartError> {
     let (repository, spec, policy) = (&inputs.repository, &inputs.snapshot.spec, &inputs.policy.spec);
     let source = identity::source_of(&inputs.identity, &inputs.policy);
     let resolved = Resolved {
@@ -268,18 +271,23 @@ fn set_running(status: &mut SnapshotStatusView, view: &SnapshotView, inputs: &Ba
         list.set(
             CREDENTIALS_AVAILABLE,
             true,
-            "Available",
+            Reason::AsExpected,
             "The repository Secrets exist.",
         );
     }
     list.clear(SOURCE_STAGED);
-    list.set(SOURCE_PVC_AVAILABLE, true, "Available", "The source PVC exists.");
+    list.set(
+        SOURCE_PVC_AVAILABLE,
+        true,
+        Reason::AsExpected,
+        "The source PVC exists.",
+    );
     if inputs.mover.needs_consent() {
         privileged::set_permitted(&mut list);
     } else {
         list.clear(MOVER_PERMITTED);
     }
-    list.set_state(State::Reconciling, Reason::Running.as_str(), &message);
+    list.set_state(State::Reconciling, Reason::Running, &message);
 }
 
 /// Keeps the credentials of an unfinished Job current and reports why its pod has not started.
@@ -295,7 +303,7 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
             "Job {key} is suspended because a delete Job needs exclusive access to the repository. \
              It resumes when that Job finishes."
         );
-        progress = Some((Reason::DeletionsRunning, message));
+        progress = Some((Reason::RepositoryBusy, message));
     } else if !has_reason(view, Reason::Running) || job.is_past_startup(now) {
         if Source::has_moved(ctx, view, &job.job).await? {
             tracing::info!(job = %key, "the source volume moved to another node; re-creating the Job");
@@ -309,7 +317,8 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
         let repository = repository.and_then(|key| ctx.cache.repository(&key));
         let reason = match jobs::monitor(ctx, job, repository.as_deref(), overrides).await? {
             Progress::Replaced => return Ok(Next::After(Duration::from_secs(2))),
-            Progress::Blocked(blocked) => blocked.reason.into(),
+            Progress::Blocked(blocked) => blocked.reason,
+            Progress::Running if job.is_slow_to_start(now) => Reason::PodNotStarted,
             Progress::Running | Progress::Finished => Reason::Running,
         };
         progress = Some((reason, job.progress_message()));
@@ -321,16 +330,16 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
         match projection {
             Some(Projection::Current) => {
                 let message = "The repository credentials were copied to this namespace.";
-                list.set(CREDENTIALS_AVAILABLE, true, "Projected", message);
+                list.set(CREDENTIALS_AVAILABLE, true, Reason::Projected, message);
             }
             Some(Projection::Revoked(message)) => {
-                let reason = Reason::CredentialProjectionNotAllowed.as_str();
+                let reason = Reason::CredentialProjectionNotAllowed;
                 list.set(CREDENTIALS_AVAILABLE, false, reason, &message);
             }
             None => {}
         }
         if let Some((reason, message)) = progress {
-            list.set_state(State::Reconciling, reason.as_str(), &message);
+            list.set_state(State::Reconciling, reason, &message);
         }
     })
     .await?;

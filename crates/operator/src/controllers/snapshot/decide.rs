@@ -7,7 +7,6 @@ use holdfast_api::conditions;
 use holdfast_api::shared::Origin;
 use holdfast_api::snapshot::{Interrupted, SnapshotPhase};
 use holdfast_core::backoff;
-use holdfast_core::reasons::BackupReason;
 use jiff::{SignedDuration, Timestamp};
 
 #[derive(Debug, Clone)]
@@ -25,7 +24,7 @@ pub enum Step {
     /// The Snapshot was not created manually and has no status.
     StatusLost,
     Wait(SignedDuration),
-    Blocked(Blocked<BackupReason>),
+    Blocked(Blocked),
     /// Record the repository and source, then create the Job.
     Start(Box<BackupInputs>),
     Running(Box<MoverJob>),

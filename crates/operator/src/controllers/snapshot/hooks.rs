@@ -19,7 +19,7 @@ use holdfast_api::conditions::{self, HOOKS_SUCCEEDED};
 use holdfast_api::hooks::{Hook, Hooks, HooksStatus, WorkloadExec};
 use holdfast_api::names::{HOOKS_FINALIZER, OP_LABEL};
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_core::reasons::BackupReason as Reason;
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::condition_set::{ConditionSet, State};
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read;
@@ -31,7 +31,7 @@ use serde_json::json;
 /// How long the application stays paused while API errors keep the backup from starting.
 const START_DEADLINE: SignedDuration = SignedDuration::from_mins(2);
 
-type Checked<T> = Result<T, StartError<Reason>>;
+type Checked<T> = Result<T, StartError>;
 
 pub fn status(view: &SnapshotView) -> Option<&HooksStatus> {
     view.status.as_ref()?.hooks.as_deref()
@@ -66,7 +66,7 @@ pub fn configured<'a>(
     {
         let message = "The SnapshotPolicy has hooks, but the operator may not run commands in this namespace. Set the \
              Helm value features.hooks.enabled: true and check features.hooks.namespaces, or remove spec.hooks.";
-        return Err(blocked(Reason::HooksDisabled, message));
+        return Err(blocked(Reason::FeatureDisabled, message));
     }
     Ok(hooks)
 }
@@ -133,7 +133,7 @@ pub async fn before(
         list.clear(HOOKS_SUCCEEDED);
         list.set_state(
             State::Reconciling,
-            Reason::RunningHooks.as_str(),
+            Reason::RunningHooks,
             "Running the policy's hooks.",
         );
     })
@@ -163,7 +163,7 @@ async fn take_turn(ctx: &Context, view: &SnapshotView) -> Checked<SnapshotView> 
             "Waiting for Snapshot {} to run its afterSnapshot hooks.",
             other.key().name
         );
-        return Err(blocked(Reason::WaitingForHooks, message));
+        return Err(blocked(Reason::WaitingForBackup, message));
     }
     last_started.insert(policy, view.key().name);
     Ok(ctx.writer.add_finalizer(view, HOOKS_FINALIZER).await?)
@@ -277,7 +277,7 @@ async fn record(
     failures: &[String],
     now: Timestamp,
 ) -> Result<(), Error> {
-    let (failed, message) = (Reason::HookFailed.as_str(), failures.join(" "));
+    let (failed, message) = (Reason::HookFailed, failures.join(" "));
     update(ctx, view, |status| {
         let state = status.hooks.get_or_insert_default();
         if state.post_attempts == 0 {
@@ -291,7 +291,7 @@ async fn record(
         if !failures.is_empty() {
             list.set(HOOKS_SUCCEEDED, false, failed, &message);
         } else if unset && state.pre_completed_at.is_some() && state.post_completed_at.is_some() {
-            list.set(HOOKS_SUCCEEDED, true, HOOKS_SUCCEEDED, "All hooks succeeded.");
+            list.set(HOOKS_SUCCEEDED, true, Reason::Succeeded, "All hooks succeeded.");
         }
     })
     .await?;

@@ -16,7 +16,7 @@ use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
 use holdfast_api::validate;
 use holdfast_api::{SnapshotPolicy, conditions, names};
 use holdfast_core::identity::SourceIdentity;
-use holdfast_core::reasons::BackupReason as Reason;
+use holdfast_core::reasons::Reason;
 use holdfast_core::retention::recreated::{self, Pruned};
 use jiff::Timestamp;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub struct Facts {
     /// When retention pruned an earlier Snapshot of this name.
     pub pruned_at: Option<Timestamp>,
     /// Set only when the backup Job has yet to be created.
-    pub run: Option<Result<Box<BackupInputs>, Blocked<Reason>>>,
+    pub run: Option<Result<Box<BackupInputs>, Blocked>>,
     pub job: Option<MoverJob>,
 }
 
@@ -50,7 +50,7 @@ pub struct BackupInputs {
     pub mover: MoverSpec,
 }
 
-type Checked<T> = Result<T, StartError<Reason>>;
+type Checked<T> = Result<T, StartError>;
 
 pub async fn facts(ctx: &Context, view: Arc<SnapshotView>) -> Result<Facts, Error> {
     let (mut job, mut run) = (None, None);
@@ -177,23 +177,23 @@ fn require_valid(reason: Reason, prefix: &str, errors: &[impl ToString]) -> Chec
 fn active_policy(ctx: &Context, view: &SnapshotView) -> Checked<(ObjectKey, Arc<SnapshotPolicy>)> {
     let Some(key) = view.policy() else {
         let message = "spec.policyRef is not set. Name the SnapshotPolicy that defines the backup.";
-        return Err(blocked(Reason::NoPolicy, message));
+        return Err(blocked(Reason::InvalidSpec, message));
     };
     let unusable = |reason, problem| Err(blocked(reason, format!("SnapshotPolicy {key} {problem}")));
     let Some(policy) = ctx.cache.policy(&key) else {
-        return unusable(Reason::PolicyNotFound, "does not exist. Create it.");
+        return unusable(Reason::PolicyNotReady, "does not exist. Create it.");
     };
     if policy.metadata.deletion_timestamp.is_some() {
         return unusable(
-            Reason::PolicyDeleting,
+            Reason::PolicyNotReady,
             "is being deleted. Re-create it to run this backup.",
         );
     }
     let prefix = format!("SnapshotPolicy {key} is invalid: ");
-    require_valid(Reason::PolicyInvalid, &prefix, &validate::policy(&policy.spec))?;
+    require_valid(Reason::PolicyNotReady, &prefix, &validate::policy(&policy.spec))?;
     if policy.spec.suspend {
         return unusable(
-            Reason::PolicySuspended,
+            Reason::Suspended,
             "is suspended. Unset its spec.suspend to run this backup.",
         );
     }
@@ -233,7 +233,7 @@ fn policy_repository(
     .map_err(|message| blocked(Reason::RepositoryNotFound, message))?;
     let prefix = format!("SnapshotPolicy {key} is invalid: ");
     require_valid(
-        Reason::PolicyInvalid,
+        Reason::PolicyNotReady,
         &prefix,
         &repository.unsupported_options(&policy.spec),
     )?;

@@ -14,7 +14,7 @@ use crate::repository::{history, scan, usage};
 use holdfast_api::names;
 use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{RecordedSnapshot, Resolved, SnapshotPhase, Timing};
-use holdfast_core::reasons::BackupReason as Reason;
+use holdfast_core::reasons::Reason;
 use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::{Decision, RejectReason};
 use holdfast_quota_core::snapshots::Run;
@@ -26,11 +26,7 @@ use std::sync::Arc;
 const SCAN_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 
 /// Reserves quota for the backup, or returns the reason to wait.
-pub async fn admit(
-    ctx: &Context,
-    view: &SnapshotView,
-    inputs: &BackupInputs,
-) -> Result<(), StartError<Reason>> {
+pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) -> Result<(), StartError> {
     let (Some(quota), namespace) = (ctx.quota.get(), view.key().namespace) else {
         return Ok(());
     };

@@ -10,7 +10,7 @@ use crate::jobs::{StartError, blocked, job_name, short_hash};
 use holdfast_api::shared::Origin;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Snapshot, names, validate};
-use holdfast_core::reasons::BackupReason as Reason;
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::read;
 use holdfast_runtime::write::WriteError;
 use kube::ResourceExt;
@@ -27,7 +27,7 @@ pub fn applies_to(view: &SnapshotView) -> bool {
 }
 
 /// Returns whether the Snapshot was split. Blocks if the API server rejects a new Snapshot.
-pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<bool, StartError<Reason>> {
+pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<bool, StartError> {
     let policy = view
         .policy()
         .filter(|_| applies_to(view))
@@ -51,7 +51,7 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<bool, Start
             Err(error) => {
                 return Err(match Error::from(error) {
                     error if error.is_rejection() => blocked(
-                        Reason::SnapshotCreationRejected,
+                        Reason::ApiRequestRejected,
                         format!("Cannot create the Snapshot for {target}: {error}"),
                     ),
                     error => error.into(),
@@ -72,7 +72,13 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<bool, Start
         view.uid()
     );
     ctx.events
-        .publish(view, EventType::Normal, "SnapshotSplit", &note, "CreateSnapshots")
+        .publish(
+            view,
+            EventType::Normal,
+            Reason::SnapshotSplit,
+            &note,
+            "CreateSnapshots",
+        )
         .await;
     Ok(true)
 }

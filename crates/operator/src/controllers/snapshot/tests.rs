@@ -7,7 +7,7 @@ use crate::jobs::{Blocked, MoverJob, NoResult, Output};
 use crate::repository::access::allows;
 use holdfast_api::repository::AllowedNamespaces;
 use holdfast_api::shared::{LabelSelector, Origin};
-use holdfast_core::reasons::BackupReason;
+use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -146,7 +146,7 @@ fn finished_snapshot_never_runs_again() {
     ] {
         let mut f = facts(Origin::Scheduled, true, json!({ "phase": phase }));
         f.job = Some(job(JobState::Succeeded));
-        f.run = Some(Err(Blocked::new(BackupReason::NoPolicy, "")));
+        f.run = Some(Err(Blocked::new(Reason::InvalidSpec, "")));
         assert!(
             matches!(
                 decide(&f, at(CREATED)),
@@ -178,10 +178,10 @@ fn restored_status_clears_status_lost() {
 fn existing_job_takes_precedence_over_missing_prerequisites() {
     for phase in ["Pending", "Running"] {
         let mut f = facts(Origin::Manual, true, json!({ "phase": phase }));
-        f.run = Some(Err(Blocked::new(BackupReason::NoPolicy, "")));
+        f.run = Some(Err(Blocked::new(Reason::InvalidSpec, "")));
         assert!(matches!(
             decide(&f, at(CREATED)),
-            Step::Blocked(blocked) if blocked.reason == BackupReason::NoPolicy
+            Step::Blocked(blocked) if blocked.reason == Reason::InvalidSpec
         ));
         f.job = Some(job(JobState::Active));
         assert!(matches!(decide(&f, at(CREATED)), Step::Running(_)));

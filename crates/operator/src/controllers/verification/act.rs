@@ -8,6 +8,7 @@ use crate::jobs::projection::{Consumer, ProjectedSecret};
 use crate::jobs::{self, Inputs, MoverJob, Owner, Progress, StartError, blocked};
 use crate::jobs::{self, MoverJob, Owner, StartError, blocked};
 use holdfast_api::SnapshotPolicy;
+use holdfast_core::reasons::Reason;
 use holdfast_core::verification::Plan;
 use holdfast_runtime::queue::Next;
 use kube::api::PropagationPolicy;
@@ -29,7 +30,7 @@ pub(super) async fn apply(
     let (next, obstacle) = match job {
         Some(job) => match Box::pin(drive(ctx, policy, &job)).await? {
             Progress::Finished | Progress::Replaced => return Ok(POLL),
-            Progress::Blocked(blocked) => (POLL, Some(blocked.convert())),
+            Progress::Blocked(blocked) => (POLL, Some(blocked)),
             Progress::Running => (POLL, None),
         },
         None => match StartError::split(start_first(ctx, policy, decision).await)? {
@@ -63,7 +64,7 @@ async fn start_first(ctx: &Context, policy: &SnapshotPolicy, decision: Decision)
     };
     let plan = decision.map_err(|error| {
         blocked(
-            "InvalidSchedule",
+            Reason::InvalidSchedule,
             format!("A schedule in spec.verification is invalid: {error}"),
         )
     })?;

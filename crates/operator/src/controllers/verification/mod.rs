@@ -20,7 +20,7 @@ use holdfast_core::verification::decide;
 use holdfast_runtime::queue::Next;
 use std::sync::Arc;
 
-type Checked<T> = Result<T, StartError<&'static str>>;
+type Checked<T> = Result<T, StartError>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {

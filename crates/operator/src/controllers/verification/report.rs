@@ -10,13 +10,11 @@ use holdfast_api::diff;
 use holdfast_api::policy::SnapshotPolicyStatus;
 use holdfast_api::verification::VerificationRun;
 use holdfast_api::{SnapshotPolicy, names};
+use holdfast_core::reasons::Reason;
 use holdfast_core::verification::{Passed, check_success};
 use holdfast_protocol::outcome::{OperationResult, Verification};
 use holdfast_runtime::condition_set::ConditionSet;
 use std::sync::Arc;
-
-const DAMAGED: &str = "SnapshotsDamaged";
-const FAILED: &str = "VerificationFailed";
 
 /// The result of a complete run.
 enum Verdict {
@@ -56,8 +54,8 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
     };
     let warning = error
         .clone()
-        .map(|text| (FAILED, text))
-        .or(damage.clone().map(|text| (DAMAGED, text)));
+        .map(|text| (Reason::OperationFailed, text))
+        .or(damage.clone().map(|text| (Reason::SnapshotsDamaged, text)));
     let run = VerificationRun {
         finished_at: now,
         last_success_at: match warning {
@@ -150,7 +148,7 @@ pub async fn write(
     ctx: &Context,
     policy: &Arc<SnapshotPolicy>,
     mut status: SnapshotPolicyStatus,
-    obstacle: Option<Blocked<&'static str>>,
+    obstacle: Option<Blocked>,
 ) -> Result<(), Error> {
     let spec = policy.spec.verification.clone().unwrap_or_default();
     let modes = [spec.quick.map(|_| Mode::Quick), spec.deep.map(|_| Mode::Deep)];
@@ -174,15 +172,18 @@ pub async fn write(
     let damage = runs.iter().find_map(|run| run.damage.clone());
     let error = runs.iter().find_map(|run| run.error.clone());
     let problem = damage
-        .map(|text| Blocked::new(DAMAGED, text))
+        .map(|text| Blocked::new(Reason::SnapshotsDamaged, text))
         .or(obstacle)
-        .or(error.map(|text| Blocked::new(FAILED, text)));
+        .or(error.map(|text| Blocked::new(Reason::OperationFailed, text)));
     let mut list = ConditionSet::new(&mut status.conditions, &policy.metadata, ctx.clock.now());
     match &problem {
         Some(problem) => list.set(VERIFIED, false, problem.reason, &problem.message),
-        None if !runs.is_empty() => {
-            list.set(VERIFIED, true, VERIFIED, "The last verification found no damage.")
-        }
+        None if !runs.is_empty() => list.set(
+            VERIFIED,
+            true,
+            Reason::Succeeded,
+            "The last verification found no damage.",
+        ),
         None => list.clear(VERIFIED),
     }
     if let Some(patch) = diff::merge_patch(&policy.status.clone().unwrap_or_default(), &status) {

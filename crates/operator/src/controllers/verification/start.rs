@@ -12,6 +12,7 @@ use holdfast_api::mover::MoverSpec;
 use holdfast_api::snapshot::FailurePolicy;
 use holdfast_api::verification::{DeepVerification, QuickVerification, Scratch, Verification};
 use holdfast_api::{SnapshotPolicy, names, validate};
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::RESTORE_DIR;
 use holdfast_protocol::work::{Operation, VerifyTuning};
 use holdfast_runtime::read::find;
@@ -36,8 +37,8 @@ pub(super) async fn start(ctx: &Context, target: &Target, spec: &Verification, m
     let policy = &*target.reduced();
     let (key, deep) = (ObjectKey::of(policy), mode == Mode::Deep);
     let repository = usable_repository(ctx, policy, &key)?;
-    let resolved = identity::of(&ctx.cache, &key, policy)
-        .map_err(|error| blocked(error.reason().as_str(), error.message()))?;
+    let resolved =
+        identity::of(&ctx.cache, &key, policy).map_err(|error| blocked(error.reason(), error.message()))?;
     jobs::check_prerequisites(ctx, &repository, &key.namespace, projects_credentials(policy)).await??;
     // Another sample could miss known damage and clear the alert.
     let damaged = [Mode::Quick, Mode::Deep]
@@ -106,18 +107,18 @@ fn usable_repository(
     key: &ObjectKey,
 ) -> Checked<Arc<RepositoryView>> {
     if let Some(error) = validate::policy(&policy.spec).first() {
-        return Err(blocked("InvalidSpec", error.to_string()));
+        return Err(blocked(Reason::InvalidSpec, error.to_string()));
     }
     let repository = access::find(&ctx.cache, targets::repositories(policy).next().as_ref())
-        .map_err(|message| blocked("RepositoryNotFound", message))?;
+        .map_err(|message| blocked(Reason::RepositoryNotFound, message))?;
     access::check_namespace(&ctx.cache, &repository, &key.namespace)
-        .map_err(|message| blocked("NamespaceNotAllowed", message))?;
+        .map_err(|message| blocked(Reason::NamespaceNotAllowed, message))?;
     if !access::is_initialized(&repository) || repository.spec.suspend {
         let message = format!(
             "Cannot verify backups: {} is suspended or not connected.",
             repository.key
         );
-        return Err(blocked("RepositoryNotReady", message));
+        return Err(blocked(Reason::RepositoryNotReady, message));
     }
     Ok(repository)
 }
@@ -148,7 +149,7 @@ async fn scratch_volume(
                 let note = "The test restore uses an emptyDir, because its StorageClass has no size. Set \
                     spec.verification.deep.capacity.";
                 ctx.events
-                    .warn(policy, "StorageClassIgnored", note, "FixSpec")
+                    .warn(policy, Reason::StorageClassIgnored, note, "FixSpec")
                     .await;
             }
             jobs::empty_dir(None)

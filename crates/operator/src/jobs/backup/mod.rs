@@ -15,22 +15,25 @@ use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{Interrupted, RecordedSnapshot, RunFailure, SnapshotPhase, Stats, Timing};
 use holdfast_api::{conditions, names};
 use holdfast_core::health;
-use holdfast_core::reasons::BackupReason;
+use holdfast_core::reasons::Reason;
 use holdfast_core::retention::ended;
 use holdfast_core::units;
-use holdfast_protocol::outcome::{FailureClass, OperationResult, TakenSnapshot};
+use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
 use holdfast_runtime::condition_set::{ConditionSet, State};
 use jiff::Timestamp;
 
 /// Failure classes that are caused by the repository and therefore retried.
-const RETRYABLE: [&str; 2] = [
-    BackupReason::BackendUnreachable.as_str(),
-    BackupReason::CredentialsRefused.as_str(),
-];
-/// Condition reason for a snapshot that omits unreadable files.
-pub const INCOMPLETE: &str = "SnapshotIncompleteUnreadableEntries";
+const RETRYABLE: [Reason; 2] = [Reason::BackendUnreachable, Reason::CredentialsRefused];
+
 const PRIVILEGED_HINT: &str = "(To back up files that only root can read, set spec.mover.privilegedMode in \
  the SnapshotPolicy.)";
+
+/// Why a backup failed.
+#[derive(Debug)]
+struct Failure {
+    reason: Reason,
+    message: String,
+}
 
 /// Observes the Snapshot's backup Job, if there is one.
 pub async fn find(ctx: &Context, view: &SnapshotView) -> Result<Option<MoverJob>, Error> {
@@ -100,23 +103,17 @@ async fn set_job_ttl(
 pub async fn fail(
     ctx: &Context,
     view: &SnapshotView,
-    reason: BackupReason,
+    reason: Reason,
     message: String,
     now: Timestamp,
 ) -> Result<(), Error> {
-    let class = reason.as_str().to_owned();
-    let failure = RunFailure { class, message };
+    let failure = Failure { reason, message };
     snapshot_status::update(ctx, view, |status| {
         (status.interrupted, status.job) = (None, None);
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
         list.clear(conditions::SOURCE_STAGED);
-        if reason == BackupReason::HookFailed {
-            list.set(
-                conditions::HOOKS_SUCCEEDED,
-                false,
-                &failure.class,
-                &failure.message,
-            );
+        if reason == Reason::HookFailed {
+            list.set(conditions::HOOKS_SUCCEEDED, false, reason, &failure.message);
         }
         set_failed(status, view, &failure, now);
     })
@@ -150,17 +147,14 @@ pub async fn record(
         }
     })
     .await?;
-    if let Err(RunFailure { class, message }) = &outcome {
-        if let Some(repository) = view
-            .recorded_repository()
-            .filter(|_| RETRYABLE.contains(&class.as_str()))
-        {
+    if let Err(Failure { reason, message }) = &outcome {
+        if let Some(repository) = view.recorded_repository().filter(|_| RETRYABLE.contains(reason)) {
             access::request_probe(ctx, &repository, now).await?;
         }
         if let Some(retry) = retry {
             // One event per outage. The metric counts only the final result.
             if retry.attempts == 1 {
-                ctx.events.warn(view, class, message, "WaitForRepository").await;
+                ctx.events.warn(view, *reason, message, "WaitForRepository").await;
             }
             return Ok(());
         }
@@ -170,12 +164,16 @@ pub async fn record(
     Ok(())
 }
 
-async fn publish_result(ctx: &Context, view: &SnapshotView, outcome: &Result<TakenSnapshot, RunFailure>) {
+async fn publish_result(ctx: &Context, view: &SnapshotView, outcome: &Result<TakenSnapshot, Failure>) {
     let (result, reason, warning) = match outcome {
-        Ok(taken) => (BackupResult::Succeeded, INCOMPLETE, skipped_files(taken)),
+        Ok(taken) => (
+            BackupResult::Succeeded,
+            Reason::SnapshotIncompleteUnreadableEntries,
+            skipped_files(taken),
+        ),
         Err(failure) => (
             BackupResult::Failed,
-            &*failure.class,
+            failure.reason,
             Some(failure.message.clone()),
         ),
     };
@@ -211,26 +209,31 @@ fn set_succeeded(
     });
     status.stats = Some(stats(taken));
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
-    let reason = BackupReason::SnapshotCreated.as_str();
+    let reason = Reason::SnapshotCreated;
     list.set_state(State::Ready, reason, &success_message(taken));
     list.clear(conditions::STATUS_LOST);
     if Source::is_staged(view) {
         set_staged(&mut list);
     }
     if let Some(text) = skipped_files(taken) {
-        list.set(conditions::SECURITY_CONTEXT_COMPATIBLE, false, INCOMPLETE, &text);
+        list.set(
+            conditions::SECURITY_CONTEXT_COMPATIBLE,
+            false,
+            Reason::SnapshotIncompleteUnreadableEntries,
+            &text,
+        );
     }
 }
 
 /// Reports that the temporary copy of the source was created.
 pub fn set_staged(list: &mut ConditionSet<'_>) {
     let message = "The backup uses a point-in-time copy of the source PVC.";
-    list.set(conditions::SOURCE_STAGED, true, "SourceStaged", message);
+    list.set(conditions::SOURCE_STAGED, true, Reason::SourceStaged, message);
 }
 
-fn set_failed(status: &mut SnapshotStatusView, view: &SnapshotView, failure: &RunFailure, now: Timestamp) {
+fn set_failed(status: &mut SnapshotStatusView, view: &SnapshotView, failure: &Failure, now: Timestamp) {
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
-    let RunFailure { class, message } = failure;
+    let Failure { reason, message } = failure;
     if let Some(retry) = &status.interrupted {
         status.phase = Some(SnapshotPhase::Pending);
         status.job = None;
@@ -238,25 +241,28 @@ fn set_failed(status: &mut SnapshotStatusView, view: &SnapshotView, failure: &Ru
             "{message} The backup will be retried after {}.",
             retry.next_attempt_at
         );
-        return list.set_state(State::Reconciling, class, &message);
+        return list.set_state(State::Reconciling, *reason, &message);
     }
     status.phase = Some(match view.metadata.deletion_timestamp {
         Some(_) => SnapshotPhase::Deleting,
         None => SnapshotPhase::Failed,
     });
-    status.failure = Some(failure.clone());
-    list.set_state(State::Stalled, BackupReason::SnapshotFailed.as_str(), message);
+    status.failure = Some(RunFailure {
+        class: reason.to_string(),
+        message: message.clone(),
+    });
+    list.set_state(State::Stalled, Reason::SnapshotFailed, message);
 }
 
 /// Schedules a retry after a repository failure, unless the retry limit is reached.
 fn interrupted(
     view: &SnapshotView,
     job: &JobView,
-    outcome: &Result<TakenSnapshot, RunFailure>,
+    outcome: &Result<TakenSnapshot, Failure>,
     now: Timestamp,
 ) -> Option<Interrupted> {
     let failure = outcome.as_ref().err()?;
-    if !RETRYABLE.contains(&failure.class.as_str()) || view.metadata.deletion_timestamp.is_some() {
+    if !RETRYABLE.contains(&failure.reason) || view.metadata.deletion_timestamp.is_some() {
         return None;
     }
     let before = view.status.as_ref().and_then(|s| s.interrupted.as_ref());
@@ -322,22 +328,8 @@ fn stats(taken: &TakenSnapshot) -> Stats {
     }
 }
 
-fn failure_reason(class: FailureClass) -> BackupReason {
-    match class {
-        FailureClass::InvalidPassword => BackupReason::InvalidPassword,
-        FailureClass::CredentialsRefused => BackupReason::CredentialsRefused,
-        FailureClass::RepositoryNotInitialized => BackupReason::RepositoryNotInitialized,
-        FailureClass::RepositoryReplaced => BackupReason::RepositoryReplaced,
-        FailureClass::BackendUnreachable => BackupReason::BackendUnreachable,
-        FailureClass::SourceUnreadable => BackupReason::SourceUnreadable,
-        FailureClass::InvalidWork => BackupReason::InvalidWork,
-        FailureClass::OperationFailed => BackupReason::OperationFailed,
-        FailureClass::Unknown => BackupReason::Unknown,
-    }
-}
-
 /// Accepts only a successful result for the Snapshot with this UID.
-fn parse_result(uid: &str, output: &Output) -> Result<TakenSnapshot, RunFailure> {
+fn parse_result(uid: &str, output: &Output) -> Result<TakenSnapshot, Failure> {
     let (reason, mut message) = match output.outcome().map(|o| (&o.error, &o.result)) {
         Ok((
             None,
@@ -345,20 +337,21 @@ fn parse_result(uid: &str, output: &Output) -> Result<TakenSnapshot, RunFailure>
                 first: Some(taken), ..
             },
         )) if taken.uid == uid => return Ok(taken.clone()),
-        Ok((None, _)) => (BackupReason::UnexpectedResult, UNEXPECTED_RESULT.to_owned()),
-        Ok((Some(failure), _)) => (failure_reason(failure.class), failure.message.clone()),
-        Err(cause @ super::NoResult::StartupTimeout(..)) => (
-            BackupReason::PodStartupDeadlineExceeded,
-            format!("The backup Job failed: {cause}."),
+        Ok((None, _)) => (Reason::VersionMismatch, UNEXPECTED_RESULT.to_owned()),
+        Ok((Some(failure), _)) => (
+            super::output::failure_reason(failure.class),
+            failure.message.clone(),
         ),
+        Err(cause @ super::NoResult::StartupTimeout(..)) => {
+            (Reason::PodNotStarted, format!("The backup Job failed: {cause}."))
+        }
         Err(cause) => (
-            BackupReason::JobResultMissing,
+            Reason::JobResultMissing,
             format!("The backup Job failed: {cause}. Any data it uploaded remains in the repository."),
         ),
     };
-    if reason == BackupReason::SourceUnreadable {
+    if reason == Reason::SourceUnreadable {
         message = format!("{message} {PRIVILEGED_HINT}");
     }
-    let class = reason.as_str().to_owned();
-    Err(RunFailure { class, message })
+    Err(Failure { reason, message })
 }

@@ -105,7 +105,7 @@ mod tests {
     fn marks_only_active_snapshots_in_the_same_repository() {
         let run = snapshot("run", |_| {});
         let vanished = json!([{
-            "type": "Vanished", "status": "True", "reason": "NotListed", "message": "",
+            "type": "Vanished", "status": "True", "reason": "SnapshotVanished", "message": "",
             "lastTransitionTime": "2026-01-01T00:00:00Z",
         }]);
         let all = [

@@ -20,6 +20,7 @@ use entry::SnapshotSet;
 use holdfast_api::conditions::{self, JOURNAL_INCOMPLETE};
 use holdfast_api::names;
 use holdfast_api::repository::RepositoryStatus;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
 use jiff::{SignedDuration, Timestamp};
 
@@ -98,18 +99,18 @@ impl<'a> Journal<'a> {
     pub fn report(&self, status: &mut RepositoryStatus, all_recorded_at: Option<Timestamp>, now: Timestamp) {
         let found = self.entries.names();
         if self.lost {
-            set_incomplete(status, self.repository, "JournalLost", LOST, now);
+            set_incomplete(status, self.repository, LOST, now);
             let tracked = &mut status.catalog.get_or_insert_default().journal_config_maps;
             tracked.retain(|name| found.contains(name));
         } else if let Some(at) = self.write_failed.filter(|_| !self.reported) {
             report_write_failure(status, self.repository, at);
         } else if let Some(until) = self.accepted_until {
             let message = "A user accepted that the record of retained snapshots is incomplete.";
-            set_complete(status, "Accepted", message, until, now);
+            set_complete(status, Reason::Acknowledged, message, until, now);
         }
         if let Some(until) = all_recorded_at {
             let message = "Every snapshot in the repository has a Snapshot object.";
-            set_complete(status, "NothingLeft", message, until, now);
+            set_complete(status, Reason::AsExpected, message, until, now);
         }
         track(status, &found);
     }
@@ -141,7 +142,7 @@ pub fn track(status: &mut RepositoryStatus, config_maps: &[String]) {
 
 /// Sets the repository's condition for an entry that could not be written at `at`.
 pub fn report_write_failure(status: &mut RepositoryStatus, view: &RepositoryView, at: Timestamp) {
-    set_incomplete(status, view, "JournalWriteFailed", WRITE_FAILED, at);
+    set_incomplete(status, view, WRITE_FAILED, at);
 }
 
 fn incomplete_since(status: &RepositoryStatus) -> Option<Timestamp> {
@@ -153,13 +154,7 @@ fn acceptance_token(at: Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-fn set_incomplete(
-    status: &mut RepositoryStatus,
-    view: &RepositoryView,
-    reason: &str,
-    cause: &str,
-    at: Timestamp,
-) {
+fn set_incomplete(status: &mut RepositoryStatus, view: &RepositoryView, cause: &str, at: Timestamp) {
     let message = format!(
         "{cause} Adoption resumes when a scan finds an object for every snapshot. To adopt without the lost \
          settings, run: kubectl {}annotate {}/{} {}=\"{}\" --overwrite, then request a scan.",
@@ -175,12 +170,20 @@ fn set_incomplete(
     // Re-created so that its time is that of the latest gap, which earlier scans and acceptances do not cover.
     let (list, kind) = (&mut status.conditions, JOURNAL_INCOMPLETE);
     conditions::clear(list, kind);
-    conditions::set(list, kind, true, reason, &message, view.metadata.generation, at);
+    conditions::set(
+        list,
+        kind,
+        true,
+        Reason::JournalIncomplete,
+        &message,
+        view.metadata.generation,
+        at,
+    );
 }
 
 fn set_complete(
     status: &mut RepositoryStatus,
-    reason: &str,
+    reason: Reason,
     message: &str,
     until: Timestamp,
     now: Timestamp,

@@ -110,10 +110,11 @@ async fn lost_journal_is_detected() {
         let reported = fixture.condition(&repository, INCOMPLETE);
         assert_eq!(
             (reported.0.as_str(), reported.1.as_str()),
-            ("True", "JournalLost")
+            ("True", "JournalIncomplete")
         );
+        assert!(reported.2.contains("were deleted"), "{reported:?}");
         let policy = fixture.get_adopter();
-        assert_eq!(fixture.condition(&policy, "AdoptionHeld").1, INCOMPLETE);
+        fixture.assert_cause(&policy, "AdoptionHeld", "AdoptionHeld", INCOMPLETE);
         // An empty repository has no unrecorded snapshots.
         fixture.scanned(&[]).await;
         fixture.scanned(&[]).await;
@@ -270,7 +271,10 @@ async fn user_can_accept_incomplete_journal() {
     assert_eq!(fixture.of_origin("adopted").len(), 1);
     let repository = fixture.server.get(&repository_path()).unwrap();
     let reported = fixture.condition(&repository, INCOMPLETE);
-    assert_eq!((reported.0.as_str(), reported.1.as_str()), ("False", "Accepted"));
+    assert_eq!(
+        (reported.0.as_str(), reported.1.as_str()),
+        ("False", "Acknowledged")
+    );
     let lease = fixture.lease().unwrap();
     assert!(lease["metadata"]["annotations"][QUEUE_INCOMPLETE].is_null());
     assert_eq!(

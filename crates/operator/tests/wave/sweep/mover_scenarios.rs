@@ -158,7 +158,7 @@ pub fn all() -> Vec<Scenario> {
         long(
             with_steps("unmanaged Job has the same name", name_taken, || {
                 vec![Step {
-                    when: Box::new(fails_with("JobNameTaken")),
+                    when: Box::new(fails_with("NameConflict")),
                     then: Box::new(|o| _ = o.remove(&taken())),
                 }]
             }),

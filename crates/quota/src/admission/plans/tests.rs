@@ -136,7 +136,7 @@ fn rejected(plan: &str, job: &str) -> RejectedJob {
     RejectedJob {
         plan: plan.to_owned(),
         job: job.to_owned(),
-        reason: "ExceededQuota",
+        reason: Reason::QuotaExceeded,
         message: "exceeded quota: cap".to_owned(),
         request: QuotaRequest {
             namespace: "tenant-acme".to_owned(),
@@ -174,7 +174,7 @@ async fn one_event_per_tick_across_retries_and_leaders() {
     assert_eq!(first["regarding"]["uid"], "plan-uid");
     assert_eq!(
         (&first["type"], &first["reason"]),
-        (&json!("Warning"), &json!("ExceededQuota"))
+        (&json!("Warning"), &json!("QuotaExceeded"))
     );
 }
 

@@ -280,9 +280,9 @@ async fn child_usage_reduces_parent_allocation_within_a_minute() {
         .apply_tenant(&parent.namespace, "dev", json!({ "pods": "5" }))
         .await;
     let events = cozystack.api(("v1", "Event"), &child.namespace).await;
-    let warning = kube::api::ListParams::default().fields("reason=NotInherited");
+    let warning = kube::api::ListParams::default().fields("reason=InvalidQuota");
     child
-        .until("a NotInherited event", async || {
+        .until("a InvalidQuota event", async || {
             !events.list(&warning).await.expect("listed").items.is_empty()
         })
         .await;

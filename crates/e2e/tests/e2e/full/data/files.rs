@@ -126,13 +126,13 @@ async fn damaged_blob_loses_only_the_named_file() -> Result<()> {
             &s,
             "strict",
             json!({ "failurePolicy": { "backoffLimit": 0 } }),
-            "RestoreFailed"
+            "OperationFailed"
         ),
         restore(
             &s,
             "partial",
             json!({ "options": { "ignoreErrors": true } }),
-            "RestoreFailed"
+            "OperationFailed"
         ),
     )?;
     let (all, restored) = (checksums(&s, DATA_PVC).await?, checksums(&s, "partial").await?);
@@ -187,7 +187,7 @@ async fn renamed_policy_gets_an_empty_volume_only_on_request() -> Result<()> {
     s.back_up("one", "old").await?;
     let from = |policy: &str| json!({ "source": { "fromPolicy": { "name": policy } } });
     let (waiting, _) = tokio::try_join!(
-        restore(&s, "renamed", from("renamed"), "OtherIdentity"),
+        restore(&s, "renamed", from("renamed"), "IdentityMismatch"),
         restore(&s, "unrelated", from("unrelated"), "NoSnapshot"),
     )?;
     assert!(waiting.contains("old@"), "{waiting}");
@@ -233,7 +233,7 @@ async fn volsync_snapshot_is_restored_in_place() -> Result<()> {
     tokio::try_join!(
         restore(&s, "back", json!({ "source": source }), "RestoreSucceeded"),
         restore(&s, "in-place", in_place, "RestoreSucceeded"),
-        restore(&s, "by-policy", from_policy, "OtherIdentity"),
+        restore(&s, "by-policy", from_policy, "IdentityMismatch"),
     )?;
     for pvc in ["back", DATA_PVC] {
         assert_eq!(checksums(&s, pvc).await?, expected, "{pvc}");

@@ -85,7 +85,7 @@ async fn restore(s: &Scenario, name: &str, spec: Value, reason: &str) -> Result<
         object["spec"][field] = value.clone();
     }
     s.lab.create(object).await?;
-    let status = if reason == "OtherIdentity" {
+    let status = if reason == "IdentityMismatch" {
         restores::wait_for_reason(&s.lab, &s.namespace, name, reason).await?
     } else {
         restores::ended(&s.lab, &s.namespace, name).await?

@@ -59,7 +59,7 @@ async fn rejected_pods_and_sidecars_do_not_block_backups() -> Result<()> {
     status_with(&s, "Snapshot", "meshed", "limits.cpu").await?;
     create_pod_with_sidecar(&s, "meshed").await?;
     s.succeeded("meshed").await?;
-    let failed = status_with(&s, "Snapshot", "impatient", "PodStartupDeadlineExceeded").await?;
+    let failed = status_with(&s, "Snapshot", "impatient", "PodNotStarted").await?;
     assert!(
         failed["phase"] == "Failed" && failed.to_string().contains("limits.cpu"),
         "{failed}"

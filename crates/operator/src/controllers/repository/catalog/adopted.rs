@@ -8,18 +8,15 @@ use super::discovered;
 use crate::cache::keys::ObjectKey;
 use crate::cache::naming::job_name;
 use crate::cache::views::{RepositoryView, SnapshotSpecView, SnapshotStatusView, SnapshotView};
-use crate::jobs::backup::INCOMPLETE;
 use holdfast_api::shared::{Origin, PolicyRef};
 use holdfast_api::snapshot::{PinStatus, ResolvedSource, Snapshot, SnapshotPhase, SnapshotSpec};
 use holdfast_api::{conditions, names};
+use holdfast_core::reasons::Reason;
 
 use jiff::Timestamp;
 use kube::api::ObjectMeta;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-
-/// Reason of the Ready condition.
-pub const ADOPTED: &str = "SnapshotAdopted";
 
 /// Returns the key `<policy>-<start time>-<hash>` in the policy's namespace.
 #[must_use]
@@ -123,7 +120,15 @@ fn recorded(
     if adoptee.listed.partial {
         let message = "The snapshot is incomplete: some files could not be read during the backup.";
         let kind = conditions::SECURITY_CONTEXT_COMPATIBLE;
-        conditions::set(&mut list, kind, false, INCOMPLETE, message, generation, now);
+        conditions::set(
+            &mut list,
+            kind,
+            false,
+            Reason::SnapshotIncompleteUnreadableEntries,
+            message,
+            generation,
+            now,
+        );
     }
     SnapshotStatusView {
         phase: Some(SnapshotPhase::Succeeded),
@@ -152,5 +157,12 @@ pub fn status(
          same source.",
         ObjectKey::of(adoptee.policy.as_ref())
     );
-    discovered::ready_patch(status, adoptee.listed, ADOPTED, &message, generation, now)
+    discovered::ready_patch(
+        status,
+        adoptee.listed,
+        Reason::SnapshotsAdopted,
+        &message,
+        generation,
+        now,
+    )
 }

@@ -11,16 +11,12 @@ use holdfast_api::snapshot::{
     DisplayValues, RecordedSnapshot, Resolved, Snapshot, SnapshotPhase, SnapshotSpec, Timing,
 };
 use holdfast_api::{conditions, names};
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
 use jiff::Timestamp;
 use kube::api::ObjectMeta;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-
-/// Reason of the Ready condition.
-pub const DISCOVERED: &str = "Discovered";
-/// Reason of the Ready condition if another cluster took the snapshot.
-pub const OF_ANOTHER_CLUSTER: &str = "DiscoveredOfAnotherCluster";
 
 /// Maximum length of a label value.
 const LIMIT: usize = 63;
@@ -84,23 +80,19 @@ pub fn status(
     now: Timestamp,
 ) -> Value {
     let foreign = listed.cluster.as_deref().filter(|c| *c != cluster);
-    let (reason, message) = match foreign {
-        None => (
-            DISCOVERED,
+    let message = match foreign {
+        None => {
             "This snapshot was found in the repository with no other Snapshot object. Deleting this object \
              does not delete the data."
-                .to_owned(),
-        ),
-        Some(other) => (
-            OF_ANOTHER_CLUSTER,
-            format!(
-                "This snapshot was found in the repository; created by cluster {other}. Deleting this \
+                .to_owned()
+        }
+        Some(other) => format!(
+            "This snapshot was found in the repository; created by cluster {other}. Deleting this \
                  object does not delete the data."
-            ),
         ),
     };
     let status = listed_status(repository, listed);
-    ready_patch(status, listed, reason, &message, generation, now)
+    ready_patch(status, listed, Reason::Discovered, &message, generation, now)
 }
 
 /// The status fields that follow from the listing alone.
@@ -136,7 +128,7 @@ pub fn listed_status(repository: &RepositoryView, listed: &ListedSnapshot) -> Sn
 pub fn ready_patch(
     mut status: SnapshotStatusView,
     listed: &ListedSnapshot,
-    reason: &str,
+    reason: Reason,
     message: &str,
     generation: Option<i64>,
     now: Timestamp,

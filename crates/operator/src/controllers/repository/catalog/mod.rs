@@ -34,6 +34,7 @@ use crate::repository::scan::{self, ScanRequest, ScanSummary};
 use crate::repository::{status, usage, verification};
 use holdfast_api::repository::{RepositoryStatus, StorageStats};
 use holdfast_core::identity::SourceIdentity;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
 use jiff::Timestamp;
 use plan::{Limits, Scan};
@@ -198,7 +199,7 @@ async fn warn_unplaced(ctx: &Context, view: &RepositoryView, count: usize) {
              catalog-scan-requested-at annotation."
         );
         ctx.events
-            .warn(view, "DiscoveredSnapshotUnplaced", &note, "PlaceSnapshot")
+            .warn(view, Reason::DiscoveredSnapshotUnplaced, &note, "PlaceSnapshot")
             .await;
     }
 }

@@ -6,6 +6,7 @@
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use holdfast_api::names;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
 use std::collections::BTreeSet;
 
@@ -33,7 +34,7 @@ pub async fn report(ctx: &Context, view: &RepositoryView, listing: &[ListedSnaps
             names::REPLACES_CLUSTERS
         );
         ctx.events
-            .warn(view, "OtherClustersFound", &note, "ReviewClusters")
+            .warn(view, Reason::OtherClustersFound, &note, "ReviewClusters")
             .await;
     }
     ids

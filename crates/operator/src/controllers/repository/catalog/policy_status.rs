@@ -7,6 +7,7 @@ use crate::context::{Context, Error};
 use crate::repository::adoption::update_policy;
 use holdfast_api::policy::SnapshotPolicyStatus;
 use holdfast_api::{SnapshotPolicy, conditions};
+use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use kube::runtime::events::EventType;
 
@@ -16,7 +17,7 @@ pub async fn publish(ctx: &Context, report: &PolicyReport, adopted: usize) -> Re
     if adopted > 0 {
         let note =
             format!("{adopted} snapshots in the repository match this policy's source and were adopted.");
-        event(ctx, policy, "SnapshotsAdopted", &note, "ReviewAdoption").await;
+        event(ctx, policy, Reason::SnapshotsAdopted, &note, "ReviewAdoption").await;
     }
     let updated = |status: &SnapshotPolicyStatus| with_report(status.clone(), report, now);
     let cached = policy.status.clone().unwrap_or_default();
@@ -31,7 +32,7 @@ pub async fn publish(ctx: &Context, report: &PolicyReport, adopted: usize) -> Re
     Ok(())
 }
 
-async fn event(ctx: &Context, policy: &SnapshotPolicy, reason: &str, note: &str, action: &str) {
+async fn event(ctx: &Context, policy: &SnapshotPolicy, reason: Reason, note: &str, action: &str) {
     let _ = ctx
         .events
         .publish(policy, EventType::Normal, reason, note, action)
@@ -63,47 +64,48 @@ pub fn with_report(
              and {}. Set spec.adoption: Ignore on all but one of these policies.",
             others.join(", ")
         );
-        conditions::set(list, kind, true, "IdentityShared", &message, generation, now);
+        conditions::set(
+            list,
+            kind,
+            true,
+            Reason::IdentityConflict,
+            &message,
+            generation,
+            now,
+        );
     } else if conditions::is_true(list, kind) {
         let message = "No other policy matches the snapshots that this policy can adopt.";
-        conditions::set(list, kind, false, "NotContested", message, generation, now);
+        conditions::set(list, kind, false, Reason::AsExpected, message, generation, now);
     }
     let kind = conditions::ADOPTION_HELD;
     if let Some(paused) = &report.paused {
-        let (reason, message) = reason_and_message(paused);
+        let (reason, message) = (Reason::AdoptionHeld, pause_message(paused));
         conditions::set(list, kind, true, reason, &message, generation, now);
     } else if conditions::is_true(list, kind) {
         let message = "Adoption of existing snapshots is not paused.";
-        conditions::set(list, kind, false, "NotHeld", message, generation, now);
+        conditions::set(list, kind, false, Reason::AsExpected, message, generation, now);
     }
     status
 }
 
-fn reason_and_message(paused: &PauseReason) -> (&'static str, String) {
+fn pause_message(paused: &PauseReason) -> String {
     match paused {
-        PauseReason::JournalIncomplete => (
-            conditions::JOURNAL_INCOMPLETE,
+        PauseReason::JournalIncomplete => {
             "Adoption of existing snapshots is paused: the record of retained snapshots is \
              incomplete. See the repository's JournalIncomplete condition."
-                .to_owned(),
-        ),
-        PauseReason::NoStatus(key, _) => (
-            conditions::STATUS_LOST,
-            format!(
-                "Adoption of existing snapshots is paused: Snapshot {key} has no status, so its data could \
+                .to_owned()
+        }
+        PauseReason::NoStatus(key, _) => format!(
+            "Adoption of existing snapshots is paused: Snapshot {key} has no status, so its data could \
                  be adopted without its deletion policy and pin. Restore its status, or delete it with \
                  the skip-snapshot-cleanup annotation, then request a scan by changing the repository's \
                  catalog-scan-requested-at annotation."
-            ),
         ),
-        PauseReason::Renamed(key) => (
-            "SnapshotNotIdentified",
-            format!(
-                "Adoption of existing snapshots is paused: Snapshot {key} has no start time and its ID is \
+        PauseReason::Renamed(key) => format!(
+            "Adoption of existing snapshots is paused: Snapshot {key} has no start time and its ID is \
                  not in the repository, so its data may exist under a new ID. If the data is gone, delete \
                  the Snapshot, then request a scan by changing the repository's catalog-scan-requested-at \
                  annotation."
-            ),
         ),
     }
 }
@@ -127,22 +129,26 @@ async fn emit_events(
         event(
             ctx,
             policy,
-            "AdoptionSkippedByRetention",
+            Reason::AdoptionSkippedByRetention,
             &note,
             "ReviewRetention",
         )
         .await;
     }
-    for (kind, action) in [
-        (conditions::ADOPTION_CONFLICT, "ReviewAdoption"),
-        (conditions::ADOPTION_HELD, "ReviewSnapshots"),
+    for (kind, reason, action) in [
+        (
+            conditions::ADOPTION_CONFLICT,
+            Reason::IdentityConflict,
+            "ReviewAdoption",
+        ),
+        (conditions::ADOPTION_HELD, Reason::AdoptionHeld, "ReviewSnapshots"),
     ] {
         let before = conditions::is_true(&before.conditions, kind);
         if let Some(now) = conditions::get(&after.conditions, kind)
             && !before
             && now.status == "True"
         {
-            ctx.events.warn(policy, kind, &now.message, action).await;
+            ctx.events.warn(policy, reason, &now.message, action).await;
         }
     }
 }

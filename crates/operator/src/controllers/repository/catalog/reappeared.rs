@@ -12,13 +12,11 @@ use crate::repository::batch_log::LogEntry;
 use crate::repository::journal::{self, Entries, Entry, NewEntry};
 use crate::repository::lease::DeletionLease;
 use holdfast_api::shared::DeletionPolicy;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
 use jiff::Timestamp;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-
-/// Reason of the Warning event on the repository.
-const REASON: &str = "DeletedSnapshotsReappeared";
 
 /// A listed snapshot, and the record of its deletion.
 pub type Reappeared<'a> = (&'a ListedSnapshot, &'a LogEntry);
@@ -61,7 +59,9 @@ pub async fn retain(
          If the storage was not changed on purpose, check whether it serves stale data.",
         reappeared.len()
     );
-    ctx.events.warn(view, REASON, &note, "CheckRepository").await;
+    ctx.events
+        .warn(view, Reason::DeletedSnapshotsReappeared, &note, "CheckRepository")
+        .await;
     ctx.metrics.reappeared(&view.key, reappeared.len() as u64);
 
     let policies: HashMap<_, _> = adopters.iter().map(|a| (&a.source, &a.policy)).collect();

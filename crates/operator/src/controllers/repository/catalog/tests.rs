@@ -389,7 +389,8 @@ fn discovered_snapshot_is_retained_and_has_no_finalizer() {
     assert_eq!(status["stats"], json!({ "sizeBytes": 7 }));
     assert_eq!(status["conditions"][0]["reason"], "Discovered");
     let foreign = discovered::status(&repository(), &listed("x", None), "elsewhere", Some(1), at(0));
-    assert_eq!(foreign["conditions"][0]["reason"], "DiscoveredOfAnotherCluster");
+    let message = foreign["conditions"][0]["message"].as_str().unwrap();
+    assert!(message.contains("created by cluster"), "{message}");
     for id in ["x", "../..", "", &"A/".repeat(90)] {
         let name = discovered::name(&repository(), id);
         assert!(name.len() <= 63 && !name.ends_with('-'), "{name}");
@@ -403,7 +404,7 @@ fn vanished_is_cleared_when_the_snapshot_is_listed_again() {
         object(name, |o| {
             o["status"]["snapshot"] = json!({ "kopiaSnapshotID": id });
             o["status"]["conditions"] = json!([{
-                "type": "Vanished", "status": "True", "reason": "NotListed", "message": "",
+                "type": "Vanished", "status": "True", "reason": "SnapshotVanished", "message": "",
                 "lastTransitionTime": "2026-01-01T00:00:00Z",
             }]);
             edit(o);

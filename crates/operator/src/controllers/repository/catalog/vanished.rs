@@ -12,6 +12,7 @@ use crate::repository::snapshot_status::{mark_vanished, pin_is_older_than};
 use futures::{StreamExt, stream};
 use holdfast_api::conditions;
 use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::tasks::CONCURRENCY;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::HashSet;
@@ -63,7 +64,7 @@ pub fn missing(scan: &Scan<'_>) -> Vec<Arc<SnapshotView>> {
 /// The latest time at which the snapshot was known to exist.
 fn recorded_at(view: &SnapshotView) -> Option<Timestamp> {
     let status = view.status.as_ref()?;
-    let reported = [conditions::READY, conditions::VANISHED];
+    let reported = [conditions::READY.name, conditions::VANISHED.name];
     let reported = reported.iter().filter_map(|kind| {
         let condition = conditions::get(&status.conditions, kind)?;
         Some(condition.last_transition_time.0)
@@ -114,7 +115,7 @@ pub async fn mark(
              deletes from it."
         );
         ctx.events
-            .warn(view, "SnapshotVanished", &note, "CheckRepository")
+            .warn(view, Reason::SnapshotVanished, &note, "CheckRepository")
             .await;
     }
     first.map_or(Ok(conflicts), Err)

@@ -1,0 +1,273 @@
+//! The table of reasons. Users' alerts match on the names. The meanings are Markdown for `docs/reference`.
+
+use super::Remedy::{self, *};
+use super::Severity::{self, *};
+use super::Target::*;
+
+macro_rules! reasons {
+    ($($section:literal { $($name:ident: $severity:ident, $remedy:expr, $meaning:literal;)* })*) => {
+        /// The reason of a condition or an event.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub enum Reason { $($(#[doc = $meaning] $name,)*)* }
+
+        impl Reason {
+            /// Every reason.
+            pub const ALL: &'static [Self] = &[$($(Self::$name,)*)*];
+            /// The titles and reasons of the reference page's sections.
+            pub const SECTIONS: &'static [(&'static str, &'static [Self])] = &[$(($section, &[$(Self::$name),*])),*];
+
+            /// The CamelCase name.
+            #[must_use]
+            pub const fn as_str(self) -> &'static str {
+                match self { $($(Self::$name => stringify!($name),)*)* }
+            }
+
+            /// What happened, and what to do about it.
+            #[must_use]
+            pub const fn meaning(self) -> &'static str {
+                match self { $($(Self::$name => $meaning,)*)* }
+            }
+
+            /// How urgent the reason is.
+            #[must_use]
+            pub const fn severity(self) -> Severity {
+                match self { $($(Self::$name => $severity,)*)* }
+            }
+
+            /// What a user does about it.
+            #[must_use]
+            pub const fn remedy(self) -> Remedy {
+                match self { $($(Self::$name => $remedy,)*)* }
+            }
+        }
+    };
+}
+
+const WHY: Remedy = Run(&["kubectl holdfast why {this}"]);
+const CHECK_BACKEND: Remedy = Run(&[
+    "kubectl holdfast logs {repository}",
+    "kubectl edit {repository}  # correct spec.backend, unless the storage is down",
+]);
+const CHECK_BACKUPS: Remedy = Run(&[
+    "kubectl holdfast logs {policy}",
+    "kubectl holdfast backup {policy}  # takes a new backup",
+]);
+const CHECK_NAMESPACE: Remedy =
+    Run(&["kubectl describe namespace {namespace}  # shows its state, quotas and Pod Security level"]);
+const CHECK_EVENTS: Remedy =
+    Run(&["kubectl events -n {namespace} --types=Warning  # shows why a pod or volume is not ready"]);
+const CHECK_REPOSITORY: Remedy = Run(&["kubectl describe {repository}  # fix the repository first"]);
+const CHOOSE_BACKUP: Remedy = Run(&[
+    "kubectl holdfast snapshots -n {namespace}  # choose an existing backup",
+    "kubectl holdfast restore snapshot/NAME --to NEW-PVC -n {namespace}",
+]);
+const ENABLE_MAINTENANCE: Remedy = Patch(
+    This,
+    r#"{"maintenance":{"enabled":true}}"#,
+    "only if no other client maintains the repository",
+);
+const SET_USER: Remedy = Edit(JobSettings, "set spec.mover.securityContext.runAsUser");
+const SEPARATE_STORAGE: Remedy = Edit(
+    This,
+    "if unintended, give each repository its own location in spec.backend",
+);
+
+reasons! {
+    "All kinds" {
+        AsExpected: Normal, NoCommand, "The condition reports no problem.";
+        Succeeded: Normal, NoCommand, "The last operation, such as a verification, replication, hook or bucket listing, succeeded.";
+        Scheduled: Normal, NoCommand, "The time of the next run is in the object's status.";
+        Running: Normal, NoCommand, "A Job is running.";
+        Suspended: Warning, Resume, "The object, its SnapshotPolicy or its repository is suspended or being deleted. Unset `suspend` to resume.";
+        InvalidSpec: Error, FixSpec, "The spec is invalid or cannot be applied. Correct the field that the message names. Re-create a Snapshot or Restore instead of editing it.";
+        InvalidSchedule: Error, FixSpec, "A cron expression, time zone or jitter is invalid. Nothing runs until you correct it.";
+        InvalidRunRequest: Warning, NoCommand, "The annotation that requests a run has an invalid value and is ignored.";
+        UndecodableObject: Error, Edit(This, "correct the field in the message"), "The operator skips the object because a field has the wrong type. Correct the field.";
+        PolicyNotReady: Error, Run(&["kubectl get snapshotpolicies -n {namespace}  # create or fix the policy first"]),
+            "The SnapshotPolicy is missing, invalid or being deleted. Work continues once the policy is ready.";
+        RepositoryNotFound: Error, FixRepositoryRef, "The Repository or ClusterRepository does not exist. Create it, or correct the reference. A deleted Snapshot without a repository keeps its data.";
+        RepositoryNotReady: Transient, CHECK_REPOSITORY, "The repository is not ready; see its conditions. Work resumes once it is ready.";
+        RepositoryReadOnly: Error, Edit(Repository, "set spec.mode to ReadWrite to allow backups and deletions"),
+            "The repository is read-only. Set its `spec.mode` to `ReadWrite`.";
+        NamespaceNotAllowed: Error, FixRepositoryRef, "A Repository serves only its own namespace, and a ClusterRepository only those in `spec.allowedNamespaces`. A Maintenance must be in the namespace of the repository's Jobs.";
+        FeatureDisabled: Error, EnableFeature, "The Helm value `features.hooks` or `features.kopiaUi` does not allow the requested feature.";
+        ApiRequestRejected: Error, CHECK_NAMESPACE, "The API server rejected a Job, its pod or another object that the operator writes, for example because of a ResourceQuota or an admission policy. The operator retries.";
+        NameConflict: Error, FreeName, "An unrelated object has the name of a Job, Secret or other object that the operator must create. Delete that object.";
+        ClusterStateUnknown: Transient, ReadOperatorLogs, "The operator has not synced its cache yet, or cannot read an object that the decision depends on. The operator retries.";
+        VersionMismatch: Error, Upgrade, "The operator or its Job does not recognize a value that another version wrote. Run the same, current version of `image.operator` and `image.mover`.";
+        ConflictingOperator: Error, ReadOperatorLogs, "Another operator manages this API group. Holdfast deletes nothing until that operator is stopped.";
+    }
+    "Jobs" {
+        MissingCredentialsSecret: Error, CreateSecret, "The Secret with the password or bucket credentials does not exist in the namespace of the Job. Create it.";
+        MissingCredentialsKey: Error, AddSecretKey, "A Secret has no valid value for the key that the message names. Add the key, or correct the reference.";
+        SecretAccessDenied: Error, AllowSecret, "The operator may not read or copy a Secret. Add the Secret's name to the Helm value `rbac.secrets`.";
+        MissingCaBundle: Error, CreateCaBundle, "The CA bundle ConfigMap is missing from the namespace of the Job, or lacks the key. Create it, or correct `tls.caBundleRef`.";
+        PvcNotFound: Error, Run(&["kubectl get pvc -n {namespace}  # create the PVC in the message, or correct the reference to it"]),
+            "The PVC of the repository or of the restore target does not exist. Create it.";
+        Projected: Normal, NoCommand, "The repository credentials were copied to this namespace.";
+        CredentialProjectionNotAllowed: Error, AllowProjection, "An opt-in for copying a ClusterRepository's credentials is missing, or the API server rejected the copy. The message says which setting to change.";
+        PrivilegedMoverNotPermitted: Error, DecidePrivileges, "`spec.mover` requests a privileged pod, but the namespace has not opted in. Remove the request, or annotate the namespace as the message says.";
+        SecurityContextNotInherited: Error, SET_USER, "`inheritSecurityContextFrom` finds no user. Start the workload, or set `spec.mover.securityContext.runAsUser`.";
+        JobNamespaceUnavailable: Error, CHECK_NAMESPACE, "The namespace of the Job is terminating or missing. A deleted Snapshot keeps its data in this case.";
+        RepositoryBusy: Normal, NoCommand, "The operation waits for a backup, deletion, pin, scan or maintenance run in the same repository.";
+        ConcurrencyLimitReached: Normal, NoCommand, "`maxConcurrentJobs` or `maxConcurrentDeleteJobs` is reached. The Job starts when another one finishes.";
+        PodNotStarted: Transient, CHECK_EVENTS, "The pod has not started, or did not start before its deadline. The message gives the cause.";
+        OperationFailed: Error, ReadLogs, "A backup, restore, deletion, verification, replication, maintenance run or bucket listing failed. See the message and the log. A failed restore may have written part of the files.";
+        JobResultMissing: Error, Edit(JobSettings, "raise spec.mover.resources if the pod ran out of memory"),
+            "The pod exited without a result, for example because it ran out of memory or lost its node. Any data that it wrote remains in the repository.";
+    }
+    "Repositories" {
+        Connecting: Normal, NoCommand, "A Job is connecting to the repository or creating it.";
+        Connected: Normal, NoCommand, "The repository is connected and ready to use.";
+        Reachable: Normal, NoCommand, "The last health probe succeeded.";
+        InvalidPassword: Error, EditSecret("/encryption/passwordSecretRef", "correct the password"),
+            "The repository password is wrong. Correct the Secret; the operator retries as soon as it changes.";
+        CredentialsRefused: Error, EditSecret("/backend/s3/auth/secretRef", "correct the keys, or else the bucket permissions"),
+            "The object store rejected the credentials or denied access. Correct the Secret or the bucket permissions. A backup fails after four consecutive attempts.";
+        RepositoryNotInitialized: Error, Edit(Repository, "correct spec.engine or spec.backend, or set spec.create.enabled for a new repository"),
+            "The storage location contains no repository. Set `spec.create.enabled: true` to create one. A previously connected repository is never recreated: restore its data, or create a new object.";
+        RepositoryReplaced: Error, Edit(Repository, "point spec.backend at the original repository"),
+            "The storage location now contains a different repository, which was not modified. Restore the original, or create a new object for the new repository.";
+        BackendUnreachable: Error, CHECK_BACKEND, "The storage does not respond, or no node can mount it. Work resumes once a health probe succeeds.";
+        BootstrapDeadlineExceeded: Error, CHECK_BACKEND, "The first connection timed out. The operator retries with a longer deadline.";
+        ProbeDeadlineExceeded: Error, CHECK_BACKEND, "A health probe timed out. The operator retries with a longer deadline.";
+        BootstrapJobFailed: Error, CHECK_BACKEND, "The Job that connects to the repository was rejected or failed. The operator retries.";
+        ReclaimPolicyDelete: Warning, RetainVolume, "Deleting the repository's PVC or namespace would destroy all backups. Set the reclaim policy of its PersistentVolume to Retain.";
+        SamePhysicalRepository: Warning, SEPARATE_STORAGE, "Other objects point to the same repository, so their deletions are counted together.";
+        OverlappingPrefix: Warning, SEPARATE_STORAGE, "This repository's prefix overlaps that of another repository, which can make kopia's maintenance fail partway. No Maintenance is created until you move one of them. The `SharedRepository` condition names the other repository.";
+        KopiaRetentionEnabled: Warning, NewBackup, "kopia's own retention would let another client delete this cluster's snapshots. The next backup of the source, or the command in the message, disables it.";
+        TooManyIndexBlobs: Warning, Edit(This, "enable spec.maintenance, or schedule it more often"),
+            "kopia has more index blobs than `spec.health.indexBlobWarnThreshold`. Backups continue. Run maintenance more often.";
+        ServerUnprotected: Warning, Edit(This, "correct or remove spec.server"), "kopia's web UI is writable or has no login. Set `spec.server.readOnly`, and remove `spec.server.auth.insecure`.";
+        Discovered: Normal, NoCommand, "A repository scan found the snapshot, and no policy manages it.";
+        DiscoveredSnapshotUnplaced: Warning, NoCommand, "Discovered snapshots belong to no namespace that may use the repository, so they have no Snapshot object.";
+        OtherClustersFound: Warning, NoCommand, "The repository has snapshots of other clusters, which Holdfast neither adopts nor deletes.";
+        JournalIncomplete: Error, DecideJournal, "The record of retained snapshots was lost or cannot be written, so adoption is paused. It resumes when a scan finds no unmanaged snapshots or a user runs the command in the message.";
+    }
+    "Policies and schedules" {
+        IdentityInvalid: Error, Edit(Policy, "change spec.identity"), "The snapshot username or hostname cannot be resolved. No backups run until you correct it.";
+        IdentityConflict: Error, Edit(Policy, "change spec.identity, or set spec.adoption to Ignore on all but one policy"),
+            "Another policy uses the same repository, username, hostname and path, which would merge their histories. Change `spec.identity` on one of them.";
+        IdentityChangeHeld: Error, DecideIdentity, "A spec change would alter the snapshot identity. Backups keep the old identity until a user runs the command in the message.";
+        MassPruneHeld: Error, DecidePrune, "Retention would delete too much history within a day. Raise the retention, or run the approval command in the message.";
+        SourceShrank: Warning, Run(&["kubectl holdfast ls {this}  # check that no files were lost"]),
+            "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps.";
+        AdoptionScanRequested: Normal, NoCommand, "The policy requested a repository scan to find snapshots to adopt.";
+        SnapshotsAdopted: Normal, NoCommand, "The policy adopted existing snapshots of its source.";
+        AdoptionSkippedByRetention: Normal, NoCommand, "Matching snapshots were not adopted, because retention would prune them at once.";
+        AdoptionHeld: Error, Scan, "Adoption is paused because the record of retained snapshots is incomplete, or a Snapshot cannot be matched to its data. Fix the cause in the message, and request a scan.";
+        SnapshotsDamaged: Error, ReadLogs, "Snapshot data is missing or corrupt. Replication deletes nothing from its destination until the damage is gone.";
+        StorageClassIgnored: Warning, Edit(This, "set spec.verification.deep.capacity"), "The test restore uses an emptyDir, because `spec.verification.deep.capacity` is not set.";
+        WaitingForBackup: Normal, NoCommand, "Another backup or its hooks must finish first. A scheduled run is skipped if the previous one has not started, and a BackupJob is rejected if no size is known for its application.";
+        ReplacedActiveRun: Normal, NoCommand, "The schedule cancelled the previous backup (`concurrencyPolicy: Replace`).";
+        ReplacementHeld: Normal, NoCommand, "The run was skipped because the previous backup has not started, so replacing it would not help.";
+        BlockedOnUnreadableRun: Error, Upgrade, "A Snapshot of this schedule has an unrecognized phase. Upgrade Holdfast.";
+        FanoutTooLarge: Error, Edit(This, "narrow spec.policySelector"), "`spec.policySelector` matches too many policies, so runs are skipped. Narrow it, or use several schedules.";
+        RepositoryDefaultsDisagree: Warning, Edit(This, "set spec.schedule.timezone"), "The repositories of the selected policies have conflicting `scheduleDefaults`. Unset fields fall back to UTC and no jitter.";
+        BackupFailed: Error, CHECK_BACKUPS, "The last backup failed. A schedule continues, and is ready again after a success.";
+        BackupsOverdue: Error, CHECK_BACKUPS, "A policy has had no successful backup for two scheduled runs and 15 minutes. Check its latest Snapshot.";
+    }
+    "Backups" {
+        SnapshotCreated: Normal, NoCommand, "The snapshot is in the repository.";
+        SnapshotFailed: Error, ReadLogs, "The backup failed without creating a snapshot. `status.failure.kopiaErrorClass` has another reason from this page. The next scheduled backup is not affected.";
+        SnapshotSplit: Normal, NoCommand, "The Snapshot was replaced by one for each source and repository of its policy.";
+        SourceNotInPolicy: Error, NewBackup, "The SnapshotPolicy does not list `spec.pvc` or `spec.repository`. Create a new Snapshot.";
+        RecreatedAfterPrune: Error, NewBackup, "Retention pruned a Snapshot with this name and it was recreated, so the backup does not run. [Remove it from the applied manifests](../retention.md#snapshots-managed-by-gitops).";
+        SourcePvcMissing: Error, Edit(Policy, "correct spec.sources, unless you create the PVC"), "The PVC to back up does not exist. Create it.";
+        SourceUnreadable: Error, SET_USER, "The backup pod's user cannot read a file. See [backup pod permissions](../movers.md#privileged-movers) and [`errorHandling`](../sources.md).";
+        SnapshotIncompleteUnreadableEntries: Warning, SET_USER, "The snapshot omits unreadable files, as `errorHandling` allows. Retention never prefers it to a complete one.";
+        RunningHooks: Normal, NoCommand, "The `beforeSnapshot` hooks are running.";
+        HookFailed: Error, Edit(Policy, "correct the command or timeout in spec.hooks"), "A hook failed or timed out. The message names the hook and the pod.";
+        WaitingForVolumeSnapshot: Normal, NoCommand, "The CSI driver is creating the VolumeSnapshot.";
+        SourceStaged: Normal, NoCommand, "The backup uses a point-in-time copy of the source PVC.";
+        StagingFailed: Error, Patch(Policy, r#"{"copyMethod":"Direct"}"#, "reads the live volume, unless you fix the cause in the message"),
+            "The cluster cannot snapshot or clone the source PVC. The operator retries. Fix the cause in the message, or set `copyMethod: Direct`.";
+        StagedClassMismatch: Error, Edit(Policy, "correct spec.staging.storageClassName"), "The StorageClass for the temporary PVC is missing or uses another CSI driver. Correct `staging.storageClassName`.";
+        StagingTimedOut: Error, Edit(Policy, "raise spec.staging.timeout"), "The VolumeSnapshot was not ready within `staging.timeout`.";
+        SnapshotVanished: Error, NewBackup, "The data is missing from the repository, although Holdfast did not delete it. Retention no longer counts the Snapshot.";
+        StatusLost: Error, WHY, "The Snapshot was restored without its status. It neither runs a backup nor causes deletions until it has a status.";
+        Pinned: Normal, NoCommand, "The snapshot is pinned by Holdfast, so retention never prunes it.";
+        PinnedInRepository: Normal, NoCommand, "Another client pinned the snapshot. Holdfast never removes such a pin.";
+        NotPinned: Normal, NoCommand, "The snapshot has no pin.";
+        PinJobRunning: Normal, NoCommand, "A Job is adding or removing the pin.";
+        PinJobFailed: Error, ReadLogs, "The Job that adds or removes the pin failed. The operator retries.";
+    }
+    "Snapshot deletion" {
+        MassDeletionBreaker: Error, WHY, "Pending deletions reached the repository's `spec.deletionProtection.threshold`. The hold ends when a user runs the approval command in the message, the Snapshot gets the annotation `kopiur.home-operations.com/skip-snapshot-cleanup`, its deletion policy no longer deletes data, or every affected repository object has `threshold: 0`. Raising the threshold does not end the hold.";
+        SnapshotDeletionHeld: Error, WHY, "The event for a Snapshot that [`MassDeletionBreaker`](#massdeletionbreaker) holds.";
+        ThresholdExceeded: Error, DecideDeletions, "The deletions in a repository, or the backups missing from a BackupStore, reached a threshold and need approval.";
+        SlidingWindowExceeded: Error, DecideDeletions, "Pending and recent deletions reached `slidingWindow.threshold` and need approval.";
+        BelowThreshold: Normal, NoCommand, "The count is below its threshold, or the threshold is 0.";
+        Acknowledged: Normal, NoCommand, "A user approved the deletion, or accepted an incomplete journal.";
+        InvalidMassDeletionAck: Warning, NoCommand, "The value of the approval annotation is ignored. Use the timestamp from the `MassDeletionHeld` condition.";
+        Pruned: Normal, NoCommand, "The operator pruned the Snapshot, for retention or a history limit.";
+        DeletionsPaused: Warning, ResumeDeletions, "The Helm value `deletions.paused` is set, which pauses deletions and maintenance that reclaims space.";
+        QuietWindow: Normal, NoCommand, "The operator waits briefly to group this deletion with others.";
+        MinimumAge: Normal, NoCommand, "The snapshot is younger than `spec.deletionProtection.minimumAge`.";
+        WaitingForDeleteJob: Normal, NoCommand, "The deletion is queued for a later delete Job of this repository.";
+        BatchIsolated: Normal, NoCommand, "The deletion waits for its own Job, because the Snapshot has no recorded repository or every delete Job that included it exited without a result.";
+        DeletionJobsFailing: Warning, NoCommand, "The event for the first of consecutive delete Jobs that cannot start or connect. The condition of this name has the cause.";
+        JobCancelled: Normal, NoCommand, "The delete Job is cancelled before it starts. Its Snapshots are evaluated again.";
+        BackOff: Transient, WHY, "The last attempt failed and is retried. See `status.deletion.lastError` or the repository's `DeletionJobsFailing` condition.";
+        InvalidStatus: Error, WHY, "The Snapshot's status does not identify data that a Job can safely delete. Correct it, or set the `skip-snapshot-cleanup` annotation to remove the Snapshot and keep its data.";
+        SharedSnapshot: Normal, NoCommand, "Another Snapshot refers to the same data, which is therefore neither deleted nor pinned. The last Snapshot to be deleted determines the outcome.";
+        SnapshotOrphaned: Normal, NoCommand, "The Snapshot was removed without contacting the repository, and its data was kept.";
+        NamespaceTerminating: Normal, NoCommand, "The Snapshot's namespace is being deleted, and its data is kept because `spec.onNamespaceDelete` is not Delete.";
+        SnapshotRetained: Normal, NoCommand, "The data was kept because the deletion policy is Retain, or a replaced backup had already finished. The next scan rediscovers it.";
+        SnapshotRetainedOnScheduleDelete: Warning, NoCommand, "The data was kept because its schedule was deleted and `onScheduleDelete` is Retain, the default.";
+        SnapshotRetainedOnPolicyDelete: Warning, NoCommand, "The data was kept because its policy was deleted and `onPolicyDelete` is Retain.";
+        PruneCancelled: Warning, NoCommand, "The data was kept because it is pinned in the repository, or snapshots that retention meant to keep are missing.";
+        DeletedSnapshotsReappeared: Warning, NoCommand, "Deleted snapshots are in the repository again. Holdfast lists them as discovered and does not delete them.";
+    }
+    "Restores" {
+        RestoreSucceeded: Normal, NoCommand, "All files were restored. `status.notRestored` lists any metadata that could not be restored.";
+        NoSnapshot: Normal, NoCommand, "There is no data: a Restore with `onMissingSnapshot: Continue` left its target unchanged, or a deleted Snapshot never completed a backup.";
+        SnapshotNotFound: Error, CHOOSE_BACKUP, "No snapshot matches the source. The Restore waits until `spec.policy.waitTimeout` expires, and then fails.";
+        IdentityMismatch: Error, DecideEmptyVolume, "The policy's identity has no snapshots of its PVC, but similar snapshots exist, so the restore waits instead of leaving the target empty. Change the identity back, restore with `source.identity`, or allow an empty volume as the message says.";
+        IdentityNotAllowed: Error, CHOOSE_BACKUP, "The snapshot belongs to another namespace. In a ClusterRepository, the hostname identifies the owner.";
+        TargetNotUsable: Error, NewRestore, "The target already exists, contains files or stores a repository, so nothing was written. Restore to another PVC, or set the option that the message names.";
+        TargetAlreadyBound: Normal, NoCommand, "The PVC that refers to this Restore was already bound, so nothing was written to it.";
+        WaitingForConsumer: Normal, NoCommand, "No unbound PVC names the Restore in `spec.dataSourceRef`, or no pod uses a `WaitForFirstConsumer` PVC yet.";
+        WaitingForVolume: Transient, CHECK_EVENTS, "The volume is not provisioned or bound yet.";
+        ClaimRecreated: Normal, NoCommand, "The PVC was recreated, and the Restore populates it again.";
+        MetadataNotRestored: Error, NewPrivilegedRestore, "The files were restored, but some of their metadata could not be set and `ignorePermissionErrors` is false.";
+        PopulateHijacked: Error, NewRestore, "A provisioner that ignores `dataSourceRef` bound the PVC to another volume. The PVC does not contain the restored data.";
+    }
+    "Maintenance and replication" {
+        MaintenanceConfigured: Normal, NoCommand, "A Maintenance object exists for this repository.";
+        MaintenancePending: Transient, CHECK_REPOSITORY, "The operator will create a Maintenance once the repository is connected and not suspended.";
+        MaintenanceDisabled: Warning, ENABLE_MAINTENANCE, "`spec.maintenance.enabled` is false and no Maintenance refers to this repository, so Holdfast never reclaims the space of deleted snapshots. Set it to true, or create a Maintenance. A read-only repository is never maintained, whatever these settings are.";
+        MaintenanceNotConfigured: Warning, ENABLE_MAINTENANCE, "No Maintenance refers to this repository, so the space of deleted snapshots is never reclaimed. Maintenance is opt-in because the repository format does not record a maintenance owner. If no other cluster or client prunes the repository, set `spec.maintenance.enabled` to true.";
+        MaintenanceNamespaceUnresolved: Warning, Edit(This, "correct or remove spec.maintenance.namespace"),
+            "`spec.maintenance.namespace` must be the namespace of the Repository. For a ClusterRepository, it must be the operator's namespace or an allowed namespace. Correct or remove the field.";
+        MaintenanceApplyFailed: Warning, CHECK_NAMESPACE, "The API server rejected the operator-managed Maintenance. The operator retries.";
+        DuplicateMaintenance: Error, RemoveMaintenance, "An older Maintenance targets the same physical repository, and only one is allowed. Delete one of them.";
+        MaintainedElsewhere: Normal, NoCommand, "Another client owns maintenance and `ownership.takeoverPolicy` is Never, so Holdfast skips it. Ownership is checked again at each scheduled run.";
+        TakeoverRequired: Error, Patch(This, r#"{"ownership":{"takeoverPolicy":"Force"}}"#, "only if the other client no longer exists"),
+            "Another client owns maintenance. If it is no longer in use, set `ownership.takeoverPolicy` to Force; otherwise delete this Maintenance.";
+        MassDeletionHeld: Normal, NoCommand, "A mass deletion is awaiting approval on this repository. To keep accidentally deleted data recoverable, maintenance that reclaims space waits until the deletion is approved or rejected.";
+        SourceSnapshotsMissing: Error, DecideReplication, "Replication is stopped, because the source lost snapshots that Holdfast did not delete. The destination still has them.";
+        DeleteExtraSkipped: Warning, NoCommand, "New data was replicated, but nothing was deleted from the destination. The message gives the cause.";
+    }
+    "Quota" {
+        QuotaExceeded: Error, Run(&["kubectl holdfast quota -n {namespace}  # shows how to free space"]),
+            "The namespace's backup quota is used up, so Snapshots wait and BackupJobs are rejected. Delete backups, shorten retention or raise the limit.";
+        QuotaUnknown: Transient, ReadOperatorLogs, "The operator is still computing usage, or its watches or writes are behind. Retry, and check the operator's log if this persists.";
+        LeaderChanged: Normal, NoCommand, "A new leader rejects BackupJobs for one minute, until those that the previous leader admitted are visible.";
+        InvalidQuota: Warning, NoCommand, "A backup limit is not a usable quantity, has a wrong key, is in a scoped ResourceQuota, or is missing from a child tenant's quota. The message names the key and the fix.";
+        QuotaUsageOverwritten: Warning, NoCommand, "Another client changed the backup usage in the ResourceQuota, and the operator restored it.";
+        InvalidBackupSize: Warning, NoCommand, "The backup driver reported an implausible size, which counts as unknown. Check the driver.";
+        InvalidCapabilities: Warning, NoCommand, "A strategy's capabilities annotation cannot be parsed. Correct it.";
+        BackupJobNotStarted: Warning, NoCommand, "The BackupJob was deleted before it started, or no controller started it within a day. It no longer counts against the quota.";
+        Expired: Normal, NoCommand, "An Artifact was deleted, because its backup passed the driver's deadline or its quota was released a week ago.";
+        LedgerIncomplete: Warning, NoCommand, "Artifacts were lost, or the first import was interrupted. Existing Backups are counted again, but data of deleted Backups may not be.";
+        QuotaReleaseHeld: Error, Run(&["kubectl holdfast quota approve {name}"]), "A bucket listing would free a large amount of quota, which needs an administrator's approval.";
+        EmptyListing: Warning, NoCommand, "The bucket listing was empty, so freeing quota needs an administrator's approval.";
+        BucketVersioningEnabled: Warning, NoCommand, "The bucket keeps old object versions, which listings do not see and the quota does not count.";
+    }
+    "Findings of kubectl holdfast doctor" {
+        OperatorUnavailable: Error, NoCommand, "The operator has no available replica, so no backup or restore starts. If it is installed in another namespace, pass `--operator-namespace`.";
+        NotReconciled: Error, ReadOperatorLogs, "The operator has not processed this object. Check that the operator is running, that Kopiur is stopped, and the object's events.";
+        NoSchedule: Warning, NoCommand, "No SnapshotSchedule runs this policy. Create one, or back up manually.";
+    }
+}

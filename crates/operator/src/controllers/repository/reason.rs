@@ -1,0 +1,65 @@
+//! The states of a repository's connection.
+
+use holdfast_core::reasons::Reason;
+
+holdfast_core::causes! {
+    /// Why a Repository or ClusterRepository is in its state.
+    RepositoryReason {
+        Connected => Connected,
+        Connecting => Connecting,
+        Suspended => Suspended,
+        InvalidSpec => InvalidSpec,
+        InvalidPassword => InvalidPassword,
+        CredentialsRefused => CredentialsRefused,
+        RepositoryNotInitialized => RepositoryNotInitialized,
+        RepositoryReplaced => RepositoryReplaced,
+        BackendUnreachable => BackendUnreachable,
+        BootstrapDeadlineExceeded => BootstrapDeadlineExceeded,
+        ProbeDeadlineExceeded => ProbeDeadlineExceeded,
+        BootstrapJobFailed => BootstrapJobFailed,
+        ..
+        /// A prerequisite of the Job is missing.
+        Blocked,
+    }
+}
+
+impl From<Reason> for RepositoryReason {
+    fn from(obstacle: Reason) -> Self {
+        if obstacle == Reason::NameConflict {
+            // The previous Job is still terminating.
+            Self::Connecting
+        } else if obstacle == Reason::ApiRequestRejected {
+            Self::BootstrapJobFailed
+        } else {
+            Self::Blocked(obstacle)
+        }
+    }
+}
+
+impl RepositoryReason {
+    /// Whether user action is required (kstatus `Stalled`).
+    #[must_use]
+    pub fn is_stalled(self) -> bool {
+        super::decide::phase(self, false) == holdfast_api::repository::RepositoryPhase::Failed
+    }
+
+    /// Whether the reason is a failure to reach the repository, as opposed to a definite response.
+    #[must_use]
+    pub fn is_unreachable(self) -> bool {
+        match self {
+            Self::BackendUnreachable
+            | Self::BootstrapDeadlineExceeded
+            | Self::ProbeDeadlineExceeded
+            | Self::BootstrapJobFailed => true,
+            Self::Connected
+            | Self::Connecting
+            | Self::Suspended
+            | Self::InvalidSpec
+            | Self::InvalidPassword
+            | Self::CredentialsRefused
+            | Self::RepositoryNotInitialized
+            | Self::RepositoryReplaced
+            | Self::Blocked(_) => false,
+        }
+    }
+}
