@@ -33,7 +33,7 @@ pub const SKIP_SNAPSHOT_CLEANUP: &str = "kopiur.home-operations.com/skip-snapsho
 /// Annotation on a batch Job: sorted, comma-separated UIDs of the Snapshots it deletes.
 pub const DELETE_MEMBERS: &str = "kopiur.home-operations.com/delete-members";
 /// Annotation on a batch Job: unique id of the physical repository it deletes from.
-pub const DELETE_UNIQUE_ID: &str = "kopiur.home-operations.com/delete-unique-id";
+pub const DELETE_REPOSITORY_ID: &str = "kopiur.home-operations.com/delete-repository-id";
 /// Annotation on a deletion queue's Lease: the current batch Job, `<namespace>/<name>`.
 pub const QUEUE_JOB: &str = "kopiur.home-operations.com/active-delete-job";
 /// Annotation on a deletion queue's Lease during a hold: JSON with the newest held deletion time and the
@@ -57,14 +57,14 @@ pub const QUEUE_BATCH_FINISHED_AT: &str = "kopiur.home-operations.com/last-batch
 /// Annotation on the backup Job of a single-node volume: the node using the volume at Job creation, or empty.
 pub const SOURCE_NODE: &str = "kopiur.home-operations.com/source-node";
 /// Annotation on a backup Job: unique id of the physical repository it writes to.
-pub const WRITES_TO: &str = "kopiur.home-operations.com/writes-to";
+pub const BACKUP_REPOSITORY_ID: &str = "kopiur.home-operations.com/backup-repository-id";
 /// Annotation on a backup Job while it is suspended to give a batch exclusive access: start of the
 /// suspension, RFC 3339.
 pub const SUSPENDED_AT: &str = "kopiur.home-operations.com/suspended-for-deletions-at";
 /// Annotation on a restore Job: unique ID of the repository, if that repository limits concurrent Jobs.
-pub const READS_FROM: &str = "kopiur.home-operations.com/reads-from";
+pub const RESTORE_REPOSITORY_ID: &str = "kopiur.home-operations.com/restore-repository-id";
 /// Annotation on a bootstrap Job: hash of the connection settings. The Job is replaced when they change.
-pub const CONNECTION_INPUTS: &str = "kopiur.home-operations.com/connection-inputs";
+pub const CONNECTION_SETTINGS_HASH: &str = "kopiur.home-operations.com/connection-settings-hash";
 /// Annotation on a listing Job: the [`SCAN_REQUESTED_AT`] value that it handles.
 pub const SCAN_REQUEST: &str = "kopiur.home-operations.com/scan-request";
 /// Annotation on a listing Job: the `status.catalog.scanDue.at` value that it handles.
@@ -74,9 +74,9 @@ pub const REVERIFY_REQUESTED_AT: &str = "kopiur.home-operations.com/reverify-req
 /// Annotation on a repository: each new value requests a catalog scan.
 pub const SCAN_REQUESTED_AT: &str = "kopiur.home-operations.com/catalog-scan-requested-at";
 /// Annotation on a mover Job: its owner, as `<name>` or, for a repository, `<Kind>/<namespace>/<name>`.
-pub const WORKS_FOR: &str = "kopiur.home-operations.com/works-for";
+pub const JOB_OWNER: &str = "kopiur.home-operations.com/job-owner";
 /// Annotation on a backup or restore Job: seconds to keep it after it finishes.
-pub const KEEP_SECONDS: &str = "kopiur.home-operations.com/keep-seconds";
+pub const TTL_SECONDS_AFTER_FINISHED: &str = "kopiur.home-operations.com/ttl-seconds-after-finished";
 
 /// Finalizer on every Snapshot, added before any work starts.
 pub const FINALIZER: &str = "kopiur.home-operations.com/snapshot-cleanup";
@@ -91,7 +91,7 @@ pub const HOOKS_FINALIZER: &str = "kopiur.home-operations.com/after-hooks";
 pub const REQUESTED_BY_LABEL: &str = "kopiur.home-operations.com/requested-by";
 
 /// Annotation on a verification Job: the source and repository that it checks.
-pub const VERIFIES: &str = "kopiur.home-operations.com/verifies";
+pub const VERIFICATION_TARGET: &str = "kopiur.home-operations.com/verification-target";
 
 /// Finalizer on a SnapshotSchedule: propagates `onScheduleDelete` to its Snapshots before the schedule is
 /// removed.
@@ -118,7 +118,7 @@ pub const OP_PIN: &str = "snapshot-pin";
 /// Annotation on a pin Job: `true` to pin, `false` to remove Holdfast's pin.
 pub const PIN_TARGET: &str = "kopiur.home-operations.com/pin-target";
 /// Annotation on a pin Job: unique ID of the physical repository.
-pub const PINS_IN: &str = "kopiur.home-operations.com/pins-in";
+pub const PIN_REPOSITORY_ID: &str = "kopiur.home-operations.com/pin-repository-id";
 /// Value of [`OP_LABEL`] on bootstrap Jobs.
 pub const OP_BOOTSTRAP: &str = "repository-bootstrap";
 /// Value of [`OP_LABEL`] on listing Jobs.
@@ -146,7 +146,7 @@ pub const OP_VERIFY: &str = "verify";
 /// Value of [`OP_LABEL`] on maintenance Jobs.
 pub const OP_MAINTENANCE: &str = "repository-maintenance";
 /// Annotation on a maintenance Job: unique id of the physical repository it maintains.
-pub const MAINTAINS: &str = "kopiur.home-operations.com/maintains";
+pub const MAINTENANCE_REPOSITORY_ID: &str = "kopiur.home-operations.com/maintenance-repository-id";
 /// Label on maintenance Jobs and their pods: repository name cut to 40 characters and a hash of its full key.
 pub const MAINTENANCE_REPO_LABEL: &str = "kopiur.home-operations.com/maintenance";
 /// Annotation on a maintenance Job: its scheduled time, RFC 3339.
@@ -160,7 +160,7 @@ pub const RUN_REQUESTED: &str = "kopiur.home-operations.com/run-requested";
 /// Annotation on a Maintenance: mode of the requested run, `quick` or `full` (default).
 pub const RUN_MODE: &str = "kopiur.home-operations.com/run-mode";
 /// Annotation on a PVC: UID of the Restore that created it.
-pub const MADE_BY_RESTORE: &str = "kopiur.home-operations.com/made-by-restore";
+pub const CREATED_BY_RESTORE: &str = "kopiur.home-operations.com/created-by-restore";
 /// Annotation on a repository: comma-separated IDs (the UID of `kube-system`) of clusters that no longer use it.
 /// This cluster may then adopt and prune their snapshots, and takes over their maintenance.
 pub const REPLACES_CLUSTERS: &str = "kopiur.home-operations.com/replaces-clusters";
@@ -253,7 +253,7 @@ pub const APPROVE_RELEASE: &str = "ledger.backups.cozystack.io/approve-release";
 /// Annotation on a BackupStore: requests a bucket listing that starts after this time (RFC 3339).
 pub const LIST_REQUESTED_AT: &str = "ledger.backups.cozystack.io/list-requested-at";
 /// Annotation on a Plan: set when quota becomes available for a rejected backup, to trigger a reconcile.
-pub const ROOM_APPEARED_AT: &str = "ledger.backups.cozystack.io/room-appeared-at";
+pub const QUOTA_AVAILABLE_AT: &str = "ledger.backups.cozystack.io/quota-available-at";
 /// Cozystack's label on a driver's objects: name of the owning BackupJob.
 pub const OWNED_BY_JOB: &str = "backups.cozystack.io/owned-by.BackupJobName";
 /// Cozystack's label on a driver's objects: namespace of the owning BackupJob.

@@ -324,7 +324,7 @@ pub struct RestoreStatus {
     pub target: Option<TargetStatus>,
     /// UIDs of existing PVCs whose restore completed or failed in this generation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub ended_claims: Vec<String>,
+    pub finished_pvc_uids: Vec<String>,
     /// Progress of the restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<RestoreProgress>,

@@ -6,7 +6,7 @@ use holdfast_api::SnapshotSchedule;
 use holdfast_core::schedule::{selected_name, snapshot_name, target_name};
 use jiff::Timestamp;
 
-/// Formats a repository as `kind/namespace/name` for the `works-for` annotation.
+/// Formats a repository as `kind/namespace/name` for the `job-owner` annotation.
 #[must_use]
 pub fn name_repository(key: &RepositoryKey) -> String {
     format!(

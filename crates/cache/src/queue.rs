@@ -348,8 +348,8 @@ fn is_maintained(cache: &Cache, key: &QueueKey) -> bool {
         QueueKey::Physical(id) => !cache
             .jobs(|job| {
                 let repository = match job.label(names::OP_LABEL) {
-                    Some(names::OP_MAINTENANCE) => job.annotation(names::MAINTAINS),
-                    Some(names::OP_PIN) => job.annotation(names::PINS_IN),
+                    Some(names::OP_MAINTENANCE) => job.annotation(names::MAINTENANCE_REPOSITORY_ID),
+                    Some(names::OP_PIN) => job.annotation(names::PIN_REPOSITORY_ID),
                     _ => None,
                 };
                 repository == Some(id) && !job.is_terminal()

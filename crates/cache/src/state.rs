@@ -718,7 +718,7 @@ impl State {
     /// Requeues the objects named in a Job's annotations.
     fn job_changed(&self, job: &JobView, dirty: &mut BTreeSet<Dirty>) {
         let key = job.key();
-        let named = job.annotation(names::WORKS_FOR).unwrap_or_default();
+        let named = job.annotation(names::JOB_OWNER).unwrap_or_default();
         match job.label(names::OP_LABEL) {
             Some(names::OP_BACKUP) => {
                 let snapshot = ObjectKey::new(&key.namespace, named);
@@ -730,7 +730,7 @@ impl State {
                 }
                 // The deletion controller resumes cached Jobs, and a relist can show the suspension after the batch.
                 if job.is_suspended_for_batch()
-                    && let Some(id) = job.annotation(names::WRITES_TO)
+                    && let Some(id) = job.annotation(names::BACKUP_REPOSITORY_ID)
                 {
                     dirty.insert(Dirty::DeletionQueue(QueueKey::Physical(id.to_owned())));
                 }
@@ -738,7 +738,10 @@ impl State {
             Some(names::OP_PIN) => {
                 dirty.insert(Dirty::Snapshot(ObjectKey::new(&key.namespace, named)));
                 // Deletions may be waiting for this Job.
-                if let Some(id) = job.annotation(names::PINS_IN).filter(|_| job.is_terminal()) {
+                if let Some(id) = job
+                    .annotation(names::PIN_REPOSITORY_ID)
+                    .filter(|_| job.is_terminal())
+                {
                     dirty.insert(Dirty::DeletionQueue(QueueKey::Physical(id.to_owned())));
                 }
             }
@@ -759,7 +762,10 @@ impl State {
             Some(names::OP_MAINTENANCE) => {
                 dirty.insert(Dirty::Maintenance(ObjectKey::new(&key.namespace, named)));
                 // Deletions and other Maintenance objects may be waiting for this Job.
-                if let Some(id) = job.annotation(names::MAINTAINS).filter(|_| job.is_terminal()) {
+                if let Some(id) = job
+                    .annotation(names::MAINTENANCE_REPOSITORY_ID)
+                    .filter(|_| job.is_terminal())
+                {
                     let queue = QueueKey::Physical(id.to_owned());
                     self.requeue_maintenances(&queue, dirty);
                     dirty.insert(Dirty::DeletionQueue(queue));

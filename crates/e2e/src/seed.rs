@@ -12,7 +12,7 @@ use holdfast_api::{Snapshot, names};
 use holdfast_protocol::backend::BackendAccess;
 use holdfast_protocol::outcome::TakenSnapshot;
 use holdfast_protocol::work::{BackupItem, EngineKind, MoverJobSpec, Operation, RepositoryAccess, Source};
-use holdfast_protocol::{REPOSITORY_DIR, SECRET_DIR, SOURCE_DIR, WORK_ANNOTATION, WORK_LIMIT, WORK_PATH};
+use holdfast_protocol::{JOB_SPEC_ANNOTATION, REPOSITORY_DIR, SECRET_DIR, SOURCE_DIR, WORK_LIMIT, WORK_PATH};
 use kube::api::{Api, ApiResource, DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::gvk::GroupVersionKind;
 use serde_json::{Value, json};
@@ -249,12 +249,12 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
     );
     let work = Path::new(WORK_PATH);
     let part = |p: Option<&std::ffi::OsStr>| p.unwrap_or_default().to_string_lossy().into_owned();
-    let field = format!("metadata.annotations['{WORK_ANNOTATION}']");
+    let field = format!("metadata.annotations['{JOB_SPEC_ANNOTATION}']");
     Ok(json!({
         "apiVersion": "batch/v1", "kind": "Job",
         "metadata": { "name": format!("seed-{}-{}", set.schedule, n + 1), "namespace": set.location.namespace },
         "spec": { "backoffLimit": 0, "template": {
-            "metadata": { "annotations": { WORK_ANNOTATION: document } },
+            "metadata": { "annotations": { JOB_SPEC_ANNOTATION: document } },
             "spec": {
                 "restartPolicy": "Never",
                 "automountServiceAccountToken": false,

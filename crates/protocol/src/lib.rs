@@ -22,7 +22,7 @@ pub mod work;
 pub const VERSION: u32 = 1;
 
 /// Pod template annotation that holds the job spec.
-pub const WORK_ANNOTATION: &str = "kopiur.home-operations.com/work";
+pub const JOB_SPEC_ANNOTATION: &str = "kopiur.home-operations.com/job-spec";
 
 /// Test-only environment variable: seconds that the mover waits before connecting.
 pub const TEST_CONNECT_DELAY: &str = "HOLDFAST_TEST_CONNECT_DELAY_SECONDS";

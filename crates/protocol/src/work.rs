@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The spec of one mover Job, serialized into the annotation [`crate::WORK_ANNOTATION`].
+/// The spec of one mover Job, serialized into the annotation [`crate::JOB_SPEC_ANNOTATION`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct MoverJobSpec {

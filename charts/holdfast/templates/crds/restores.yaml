@@ -1069,7 +1069,7 @@ spec:
                   - type
                   type: object
                 type: array
-              endedClaims:
+              finishedPvcUids:
                 description: UIDs of existing PVCs whose restore completed or failed in this generation.
                 items:
                   type: string

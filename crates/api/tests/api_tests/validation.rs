@@ -396,7 +396,7 @@ fn invalid_mover_settings_are_rejected_by_name() {
             "spec.mover.podLabels has a key",
         ),
         (
-            json!({ "podAnnotations": { "kopiur.home-operations.com/work": "x" } }),
+            json!({ "podAnnotations": { "kopiur.home-operations.com/job-spec": "x" } }),
             "spec.mover.podAnnotations has a key",
         ),
         (
@@ -628,7 +628,7 @@ fn restore_source_target_and_options_are_validated() {
 fn reserved_pod_label_and_annotation_keys_are_rejected() {
     let base = json!({ "repository": { "name": "r" }, "sources": [{ "pvc": { "name": "p" } }] });
     for (key, reserved) in [
-        ("kopiur.home-operations.com/work", true),
+        ("kopiur.home-operations.com/job-spec", true),
         ("app.kubernetes.io/managed-by", true),
         ("batch.kubernetes.io/job-name", true),
         ("job-name", true),

@@ -8,7 +8,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use holdfast_api::{Snapshot, names};
 use holdfast_e2e::seed::Member;
 use holdfast_e2e::{Poll, Scenario, until_every};
-use holdfast_protocol::WORK_ANNOTATION;
+use holdfast_protocol::JOB_SPEC_ANNOTATION;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use kube::ResourceExt as _;
@@ -246,7 +246,7 @@ fn single_job(template: &PodTemplateSpec, snapshot: &Snapshot) -> Result<Job> {
     let annotation = template
         .metadata
         .as_ref()
-        .and_then(|metadata| metadata.annotations.as_ref()?.get(WORK_ANNOTATION));
+        .and_then(|metadata| metadata.annotations.as_ref()?.get(JOB_SPEC_ANNOTATION));
     let mut work: Value = serde_json::from_str(annotation.context("the delete Job has no job spec")?)?;
     let status = serde_json::to_value(&snapshot.status)?;
     let mut member = work["operation"]["deleteBatch"]["members"][0].take();
@@ -257,7 +257,7 @@ fn single_job(template: &PodTemplateSpec, snapshot: &Snapshot) -> Result<Job> {
     Ok(serde_json::from_value(json!({
         "metadata": { "name": snapshot.name_any() },
         "spec": { "template": {
-            "metadata": { "annotations": { WORK_ANNOTATION: work.to_string() } },
+            "metadata": { "annotations": { JOB_SPEC_ANNOTATION: work.to_string() } },
             "spec": template.spec,
         } },
     }))?)

@@ -234,7 +234,9 @@ pub async fn set_ttl(ctx: &Context, job: &JobView) -> Result<(), Error> {
 
 /// Like [`set_ttl`], but the TTL does not exceed `limit` seconds.
 pub(super) async fn set_ttl_at_most(ctx: &Context, job: &JobView, limit: i32) -> Result<(), Error> {
-    let configured = job.annotation(names::KEEP_SECONDS).and_then(|s| s.parse().ok());
+    let configured = job
+        .annotation(names::TTL_SECONDS_AFTER_FINISHED)
+        .and_then(|s| s.parse().ok());
     let seconds = configured.unwrap_or(DEFAULT_TTL_SECONDS).min(limit);
     let mut change = json!({ "spec": { "ttlSecondsAfterFinished": seconds } });
     if stuck::ended_early(job) || !job.is_terminal() {

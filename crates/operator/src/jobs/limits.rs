@@ -53,8 +53,8 @@ struct Slot {
 impl Slot {
     fn of_job(job: &JobView) -> Self {
         let id = job
-            .annotation(names::WRITES_TO)
-            .or(job.annotation(names::READS_FROM));
+            .annotation(names::BACKUP_REPOSITORY_ID)
+            .or(job.annotation(names::RESTORE_REPOSITORY_ID));
         Self {
             namespace: job.key().namespace,
             unique_id: id.map(str::to_owned),

@@ -11,7 +11,7 @@ use holdfast_api::mover::{MoverCache, MoverDefaults, MoverSpec};
 use holdfast_api::names;
 use holdfast_api::snapshot::FailurePolicy;
 use holdfast_protocol::work::{EngineKind, MoverJobSpec, Operation, ResultsEndpoint};
-use holdfast_protocol::{TEST_CONNECT_DELAY, WORK_ANNOTATION, WORK_LIMIT};
+use holdfast_protocol::{JOB_SPEC_ANNOTATION, TEST_CONNECT_DELAY, WORK_LIMIT};
 use k8s_openapi::api::batch::v1::{
     Job, JobSpec, PodFailurePolicy, PodFailurePolicyOnPodConditionsPattern, PodFailurePolicyRule,
 };
@@ -209,7 +209,7 @@ impl Mover {
         let mut pod_labels = self.settings.pod_labels.clone().unwrap_or_default();
         pod_labels.extend(labels.clone());
         let mut pod_annotations = self.settings.pod_annotations.clone().unwrap_or_default();
-        pod_annotations.insert(WORK_ANNOTATION.into(), self.input()?);
+        pod_annotations.insert(JOB_SPEC_ANNOTATION.into(), self.input()?);
         let template = PodTemplateSpec {
             metadata: Some(ObjectMeta {
                 labels: Some(pod_labels),
@@ -250,15 +250,15 @@ impl Mover {
 
     fn job_annotations(&self) -> BTreeMap<String, String> {
         let mut annotations = self.annotations.clone();
-        annotations.insert(names::WORKS_FOR.into(), self.owner.works_for.clone());
+        annotations.insert(names::JOB_OWNER.into(), self.owner.works_for.clone());
         if self.profile.concurrency == Concurrency::Counted && self.repository.spec.concurrency.is_some() {
             let unique_id = self.repository.unique_id().unwrap_or_default();
-            annotations.insert(names::READS_FROM.into(), unique_id.into());
+            annotations.insert(names::RESTORE_REPOSITORY_ID.into(), unique_id.into());
         }
         if self.profile.cleanup == Cleanup::ConfiguredTtl
             && let Some(seconds) = self.settings.ttl_seconds_after_finished
         {
-            annotations.insert(names::KEEP_SECONDS.into(), seconds.to_string());
+            annotations.insert(names::TTL_SECONDS_AFTER_FINISHED.into(), seconds.to_string());
         }
         // Informational only.
         annotations.extend(

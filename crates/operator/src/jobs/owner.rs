@@ -18,7 +18,7 @@ pub struct Owner {
     /// The namespace of the Jobs and the name of the object.
     pub(super) key: ObjectKey,
     pub(super) uid: String,
-    /// Value of the `works-for` annotation, which routes Job events to the object.
+    /// Value of the `job-owner` annotation, which routes Job events to the object.
     pub(super) works_for: String,
     /// Whether the Jobs carry a controller reference.
     pub(super) controls: bool,

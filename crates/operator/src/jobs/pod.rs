@@ -6,7 +6,7 @@ use super::{BuildError, Mover, backend, cache_volume, privileged, restore_user};
 use holdfast_api::mover::MoverDefaults;
 use holdfast_api::names;
 use holdfast_protocol::{
-    CACHE_DIR, RESTORE_DIR, SECRET_DIR, TOKEN_AUDIENCE, TOKEN_PATH, WORK_ANNOTATION, WORK_PATH,
+    CACHE_DIR, JOB_SPEC_ANNOTATION, RESTORE_DIR, SECRET_DIR, TOKEN_AUDIENCE, TOKEN_PATH, WORK_PATH,
 };
 use k8s_openapi::DeepMerge;
 use k8s_openapi::api::core::v1::{
@@ -189,7 +189,7 @@ fn runtime_mounts(mover: &Mover) -> Vec<Mount> {
     let input = DownwardAPIVolumeFile {
         path: work_file.into(),
         field_ref: Some(ObjectFieldSelector {
-            field_path: format!("metadata.annotations['{WORK_ANNOTATION}']"),
+            field_path: format!("metadata.annotations['{JOB_SPEC_ANNOTATION}']"),
             api_version: None,
         }),
         ..DownwardAPIVolumeFile::default()

@@ -140,7 +140,8 @@ mod tests {
                 let spec = json!({ "privilegedMode": true, "securityContext": { "runAsUser": 1050 } });
                 let built = job(&mover(storage.clone(), spec), task).unwrap();
                 let pod = built.spec.unwrap().template;
-                let work = &pod.metadata.unwrap().annotations.unwrap()[holdfast_protocol::WORK_ANNOTATION];
+                let work =
+                    &pod.metadata.unwrap().annotations.unwrap()[holdfast_protocol::JOB_SPEC_ANNOTATION];
                 let user = MoverJobSpec::parse(work).unwrap().repository.user;
                 assert_eq!(user, switches_user.then_some(1050), "{task:?} {storage:?}");
                 let pod = serde_json::to_value(pod.spec.unwrap()).unwrap();
@@ -187,7 +188,7 @@ mod tests {
         });
         let built = job(&mover(pvc_backend(), spec), None).unwrap();
         let template = built.spec.unwrap().template;
-        let work = &template.metadata.unwrap().annotations.unwrap()[holdfast_protocol::WORK_ANNOTATION];
+        let work = &template.metadata.unwrap().annotations.unwrap()[holdfast_protocol::JOB_SPEC_ANNOTATION];
         let user = MoverJobSpec::parse(work).unwrap().repository.user;
         assert_eq!(user, Some(65_532), "repository files must not be owned by root");
         let pod = serde_json::to_value(template.spec.unwrap()).unwrap();

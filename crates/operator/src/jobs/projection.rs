@@ -83,7 +83,7 @@ impl<'a> ProjectedSecret<'a> {
                 Vec::from_iter(credentials.sources).join(","),
             ),
             (names::PROJECTED_AT, ctx.clock.now().to_string()),
-            (names::WORKS_FOR, name_repository(&repository.key)),
+            (names::JOB_OWNER, name_repository(&repository.key)),
         ]
         .map(|(key, value)| (key.to_owned(), value));
         let mut secret = Secret {

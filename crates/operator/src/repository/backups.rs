@@ -138,7 +138,7 @@ impl<'a> Backups<'a> {
     pub async fn resume(self, delete_is_waiting: bool) -> Result<bool, Error> {
         let mut done = true;
         for job in self.cached() {
-            let name = job.annotation(names::WORKS_FOR).unwrap_or_default();
+            let name = job.annotation(names::JOB_OWNER).unwrap_or_default();
             let snapshot = self
                 .ctx
                 .cache
@@ -191,7 +191,7 @@ pub async fn resume_orphaned(ctx: &Context) -> Result<(), Error> {
     let jobs = ctx.cache.jobs(JobView::is_suspended_for_batch);
     let ids: std::collections::BTreeSet<_> = jobs
         .iter()
-        .filter_map(|job| job.annotation(names::WRITES_TO))
+        .filter_map(|job| job.annotation(names::BACKUP_REPOSITORY_ID))
         .collect();
     for unique_id in ids {
         if !lock::has_exclusive_deletes(ctx, unique_id) {

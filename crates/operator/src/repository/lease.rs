@@ -40,7 +40,7 @@ impl DeletionLease {
     /// Wraps a listed Lease, unless it is of another kind such as leader election.
     #[must_use]
     pub fn from_object(object: Lease) -> Option<Self> {
-        let unique_id = object.annotations().get(names::DELETE_UNIQUE_ID)?.clone();
+        let unique_id = object.annotations().get(names::DELETE_REPOSITORY_ID)?.clone();
         let matches = object.name_any().starts_with(names::QUEUE_LEASE_PREFIX);
         matches.then_some(Self { unique_id, object })
     }
@@ -211,7 +211,7 @@ impl DeletionLease {
         let labels = lease.labels_mut();
         labels.insert(names::MANAGED_BY_LABEL.to_owned(), names::MANAGED_BY.to_owned());
         let annotations = lease.annotations_mut();
-        annotations.insert(names::DELETE_UNIQUE_ID.to_owned(), self.unique_id.clone());
+        annotations.insert(names::DELETE_REPOSITORY_ID.to_owned(), self.unique_id.clone());
         for (name, value) in changes {
             match value {
                 Some(value) => annotations.insert(name.to_owned(), value),

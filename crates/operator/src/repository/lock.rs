@@ -117,10 +117,10 @@ pub(super) fn queue(unique_id: &str) -> QueueKey {
 /// Returns the operation's label value and the annotation that holds the repository's unique ID.
 fn markers(operation: Operation) -> (&'static str, &'static str) {
     match operation {
-        Operation::Delete => (names::OP_DELETE_BATCH, names::DELETE_UNIQUE_ID),
-        Operation::Maintenance => (names::OP_MAINTENANCE, names::MAINTAINS),
-        Operation::Pin => (names::OP_PIN, names::PINS_IN),
-        Operation::Backup => (names::OP_BACKUP, names::WRITES_TO),
+        Operation::Delete => (names::OP_DELETE_BATCH, names::DELETE_REPOSITORY_ID),
+        Operation::Maintenance => (names::OP_MAINTENANCE, names::MAINTENANCE_REPOSITORY_ID),
+        Operation::Pin => (names::OP_PIN, names::PIN_REPOSITORY_ID),
+        Operation::Backup => (names::OP_BACKUP, names::BACKUP_REPOSITORY_ID),
     }
 }
 

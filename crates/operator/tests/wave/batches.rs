@@ -359,7 +359,7 @@ fn writer(fixture: &Fixture, name: &str) -> String {
                     "kopiur.home-operations.com/owner-uid": format!("run-{name}"),
                 },
                 "annotations": {
-                    "kopiur.home-operations.com/works-for": name, "kopiur.home-operations.com/writes-to": "id",
+                    "kopiur.home-operations.com/job-owner": name, "kopiur.home-operations.com/backup-repository-id": "id",
                 },
             },
             "spec": {}, "status": { "active": 1 },
@@ -482,7 +482,7 @@ async fn backup_waits_for_batch_then_has_priority() {
     fixture.reconcile_snapshot("nightly").await;
     let backup = fixture.server.get(&format!("{JOBS}/nightly")).expect("begun");
     assert_eq!(
-        backup["metadata"]["annotations"]["kopiur.home-operations.com/writes-to"],
+        backup["metadata"]["annotations"]["kopiur.home-operations.com/backup-repository-id"],
         "id"
     );
     fixture.reconcile().await;

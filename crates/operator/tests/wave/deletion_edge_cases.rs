@@ -374,7 +374,7 @@ async fn deletion_stops_running_backup_and_removes_empty_snapshot() {
                     "kopiur.home-operations.com/op": "snapshot-backup",
                     "kopiur.home-operations.com/owner-uid": "u-running",
                 },
-                "annotations": { "kopiur.home-operations.com/works-for": "running" },
+                "annotations": { "kopiur.home-operations.com/job-owner": "running" },
             },
             "spec": {},
             "status": { "active": 1 },

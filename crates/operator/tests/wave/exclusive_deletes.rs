@@ -57,7 +57,7 @@ fn backup(fixture: &Fixture, edit: impl FnOnce(&mut Value)) {
                 "kopiur.home-operations.com/owner-uid": "u-nightly",
             },
             "annotations": {
-                "kopiur.home-operations.com/works-for": "nightly", "kopiur.home-operations.com/writes-to": "id",
+                "kopiur.home-operations.com/job-owner": "nightly", "kopiur.home-operations.com/backup-repository-id": "id",
             },
         },
         "spec": {}, "status": {},
@@ -263,7 +263,7 @@ async fn rejected_resume_does_not_block_other_jobs() {
     let mut job = fixture.server.get(NIGHTLY).unwrap();
     job["metadata"]["name"] = json!("weekly");
     job["metadata"]["uid"] = json!("j-weekly");
-    job["metadata"]["annotations"]["kopiur.home-operations.com/works-for"] = json!("weekly");
+    job["metadata"]["annotations"]["kopiur.home-operations.com/job-owner"] = json!("weekly");
     fixture.server.put(&weekly, job);
     for (rejected, other) in [(NIGHTLY, &*weekly), (&*weekly, NIGHTLY)] {
         for path in [rejected, other] {
@@ -416,7 +416,7 @@ async fn garbage_collection_resumes_backup_of_deleted_repository() {
     let fixture = fixture(true);
     backup(&fixture, |job| {
         suspended(job);
-        job["metadata"]["annotations"]["kopiur.home-operations.com/writes-to"] = json!("gone");
+        job["metadata"]["annotations"]["kopiur.home-operations.com/backup-repository-id"] = json!("gone");
     });
     fixture.reconcile().await;
     assert_eq!(

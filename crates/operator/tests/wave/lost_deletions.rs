@@ -181,7 +181,8 @@ fn work(fixture: &Fixture, kopia: &Kopia) -> bool {
     if !job["status"]["conditions"].is_null() {
         return false;
     }
-    let document = &job["spec"]["template"]["metadata"]["annotations"][holdfast_protocol::WORK_ANNOTATION];
+    let document =
+        &job["spec"]["template"]["metadata"]["annotations"][holdfast_protocol::JOB_SPEC_ANNOTATION];
     let outcome = holdfast_mover::run_with_repository(&mut kopia.clone(), document.as_str().unwrap());
     let codes = serde_json::to_value(&outcome).unwrap()["result"]["batch"]["letters"].clone();
     let succeeded = codes.as_str().unwrap().chars().all(|l| matches!(l, 'D' | 'A'));

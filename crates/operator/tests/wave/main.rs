@@ -135,7 +135,7 @@ async fn snapshot_changed_after_decision_is_not_submitted() {
 }
 
 fn job_spec(job: &Value) -> Value {
-    let text = &job["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/work"];
+    let text = &job["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/job-spec"];
     serde_json::from_str(text.as_str().unwrap()).unwrap()
 }
 

@@ -84,7 +84,7 @@ async fn delete_job_waits_for_maintenance() {
     let (path, job) = run(&fixture.server).expect("it runs");
     assert_eq!(job["metadata"]["name"], "care-f-20260131120000");
     assert_eq!(
-        job["metadata"]["annotations"]["kopiur.home-operations.com/maintains"],
+        job["metadata"]["annotations"]["kopiur.home-operations.com/maintenance-repository-id"],
         "id"
     );
     assert_eq!(
@@ -339,7 +339,8 @@ async fn maintenance_succeeds_kopiur_and_replaced_clusters() {
     });
     reconcile(&fixture).await;
     let (_, job) = run(&fixture.server).expect("a Job");
-    let document = &job["spec"]["template"]["metadata"]["annotations"][holdfast_protocol::WORK_ANNOTATION];
+    let document =
+        &job["spec"]["template"]["metadata"]["annotations"][holdfast_protocol::JOB_SPEC_ANNOTATION];
     let expected = json!([
         "kopiur@kopiur.east.backup.nas",
         "kopiur/east/backup/nas",

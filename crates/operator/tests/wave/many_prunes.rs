@@ -53,7 +53,7 @@ impl Cluster {
                 continue;
             }
             let queue =
-                job["metadata"]["annotations"]["kopiur.home-operations.com/delete-unique-id"].as_str();
+                job["metadata"]["annotations"]["kopiur.home-operations.com/delete-repository-id"].as_str();
             *live.entry(queue.unwrap().to_owned()).or_default() += 1;
             let uid = job["metadata"]["uid"].as_str().unwrap().to_owned();
             let due = *self.due.entry(uid.clone()).or_insert_with(|| {

@@ -105,7 +105,7 @@ async fn pin_and_unpin_record_new_snapshot_id() {
         "true"
     );
     assert_eq!(created["spec"]["activeDeadlineSeconds"], 600);
-    let text = &created["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/work"];
+    let text = &created["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/job-spec"];
     let document: Value = serde_json::from_str(text.as_str().unwrap()).unwrap();
     assert_eq!(
         document["operation"]["pin"]["item"],
@@ -482,7 +482,7 @@ async fn delete_job_waits_for_pin_job_and_handles_changed_id() {
     assert_eq!(status(&fixture, "a")["snapshot"]["kopiaSnapshotID"], "id-a");
     fixture.reconcile().await;
     let (path, batch) = fixture.job().expect("deletion does not wait for the pin result");
-    let text = &batch["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/work"];
+    let text = &batch["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/job-spec"];
     let document: Value = serde_json::from_str(text.as_str().unwrap()).unwrap();
     let member = &document["operation"]["deleteBatch"]["members"][0];
     // The mover uses the start time to find the snapshot under its new ID.

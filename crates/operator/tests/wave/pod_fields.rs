@@ -58,7 +58,7 @@ pub fn assert_mover_settings(job: &Value) {
     assert_eq!(metadata["labels"]["team"], "storage");
     assert_eq!(metadata["labels"]["app.kubernetes.io/managed-by"], "holdfast");
     assert_eq!(metadata["annotations"]["sidecar.istio.io/inject"], "false");
-    assert!(metadata["annotations"]["kopiur.home-operations.com/work"].is_string());
+    assert!(metadata["annotations"]["kopiur.home-operations.com/job-spec"].is_string());
 }
 
 pub fn policy_path() -> String {
@@ -188,7 +188,7 @@ pub fn merge(into: &mut Value, with: &Value) {
 
 /// The job spec passed to the mover.
 pub fn work(job: &Value) -> Value {
-    let text = &job["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/work"];
+    let text = &job["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/job-spec"];
     serde_json::from_str(text.as_str().unwrap()).unwrap()
 }
 

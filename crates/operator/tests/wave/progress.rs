@@ -24,7 +24,7 @@ async fn mover_progress_appears_in_restore_status() {
         .iter()
         .find(|(_, job)| job["status"]["conditions"].is_null())
         .expect("restore Job");
-    let work = &writer["spec"]["template"]["metadata"]["annotations"][holdfast_protocol::WORK_ANNOTATION];
+    let work = &writer["spec"]["template"]["metadata"]["annotations"][holdfast_protocol::JOB_SPEC_ANNOTATION];
     let work: Value = serde_json::from_str(work.as_str().unwrap()).unwrap();
     let run = work["results"]["scan"].as_str().expect("progress report ID");
 

@@ -322,7 +322,7 @@ async fn job_annotations_cannot_obtain_secret_of_other_repository() {
     );
     let annotate = |fixture: &Fixture| {
         fixture.server.edit(&format!("{JOBS}/a"), |j| {
-            j["metadata"]["annotations"]["kopiur.home-operations.com/writes-to"] = json!("bank");
+            j["metadata"]["annotations"]["kopiur.home-operations.com/backup-repository-id"] = json!("bank");
             j["metadata"]["annotations"]["kopiur.home-operations.com/projected-credentials"] = json!("mine");
             j["status"] = json!({ "active": 1, "ready": 1 });
         });

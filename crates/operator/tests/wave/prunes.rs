@@ -35,7 +35,7 @@ impl Fixture {
 
     fn batch(&self) -> Value {
         let (_, job) = self.job().unwrap();
-        let text = &job["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/work"];
+        let text = &job["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/job-spec"];
         let document: Value = serde_json::from_str(text.as_str().unwrap()).unwrap();
         document["operation"]["deleteBatch"].clone()
     }
@@ -284,7 +284,7 @@ async fn batch_is_truncated_to_fit_thousands_of_kept_ids() {
     }
     fixture.reconcile().await;
     let (_, job) = fixture.job().unwrap();
-    let text = &job["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/work"];
+    let text = &job["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/job-spec"];
     let bytes = text.as_str().unwrap().len();
     let members = fixture.batch()["members"].as_array().unwrap().len();
     println!("{members} members, {bytes} bytes");
@@ -443,7 +443,7 @@ async fn end_time_is_clamped_between_creation_and_now() {
                         "kopiur.home-operations.com/op": "snapshot-backup", "app.kubernetes.io/managed-by": "holdfast",
                         "kopiur.home-operations.com/owner-uid": "u-nightly",
                     },
-                    "annotations": { "kopiur.home-operations.com/works-for": "nightly" },
+                    "annotations": { "kopiur.home-operations.com/job-owner": "nightly" },
                 },
                 "spec": {}, "status": { "conditions": [{ "type": "Complete", "status": "True" }] },
             }),

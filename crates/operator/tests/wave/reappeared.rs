@@ -327,7 +327,7 @@ async fn garbage_collection_removes_leftovers_without_changing_metrics() {
     let mut left = fixture.server.under(LEASES)[0].1.clone();
     left["metadata"]["name"] = json!("holdfast-deletion-queue-left");
     left["metadata"]["annotations"] = json!({
-        "kopiur.home-operations.com/delete-unique-id": "gone", "kopiur.home-operations.com/active-delete-job": "backup/snapdel-gone",
+        "kopiur.home-operations.com/delete-repository-id": "gone", "kopiur.home-operations.com/active-delete-job": "backup/snapdel-gone",
     });
     fixture
         .server

@@ -82,7 +82,7 @@ async fn start_all(fixture: &Fixture) -> Vec<String> {
     }
     let mut found = Vec::new();
     for (_, job) in fixture.server.under(JOBS) {
-        let far = job["metadata"]["annotations"][names::WRITES_TO] == "far-id";
+        let far = job["metadata"]["annotations"][names::BACKUP_REPOSITORY_ID] == "far-id";
         let volumes = job["spec"]["template"]["spec"]["volumes"].as_array().unwrap();
         let volume = volumes.iter().find(|v| v["name"] == "source-0").unwrap();
         let pvc = text(&volume["persistentVolumeClaim"]["claimName"]);

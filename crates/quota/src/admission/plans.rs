@@ -247,7 +247,7 @@ fn note(job: &str, message: &str, touched: bool) -> String {
 /// Annotates the Plan to trigger a reconcile. Returns `false` if the patch should be retried.
 async fn touch_plan(client: &Client, writer: &Writer, rejected: &RejectedJob, now: Timestamp) -> bool {
     let plans: Api<Plan> = Api::namespaced(client.clone(), &rejected.request.namespace);
-    let patch = json!({ "metadata": { "annotations": { names::ROOM_APPEARED_AT: now.to_string() } } });
+    let patch = json!({ "metadata": { "annotations": { names::QUOTA_AVAILABLE_AT: now.to_string() } } });
     let touched = writer
         .patch_unversioned(&plans, &rejected.plan, &Patch::Merge(patch))
         .await;

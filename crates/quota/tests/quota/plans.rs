@@ -151,7 +151,7 @@ fn run_of(minutes_ago: i64) -> String {
 async fn retry_annotation(tenant: &Tenant) -> Option<String> {
     let plans: Api<Plan> = tenant.fixture.api();
     let plan = plans.get("shop").await.expect("read");
-    plan.metadata.annotations?.remove(names::ROOM_APPEARED_AT)
+    plan.metadata.annotations?.remove(names::QUOTA_AVAILABLE_AT)
 }
 
 /// The number of events on the Plan, including repeats in an event series.

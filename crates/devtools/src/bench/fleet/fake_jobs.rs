@@ -66,7 +66,7 @@ fn outcome(job: &Job, now: Timestamp) -> Outcome {
     };
     Outcome {
         version: holdfast_protocol::VERSION,
-        unique_id: job.annotations().get(names::WRITES_TO).cloned(),
+        unique_id: job.annotations().get(names::BACKUP_REPOSITORY_ID).cloned(),
         error: None,
         result: OperationResult::BackedUp {
             taken: 1,

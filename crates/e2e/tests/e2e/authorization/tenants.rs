@@ -48,7 +48,7 @@ async fn tenant_cannot_forge_mover_jobs_or_pods() -> Result<()> {
         let mut containers = created.data["spec"]["containers"].clone();
         containers[0]["image"] = json!("none.invalid/other");
         for change in [
-            json!({ "metadata": { "annotations": { "kopiur.home-operations.com/work": "{}" } } }),
+            json!({ "metadata": { "annotations": { "kopiur.home-operations.com/job-spec": "{}" } } }),
             json!({ "metadata": { "labels": { names::OP_LABEL: null } } }),
             json!({ "metadata": { "labels": { "batch.kubernetes.io/controller-uid": "other" } } }),
             json!({ "spec": { "containers": containers } }),

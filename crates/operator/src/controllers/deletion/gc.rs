@@ -59,7 +59,7 @@ async fn is_in_use(ctx: &Context, lease: &DeletionLease) -> Result<bool, Error> 
         || !ctx.cache.pending(&QueueKey::Physical(id.clone())).is_empty()
         || jobs
             .iter()
-            .any(|j| j.annotation(names::DELETE_UNIQUE_ID) == Some(id));
+            .any(|j| j.annotation(names::DELETE_REPOSITORY_ID) == Some(id));
     match lease.job() {
         Some(job) if !in_use => Ok(lock::get_job(ctx, &job).await?.is_some()),
         _ => Ok(in_use),

@@ -116,9 +116,9 @@ async fn delete_jobs(
 ) -> Result<Vec<BatchJob>, Error> {
     let mut views = ctx.cache.batch_jobs();
     views.retain(|job| {
-        let repository = job.annotation(names::WORKS_FOR).and_then(parse_repository);
+        let repository = job.annotation(names::JOB_OWNER).and_then(parse_repository);
         repository.is_some_and(|r| ctx.cache.queue_of(&r) == *key)
-            || matches!(key, QueueKey::Physical(id) if job.annotation(names::DELETE_UNIQUE_ID) == Some(id))
+            || matches!(key, QueueKey::Physical(id) if job.annotation(names::DELETE_REPOSITORY_ID) == Some(id))
     });
     let assigned = |pending: &Pending| {
         let repository = pending.snapshot.recorded_repository()?;
@@ -146,7 +146,7 @@ async fn delete_jobs(
 async fn inspect(ctx: &Context, job: Arc<JobView>) -> Result<Option<BatchJob>, Error> {
     let (job, not_started) = diagnose(ctx, job).await?;
     let annotation = |name| job.annotation(name).unwrap_or_default();
-    let Some(repository) = parse_repository(annotation(names::WORKS_FOR)) else {
+    let Some(repository) = parse_repository(annotation(names::JOB_OWNER)) else {
         tracing::warn!(job = %job.key(), "ignoring a delete Job that names no repository");
         return Ok(None);
     };
@@ -154,7 +154,7 @@ async fn inspect(ctx: &Context, job: Arc<JobView>) -> Result<Option<BatchJob>, E
     let uids = annotation(names::DELETE_MEMBERS).split(',');
     Ok(Some(BatchJob {
         members: uids.filter(|uid| !uid.is_empty()).map(str::to_owned).collect(),
-        unique_id: annotation(names::DELETE_UNIQUE_ID).to_owned(),
+        unique_id: annotation(names::DELETE_REPOSITORY_ID).to_owned(),
         repository,
         started: not_started.is_none(),
         pending_reason: not_started.unwrap_or_default(),

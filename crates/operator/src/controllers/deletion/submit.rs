@@ -473,7 +473,7 @@ fn mover(ctx: &Context, submission: Submission, others: Vec<String>) -> Mover {
     let uids: Vec<&str> = items.iter().map(|item| item.spec.uid.as_str()).collect();
     annotate(names::DELETE_MEMBERS, &uids.join(","));
     annotate(
-        names::DELETE_UNIQUE_ID,
+        names::DELETE_REPOSITORY_ID,
         repository.unique_id().unwrap_or_default(),
     );
     mover

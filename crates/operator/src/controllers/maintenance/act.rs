@@ -143,7 +143,10 @@ fn mover(ctx: &Context, maintenance: &Maintenance, repository: &RepositoryView, 
     mover.cache_owner = Some(Owner::of(maintenance));
     let label = repository_label(&repository.key);
     mover.labels.insert(names::MAINTENANCE_REPO_LABEL.into(), label);
-    mover.annotate(names::MAINTAINS, repository.unique_id().unwrap_or_default());
+    mover.annotate(
+        names::MAINTENANCE_REPOSITORY_ID,
+        repository.unique_id().unwrap_or_default(),
+    );
     mover.annotate(names::MAINTENANCE_SLOT, choice.slot);
     mover.annotate(names::MAINTENANCE_MODE, choice.effort.as_str());
     let request = maintenance.annotations().get(names::RUN_REQUESTED);

@@ -39,7 +39,10 @@ pub async fn start(ctx: &Context, view: &SnapshotView, on: bool) -> Result<(), S
     mover.active_deadline_seconds = DEADLINE_SECONDS;
     mover.project_credentials = project;
     mover.annotate(names::PIN_TARGET, on);
-    mover.annotate(names::PINS_IN, repository.unique_id().unwrap_or_default());
+    mover.annotate(
+        names::PIN_REPOSITORY_ID,
+        repository.unique_id().unwrap_or_default(),
+    );
     jobs::start_if(ctx, mover, is_unchanged(ctx, view, on)).await??;
     Ok(())
 }

@@ -39,7 +39,10 @@ pub async fn mover(
     // The operator retries with an up-to-date list of deletions.
     mover.run_once();
     mover.settings.cache = None;
-    mover.annotate(names::READS_FROM, source.unique_id().unwrap_or_default());
+    mover.annotate(
+        names::RESTORE_REPOSITORY_ID,
+        source.unique_id().unwrap_or_default(),
+    );
     mover.extra_mounts.push(mount);
     Ok(mover)
 }

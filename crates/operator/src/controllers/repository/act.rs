@@ -65,7 +65,7 @@ async fn connect(ctx: &Context, facts: &Facts, create: bool, now: Timestamp) -> 
     mover.backoff_limit = bootstrap
         .and_then(|b| b.failure_policy.as_ref()?.backoff_limit)
         .unwrap_or(0);
-    mover.annotate(names::CONNECTION_INPUTS, &facts.inputs);
+    mover.annotate(names::CONNECTION_SETTINGS_HASH, &facts.inputs);
     mover.document.repository.kopia = kopia_format(view);
     // Only in a probe, which backups do not wait for.
     if facts.is_probe()

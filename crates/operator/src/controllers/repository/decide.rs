@@ -183,7 +183,7 @@ fn due(facts: &Facts, probe: Probe, now: Timestamp) -> Due {
 }
 
 fn decide_bootstrap(facts: &Facts, job: &MoverJob, failures: u32, now: Timestamp) -> Step {
-    let stale = job.job.annotation(names::CONNECTION_INPUTS) != Some(facts.inputs.as_str());
+    let stale = job.job.annotation(names::CONNECTION_SETTINGS_HASH) != Some(facts.inputs.as_str());
     if stale || job.job.metadata.deletion_timestamp.is_some() {
         return Step::DeleteJob(Box::new(job.clone()));
     }

@@ -56,7 +56,7 @@ fn facts(spec: Value, status: Value) -> Facts {
 fn job(state: JobState, inputs: &str, output: Output) -> MoverJob {
     let view: JobView = serde_json::from_value(json!({ "metadata": {
         "name": "r-bootstrap", "namespace": "a", "uid": "j",
-        "annotations": { "kopiur.home-operations.com/connection-inputs": inputs },
+        "annotations": { "kopiur.home-operations.com/connection-settings-hash": inputs },
     } }))
     .unwrap();
     MoverJob {

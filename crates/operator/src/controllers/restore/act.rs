@@ -130,13 +130,13 @@ async fn restart(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<Next, E
 /// Clears the progress but keeps the conditions and the PVCs already attempted in this generation.
 pub(super) fn reset_status(status: &mut RestoreStatus, facts: &Facts) {
     let conditions = std::mem::take(&mut status.conditions);
-    let mut ended = std::mem::take(&mut status.ended_claims);
+    let mut ended = std::mem::take(&mut status.finished_pvc_uids);
     if facts.is_edited() {
         ended.clear();
     }
     *status = RestoreStatus {
         conditions,
-        ended_claims: ended,
+        finished_pvc_uids: ended,
         source_kind: status.source_kind.take(),
         ..RestoreStatus::default()
     };
@@ -422,7 +422,7 @@ async fn create_target(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<N
     }
     let metadata = json!({
         "name": new.name,
-        "annotations": { names::MADE_BY_RESTORE: facts.view.metadata.uid },
+        "annotations": { names::CREATED_BY_RESTORE: facts.view.metadata.uid },
     });
     create_pvc(ctx, facts, metadata, spec, now).await
 }
@@ -459,7 +459,7 @@ async fn create_prime(ctx: &Context, facts: &Facts, pvc: &Pvc, now: Timestamp) -
             "name": restore.metadata.name, "uid": restore.metadata.uid,
         }),
     };
-    let mut annotations = json!({ names::MADE_BY_RESTORE: restore.metadata.uid });
+    let mut annotations = json!({ names::CREATED_BY_RESTORE: restore.metadata.uid });
     let existing = pvc.object.metadata.annotations.as_ref();
     if let Some(node) = existing.and_then(|a| a.get(SELECTED_NODE)) {
         annotations[SELECTED_NODE] = json!(node);

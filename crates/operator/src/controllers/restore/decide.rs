@@ -138,7 +138,7 @@ fn next_pvc(facts: &Facts) -> Step {
         return Step::Idle(None);
     };
     let status = facts.view.status.as_ref();
-    let ended = status.map(|s| s.ended_claims.as_slice()).unwrap_or_default();
+    let ended = status.map(|s| s.finished_pvc_uids.as_slice()).unwrap_or_default();
     let retry_failed = facts.phase() == Some(RestorePhase::Failed) && facts.is_edited();
     let is_done = |uid: &String| Some(uid.as_str()) == facts.populating_uid() || ended.contains(uid);
     let fresh = |pvc: &&Pvc| retry_failed || !is_done(&pvc.uid);

@@ -76,12 +76,12 @@ pub(super) fn mark_attempted(status: &mut RestoreStatus, facts: &Facts) {
         return;
     };
     if facts.is_edited() {
-        status.ended_claims.clear();
+        status.finished_pvc_uids.clear();
     }
     status
-        .ended_claims
+        .finished_pvc_uids
         .retain(|ended| ended != uid && populate.find(ended).is_some());
-    status.ended_claims.push(uid.to_owned());
+    status.finished_pvc_uids.push(uid.to_owned());
 }
 
 fn not_restored(not_set: &Unrestored) -> NotRestored {

@@ -42,7 +42,7 @@ impl From<PersistentVolumeClaim> for Pvc {
                 .creation_timestamp
                 .as_ref()
                 .map_or(Timestamp::UNIX_EPOCH, |t| t.0),
-            created_by: annotations.and_then(|a| a.get(names::MADE_BY_RESTORE).cloned()),
+            created_by: annotations.and_then(|a| a.get(names::CREATED_BY_RESTORE).cloned()),
             volume: spec.and_then(|s| s.volume_name.clone()).filter(|v| !v.is_empty()),
             bound: phase == Some("Bound"),
             waits_for_consumer: false,

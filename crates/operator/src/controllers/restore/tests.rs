@@ -606,21 +606,21 @@ fn each_pvc_is_attempted_once_per_generation() {
     };
     let status = |phase: &str, populating_uid: &str, ended: &[&str]| {
         json!({
-            "phase": phase, "observedGeneration": 1, "endedClaims": ended,
+            "phase": phase, "observedGeneration": 1, "finishedPvcUids": ended,
             "target": { "pvcRef": { "name": "c", "uid": populating_uid } },
         })
     };
     let first = populating(status("Restoring", "1", &[]), both.clone());
     let mut after = holdfast_api::restore::RestoreStatus::default();
     super::finish::mark_attempted(&mut after, &first);
-    assert_eq!(after.ended_claims, ["1"]);
+    assert_eq!(after.finished_pvc_uids, ["1"]);
     let failed = populating(status("Failed", "1", &["1"]), both.clone());
     assert!(matches!(decide(&failed, at(9)), Step::Begin(pvc) if pvc.uid == "2"));
     super::act::reset_status(&mut after, &failed);
-    assert_eq!(after.ended_claims, ["1"], "the first PVC stays recorded");
+    assert_eq!(after.finished_pvc_uids, ["1"], "the first PVC stays recorded");
     let second = populating(status("Restoring", "2", &["1"]), both.clone());
     super::finish::mark_attempted(&mut after, &second);
-    assert_eq!(after.ended_claims, ["1", "2"]);
+    assert_eq!(after.finished_pvc_uids, ["1", "2"]);
     let mut all = populating(status("Failed", "2", &["1", "2"]), both.clone());
     assert!(
         matches!(decide(&all, at(9)), Step::Idle(Some(_))),
@@ -631,10 +631,13 @@ fn each_pvc_is_attempted_once_per_generation() {
     all.view = Arc::new(view);
     assert!(matches!(decide(&all, at(9)), Step::Begin(pvc) if pvc.uid == "1"));
     super::act::reset_status(&mut after, &all);
-    assert!(after.ended_claims.is_empty(), "a spec change retries all PVCs");
-    after.ended_claims = vec!["gone".into(), "1".into()];
+    assert!(
+        after.finished_pvc_uids.is_empty(),
+        "a spec change retries all PVCs"
+    );
+    after.finished_pvc_uids = vec!["gone".into(), "1".into()];
     super::finish::mark_attempted(&mut after, &second);
-    assert_eq!(after.ended_claims, ["1", "2"], "deleted PVCs are dropped");
+    assert_eq!(after.finished_pvc_uids, ["1", "2"], "deleted PVCs are dropped");
 }
 
 #[test]

@@ -247,7 +247,10 @@ async fn start(
 
     mover.cache_owner = Some(Owner::of(inputs.policy.as_ref()));
     mover.project_credentials = inputs.project_credentials;
-    mover.annotate(names::WRITES_TO, repository.unique_id().unwrap_or_default());
+    mover.annotate(
+        names::BACKUP_REPOSITORY_ID,
+        repository.unique_id().unwrap_or_default(),
+    );
     if let Some(hooks) = hooks::configured(ctx, &view.key().namespace, policy)?
         && let Some(next) = Box::pin(hooks::before(ctx, view, hooks, &mover, now)).await?
     {

@@ -64,7 +64,7 @@ pub(super) async fn start(ctx: &Context, target: &Target, spec: &Verification, m
     };
     mover.configure(pod_settings(policy).as_ref(), Some(&failure), DEADLINE_SECONDS);
     mover.project_credentials = projects_credentials(policy);
-    mover.annotate(names::VERIFIES, target.id());
+    mover.annotate(names::VERIFICATION_TARGET, target.id());
     mover.annotate(names::RUN_MODE, if deep { "deep" } else { "quick" });
     if let Some(request) = policy.annotations().get(names::RUN_REQUESTED) {
         mover.annotate(names::RUN_REQUESTED, request);

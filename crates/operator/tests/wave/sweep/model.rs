@@ -2,7 +2,7 @@
 //!
 //! Faults can be injected per snapshot ID or per mover run.
 
-use holdfast_protocol::WORK_ANNOTATION;
+use holdfast_protocol::JOB_SPEC_ANNOTATION;
 use holdfast_protocol::work::{MoverJobSpec, Operation, short_id};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +59,7 @@ impl Model {
 
     /// Executes the job spec of a delete Job.
     pub fn work(&mut self, job: &Value, mover_fault: Option<MoverFault>) -> MoverExit {
-        let text = &job["spec"]["template"]["metadata"]["annotations"][WORK_ANNOTATION];
+        let text = &job["spec"]["template"]["metadata"]["annotations"][JOB_SPEC_ANNOTATION];
         let document: MoverJobSpec = serde_json::from_str(text.as_str().unwrap()).unwrap();
         let Operation::DeleteBatch { members, kept, .. } = document.operation else {
             unreachable!("only deletions are modelled");

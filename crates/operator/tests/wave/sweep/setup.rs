@@ -17,7 +17,7 @@ pub const KEPT_SNAPSHOT_IDS: &str = "kopiur.home-operations.com/kept-snapshot-id
 pub const FINALIZER: &str = "kopiur.home-operations.com/snapshot-cleanup";
 pub const ORIGIN: &str = "kopiur.home-operations.com/origin";
 pub const OP: &str = "kopiur.home-operations.com/op";
-pub const UNIQUE_ID: &str = "kopiur.home-operations.com/delete-unique-id";
+pub const UNIQUE_ID: &str = "kopiur.home-operations.com/delete-repository-id";
 pub const MEMBERS: &str = "kopiur.home-operations.com/delete-members";
 const QUEUE_JOB: &str = "kopiur.home-operations.com/active-delete-job";
 
@@ -146,8 +146,8 @@ impl Setup<'_> {
                     "name": name, "namespace": "backup",
                     "labels": { OP: "snapshot-backup", "app.kubernetes.io/managed-by": "holdfast" },
                     "annotations": {
-                        "kopiur.home-operations.com/works-for": name,
-                        "kopiur.home-operations.com/writes-to": unique_id,
+                        "kopiur.home-operations.com/job-owner": name,
+                        "kopiur.home-operations.com/backup-repository-id": unique_id,
                     },
                 },
                 "spec": {}, "status": { "active": 1 },

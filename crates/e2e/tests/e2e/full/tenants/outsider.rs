@@ -24,7 +24,7 @@ async fn forge_backup(outsider: &User, name: &str, snapshot_id: &str) -> Result<
     job["metadata"] = json!({
         "name": name,
         "labels": { names::MANAGED_BY_LABEL: names::MANAGED_BY, names::OWNER_UID_LABEL: uid },
-        "annotations": { names::WORKS_FOR: name },
+        "annotations": { names::JOB_OWNER: name },
         "ownerReferences": [{
             "apiVersion": names::API_VERSION, "kind": "Snapshot", "name": name, "uid": uid, "controller": true,
         }],
@@ -55,7 +55,8 @@ async fn forge_blockers(outsider: &User, victim: &str, unique_id: &str) -> Resul
         let mut job = objects::shell_job(&outsider.namespace, name, &outsider.lab.tools_image, &[], "true");
         job["spec"]["suspend"] = json!(true);
         job["metadata"]["labels"] = json!({ names::MANAGED_BY_LABEL: manager });
-        job["metadata"]["annotations"] = json!({ names::MAINTAINS: unique_id, names::WRITES_TO: unique_id });
+        job["metadata"]["annotations"] =
+            json!({ names::MAINTENANCE_REPOSITORY_ID: unique_id, names::BACKUP_REPOSITORY_ID: unique_id });
         outsider.create(&job).await?;
         forbidden(
             outsider
