@@ -863,8 +863,8 @@ spec:
                     type: string
                   reason:
                     description: >-
-                      Replicated, DeleteExtraSkipped, SourceDamaged, SourceSnapshotsMissing or
-                      ReplicationFailed.
+                      Succeeded, DeleteExtraSkipped, SnapshotsDamaged, SourceSnapshotsMissing or
+                      OperationFailed.
                     type: string
                   request:
                     description: >-

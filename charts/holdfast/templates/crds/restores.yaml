@@ -1069,11 +1069,6 @@ spec:
                   - type
                   type: object
                 type: array
-              finishedPvcUids:
-                description: UIDs of existing PVCs whose restore completed or failed in this generation.
-                items:
-                  type: string
-                type: array
               failure:
                 description: Cause of the failure.
                 nullable: true
@@ -1088,6 +1083,11 @@ spec:
                 - kopiaErrorClass
                 - message
                 type: object
+              finishedPvcUids:
+                description: UIDs of existing PVCs whose restore completed or failed in this generation.
+                items:
+                  type: string
+                type: array
               job:
                 description: Job that runs the restore.
                 nullable: true

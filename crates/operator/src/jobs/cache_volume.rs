@@ -12,13 +12,11 @@ use holdfast_protocol::work::CacheSizes;
 use holdfast_quota_core::amount;
 use holdfast_runtime::read::find;
 use holdfast_runtime::write::WriteError;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimSpec, Volume, VolumeResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::json;
-use serde_json::{Value, json};
 
 /// Share of the volume that the cache may fill. The rest is for kopia's temporary files.
 const USABLE_PERCENT: u64 = 90;

@@ -14,7 +14,6 @@ use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::condition_set::ConditionSet;
 use holdfast_runtime::read::find;
-use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::core::v1::{Namespace, PodSecurityContext, SecurityContext};
 use kube::api::Api;
 use kube::core::PartialObjectMeta;

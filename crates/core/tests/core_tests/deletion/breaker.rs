@@ -2,6 +2,7 @@
 
 use crate::deletion::support::*;
 use holdfast_core::deletion::*;
+use holdfast_core::reasons::Reason;
 
 const HELD: Verdict = Verdict::Held(HeldReason::MassDeletionBreaker);
 
@@ -85,20 +86,20 @@ fn the_repository_condition_follows_the_hold() {
     let condition = |queue: &DeletionQueue| decide(queue).repositories[0].condition();
     assert_eq!(
         condition(&queue(members(10, 100))),
-        Some((true, "ThresholdExceeded"))
+        Some((true, Reason::ThresholdExceeded))
     );
     assert_eq!(
         condition(&queue(members(9, 100))),
-        Some((false, "BelowThreshold"))
+        Some((false, Reason::BelowThreshold))
     );
     assert_eq!(
         condition(&queue_with_threshold(0, members(50, 100))),
-        Some((false, "BelowThreshold"))
+        Some((false, Reason::BelowThreshold))
     );
     // Nine pending deletions remain held if they are latched.
     let mut rescued = marked(queue(members(10, 100)));
     rescued.members.pop();
-    assert_eq!(condition(&rescued), Some((true, "ThresholdExceeded")));
+    assert_eq!(condition(&rescued), Some((true, Reason::ThresholdExceeded)));
 }
 
 #[test]
@@ -453,7 +454,7 @@ fn sliding_window_holds_gradual_deletions() {
     assert_eq!((held(&plan), &plan.submit), (1, &None));
     assert_eq!(
         plan.repositories[0].condition(),
-        Some((true, "SlidingWindowExceeded"))
+        Some((true, Reason::SlidingWindowExceeded))
     );
     let text = messages::mass_deletion(crate::deletion::message_text::KEYS, &plan.repositories[0]).unwrap();
     assert!(text.contains("11 were carried out in the last 10m"), "{text}");
@@ -463,7 +464,7 @@ fn sliding_window_holds_gradual_deletions() {
     queue.members = members(10, 100);
     assert_eq!(
         decide(&queue).repositories[0].condition(),
-        Some((true, "ThresholdExceeded"))
+        Some((true, Reason::ThresholdExceeded))
     );
 }
 

@@ -9,7 +9,6 @@ use crate::repository::snapshot_status::{listed_again, pin_status, record_pin, s
 use holdfast_core::backoff;
 use holdfast_core::pins::{PinReason, Seen};
 use holdfast_protocol::outcome::OperationResult;
-use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
 
 /// The number of consecutive failures that triggers a Warning event.

@@ -11,7 +11,6 @@ mod source;
 use crate::cache::keys::{self, ObjectKey};
 use crate::context::{Context, Error};
 use crate::jobs::{self, Inputs, MoverJob, Owner, Progress, StartError};
-use crate::jobs::{self, MoverJob, Owner, StartError};
 use holdfast_api::{RepositoryReplication, names};
 use holdfast_core::replication::decide;
 use holdfast_runtime::queue::Next;

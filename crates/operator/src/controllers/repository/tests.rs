@@ -7,7 +7,6 @@ use super::reason::RepositoryReason;
 use crate::cache::views::{JobState, JobView, RepositoryView};
 use crate::jobs::{Blocked, MoverJob, NoResult, Output};
 use holdfast_api::Repository;
-use holdfast_core::maintenance::managed;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
 use jiff::Timestamp;
@@ -46,7 +45,7 @@ fn facts(spec: Value, status: Value) -> Facts {
         volume_at_risk: None,
         overlaps: Vec::new(),
         maintenance: MaintenanceCondition {
-            reason: managed::Reason::MaintenanceDisabled,
+            reason: Reason::MaintenanceDisabled,
             message: String::new(),
         },
         allowed_namespaces: None,

@@ -12,7 +12,6 @@ use holdfast_api::Restore;
 use holdfast_api::restore::{ResolvedRestore, RestorePhase};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
-use holdfast_core::restore::RestoreReason;
 use jiff::Timestamp;
 use std::sync::Arc;
 

@@ -4,14 +4,11 @@ use super::{Checked, Mode, projects_credentials, report, start, target_of};
 use crate::cache::targets::Target;
 use crate::context::{Context, Error};
 use crate::jobs::projection::Consumer;
-use crate::jobs::projection::{Consumer, ProjectedSecret};
 use crate::jobs::{self, Inputs, MoverJob, Owner, Progress, StartError, blocked};
-use crate::jobs::{self, MoverJob, Owner, StartError, blocked};
 use holdfast_api::SnapshotPolicy;
 use holdfast_core::reasons::Reason;
 use holdfast_core::verification::Plan;
 use holdfast_runtime::queue::Next;
-use kube::api::PropagationPolicy;
 use std::sync::Arc;
 use std::time::Duration;
 
