@@ -8,6 +8,7 @@
 //! This crate performs no I/O.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod approval;
 pub mod backend;
 pub mod backups;
 pub mod catalog;

@@ -22,7 +22,7 @@ pub const KEPT_SNAPSHOT_IDS: &str = "kopiur.home-operations.com/kept-snapshot-id
 pub const ALLOW_MASS_PRUNE: &str = "kopiur.home-operations.com/allow-mass-prune";
 /// Annotation on a SnapshotPolicy or repository: each new value approves one change of snapshot identity.
 pub const ALLOW_IDENTITY_CHANGE: &str = "kopiur.home-operations.com/allow-identity-change";
-/// Annotation on repositories: acknowledgement of a held wave, RFC 3339
+/// Annotation on a repository: approves the held deletions that were requested up to this time, RFC 3339
 /// (`docs/design/deletion.md#acknowledgement`).
 pub const ALLOW_MASS_DELETION: &str = "kopiur.home-operations.com/allow-mass-deletion";
 /// Annotation on a repository: resumes adoption despite an incomplete journal. The value is the time shown by

@@ -129,6 +129,9 @@ pub struct ReplicationRun {
     pub failures: u32,
     /// Succeeded, DeleteExtraSkipped, SnapshotsDamaged, SourceSnapshotsMissing or OperationFailed.
     pub reason: String,
+    /// Value of the `allow-missing-snapshots` annotation that approves removing the snapshots that the source lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approval_token: Option<String>,
     /// Human-readable result.
     pub message: String,
 }

@@ -14,11 +14,12 @@ use crate::Cache;
 use crate::keys::{self, ObjectKey, RepositoryKey};
 use crate::retention::is_policy_managed;
 use crate::views::{RepositoryView, SnapshotView};
+use holdfast_api::SnapshotPolicy;
+use holdfast_api::approval::Approval;
 use holdfast_api::policy::{PolicyIdentity, ResolvedIdentity};
 use holdfast_api::repository::IdentityDefaults;
 use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::identity::{self, Defaults, InForce, Overrides, PolicyContext, SourceIdentity};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::Source;
@@ -160,7 +161,7 @@ pub fn of(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Res
         source_path: wanted.source_path,
         allowed_by: allowed_by.filter(|_| changes),
         repository_annotation: view
-            .and_then(|view| view.annotation(names::ALLOW_IDENTITY_CHANGE))
+            .and_then(|view| Approval::IdentityChange.value(&view.metadata))
             .map(str::to_owned),
     })
 }
@@ -380,13 +381,12 @@ fn allowed_by(policy: &SnapshotPolicy, view: Option<&RepositoryView>) -> Option<
         .as_ref()
         .and_then(|s| s.resolved_in(view.and_then(RepositoryView::unique_id)).cloned());
     let used = used.unwrap_or_default();
-    let own = policy.metadata.annotations.as_ref();
-    let own = own.and_then(|all| all.get(names::ALLOW_IDENTITY_CHANGE).cloned());
-    let of_repository = view.and_then(|view| view.annotation(names::ALLOW_IDENTITY_CHANGE));
+    let own = Approval::IdentityChange
+        .value(&policy.metadata)
+        .map(str::to_owned);
+    let of_repository = view.and_then(|view| Approval::IdentityChange.value(&view.metadata));
     let of_repository = of_repository.map(str::to_owned);
-    let is_new = |value: &Option<String>, used: &Option<String>| {
-        value.as_ref().is_some_and(|value| !value.is_empty()) && value != used
-    };
+    let is_new = |value: &Option<String>, used: &Option<String>| value.is_some() && value != used;
     let any = is_new(&own, &used.allowed_identity_change)
         || is_new(&of_repository, &used.allowed_identity_change_of_repository);
     any.then_some(Allowed {

@@ -47,12 +47,7 @@ pub fn job_name(name: &str) -> String {
 /// Eight hex digits of SHA-256.
 #[must_use]
 pub fn short_hash(text: &str) -> String {
-    use sha2::{Digest, Sha256};
-    Sha256::digest(text.as_bytes())
-        .iter()
-        .take(4)
-        .map(|b| format!("{b:02x}"))
-        .collect()
+    holdfast_core::hash::hex_digest(text, 4)
 }
 
 /// The name of the Snapshot scheduled for `slot`. Includes the policy name if the schedule uses a selector.

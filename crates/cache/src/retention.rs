@@ -12,6 +12,7 @@ use crate::targets::{self, Target};
 use crate::views::SnapshotView;
 use crate::{Cache, identity};
 use history::Histories;
+use holdfast_api::approval::Approval;
 use holdfast_api::policy::Retention;
 use holdfast_api::shared::{DeletionPolicy, Origin};
 use holdfast_api::snapshot::SnapshotPhase;
@@ -337,19 +338,21 @@ fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String>
             ));
         }
     };
+    let object = format!(
+        "snapshotpolicy/{}",
+        policy.metadata.name.as_deref().unwrap_or_default()
+    );
+    let command = Approval::IdentityChange.command(
+        policy.metadata.namespace.as_deref(),
+        &object,
+        "$(date -u +%FT%TZ)",
+    );
     Some(format!(
         "The requested snapshot identity (username@hostname) {}@{} differs from {}@{}, which this policy's \
          snapshots use. Backups keep the existing identity, because a change starts a separate history: \
          restores from this policy would not find older snapshots, and the next backup would read all \
-         files. To change it: kubectl -n {} annotate snapshotpolicy/{} {}=\"$(date -u +%FT%TZ)\" \
-         --overwrite. To keep it, set spec.identity to the existing identity.",
-        requested.username,
-        requested.hostname,
-        named.username,
-        named.hostname,
-        policy.metadata.namespace.as_deref().unwrap_or_default(),
-        policy.metadata.name.as_deref().unwrap_or_default(),
-        names::ALLOW_IDENTITY_CHANGE,
+         files. To change it: {command}. To keep it, set spec.identity to the existing identity.",
+        requested.username, requested.hostname, named.username, named.hostname,
     ))
 }
 

@@ -199,7 +199,6 @@ mod tests {
     use crate::{Cache, Change, Dirty, Kind, Observed};
     use jiff::Timestamp;
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-    use sha2::{Digest, Sha256};
 
     /// Shares no name, ID or time with the dictionary.
     fn snapshot(n: usize) -> SnapshotView {
@@ -213,11 +212,8 @@ mod tests {
             ("SNAPSHOT_ID", 64),
             ("UNIQUE_ID", 64),
         ] {
-            let hex: Vec<_> = Sha256::digest(format!("{field}{n}"))
-                .iter()
-                .map(|byte| format!("{byte:02x}"))
-                .collect();
-            json = json.replace(field, &hex.concat()[..length]);
+            let hex = holdfast_core::hash::hex_digest(format!("{field}{n}"), 32);
+            json = json.replace(field, &hex[..length]);
         }
         serde_json::from_str(&json).unwrap()
     }

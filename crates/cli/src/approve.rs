@@ -19,13 +19,13 @@ use crate::connect::{Connection, RequestInfo};
 use crate::output::Output;
 use crate::style::Style;
 use crate::waves::Wave;
-use crate::{MANAGER, prompt, select};
+use crate::{MANAGER, approve_pending, prompt, select};
 
 /// Arguments of `approve`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The repository. Optional if only one repository has held deletions.
-    #[arg(value_name = "repository/NAME|clusterrepository/NAME")]
+    /// The repository, policy, restore or replication. Optional if only one repository has held deletions.
+    #[arg(value_name = "KIND/NAME")]
     object: Option<String>,
     /// Skip the confirmation prompt.
     #[arg(short, long)]
@@ -52,6 +52,12 @@ struct Approved<'a> {
 
 /// Runs `approve`.
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
+    // A name without a kind is a repository.
+    if let Some(object) = args.object.as_deref().filter(|object| object.contains('/'))
+        && let Some(text) = approve_pending::run(connection, object, args.yes, args.output).await?
+    {
+        return Ok(text);
+    }
     let found = select::find_wave(connection, args.object.as_deref()).await?;
     let Some(wave) = found.waves.first() else {
         return match args.output {

@@ -5,6 +5,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod approve;
+mod approve_pending;
 mod backup;
 mod cluster;
 mod completion;
@@ -81,7 +82,7 @@ enum Command {
     Why(why::Args),
     /// Preview the effect of a deletion or of retention without changing anything.
     Forecast(forecast::Args),
-    /// Approve held deletions and permanently delete their backup data. Requires the RBAC verb acknowledge.
+    /// Approve what an object waits for, such as permanently deleting the data of held Snapshots.
     Approve(approve::Args),
     /// Reject held deletions: remove the Snapshot objects but keep their backup data.
     Reject(reject::Args),

@@ -7,7 +7,7 @@
 
 pub mod backoff;
 pub mod deletion;
-mod hash;
+pub mod hash;
 pub mod health;
 pub mod identity;
 pub mod lock;

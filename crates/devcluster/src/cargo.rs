@@ -40,7 +40,8 @@ pub fn build(
     names.iter().map(program).collect()
 }
 
-/// Builds [`DEVTOOLS`], unless it is the running program, and returns a path that is valid in this process.
+/// Returns the path of the [`DEVTOOLS`] executable, and builds it first. If it is the running program, the path is
+/// `/proc/PID/exe`, which survives a rebuild but ends with this process.
 pub fn devtools(workspace: &Path) -> Result<PathBuf> {
     // The demo starts its cluster while another build holds Cargo's lock.
     if std::env::args_os()

@@ -199,7 +199,7 @@ fn run_drill(name: &str, drill: &Drill) -> Outcome {
     }
 }
 
-/// A goal that is out of reach is listed as skipped, so that the stage still detects regressions.
+/// Runs the benchmarks. A documented miss of a goal is reported as skipped; a regression fails the stage.
 fn bench(context: &Context) -> Result<Outcome> {
     let mut outcome = Outcome::of("bench", Ok(()));
     for miss in bench::check_for_regressions(&bench::Args::unrecorded(&context.args.filter))? {

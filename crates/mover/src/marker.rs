@@ -102,7 +102,7 @@ impl Marker {
         self.snapshot_id == other.snapshot_id && other.paths.iter().all(includes)
     }
 
-    /// The error message for a restore that would keep this restore's files.
+    /// The error message for a new restore that would keep files left by this unfinished restore.
     pub(crate) fn advice(&self) -> String {
         format!(
             "an earlier restore into the target volume is unfinished, so existing files may be incomplete. \

@@ -17,8 +17,9 @@ use holdfast_runtime::review::{KubeReviewer, Reviews};
 use holdfast_runtime::store::{Record, Store};
 use holdfast_runtime::write::{Namespaced, Writer};
 
+use parking_lot::RwLock;
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Passed to every reconcile.
@@ -98,7 +99,7 @@ impl Context {
         kube::Api::namespaced(self.client.clone(), namespace)
     }
 
-    /// Opens the ConfigMaps that hold the records of one kind.
+    /// Returns a client for the ConfigMaps in which the operator stores state of type `T`.
     #[must_use]
     pub fn store<T: Record>(&self) -> Store<T> {
         Store::new(&self.client, &self.writer, &self.settings.namespace, &self.clock)

@@ -309,15 +309,9 @@ async fn find_endpoint(ctx: Arc<Context>, certs: Certs) {
                 server_name,
                 ca: ca.to_string(),
             };
-            *ctx.endpoint
-                .write()
-                .unwrap_or_else(std::sync::PoisonError::into_inner) = Some(endpoint);
+            *ctx.endpoint.write() = Some(endpoint);
         }
-        let known = ctx
-            .endpoint
-            .read()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-            .is_some();
+        let known = ctx.endpoint.read().is_some();
         tokio::time::sleep(Duration::from_secs(if known { 60 } else { 2 })).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The snapshot tag that records which PVC a backup read, as which user, and which user the application had.
+//! The snapshot tag that records a backup's source PVC, the mover's user and the application's user.
 //!
 //! The format is Kopiur's, with the additional keys `pvc` and `application`. Any client of the repository can write
 //! the tag, so its values are untrusted.

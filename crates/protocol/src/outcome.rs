@@ -66,8 +66,6 @@ pub struct Expiring {
     /// Number of such sources.
     pub sources: u64,
     /// The first source as `user@host:path`, truncated to [`SOURCE_LIMIT`] characters.
-    // Always serialized, because older operators require the field.
-    #[serde(default)]
     pub first: String,
 }
 
@@ -171,7 +169,7 @@ pub enum OperationResult {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         missing: Vec<String>,
         /// One character per deletion, in batch order.
-        #[serde(rename = "letters")]
+        #[serde(rename = "resultCodes")]
         result_codes: String,
     },
 }

@@ -85,9 +85,5 @@ pub fn snapshot_key(source: &Source, start: Timestamp) -> String {
 /// The first 12 hex digits of the SHA-256 of `text`.
 #[must_use]
 pub fn digest(text: &str) -> String {
-    Sha256::digest(text)
-        .iter()
-        .take(6)
-        .map(|b| format!("{b:02x}"))
-        .collect()
+    hex::encode(&Sha256::digest(text)[..6])
 }

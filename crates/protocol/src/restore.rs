@@ -76,7 +76,6 @@ pub struct RestoreItem {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,
     /// How files are written.
-    #[serde(rename = "how")]
     pub options: WriteOptions,
     /// Lists these files instead of restoring.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -122,14 +121,12 @@ pub struct WriteOptions {
     /// How to treat existing files.
     pub existing: Existing,
     /// Delete files that are not in the snapshot.
-    #[serde(rename = "deleteOthers")]
     pub delete_extra: bool,
     /// Restore owners and groups.
     pub owners: bool,
     /// Write runs of zeros as holes. Applies only to an empty target.
     pub sparse: bool,
     /// Fail if any metadata cannot be restored.
-    #[serde(rename = "allOrFail")]
     pub strict_metadata: bool,
     /// Restore the readable files of a damaged snapshot and report the others.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -153,7 +150,6 @@ pub struct WriteOptions {
 #[serde(rename_all = "camelCase")]
 pub enum Existing {
     /// Require an empty target.
-    #[serde(rename = "refuse")]
     Reject,
     /// Overwrite existing files.
     Replace,
@@ -198,7 +194,6 @@ pub enum RestoreResult {
     /// Nothing was written, but a Job with another user or other groups may succeed.
     NoAccess(AccessProblem),
     /// Nothing was written.
-    #[serde(rename = "refused")]
     Rejected {
         /// The reason for the rejection.
         why: Rejection,

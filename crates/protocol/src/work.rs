@@ -227,7 +227,6 @@ pub enum Operation {
         /// Quick or full maintenance.
         effort: Effort,
         /// The owner to run as.
-        #[serde(rename = "claim")]
         ownership: Ownership,
     },
 }
@@ -273,7 +272,6 @@ pub struct BackupItem {
     pub description: Option<String>,
     /// How the source is read and stored.
     #[serde(default)]
-    #[serde(rename = "how")]
     pub options: BackupOptions,
 }
 

@@ -6,10 +6,10 @@
 use super::Violation;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::core::cel::{self, CompiledSchema, ErrorKind};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 
 /// Bytes of serialized specs per kind at which the result cache is cleared.
 const CACHE_BYTES: usize = 2 << 20;
@@ -49,7 +49,7 @@ impl SpecSchema {
     }
 
     pub(super) fn check(&self, spec: &impl Serialize) -> Vec<Violation> {
-        let lock = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.cache.lock();
         let key = serde_json::to_string(spec).expect("a spec serializes");
         if let Some(violations) = lock().results.get(&key) {
             return violations.clone();

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use holdfast_api::approval::Approval;
 use holdfast_api::names::GROUP;
 use holdfast_api::{conditions as c, names};
 use holdfast_core::reasons::{Reason, Remedy, Target};
@@ -189,6 +190,12 @@ impl Problem<'_> {
                 &format!("{DELETES} {effect}; VALUE is in the condition's message"),
             )
         };
+        let grant = |approval: Approval, prefix: &str| {
+            format!(
+                "kubectl holdfast approve {this}  # {prefix} {}",
+                approval.effect()
+            )
+        };
         match remedy {
             Remedy::NoCommand => vec![format!("kubectl describe {this}")],
             Remedy::Edit(target, note) => vec![self.edit(target, note)],
@@ -275,11 +282,11 @@ impl Problem<'_> {
             ],
             Remedy::DecideIdentity => vec![
                 edit(this, "keeps the history if you set spec.identity to the existing identity"),
-                annotate(this, names::ALLOW_IDENTITY_CHANGE, NOW, "or starts a separate history"),
+                grant(Approval::IdentityChange, "or"),
             ],
             Remedy::DecideEmptyVolume => vec![
                 edit(&self.policy(), "set spec.identity to the identity in the message"),
-                annotate(this, names::ALLOW_EMPTY_VOLUME, "true", "or continues with an EMPTY volume"),
+                grant(Approval::EmptyVolume, "or"),
             ],
             Remedy::DecideDeletions => vec![
                 format!("kubectl holdfast reject {this}   # keeps the data"),
@@ -291,11 +298,11 @@ impl Problem<'_> {
             ],
             Remedy::DecideJournal => vec![
                 self.scan(),
-                approve(this, names::ALLOW_INCOMPLETE_JOURNAL, "retention can then prune the adopted snapshots"),
+                grant(Approval::IncompleteJournal, DELETES),
             ],
             Remedy::DecideReplication => vec![
                 format!("kubectl holdfast suspend {this}  # keeps the copies while you check the source"),
-                approve(this, names::ALLOW_MISSING_SNAPSHOTS, "removes the copies from the destination"),
+                grant(Approval::MissingSnapshots, DELETES),
             ],
             Remedy::ResumeDeletions => resume_deletions(self.fixes.operator_namespace),
         }
@@ -525,15 +532,13 @@ mod tests {
 
     #[test]
     fn approvals_are_marked_and_never_first() {
-        for (reason, key) in [
-            (Reason::MassPruneHeld, names::ALLOW_MASS_PRUNE),
-            (Reason::JournalIncomplete, names::ALLOW_INCOMPLETE_JOURNAL),
-            (Reason::SourceSnapshotsMissing, names::ALLOW_MISSING_SNAPSHOTS),
+        for reason in [
+            Reason::MassPruneHeld,
+            Reason::JournalIncomplete,
+            Reason::SourceSnapshotsMissing,
         ] {
             let found = commands("Repository", reason, json!({}));
-            let expected =
-                format!("kubectl annotate repository.{GROUP}/x -n shop {key}=VALUE --overwrite  # {DELETES}");
-            assert!(found.len() == 2 && found[1].starts_with(&expected), "{found:?}");
+            assert!(found.len() == 2 && found[1].contains(DELETES), "{found:?}");
         }
         let found = commands("Repository", Reason::ThresholdExceeded, json!({}));
         assert!(

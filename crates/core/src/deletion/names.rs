@@ -3,7 +3,7 @@
 //! Every name is a DNS label of at most 63 characters and is stable across processes and releases.
 
 use super::facts::RepositoryKey;
-use sha2::{Digest, Sha256};
+use crate::hash::hex_digest_of;
 
 /// Maximum length of a label value, and therefore of a Job name.
 pub const MAX_NAME: usize = 63;
@@ -24,7 +24,7 @@ pub fn job_name<S: AsRef<str>>(repository: &RepositoryKey, members: &[S]) -> Res
     let mut uids: Vec<&str> = members.iter().map(AsRef::as_ref).collect();
     uids.sort_unstable();
     uids.dedup();
-    let hash = short_hash(uids.iter().copied(), 8);
+    let hash = hex_digest_of(uids.iter().copied(), 8);
     let max_len = MAX_NAME - "snapdel-".len() - 1 - hash.len();
     Ok(format!(
         "snapdel-{}-{hash}",
@@ -44,7 +44,7 @@ pub fn repository_label(repository: &RepositoryKey) -> String {
     format!(
         "{}-{}",
         label_part(repository.name(), 40),
-        short_hash(parts.into_iter(), 4)
+        hex_digest_of(parts.into_iter(), 4)
     )
 }
 
@@ -52,26 +52,7 @@ pub fn repository_label(repository: &RepositoryKey) -> String {
 /// (`docs/design/deletion.md#delete-jobs`).
 #[must_use]
 pub fn queue_lease_name(unique_id: &str) -> String {
-    format!(
-        "holdfast-deletion-queue-{}",
-        short_hash([unique_id].into_iter(), 16)
-    )
-}
-
-/// Hex SHA-256 of the parts, truncated to `bytes` bytes. Parts are NUL-terminated to keep the input
-/// unambiguous.
-fn short_hash<'a>(parts: impl Iterator<Item = &'a str>, bytes: usize) -> String {
-    let mut hasher = Sha256::new();
-    for part in parts {
-        hasher.update(part.as_bytes());
-        hasher.update([0]);
-    }
-    hasher
-        .finalize()
-        .iter()
-        .take(bytes)
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    format!("holdfast-deletion-queue-{}", hex_digest_of([unique_id], 16))
 }
 
 /// Converts `name` to a DNS label of at most `max_len` characters.

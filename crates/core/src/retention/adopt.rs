@@ -22,7 +22,7 @@ pub enum Tagged {
     OtherCluster,
     /// Tagged by a cluster that an approver has declared replaced by this one.
     ReplacedCluster,
-    /// Untagged: created by another client, which may still be active, or by an older release.
+    /// Untagged: created by another client, which may still be active.
     Untagged,
 }
 

@@ -176,7 +176,7 @@ mod tests {
             justify(&["gone"], state_from_prefix, strings(&["k9"])),
             Justified::By(strings(&["k9"]))
         );
-        // An older release wrote no ids.
+        // Kopiur's prunes name no IDs.
         assert_eq!(
             justify(&[], state_from_prefix, strings(&["k9"])),
             Justified::By(strings(&["k9"]))

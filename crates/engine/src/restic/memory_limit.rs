@@ -7,8 +7,9 @@
 //! container image sets `MALLOC_ARENA_MAX` so that threads reuse each other's freed memory.
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustic_core::{BytesList, FileType, Id, ReadBackend, RusticResult, WriteBackend};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Bytes.
@@ -33,18 +34,13 @@ pub(super) struct MemoryBudget {
 
 impl MemoryBudget {
     fn usage(&self) -> MutexGuard<'_, Usage> {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+        self.usage.lock()
     }
 
     fn acquire(&self, bytes: u64) {
         let mut usage = self.usage();
         while usage.read + usage.unwritten > 0 && usage.read + usage.unwritten + bytes > BUDGET {
-            let (after, waited) = self
-                .changed
-                .wait_timeout(usage, STALL_TIMEOUT)
-                .unwrap_or_else(PoisonError::into_inner);
-            usage = after;
-            if waited.timed_out() {
+            if self.changed.wait_for(&mut usage, STALL_TIMEOUT).timed_out() {
                 usage.unwritten = 0;
             }
         }

@@ -3,6 +3,7 @@
 //! rustic skips unreadable entries and continues. These wrappers record each error so that the snapshot is
 //! not committed. A file deleted from a live volume during the backup is not an error.
 
+use parking_lot::{Mutex, MutexGuard};
 use rustic_core::repofile::Node;
 use rustic_core::{
     ErrorKind, LocalSource, ReadSource, ReadSourceEntry, ReadSourceOpen, RusticError, RusticResult,
@@ -11,7 +12,7 @@ use std::error::Error;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Number of errors quoted in the summary.
 const NAMED: usize = 5;
@@ -22,7 +23,7 @@ pub(super) struct SourceErrors(Mutex<Vec<String>>);
 
 impl SourceErrors {
     fn entries(&self) -> MutexGuard<'_, Vec<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn any(&self) -> bool {

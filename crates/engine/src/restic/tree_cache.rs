@@ -5,10 +5,10 @@
 //! never change, and every operation starts with an empty cache.
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rustic_core::Id;
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
 
 /// Small enough that a block takes little longer to download than a single tree.
 const BLOCK_BYTES: u64 = 256 << 10;
@@ -21,7 +21,7 @@ pub(super) struct TreeCache(Mutex<VecDeque<((Id, u64), Bytes)>>);
 
 impl TreeCache {
     pub(super) fn clear(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.0.lock().clear();
     }
 
     /// Returns the bytes in `range` of `pack`. Like `fetch`, it returns fewer bytes if the pack ends early.
@@ -35,7 +35,7 @@ impl TreeCache {
         if range.end > start + BLOCK_BYTES {
             return fetch(range);
         }
-        let blocks = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let blocks = || self.0.lock();
         let cached = blocks().iter().find(|(key, _)| *key == (pack, start)).cloned();
         let block = match cached {
             Some((_, block)) => block,

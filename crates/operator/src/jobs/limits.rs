@@ -14,8 +14,9 @@ use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::read;
 use kube::api::{Api, ListParams};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -117,10 +118,7 @@ impl State {
 }
 
 fn state(ctx: &Context) -> MutexGuard<'_, State> {
-    ctx.waiting_backups
-        .0
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
+    ctx.waiting_backups.0.lock()
 }
 
 /// Grants free slots to waiting backups. Call after a Job has changed in the cache.

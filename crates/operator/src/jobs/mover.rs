@@ -18,7 +18,6 @@ use k8s_openapi::api::batch::v1::{
 use k8s_openapi::api::core::v1::{Container, EnvVar, PodTemplateSpec, Volume};
 use kube::api::ObjectMeta;
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 
 /// Default UID and GID of mover containers.
 pub const MOVER_UID: i64 = 65_532;
@@ -190,7 +189,7 @@ impl Mover {
     /// Makes the mover post progress or listings to the operator under `id`. Returns false if the operator's
     /// endpoint is not known yet.
     pub fn report_to_operator(&mut self, ctx: &Context, id: &str) -> bool {
-        let endpoint = ctx.endpoint.read().unwrap_or_else(PoisonError::into_inner);
+        let endpoint = ctx.endpoint.read();
         self.document.results = endpoint.clone().map(|endpoint| ResultsEndpoint {
             address: endpoint.address,
             server_name: endpoint.server_name,

@@ -19,13 +19,13 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
 use std::collections::HashMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 /// The mutexes of all repositories, by unique ID.
 #[derive(Default)]
 pub struct Locks {
-    repositories: std::sync::Mutex<HashMap<String, Arc<Mutex<()>>>>,
+    repositories: parking_lot::Mutex<HashMap<String, Arc<Mutex<()>>>>,
     /// Serializes counting and creating delete Jobs under the cluster-wide limit. Taken after a repository's lock.
     pub delete_job_limit: Mutex<()>,
     /// Serializes counting and creating backup Jobs under `maxConcurrentJobs`. Taken before a repository's lock.
@@ -35,7 +35,7 @@ pub struct Locks {
 impl Locks {
     async fn lock(&self, unique_id: &str) -> OwnedMutexGuard<()> {
         let mutex = {
-            let mut all = self.repositories.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.repositories.lock();
             Arc::clone(all.entry(unique_id.to_owned()).or_default())
         };
         mutex.lock_owned().await

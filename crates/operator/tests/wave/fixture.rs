@@ -246,7 +246,7 @@ impl Fixture {
     pub fn finish(&self, path: &str, codes: Option<&str>, class: Option<&str>) {
         let error = class.map(|class| json!({ "class": class, "message": "disk full" }));
         let mut message =
-            json!({ "version": 1, "uniqueId": "id", "result": { "batch": { "letters": codes } } });
+            json!({ "version": 1, "uniqueId": "id", "result": { "batch": { "resultCodes": codes } } });
         if let Some(error) = error {
             message["error"] = error;
         }

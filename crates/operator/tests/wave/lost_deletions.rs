@@ -184,7 +184,7 @@ fn work(fixture: &Fixture, kopia: &Kopia) -> bool {
     let document =
         &job["spec"]["template"]["metadata"]["annotations"][holdfast_protocol::JOB_SPEC_ANNOTATION];
     let outcome = holdfast_mover::run_with_repository(&mut kopia.clone(), document.as_str().unwrap());
-    let codes = serde_json::to_value(&outcome).unwrap()["result"]["batch"]["letters"].clone();
+    let codes = serde_json::to_value(&outcome).unwrap()["result"]["batch"]["resultCodes"].clone();
     let succeeded = codes.as_str().unwrap().chars().all(|l| matches!(l, 'D' | 'A'));
     fixture.end(&path, &outcome.encode(), succeeded);
     true

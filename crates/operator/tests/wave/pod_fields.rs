@@ -403,7 +403,7 @@ async fn restore_options_are_passed_to_mover() {
     for (options, field, value) in [
         (json!({ "overwriteFiles": true }), "existing", json!("replace")),
         (json!({ "skipExisting": true }), "existing", json!("keep")),
-        (json!({ "enableFileDeletion": true }), "deleteOthers", json!(true)),
+        (json!({ "enableFileDeletion": true }), "deleteExtra", json!(true)),
         (json!({ "skipOwners": true }), "owners", json!(false)),
         (json!({ "parallel": 3 }), "parallel", json!(3)),
         (json!({ "skipTimes": true }), "skipTimes", json!(true)),
@@ -418,7 +418,7 @@ async fn restore_options_are_passed_to_mover() {
         (json!({ "writeSparseFiles": false }), "sparse", json!(false)),
         (
             json!({ "ignorePermissionErrors": false }),
-            "allOrFail",
+            "strictMetadata",
             json!(true),
         ),
     ] {
@@ -428,7 +428,7 @@ async fn restore_options_are_passed_to_mover() {
                 .server
                 .edit(&repository_path(), |r| r["spec"]["engine"] = json!("Kopia"));
             fixture.restore_of(json!({ "options": options }));
-            work(&fixture.writing_job().await)["operation"]["restore"]["item"]["how"].clone()
+            work(&fixture.writing_job().await)["operation"]["restore"]["item"]["options"].clone()
         };
         let (without, with) = (
             write_options(json!({})).await,

@@ -49,7 +49,7 @@ impl Fixture {
         let message = json!({
             "version": 1, "uniqueId": "id",
             "error": { "class": "OperationFailed", "message": "missing" },
-            "result": { "batch": { "missing": missing, "letters": codes } },
+            "result": { "batch": { "missing": missing, "resultCodes": codes } },
         });
         self.server.edit(&pod, |pod| {
             pod["status"]["containerStatuses"][0]["state"]["terminated"]["message"] =

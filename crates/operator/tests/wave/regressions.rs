@@ -322,7 +322,7 @@ async fn stuck_delete_job_does_not_block_other_repository() {
         jobs.retain(|(path, _)| *path != hanging);
         assert_eq!(jobs.len(), 1, "{name} is submitted concurrently");
         let message = json!({
-            "version": 1, "uniqueId": "other-id", "result": { "batch": { "letters": "D" } },
+            "version": 1, "uniqueId": "other-id", "result": { "batch": { "resultCodes": "D" } },
         });
         fixture.end(&jobs[0].0, &message.to_string(), true);
         deletion::reconcile(&fixture.ctx, &elsewhere)

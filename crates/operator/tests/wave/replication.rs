@@ -317,7 +317,8 @@ async fn missing_snapshots_and_damage_alert_until_a_run_succeeds() {
         assert_eq!(finish(&fixture, result).await, reason);
         let (status, failed) = (status(&fixture), reason != "Succeeded");
         assert_eq!(
-            status.to_string().contains("allow-missing-snapshots=abc"),
+            status["lastRun"]["approvalToken"] == "abc"
+                && status.to_string().contains("allow-missing-snapshots"),
             reason == "SourceSnapshotsMissing"
         );
         assert_eq!(status["lastReplicated"].is_null(), failed);

@@ -167,7 +167,7 @@ async fn backup_options(engine: &str, policy_spec: Value) -> Option<Value> {
         .server
         .edit(&repository_path(), |r| r["spec"]["engine"] = json!(engine));
     let job = fixture.maybe_backup_job(policy_spec, json!({})).await?;
-    Some(work(&job)["operation"]["backup"]["items"][0]["how"].clone())
+    Some(work(&job)["operation"]["backup"]["items"][0]["options"].clone())
 }
 
 #[tokio::test]

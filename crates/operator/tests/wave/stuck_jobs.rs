@@ -200,7 +200,7 @@ async fn delete_result_is_recorded_while_a_sidecar_runs() {
     fixture.snapshot("a", Value::Null);
     fixture.reconcile().await;
     let (job, _) = fixture.job().unwrap();
-    let result = json!({ "version": 1, "uniqueId": "id", "result": { "batch": { "letters": "D" } } });
+    let result = json!({ "version": 1, "uniqueId": "id", "result": { "batch": { "resultCodes": "D" } } });
     with_sidecar(&fixture, &job, running(), exited(&result.to_string()));
     fixture.reconcile().await;
     assert!(fixture.server.get(&snapshot_path("a")).is_none());

@@ -115,8 +115,8 @@ impl<'a> Repository<'a> {
             }] } }),
             Operation::Restore => json!({ "restore": { "item": {
                 "uid": uid, "source": source, "snapshotId": self.snapshot_ids.last(), "to": target,
-                "how": {
-                    "existing": "refuse", "deleteOthers": false, "owners": true, "sparse": true, "allOrFail": false,
+                "options": {
+                    "existing": "reject", "deleteExtra": false, "owners": true, "sparse": true, "strictMetadata": false,
                 },
             } } }),
         }

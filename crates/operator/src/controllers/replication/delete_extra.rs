@@ -8,12 +8,12 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::repository::batch_log::BatchLog;
-use holdfast_api::{RepositoryReplication, conditions, names};
+use holdfast_api::approval::Approval;
+use holdfast_api::{RepositoryReplication, conditions};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::replication::{DELETED_LIMIT, DeleteExtra, digest, snapshot_key};
 use holdfast_runtime::store::{Key, Record};
 use jiff::Timestamp;
-use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -110,10 +110,9 @@ pub async fn record_deletions(
     Ok(Some(DeleteExtra {
         withheld: false,
         deleted: deleted.into_keys().collect(),
-        approved: replication
-            .annotations()
-            .get(names::ALLOW_MISSING_SNAPSHOTS)
-            .cloned(),
+        approved: Approval::MissingSnapshots
+            .value(&replication.metadata)
+            .map(str::to_owned),
     }))
 }
 

@@ -3,6 +3,7 @@
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::{Blocked, MoverJob, UNEXPECTED_RESULT};
+use holdfast_api::approval::Approval;
 use holdfast_api::diff;
 use holdfast_api::replication::{ReplicationRun, ReplicationStatus};
 use holdfast_api::{RepositoryReplication, names};
@@ -59,6 +60,10 @@ pub async fn record(ctx: &Context, replication: &RepositoryReplication, job: &Mo
             .to_owned(),
         failures,
         reason: reason.to_string(),
+        approval_token: match result {
+            Ok(Replicated::Missing { token, .. }) => Some(token),
+            Ok(Replicated::Copied { .. }) | Err(_) => None,
+        },
         message: message.clone(),
     });
     update(ctx, replication, &status).await?;
@@ -94,10 +99,12 @@ fn describe(
             format!(
                 "Replication is stopped, because the source lost {count} snapshots that Holdfast did not \
                  delete, including ID {first}. The destination still has them. To remove them there too and \
-                 resume: kubectl -n {} annotate repositoryreplication/{} {}={token} --overwrite",
-                key.namespace,
-                key.name,
-                names::ALLOW_MISSING_SNAPSHOTS
+                 resume: {}",
+                Approval::MissingSnapshots.command(
+                    Some(&key.namespace),
+                    &format!("repositoryreplication/{}", key.name),
+                    token
+                )
             ),
         ),
         (

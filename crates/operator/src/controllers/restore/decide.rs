@@ -7,7 +7,7 @@ use super::source::{Query, Source};
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::jobs::{MoverJob, UNEXPECTED_RESULT, restore_user};
-use holdfast_api::names;
+use holdfast_api::approval::Approval;
 use holdfast_api::repository::Engine;
 use holdfast_api::restore::{AccessFindings, OnMissingSnapshot, Resolution, ResolvedRestore, RestorePhase};
 use holdfast_api::shared::duration;
@@ -265,10 +265,7 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
 }
 
 fn allows_empty(facts: &Facts) -> bool {
-    let annotations = facts.view.metadata.annotations.as_ref();
-    annotations
-        .and_then(|all| all.get(names::ALLOW_EMPTY_VOLUME))
-        .is_some_and(|value| value == "true")
+    Approval::EmptyVolume.value(&facts.view.metadata) == Some("true")
 }
 
 /// Applies `spec.policy` when none of the source's `own` snapshots matches. `others` are sources that may be the same volume.
@@ -347,8 +344,8 @@ fn prevent_empty_volume(facts: &Facts, problem: &str, own: u64) -> Step {
     let message = format!(
         "{problem}. They may be backups of this volume, so the Restore does not proceed with an empty \
          volume. To restore one of them, use a Restore with spec.source.identity or snapshotRef. To proceed without \
-         data, run `kubectl -n {namespace} annotate kopiarestore/{name} {}=true`.",
-        names::ALLOW_EMPTY_VOLUME
+         data, run: {}",
+        Approval::EmptyVolume.command(Some(&namespace), &format!("kopiarestore/{name}"), "true")
     );
     Step::Retry(RestoreReason::OtherIdentity, message, None)
 }

@@ -10,7 +10,7 @@ use crate::context::{Context, Error};
 use holdfast_api::restore::{FromPolicy, Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, LocalRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
-use holdfast_api::{Restore, SnapshotPolicy, names};
+use holdfast_api::{Restore, SnapshotPolicy};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::{RestoreReason, may_restore};
@@ -352,26 +352,9 @@ async fn snapshot(ctx: &Context, key: &ObjectKey, now: Timestamp) -> Result<Sour
     })))
 }
 
-/// The Snapshot's recorded identity, or the default that older releases used.
+/// The identity of the finished snapshot, or else the one that its backup started with.
 fn identity(view: &SnapshotView) -> Option<Identity> {
     let status = view.status.as_ref()?;
     let recorded = status.snapshot.as_ref().and_then(|s| s.identity.clone());
-    recorded.or_else(|| {
-        let resolved = status.resolved.as_ref()?;
-        if let Some(identity) = &resolved.identity {
-            return Some(identity.clone());
-        }
-        let source = resolved.sources.first()?;
-        let policy = view
-            .spec
-            .policy_ref
-            .as_ref()
-            .map(|p| p.name.as_str())
-            .or(view.label(names::CONFIG_LABEL))?;
-        Some(Identity {
-            username: policy.to_owned(),
-            hostname: view.key().namespace,
-            source_path: source.source_path.clone(),
-        })
-    })
+    recorded.or_else(|| status.resolved.as_ref()?.identity.clone())
 }

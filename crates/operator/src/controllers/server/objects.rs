@@ -251,7 +251,5 @@ fn random_password() -> Result<ByteString, Error> {
     random
         .fill(&mut bytes)
         .map_err(|_| Error::Build("cannot generate a random password".into()))?;
-    Ok(ByteString(
-        bytes.map(|byte| format!("{byte:02x}")).concat().into_bytes(),
-    ))
+    Ok(ByteString(hex::encode(bytes).into_bytes()))
 }

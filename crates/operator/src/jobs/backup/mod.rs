@@ -11,7 +11,6 @@ use crate::cache::views::{JobView, SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::metrics::BackupResult;
 use crate::repository::{access, snapshot_status};
-use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{Interrupted, RecordedSnapshot, RunFailure, SnapshotPhase, Stats, Timing};
 use holdfast_api::{conditions, names};
 use holdfast_core::health;
@@ -199,7 +198,7 @@ fn set_succeeded(
     status.phase = Some(SnapshotPhase::Succeeded);
     status.snapshot = Some(RecordedSnapshot {
         kopia_snapshot_id: taken.snapshot_id.clone(),
-        identity: Some(identity(view, status)),
+        identity: status.resolved.as_mut().and_then(|r| r.identity.take()),
         description: status.resolved.as_mut().and_then(|r| r.description.take()),
     });
     status.timing = Some(Timing {
@@ -271,21 +270,6 @@ fn interrupted(
         job_uid: job.uid().to_owned(),
         attempts,
         next_attempt_at: health::retry_run_at(attempts, now)?,
-    })
-}
-
-/// Takes the identity recorded at the start. Older releases recorded none and used the policy name and
-/// namespace.
-fn identity(view: &SnapshotView, status: &mut SnapshotStatusView) -> Identity {
-    let recorded = status.resolved.as_mut().and_then(|r| r.identity.take());
-    recorded.unwrap_or_else(|| {
-        let source = status.resolved.as_ref().and_then(|r| r.sources.first());
-        let policy = view.spec.policy_ref.as_ref();
-        Identity {
-            username: policy.map(|p| p.name.clone()).unwrap_or_default(),
-            hostname: view.key().namespace,
-            source_path: source.map(|s| s.source_path.clone()).unwrap_or_default(),
-        }
     })
 }
 

@@ -17,8 +17,8 @@ use super::lease::DeletionLease;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use entry::SnapshotSet;
+use holdfast_api::approval::{Approval, time_value};
 use holdfast_api::conditions::{self, JOURNAL_INCOMPLETE};
-use holdfast_api::names;
 use holdfast_api::repository::RepositoryStatus;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
@@ -59,8 +59,8 @@ impl<'a> Journal<'a> {
         let (latest, found) = (latest.as_ref(), entries.names());
         let catalog = latest.and_then(|view| view.status.catalog.as_ref());
         let since = latest.and_then(|view| incomplete_since(&view.status));
-        let token = latest.and_then(|view| view.annotation(names::ALLOW_INCOMPLETE_JOURNAL));
-        let accepted = since.filter(|since| token == Some(&acceptance_token(*since)));
+        let token = latest.and_then(|view| Approval::IncompleteJournal.value(&view.metadata));
+        let accepted = since.filter(|since| token == Some(&time_value(*since)));
         // Condition times are truncated to seconds.
         let accepted_until = accepted.map(|at| at + SignedDuration::from_secs(1));
         Ok(Self {
@@ -150,22 +150,12 @@ fn incomplete_since(status: &RepositoryStatus) -> Option<Timestamp> {
     (condition.status == "True").then_some(condition.last_transition_time.0)
 }
 
-fn acceptance_token(at: Timestamp) -> String {
-    at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
-}
-
 fn set_incomplete(status: &mut RepositoryStatus, view: &RepositoryView, cause: &str, at: Timestamp) {
+    let object = format!("{}/{}", view.key.kind().to_lowercase(), view.key.name());
     let message = format!(
         "{cause} Adoption resumes when a scan finds an object for every snapshot. To adopt without the lost \
-         settings, run: kubectl {}annotate {}/{} {}=\"{}\" --overwrite, then request a scan.",
-        view.key
-            .namespace()
-            .map(|name| format!("-n {name} "))
-            .unwrap_or_default(),
-        view.key.kind().to_lowercase(),
-        view.key.name(),
-        names::ALLOW_INCOMPLETE_JOURNAL,
-        acceptance_token(at),
+         settings, run: {}, then request a scan.",
+        Approval::IncompleteJournal.command(view.key.namespace(), &object, &time_value(at)),
     );
     // Re-created so that its time is that of the latest gap, which earlier scans and acceptances do not cover.
     let (list, kind) = (&mut status.conditions, JOURNAL_INCOMPLETE);

@@ -72,7 +72,7 @@ impl Model {
         let upto = match mover_fault {
             Some(MoverFault::Unreachable) => {
                 let error = json!({ "class": "BackendUnreachable", "message": "no route" });
-                let result = json!({ "batch": { "letters": "" } });
+                let result = json!({ "batch": { "resultCodes": "" } });
                 let message = json!({ "version": 1, "error": error, "result": result });
                 return MoverExit {
                     succeeded: false,
@@ -117,7 +117,7 @@ impl Model {
         }
         let succeeded = codes.chars().all(|l| matches!(l, 'D' | 'A'));
         let mut message =
-            json!({ "version": 1, "uniqueId": unique_id, "result": { "batch": { "letters": codes } } });
+            json!({ "version": 1, "uniqueId": unique_id, "result": { "batch": { "resultCodes": codes } } });
         if !succeeded {
             message["error"] = json!({ "class": "OperationFailed", "message": "disk full" });
         }

@@ -13,21 +13,17 @@ use holdfast_api::snapshot::{PinStatus, ResolvedSource, Snapshot, SnapshotPhase,
 use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 
+use holdfast_core::hash::hex_digest;
 use jiff::Timestamp;
 use kube::api::ObjectMeta;
 use serde_json::Value;
-use sha2::{Digest, Sha256};
 
 /// Returns the key `<policy>-<start time>-<hash>` in the policy's namespace.
 #[must_use]
 pub fn key(repository: &RepositoryView, adoptee: &Adoptee<'_>) -> ObjectKey {
     let policy = ObjectKey::of(adoptee.policy.as_ref());
     let text = format!("{}/adopted/{}", repository.uid(), adoptee.listed.snapshot_id);
-    let hash: String = Sha256::digest(text)
-        .iter()
-        .take(6)
-        .map(|b| format!("{b:02x}"))
-        .collect();
+    let hash = hex_digest(text, 6);
     let prefix: String = policy.name.chars().take(32).collect();
     let prefix = prefix.trim_end_matches(['-', '.']);
     let when = adoptee.listed.start_time.strftime("%Y%m%d%H%M%S");

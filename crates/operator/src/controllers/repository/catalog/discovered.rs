@@ -11,12 +11,12 @@ use holdfast_api::snapshot::{
     DisplayValues, RecordedSnapshot, Resolved, Snapshot, SnapshotPhase, SnapshotSpec, Timing,
 };
 use holdfast_api::{conditions, names};
+use holdfast_core::hash::hex_digest;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
 use jiff::Timestamp;
 use kube::api::ObjectMeta;
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
 /// Maximum length of a label value.
 const LIMIT: usize = 63;
@@ -24,8 +24,7 @@ const LIMIT: usize = 63;
 /// Returns `<repository>-<ID prefix>-<hash>`.
 #[must_use]
 pub fn name(repository: &RepositoryView, id: &str) -> String {
-    let digest = Sha256::digest(format!("{}/{id}", repository.uid()));
-    let hash: String = digest.iter().take(6).map(|b| format!("{b:02x}")).collect();
+    let hash = hex_digest(format!("{}/{id}", repository.uid()), 6);
     let prefix: String = repository.key.name().chars().take(40).collect();
     let id_prefix: String = id
         .chars()

@@ -1,0 +1,182 @@
+//! The decisions that the operator leaves to a user (`docs/design.md#approvals`).
+//!
+//! A user approves by setting an annotation to the value that the object's status asks for. The value identifies what
+//! is approved, so that an annotation that stays in a manifest approves nothing later.
+
+use crate::conditions::{self, Reason};
+use crate::names;
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::core::ObjectMeta;
+use serde::Deserialize as _;
+use serde_json::Value;
+
+/// What a user approves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Approval {
+    /// Deleting the held Snapshots of a repository. The value is the time of the last deletion to approve.
+    MassDeletion,
+    /// Adopting snapshots although a repository's journal has a gap. The value is the time of the gap.
+    IncompleteJournal,
+    /// Starting a separate history for a policy. Each new value approves one change.
+    IdentityChange,
+    /// Removing snapshots that the source lost from a replication's destination. The value is a hash of them.
+    MissingSnapshots,
+    /// Completing a Restore without data. The value is `true`, because a Restore selects its snapshot once.
+    EmptyVolume,
+    /// Freeing the quota of many backups that are missing from a BackupStore. The value is a hash of them.
+    QuotaRelease,
+}
+
+impl Approval {
+    /// The annotation that grants the approval.
+    #[must_use]
+    pub const fn annotation(self) -> &'static str {
+        match self {
+            Self::MassDeletion => names::ALLOW_MASS_DELETION,
+            Self::IncompleteJournal => names::ALLOW_INCOMPLETE_JOURNAL,
+            Self::IdentityChange => names::ALLOW_IDENTITY_CHANGE,
+            Self::MissingSnapshots => names::ALLOW_MISSING_SNAPSHOTS,
+            Self::EmptyVolume => names::ALLOW_EMPTY_VOLUME,
+            Self::QuotaRelease => names::APPROVE_RELEASE,
+        }
+    }
+
+    /// What happens after the approval, as a clause that follows "Approving".
+    #[must_use]
+    pub const fn effect(self) -> &'static str {
+        match self {
+            Self::MassDeletion => "permanently deletes the data of the held Snapshots",
+            Self::IncompleteJournal => {
+                "lets policies adopt and prune snapshots that may have been retained on purpose"
+            }
+            Self::IdentityChange => {
+                "starts a separate history, in which restores do not find older snapshots"
+            }
+            Self::MissingSnapshots => "permanently removes those snapshots from the destination",
+            Self::EmptyVolume => "completes the Restore with an empty volume",
+            Self::QuotaRelease => "stops counting the missing data against quota",
+        }
+    }
+
+    /// The value that a user has set on the object, unless it is empty.
+    #[must_use]
+    pub fn value(self, metadata: &ObjectMeta) -> Option<&str> {
+        let value = metadata.annotations.as_ref()?.get(self.annotation())?;
+        Some(value.as_str()).filter(|value| !value.is_empty())
+    }
+
+    /// The kubectl command that grants the approval, for a condition's message. `object` is `kind/name`.
+    #[must_use]
+    pub fn command(self, namespace: Option<&str>, object: &str, value: &str) -> String {
+        let scope = namespace.map(|name| format!("-n {name} ")).unwrap_or_default();
+        format!(
+            "kubectl {scope}annotate {object} {}=\"{value}\" --overwrite",
+            self.annotation()
+        )
+    }
+}
+
+/// An approval that an object waits for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pending {
+    /// What a user would approve.
+    pub approval: Approval,
+    /// The annotation value that grants it.
+    pub value: String,
+    /// The message of the condition that asks for it.
+    pub message: String,
+}
+
+impl Pending {
+    /// Reads the approval that an object of any kind waits for from its `status`. Held deletions and quota are not
+    /// included, because a user reviews them together with the Snapshots or Artifacts that they affect.
+    #[must_use]
+    pub fn of(status: &Value, now: Timestamp) -> Option<Self> {
+        let conditions = Vec::<Condition>::deserialize(&status["conditions"]).ok()?;
+        conditions.into_iter().find_map(|condition| {
+            let is_true = |kind| condition.type_ == kind && condition.status == "True";
+            let (approval, value) = if is_true(conditions::JOURNAL_INCOMPLETE) {
+                (
+                    Approval::IncompleteJournal,
+                    time_value(condition.last_transition_time.0),
+                )
+            } else if is_true(conditions::IDENTITY_CHANGE_HELD) {
+                (Approval::IdentityChange, time_value(now))
+            } else if condition.reason == Reason::SourceSnapshotsMissing {
+                (
+                    Approval::MissingSnapshots,
+                    status["lastRun"]["approvalToken"].as_str()?.to_owned(),
+                )
+            } else if condition.reason == Reason::IdentityMismatch {
+                (Approval::EmptyVolume, "true".to_owned())
+            } else {
+                return None;
+            };
+            Some(Self {
+                approval,
+                value,
+                message: condition.message,
+            })
+        })
+    }
+}
+
+/// Formats a time as an annotation value: RFC 3339 in UTC, with whole seconds.
+pub use holdfast_core::deletion::ack::render as time_value;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    const SINCE: &str = "2026-01-02T03:04:05Z";
+
+    fn pending(kind: &str, status: &str, reason: Reason) -> Option<(Approval, String)> {
+        let condition = json!({ "type": kind, "status": status, "reason": reason.as_str(), "message": "", "lastTransitionTime": SINCE });
+        let status = json!({ "conditions": [condition], "lastRun": { "approvalToken": "abc" } });
+        Pending::of(&status, Timestamp::UNIX_EPOCH).map(|pending| (pending.approval, pending.value))
+    }
+
+    #[test]
+    fn value_to_approve_comes_from_status_fields_and_not_from_the_message() {
+        for (kind, status, reason, approval, value) in [
+            (
+                "JournalIncomplete",
+                "True",
+                Reason::JournalIncomplete,
+                Approval::IncompleteJournal,
+                SINCE,
+            ),
+            (
+                "IdentityChangeHeld",
+                "True",
+                Reason::IdentityChangeHeld,
+                Approval::IdentityChange,
+                "1970-01-01T00:00:00Z",
+            ),
+            (
+                "Ready",
+                "False",
+                Reason::SourceSnapshotsMissing,
+                Approval::MissingSnapshots,
+                "abc",
+            ),
+            (
+                "Ready",
+                "False",
+                Reason::IdentityMismatch,
+                Approval::EmptyVolume,
+                "true",
+            ),
+        ] {
+            assert_eq!(pending(kind, status, reason), Some((approval, value.to_owned())));
+        }
+    }
+
+    #[test]
+    fn resolved_conditions_need_no_approval() {
+        assert_eq!(pending("JournalIncomplete", "False", Reason::Acknowledged), None);
+        assert_eq!(Pending::of(&Value::Null, Timestamp::UNIX_EPOCH), None);
+    }
+}
