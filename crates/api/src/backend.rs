@@ -7,43 +7,37 @@ use crate::shared::UnsupportedValue;
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use std::fmt;
 use std::path::Path;
 
 /// Storage location of a repository. Exactly one field must be set.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Backend {
     /// A directory on a volume.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filesystem: Option<FilesystemBackend>,
     /// A bucket on an S3 server.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3Backend>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub azure: Option<UnsupportedValue>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gcs: Option<UnsupportedValue>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub b2: Option<UnsupportedValue>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sftp: Option<UnsupportedValue>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub web_dav: Option<UnsupportedValue>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rclone: Option<UnsupportedValue>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gdrive: Option<UnsupportedValue>,
 }
 
 /// A bucket on an S3 server.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct S3Backend {
@@ -55,20 +49,16 @@ pub struct S3Backend {
     #[schemars(length(max = 512))]
     pub prefix: String,
     /// `host` or `host:port`, without a scheme. Defaults to AWS S3.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 512))]
     pub endpoint: Option<String>,
     /// Region of the bucket.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub region: Option<String>,
     /// TLS options. Set at most one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<S3Tls>,
     /// S3 credentials.
     pub auth: S3Auth,
     /// Opens a versioned bucket read-only, as it was at this time. Kopia only. Use a new object for each time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub point_in_time: Option<Timestamp>,
 }
 
@@ -101,14 +91,13 @@ pub struct ConfigMapKeyRef {
 }
 
 /// Credentials of an S3 backend.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct S3Auth {
     /// The Secret with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and, with temporary keys, `AWS_SESSION_TOKEN`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_ref: Option<SecretRef>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workload_identity: Option<UnsupportedValue>,
 }
 
@@ -142,14 +131,13 @@ fn root() -> String {
 }
 
 /// A volume that holds a repository. Exactly one key.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RepositoryVolume {
     /// PVC in the namespace where the Job runs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pvc: Option<crate::shared::LocalRef>,
     /// NFS export, mounted by the node.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nfs: Option<NfsVolume>,
 }
 

@@ -5,8 +5,10 @@ use crate::shared::{AdoptionMode, UnsupportedValue, duration};
 use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 /// Settings for discovering the snapshots in a repository.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Catalog {
@@ -14,34 +16,28 @@ pub struct Catalog {
     #[serde(default)]
     pub periodic_refresh: bool,
     /// Time between scans, such as `6h`. At least 30s. Defaults to 1h.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub refresh_interval: Option<String>,
     /// Limits the number of discovered Snapshot objects. Never deletes data.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retain: Option<CatalogRetain>,
     /// Namespace for discovered Snapshots whose own namespace is missing or not allowed. It must itself be
     /// allowed. ClusterRepository only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub fallback_namespace: Option<String>,
     /// Default for `spec.adoption` of the SnapshotPolicies that use this repository. Defaults to Adopt.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption: Option<AdoptionMode>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub foreign_snapshots: Option<UnsupportedValue>,
 }
 
 /// Limits on the Snapshot objects with origin `discovered`.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CatalogRetain {
     /// Newest snapshots to show per username, hostname and path. 0 shows none. Unlimited by default.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub per_identity: Option<u32>,
     /// Show only snapshots started within this many days. Unlimited by default.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 36_500))]
     pub max_age_days: Option<u32>,
 }
@@ -61,51 +57,41 @@ impl Catalog {
 }
 
 /// Result of the last scan and schedule of the next.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CatalogStatus {
     /// Last handled value of the `catalog-scan-requested-at` annotation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scan_request_honored: Option<String>,
     /// Time the last scan ended, successfully or not.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scan_request_attempt_at: Option<Timestamp>,
     /// Time of the last complete scan.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_refresh_at: Option<Timestamp>,
     /// Number of discovered Snapshot objects after the last scan.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub discovered_backup_count: Option<i64>,
     /// Snapshots that have no object because of `spec.catalog.retain`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub over_limit_count: Option<i64>,
     /// Snapshots that have no object because their namespace is missing or may not use the repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub without_namespace_count: Option<i64>,
     /// IDs of other clusters that have snapshots here, at most 16. Those snapshots are never pruned unless the
     /// `replaces-clusters` annotation lists the ID.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_clusters: Vec<String>,
     /// Error of the last scan.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
     /// Consecutive failed scans.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub failures: u32,
     /// Scan scheduled to rediscover data whose Snapshot objects were removed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scan_due: Option<ScanDue>,
     /// Time of the next scan that verifies that deleted snapshots are still absent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_verification_scan_at: Option<Timestamp>,
     /// Start time of the last complete scan.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_scan_started_at: Option<Timestamp>,
     /// ConfigMaps that record retained snapshots. Used to detect their loss.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub journal_config_maps: Vec<String>,
     /// Progress of the running scan.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<ScanProgress>,
 }
 

@@ -4,6 +4,7 @@ use crate::shared::{UnsupportedValue, duration};
 use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 /// Error correction settings. Experimental in kopia.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -18,26 +19,24 @@ pub struct Ecc {
 }
 
 /// Parameters applied to a kopia repository on every connection.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Parameters {
     /// Index compaction settings.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<Epoch>,
     /// S3 Object Lock for the repository's data. Set exactly one of `governance`, `compliance` and `disabled`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blob_retention: Option<BlobRetention>,
 }
 
 /// S3 Object Lock settings. The bucket must have Object Lock enabled.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BlobRetention {
     /// Locks that only users with `s3:BypassGovernanceRetention` can remove.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub governance: Option<LockPeriod>,
     /// Locks that no user can remove or shorten.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compliance: Option<LockPeriod>,
     /// Stop setting and extending locks. Existing locks last until they expire.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -66,30 +65,26 @@ pub struct BlobRetentionStatus {
 }
 
 /// Settings of kopia's epochs, the periods whose indexes are compacted together.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Epoch {
     /// Minimum length of an index epoch, such as `6h`. At least 1h. kopia's default is 24h.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub min_duration: Option<String>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refresh_frequency: Option<UnsupportedValue>,
     /// Number of index blobs that ends an epoch after its minimum duration.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 10, max = 100000))]
     pub advance_on_count: Option<u32>,
     /// Index size in MiB that ends an epoch after its minimum duration.
-    #[serde(default, skip_serializing_if = "Option::is_none", rename = "advanceOnSizeMiB")]
+    #[serde(rename = "advanceOnSizeMiB")]
     #[schemars(range(min = 1, max = 100000))]
     pub advance_on_size_mib: Option<u32>,
     /// Number of epochs between full index checkpoints.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100000))]
     pub checkpoint_frequency: Option<u32>,
     /// Number of old index blobs deleted at the same time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100000))]
     pub delete_parallelism: Option<u32>,
 }

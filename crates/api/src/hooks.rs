@@ -4,6 +4,7 @@ use crate::shared::{LabelSelector, UnsupportedValue};
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 /// Commands to run around each backup.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -20,35 +21,32 @@ pub struct Hooks {
 }
 
 /// One hook.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Hook {
     /// Runs a command in a pod of the policy's namespace. Required.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workload_exec: Option<WorkloadExec>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_job: Option<UnsupportedValue>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http_request: Option<UnsupportedValue>,
 }
 
 /// A command to run in an existing container.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WorkloadExec {
     /// Selects one running pod. A pod that mounts the source PVC is preferred.
     pub pod_selector: LabelSelector,
     /// Container name. Defaults to the container that `kubectl exec` would use.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub container: Option<String>,
     /// Program and arguments. No shell is involved.
     #[schemars(length(min = 1, max = 64), inner(length(max = 16384)))]
     pub command: Vec<String>,
     /// Time after which the hook counts as failed. The command is not killed. Defaults to 5m.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(
         length(max = 16),
         regex(pattern = r"^[1-9][0-9]{0,4}(s|m|h)([0-9]{1,2}(s|m))*$")
@@ -60,6 +58,7 @@ pub struct WorkloadExec {
 }
 
 /// Progress of a backup's hooks.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HooksStatus {
@@ -67,13 +66,11 @@ pub struct HooksStatus {
     #[serde(default)]
     pub pre_attempts: u32,
     /// Time the `beforeSnapshot` hooks completed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pre_completed_at: Option<Timestamp>,
     /// Number of times that the `afterSnapshot` hooks were started since then.
     #[serde(default)]
     pub post_attempts: u32,
     /// Time the `afterSnapshot` hooks completed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub post_completed_at: Option<Timestamp>,
     /// Whether the VolumeSnapshot was taken before the `afterSnapshot` hooks started.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -8,6 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 /// Default for `spec.schedule.quick`.
 pub const QUICK_CRON: &str = "H */6 * * *";
@@ -15,6 +16,7 @@ pub const QUICK_CRON: &str = "H */6 * * *";
 pub const FULL_CRON: &str = "H H * * 0";
 
 /// Maintenance periodically compacts a repository and frees the storage that no snapshot references.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
@@ -37,23 +39,19 @@ pub struct MaintenanceSpec {
     /// Repository to maintain. Immutable.
     pub repository: RepositoryRef,
     /// Maintenance schedule. Defaults to a quick run every six hours and a full run weekly.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<MaintenanceSchedule>,
     /// Maintenance owner to record in the repository. Kopia only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ownership: Option<Ownership>,
     /// Retry limit and deadline of the Job.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_policy: Option<FailurePolicy>,
     /// Pod settings for maintenance Jobs. Each field overrides the repository's `moverDefaults`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mover: Option<MoverSpec>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential_projection: Option<UnsupportedValue>,
 }
 
 /// Settings of the Maintenance that the operator creates for a repository that has none.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RepositoryMaintenance {
@@ -61,41 +59,35 @@ pub struct RepositoryMaintenance {
     #[serde(default = "crate::shared::default_true")]
     pub enabled: bool,
     /// Maintenance schedule. Defaults to a quick run every six hours and a full run weekly.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<MaintenanceSchedule>,
     /// Retry limit and deadline of the Job.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_policy: Option<FailurePolicy>,
     /// Action if the repository has another maintenance owner. Kopia only. Defaults to Never.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub takeover_policy: Option<TakeoverPolicy>,
     /// Namespace of the Maintenance and its Jobs. For a ClusterRepository, an allowed namespace that has the
     /// repository's Secrets; defaults to the operator's namespace. For a Repository, its own namespace.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub namespace: Option<String>,
     /// Pod settings for maintenance Jobs. Each field overrides `moverDefaults`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mover: Option<MoverSpec>,
 }
 
 /// When a repository is maintained.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MaintenanceSchedule {
     /// Schedule of quick maintenance. Defaults to `H */6 * * *`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quick: Option<CronSpec>,
     /// Schedule of full maintenance. Defaults to `H H * * 0`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub full: Option<CronSpec>,
     /// IANA time zone of both schedules. Defaults to UTC.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub timezone: Option<String>,
 }
 
 /// A cron schedule.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CronSpec {
@@ -103,11 +95,9 @@ pub struct CronSpec {
     #[schemars(length(min = 1, max = 128))]
     pub cron: String,
     /// Maximum delay added to each run, such as `5m`. At most 24h.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub jitter: Option<String>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timezone: Option<UnsupportedValue>,
 }
 
@@ -147,29 +137,23 @@ pub enum TakeoverPolicy {
 }
 
 /// Observed state of a Maintenance.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MaintenanceStatus {
     /// Maintenance owner recorded in the repository. Kopia only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ownership: Option<OwnershipStatus>,
     /// Status of quick maintenance.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quick: Option<RunStatus>,
     /// Status of full maintenance.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub full: Option<RunStatus>,
     /// Last run requested with the `run-requested` annotation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manual_run: Option<ManualRun>,
     /// Size of the repository after the last run, in bytes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored_bytes: Option<i64>,
     /// UID of the Job whose result was recorded last, so that none is counted twice.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_recorded_job_uid: Option<String>,
     /// Generation most recently observed by the operator.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// Latest observations of the object's state, including Ready, Reconciling and Stalled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -189,35 +173,28 @@ pub struct OwnershipStatus {
 }
 
 /// Status of quick or full maintenance.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RunStatus {
     /// Time the last run finished.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_run_at: Option<Timestamp>,
     /// Scheduled time of the next run. In the past while the run waits.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_scheduled_at: Option<Timestamp>,
     /// Last scheduled time that was handled.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_handled_at: Option<Timestamp>,
     /// Consecutive failed runs.
     #[serde(default)]
     pub consecutive_failures: u32,
     /// Error of the last run, if it failed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
     /// Earliest time of the next retry.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_attempt_at: Option<Timestamp>,
     /// Bytes of storage that the last run freed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_content_reclaimed_bytes: Option<i64>,
     /// Unreferenced bytes that a later run will free after the engine's safety period.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_content_marked_bytes: Option<i64>,
     /// Cron expression, jitter and time zone used to compute `nextScheduledAt`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduled_with: Option<String>,
 }
 

@@ -9,78 +9,64 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use serde_with::skip_serializing_none;
 use std::collections::BTreeMap;
 
 /// Default pod settings for the Jobs that access a repository.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MoverDefaults {
     /// Container security context, as in a Pod. Defaults to UID and GID 65532 without privileges; a restore
     /// prefers the application's user. Root and other elevated settings are allowed only for backups and restores,
     /// in namespaces that allow privileged movers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub security_context: Option<SecurityContext>,
     /// Pod security context, as in a Pod, with the same restrictions. `fsGroup` defaults to 65532. On a PVC
     /// that has data, a restore sets only the `fsGroup` in its own `spec.mover`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_security_context: Option<PodSecurityContext>,
     /// Compute resources of the container.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<MoverResources>,
     /// Node selector of the pod.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_selector: Option<BTreeMap<String, String>>,
     /// Tolerations of the pod.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub tolerations: Option<Vec<Toleration>>,
     /// Local cache of repository data. Kopia only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<MoverCache>,
     /// Volume for deep verification. Only in a repository's `moverDefaults`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scratch: Option<crate::verification::Scratch>,
     /// Affinity of the pod, as in a PodSpec.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<MoverAffinity>,
     /// Schedules backup pods on the node where the source PVC is in use.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_colocation: Option<SourceColocation>,
     /// Seconds to keep a finished backup or restore Job. A Job is always kept until its result is recorded.
     /// Defaults to 3600.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub ttl_seconds_after_finished: Option<i32>,
     /// Bandwidth limits of each Job. Kopia only, and only in a repository's `moverDefaults`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub throttle: Option<Throttle>,
     /// Additional pod labels.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("maxProperties" = 32))]
     pub pod_labels: Option<BTreeMap<String, String>>,
     /// Additional pod annotations.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("maxProperties" = 32))]
     pub pod_annotations: Option<BTreeMap<String, String>>,
 }
 
 /// Limits on the traffic between a Job and the repository.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Throttle {
     /// Average upload limit in bytes per second. Unlimited by default.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub upload_bytes_per_second: Option<i64>,
     /// Average download limit in bytes per second. Unlimited by default.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub download_bytes_per_second: Option<i64>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_ops_per_second: Option<UnsupportedValue>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write_ops_per_second: Option<UnsupportedValue>,
 }
 
@@ -107,26 +93,22 @@ pub enum ColocationMode {
 }
 
 /// A mover's local cache of repository data.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MoverCache {
     /// Size of the cache volume, such as 2Gi. The cache limits are reduced to fit.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub capacity: Option<String>,
     /// Size of the content cache in MiB. Defaults to 128.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_048_576))]
     pub content_cache_size_mb: Option<u32>,
     /// Size of the metadata cache in MiB. Defaults to 512.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_048_576))]
     pub metadata_cache_size_mb: Option<u32>,
     /// Lifetime of the cache. Defaults to Ephemeral.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<CacheMode>,
     /// StorageClass of the cache volume. Defaults to an emptyDir, or to the default class if Persistent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
 }
@@ -178,6 +160,7 @@ impl MoverAffinity {
 }
 
 /// Mover pod settings that override the repository's defaults.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MoverSpec {
@@ -186,25 +169,21 @@ pub struct MoverSpec {
     pub own: MoverDefaults,
     /// Run as root with the capabilities to read or restore any file. The namespace must have the annotation
     /// kopiur.home-operations.com/privileged-movers: "true". Defaults to true if runAsUser is 0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub privileged_mode: Option<bool>,
     /// Run with a workload's UID, GID, fsGroup and supplemental groups. Explicit settings here take precedence.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherit_security_context_from: Option<InheritSecurityContext>,
 }
 
 /// The origin of the user and groups that a backup or restore runs with. Set exactly one field.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct InheritSecurityContext {
     /// Inherit from a pod that mounts the source PVC. Backups only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pvc_consumer: Option<PvcConsumer>,
     /// Inherit from a pod in the same namespace, selected by label.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workload_selector: Option<WorkloadSelector>,
     /// Inherit from the backup that took the snapshot. Restores only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<SnapshotUser>,
 }
 
@@ -234,17 +213,15 @@ pub struct WorkloadSelector {
 pub struct SnapshotUser {}
 
 /// Compute resources of a mover container.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MoverResources {
     /// Maximum compute resources allowed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<BTreeMap<String, IntOrString>>,
     /// Minimum compute resources required.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests: Option<BTreeMap<String, IntOrString>>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claims: Option<UnsupportedValue>,
 }
 

@@ -10,10 +10,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use std::collections::BTreeMap;
 
 /// SnapshotPolicy defines which PVC to back up, to which repository, and how long to keep the snapshots. A
 /// Snapshot or SnapshotSchedule starts the backups.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
@@ -34,7 +36,6 @@ use std::collections::BTreeMap;
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotPolicySpec {
     /// Repository that stores the snapshots. Required unless `repositories` is set.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository: Option<RepositoryRef>,
     /// Volumes to back up. Each gets its own Snapshots, and retention applies to each separately.
     #[schemars(length(min = 1, max = 100))]
@@ -45,14 +46,12 @@ pub struct SnapshotPolicySpec {
     pub copy_method: CopyMethod,
     /// Successful snapshots to keep. A snapshot is kept if any rule selects it or it is pinned. Periods are
     /// in UTC. If unset, nothing is pruned.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
     /// Default `deletionPolicy` of this policy's Snapshots. Delete removes the data with the object; Retain
     /// and Orphan keep it.
     #[serde(default)]
     pub default_deletion_policy: DeletionPolicy,
     /// Behaviour when this SnapshotPolicy is deleted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion: Option<PolicyDeletion>,
     /// Suspends backups and pruning.
     #[serde(default)]
@@ -62,53 +61,38 @@ pub struct SnapshotPolicySpec {
     #[schemars(length(min = 1, max = 8))]
     pub repositories: Vec<RepositoryRef>,
     /// Username and hostname recorded with each snapshot. Overrides the repository's `identityDefaults`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<PolicyIdentity>,
     /// VolumeSnapshotClass for `copyMethod: Snapshot`. Defaults to the CSI driver's only or default class.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub volume_snapshot_class_name: Option<String>,
     /// Settings of the temporary PVC for `copyMethod: Snapshot` and `Clone`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staging: Option<Staging>,
     /// None gives each source its own VolumeSnapshot. VolumeGroupSnapshot is accepted only with a single source,
     /// where it has the same result.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub group_by: Option<String>,
     /// Whether to adopt discovered snapshots with this policy's identity. Defaults to the repository's
     /// `spec.catalog.adoption`, then Adopt.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption: Option<AdoptionMode>,
     /// How new data is compressed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compression: Option<Compression>,
     /// Files to exclude from backups.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<Files>,
     /// Read errors to tolerate. By default, any unreadable file fails the backup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error_handling: Option<ErrorHandling>,
     /// How files are read and checked for changes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upload: Option<Upload>,
     /// Scheduled checks that the backups are readable. Off by default.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verification: Option<Verification>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preflight: Option<UnsupportedValue>,
     /// Commands to run in application pods around each backup. Requires the Helm value `features.hooks.enabled`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hooks: Option<Hooks>,
     /// Pod settings for backup Jobs. Each field overrides the repository's `moverDefaults`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mover: Option<MoverSpec>,
     /// Copies the ClusterRepository's Secrets into this namespace while a Job needs them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential_projection: Option<ProjectionUse>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extra_args: Option<UnsupportedValue>,
 }
 
@@ -120,42 +104,36 @@ impl SnapshotPolicySpec {
 }
 
 /// The identity of a policy's snapshots.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicyIdentity {
     /// Username recorded with each snapshot.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub username: Option<String>,
     /// Hostname recorded with each snapshot. With a ClusterRepository, must be `<namespace>` or
     /// `<namespace>.<cluster>`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub hostname: Option<String>,
 }
 
 /// A volume to back up.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicySource {
     /// PVC in the policy's namespace. Required.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pvc: Option<LocalRef>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pvc_selector: Option<UnsupportedValue>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nfs: Option<UnsupportedValue>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<UnsupportedValue>,
     /// Absolute path to record with the snapshots instead of `/pvc/<name>`. The whole PVC is still backed up.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 4096))]
     pub source_path_override: Option<String>,
     /// Only PvcName, the default, is supported: the recorded path is `/pvc/<name>`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub source_path_strategy: Option<String>,
     /// If false, the kubelet applies the pod's fsGroup to the temporary copy, so that the backup can read every file.
@@ -163,7 +141,6 @@ pub struct PolicySource {
     #[serde(default = "crate::shared::default_true")]
     pub read_only: bool,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledge_live_mutation: Option<UnsupportedValue>,
 }
 
@@ -178,16 +155,15 @@ impl PolicySource {
 }
 
 /// Settings of the temporary PVC that a backup reads.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Staging {
     /// Time allowed for the VolumeSnapshot to become ready, and again for the PVC to be provisioned. Defaults to
     /// 10m; "0" is unlimited.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 16), regex(pattern = r"^(0|([0-9]{1,6}(s|m|h))+)$"))]
     pub timeout: Option<String>,
     /// StorageClass, which must use the source's CSI driver. Defaults to the class of the source PVC.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
     /// Access modes. Default to those of the source PVC.
@@ -214,31 +190,26 @@ pub enum CopyMethod {
 
 /// Retention rules. A snapshot is kept if any rule selects it or it is pinned. Periods are in UTC, by end
 /// time.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Retention {
     /// Keep the N most recent snapshots.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub keep_latest: Option<u32>,
     /// Keep the latest snapshot of each of the last N hours that have snapshots.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub keep_hourly: Option<u32>,
     /// Keep the latest snapshot of each of the last N days that have snapshots.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub keep_daily: Option<u32>,
     /// Keep the latest snapshot of each of the last N ISO weeks that have snapshots.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub keep_weekly: Option<u32>,
     /// Keep the latest snapshot of each of the last N months that have snapshots.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub keep_monthly: Option<u32>,
     /// Keep the latest snapshot of each of the last N years that have snapshots.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub keep_annual: Option<u32>,
 }
@@ -277,39 +248,32 @@ pub struct PolicyDeletion {
 }
 
 /// Observed state of a policy.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotPolicyStatus {
     /// Snapshot identity in effect. Spec edits do not change it without approval once snapshots exist.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolved: Option<PolicyResolved>,
     /// Snapshot identities in the other entries of `spec.repositories`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub resolved_in_other_repositories: Vec<PolicyResolved>,
     /// Status of retention.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<RetentionStatus>,
     /// Status of adopting discovered snapshots.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption: Option<AdoptionStatus>,
     /// Time the last successful backup finished. With several sources or repositories, the earliest such time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_successful_snapshot: Option<Timestamp>,
     /// Time of the last successful verification. With several sources or repositories, the earliest such time, and
     /// unset until each has passed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_verified: Option<Timestamp>,
     /// Last quick verification.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quick_verification: Option<VerificationRun>,
     /// Last deep verification.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deep_verification: Option<VerificationRun>,
     /// With several sources or repositories, the last verifications by `<mode>/<kind>/<repository>/<PVC>`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub verifications: BTreeMap<String, VerificationRun>,
     /// Generation most recently observed by the operator.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// Latest observations of the object's state, including Ready, Reconciling and Stalled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -329,26 +293,22 @@ impl SnapshotPolicyStatus {
 }
 
 /// Snapshot identity in effect for a policy.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicyResolved {
     /// Username and hostname in effect.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<ResolvedIdentity>,
     /// Unique ID of the repository that the identity applies to.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unique_id: Option<String>,
     /// Source path recorded with each snapshot.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_path: Option<String>,
     /// Paths of the other entries of `spec.sources`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_source_paths: Vec<String>,
     /// Last consumed value of this policy's `allow-identity-change` annotation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_identity_change: Option<String>,
     /// Last consumed value of the repository's `allow-identity-change` annotation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_identity_change_of_repository: Option<String>,
 }
 
@@ -363,11 +323,11 @@ pub struct ResolvedIdentity {
 }
 
 /// Status of adopting discovered snapshots.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AdoptionStatus {
     /// Start time of the adoption in progress. Pruning is paused while set.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_progress_since: Option<Timestamp>,
     /// With `spec.repositories`, the repositories from which snapshots are being adopted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -376,31 +336,25 @@ pub struct AdoptionStatus {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partial: bool,
     /// Time a snapshot was last adopted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_adopted_at: Option<Timestamp>,
     /// Identity and repository for which the initial scan has been requested or was not needed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scan_requested_for: Option<String>,
     /// Snapshots not adopted because retention would immediately prune the object and keep the data.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped_by_retention: Option<i64>,
 }
 
 /// Status of retention.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RetentionStatus {
     /// Number of successful Snapshots that retention considers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active_snapshot_count: Option<i64>,
     /// Time of the last prune.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_prune_at: Option<Timestamp>,
     /// Generation for which retention last ran to completion.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completed_generation: Option<i64>,
     /// Number of Snapshots deleted by the last prune.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_prune_deleted: Option<i64>,
     /// Manual Snapshots pruned in the last day. If one is recreated, for example by GitOps, it does not run
     /// again.

@@ -9,8 +9,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 /// RepositoryReplication keeps an off-site copy of a kopia repository. The copy has the same password.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
@@ -35,15 +37,12 @@ pub struct RepositoryReplicationSpec {
     /// Location of the copy. Must be empty or hold an earlier copy of the source.
     pub destination: Backend,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub destination_encryption: Option<UnsupportedValue>,
     /// When to copy.
     pub schedule: VerificationSchedule,
     /// How to copy.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync: Option<SyncOptions>,
     /// Pod settings for replication Jobs. Each field overrides the source's `moverDefaults`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mover: Option<MoverSpec>,
     /// Stops replication, including a running Job.
     #[serde(default)]
@@ -51,64 +50,51 @@ pub struct RepositoryReplicationSpec {
 }
 
 /// Options of a replication.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SyncOptions {
     /// Number of objects copied at the same time. Defaults to 1.
     #[schemars(range(min = 1, max = 256))]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parallel: Option<u32>,
     /// Deletes objects that the source no longer has, unless the source is damaged, has held deletions, or has lost
     /// snapshots that Holdfast did not delete.
     #[serde(default)]
     pub delete_extra: bool,
     /// Fails instead of starting a new copy if the destination is empty.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub must_exist: Option<bool>,
     /// Copies modification times, if the destination supports them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub times: Option<bool>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update: Option<UnsupportedValue>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_download_speed_bytes_per_second: Option<UnsupportedValue>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_upload_speed_bytes_per_second: Option<UnsupportedValue>,
 }
 
 /// Observed state of a RepositoryReplication.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplicationStatus {
     /// Pending, Replicating, Succeeded, Failed or Suspended.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<String>,
     /// `s3` or `filesystem`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub destination_backend: Option<String>,
     /// Time the last successful run finished.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_replicated: Option<Timestamp>,
     /// Objects that the last successful run copied.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_replicated_blobs: Option<u64>,
     /// Bytes that the last successful run copied.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_replicated_bytes: Option<u64>,
     /// Start of the last run that also applied `deleteExtra`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_pruned_at: Option<Timestamp>,
     /// Time of the next run. In the past while the run waits.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_scheduled_at: Option<Timestamp>,
     /// The last finished run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_run: Option<ReplicationRun>,
     /// Generation most recently observed by the operator.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// Latest observations of the object's state, including Ready, Reconciling and Stalled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -13,8 +13,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 /// Repository is an encrypted kopia or restic repository that stores the backups of one namespace.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
@@ -42,14 +44,12 @@ pub struct RepositorySpec {
     /// Encryption settings.
     pub encryption: Encryption,
     /// Settings for initializing a new repository. By default, the repository must already exist.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub create: Option<Create>,
     /// Effect of deleting a namespace on its Snapshots' data. Orphan (default) keeps it. Delete deletes it,
     /// subject to `deletionProtection`.
     #[serde(default)]
     pub on_namespace_delete: NamespaceDeletePolicy,
     /// Holds mass deletions of snapshots until a user acknowledges them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion_protection: Option<DeletionProtection>,
     /// Access mode. ReadOnly allows restores, scans and verification, but no writes.
     #[serde(default)]
@@ -58,37 +58,26 @@ pub struct RepositorySpec {
     #[serde(default)]
     pub suspend: bool,
     /// Default pod settings for all Jobs (movers) that access the repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mover_defaults: Option<MoverDefaults>,
     /// Defaults for SnapshotSchedules that use the repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule_defaults: Option<ScheduleDefaults>,
     /// Settings for scans, which create discovered Snapshot objects for snapshots that have none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catalog: Option<Catalog>,
     /// Automatic maintenance. If unset, enabled for Kopia and disabled for Restic.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maintenance: Option<RepositoryMaintenance>,
     /// Defaults for the username and hostname recorded with each snapshot.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity_defaults: Option<IdentityDefaults>,
     /// Runs kopia's web UI. Requires the Helm value `features.kopiaUi.enabled`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<Box<Server>>,
     /// Health check settings.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
     /// Settings of the Job that connects to the repository and probes its health.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bootstrap: Option<Bootstrap>,
     /// Limits the Jobs that use the repository at the same time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrency: Option<Concurrency>,
     /// kopia repository parameters. Unset parameters are left unchanged.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parameters: Option<Parameters>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed: Option<UnsupportedValue>,
 }
 
@@ -131,35 +120,32 @@ pub struct ProjectionGrant {
 }
 
 /// Defaults for the username and hostname recorded with each snapshot.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct IdentityDefaults {
     /// CEL expression for the hostname, with the same variables as `usernameExpr`. Defaults to `<namespace>`
     /// or `<namespace>.<cluster>`; a ClusterRepository allows only these results.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub hostname_expr: Option<String>,
     /// CEL expression for the username, over `namespace`, `policyName`, `labels`, `annotations` and
     /// `cluster`. Defaults to the policy name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub username_expr: Option<String>,
     /// DNS label that distinguishes this cluster from others sharing the repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 32))]
     pub cluster: Option<String>,
 }
 
 /// Defaults for SnapshotSchedules.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ScheduleDefaults {
     /// IANA time zone.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub timezone: Option<String>,
     /// Maximum delay added to each run, such as `5m`. At most 24h.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub jitter: Option<String>,
 }
@@ -187,6 +173,7 @@ pub struct Encryption {
 }
 
 /// Settings for initializing a new repository.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Create {
@@ -195,19 +182,15 @@ pub struct Create {
     pub enabled: bool,
     /// Encryption algorithm: `AES256-GCM-HMAC-SHA256` (default) or `CHACHA20-POLY1305-HMAC-SHA256`. Kopia
     /// only. Immutable.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub encryption: Option<String>,
     /// Chunking algorithm. Defaults to `DYNAMIC-4M-BUZHASH`. Kopia only. Immutable.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub splitter: Option<String>,
     /// Content hash algorithm. Defaults to `BLAKE2B-256-128`. Kopia only. Immutable.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub hash: Option<String>,
     /// Error correction. Off by default. Kopia only. Immutable.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ecc: Option<Ecc>,
 }
 
@@ -221,19 +204,17 @@ pub struct Bootstrap {
 }
 
 /// Retry limit and deadline of the Job that connects to a repository.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BootstrapFailurePolicy {
     /// Pod retries within one Job. Defaults to 0, because the operator retries failed Jobs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 20))]
     pub backoff_limit: Option<i32>,
     /// Initial connection deadline in seconds, which is extended after a timeout. Defaults to 120.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 30, max = 86_400))]
     pub active_deadline_seconds: Option<i64>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_startup_deadline_seconds: Option<UnsupportedValue>,
 }
 
@@ -248,18 +229,18 @@ pub struct Concurrency {
 }
 
 /// Health check settings of a repository.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Health {
     /// Periodic connection check. Enabled by default.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<Probe>,
     /// Warns above this number of index blobs. Kopia only. Defaults to 1000. 0 disables the warning.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index_blob_warn_threshold: Option<u32>,
 }
 
 /// A periodic connection check.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Probe {
@@ -267,11 +248,9 @@ pub struct Probe {
     #[serde(default = "crate::shared::default_true")]
     pub enabled: bool,
     /// Time between probes, such as `5m`. At least 30s. Defaults to 30m.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub interval: Option<String>,
     /// Consecutive failures that trigger `onFailure`. Defaults to 3.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100))]
     pub failure_threshold: Option<u32>,
     /// Degrade (default) pauses new backups until a probe succeeds. Alert only reports the failure.
@@ -294,19 +273,17 @@ pub enum OnProbeFailure {
 }
 
 /// Settings of the mass-deletion breaker (`docs/design/deletion.md#breaker`).
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletionProtection {
     /// Number of pending snapshot deletions at which all are held for acknowledgement. The operator's own
     /// pruning does not count. Defaults to 10. 0 disables protection.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub threshold: Option<u32>,
     /// Also counts recently completed deletions, to catch slow mass deletions. Off by default.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sliding_window: Option<SlidingWindow>,
     /// Age, such as `168h`, below which retention keeps a snapshot and a deletion of its data waits. Off by default.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub minimum_age: Option<String>,
 }
@@ -338,63 +315,49 @@ pub enum Mode {
 }
 
 /// Which namespaces may use a ClusterRepository. Exactly one key.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AllowedNamespaces {
     /// Names of the allowed namespaces.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1000), inner(length(max = 63)))]
     pub list: Option<Vec<String>>,
     /// Label selector for the allowed namespaces.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<LabelSelector>,
     /// Allow all namespaces. Must be true if set.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub all: Option<bool>,
 }
 
 /// Observed state of the repository.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RepositoryStatus {
     /// Pending, Initializing, Ready, Degraded, Failed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<RepositoryPhase>,
     /// Unique ID read from the repository on first connection. Never updated automatically.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unique_id: Option<String>,
     /// Name of the backend in use.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend: Option<String>,
     /// resourceVersion of the password Secret that was last tried.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolved_credential_version: Option<String>,
     /// Last observed size of the repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_stats: Option<StorageStats>,
     /// State of mass-deletion protection.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion_protection: Option<DeletionProtectionStatus>,
     /// Status of repository scans.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catalog: Option<CatalogStatus>,
     /// Results of recent health probes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthStatus>,
     /// Location of kopia's web UI.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<ServerStatus>,
     /// State of the S3 object locks. Unset until all existing data has been locked.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blob_retention: Option<BlobRetentionStatus>,
     /// Status of connection attempts.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<ConnectionStatus>,
     /// Number of namespaces that may use a ClusterRepository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_namespace_count: Option<u32>,
     /// Generation most recently observed by the operator.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// Latest observations of the object's state, including Ready, Reconciling and Stalled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -421,44 +384,40 @@ pub enum RepositoryPhase {
 }
 
 /// Last observed size of a repository.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StorageStats {
     /// Snapshots in the repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_count: Option<i64>,
     /// Total logical size of the snapshots, in bytes.
     // Kopiur stores a string in `totalSize`.
-    #[serde(default, rename = "totalSizeBytes", skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "totalSizeBytes")]
     pub total_size: Option<i64>,
     /// Active kopia index blobs at the last health probe.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index_blob_count: Option<u64>,
     /// Time of the observation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_observed_at: Option<Timestamp>,
 }
 
 /// State of the breaker, persisted before the operator acts on it (`docs/design/deletion.md#latch`).
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletionProtectionStatus {
     /// Newest deletionTimestamp that is held. Cleared when no held deletion remains.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_through: Option<Timestamp>,
     /// The `allow-mass-deletion` annotation as first observed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledgement: Option<AcknowledgementRecord>,
     /// Last annotation value rejected as malformed, or as future-dated and not usable.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub invalid_acknowledgement: Option<String>,
     /// Recent failures of delete Jobs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jobs: Option<DeletionJobsStatus>,
 }
 
 /// Delete Job failures attributed to the repository rather than to a Snapshot
 /// (`docs/design/deletion.md#failures`).
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletionJobsStatus {
@@ -466,16 +425,12 @@ pub struct DeletionJobsStatus {
     #[serde(default)]
     pub failures: u32,
     /// Earliest time of the next delete Job.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_attempt_at: Option<Timestamp>,
     /// UID of the last Job counted as failed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_counted_job_uid: Option<String>,
     /// Consecutive Jobs at the current batch size that ended without a result.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jobs_without_result: Option<u32>,
     /// Reduced batch size, set after larger Jobs ended without a result.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_batch_size: Option<u32>,
 }
 
@@ -492,24 +447,23 @@ pub struct AcknowledgementRecord {
 }
 
 /// Results of recent health probes.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HealthStatus {
     /// Time the last probe finished.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_probe_at: Option<Timestamp>,
     /// Consecutive failed probes.
     #[serde(default)]
     pub consecutive_probe_failures: u32,
     /// Time of the first consecutive failure.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_failure_at: Option<Timestamp>,
     /// Last handled value of the `reverify-requested-at` annotation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reverify_honored: Option<String>,
 }
 
 /// Status of connection attempts.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ConnectionStatus {
@@ -517,12 +471,9 @@ pub struct ConnectionStatus {
     #[serde(default)]
     pub failures: u32,
     /// When the next attempt is due.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_attempt_at: Option<Timestamp>,
     /// Timeout of the next attempt, raised after each timeout. Defaults to 120.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_seconds: Option<i64>,
     /// Hash of the engine, backend and Secret version last used to connect.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings_hash: Option<String>,
 }

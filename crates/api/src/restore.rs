@@ -8,9 +8,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 /// Restore writes a snapshot into a PVC. It runs once or, as a volume populator, once for each PVC that
 /// refers to it.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
@@ -34,41 +36,32 @@ pub struct RestoreSpec {
     /// Destination. Set exactly one of `pvc`, `pvcRef`, `populator` and `listing`.
     pub target: RestoreTarget,
     /// Restores only these files or directories. By default, the whole snapshot is restored.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selection: Option<Selection>,
     /// Repository to read. Required with `source.identity`. With `source.fromPolicy`, overrides the policy's
     /// repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository: Option<RepositoryRef>,
     /// How files are written. By default, the restore fails if the target is not empty.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<RestoreOptions>,
     /// Behaviour if no snapshot matches.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<RestorePolicy>,
     /// Retry limit and deadline of the Job.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_policy: Option<FailurePolicy>,
     /// Pod settings for restore Jobs. Each field overrides the repository's `moverDefaults`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mover: Option<MoverSpec>,
     /// Copies the ClusterRepository's Secrets into this namespace while a Job needs them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential_projection: Option<ProjectionUse>,
 }
 
 /// Selects the snapshot to restore. Exactly one field must be set.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreSource {
     /// Restore a Snapshot object in this namespace.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_ref: Option<SnapshotRef>,
     /// Restore a snapshot taken by a SnapshotPolicy in this namespace, by default the latest.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from_policy: Option<FromPolicy>,
     /// Restore by username, hostname and path. Needs no Snapshot or SnapshotPolicy object.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<FromIdentity>,
 }
 
@@ -86,6 +79,7 @@ pub struct SnapshotRef {
 }
 
 /// Snapshots of a policy.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FromPolicy {
@@ -93,22 +87,20 @@ pub struct FromPolicy {
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
     /// Selects one of several sources by path, such as `/pvc/data`. Defaults to the source with the target PVC's name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 4096))]
     pub source_path: Option<String>,
     /// Number of snapshots to go back. 0 selects the latest.
     #[serde(default)]
     pub offset: u32,
     /// Consider only snapshots started at or before this time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub as_of: Option<Timestamp>,
     /// If set, must equal the Restore's namespace.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
 }
 
 /// Snapshots of an identity.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FromIdentity {
@@ -120,15 +112,13 @@ pub struct FromIdentity {
     #[schemars(length(min = 1, max = 253))]
     pub hostname: String,
     /// Source path recorded with the snapshot, such as `/pvc/data`. Optional if there is only one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 4096))]
     pub source_path: Option<String>,
     /// ID of a specific snapshot. Cannot be combined with `asOf` or `offset`.
-    #[serde(default, rename = "snapshotID", skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "snapshotID")]
     #[schemars(length(min = 1, max = 64))]
     pub snapshot_id: Option<String>,
     /// Consider only snapshots started at or before this time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub as_of: Option<Timestamp>,
     /// Number of snapshots to go back. 0 selects the latest.
     #[serde(default)]
@@ -136,23 +126,19 @@ pub struct FromIdentity {
 }
 
 /// Destination of a restore. Exactly one field must be set.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreTarget {
     /// Create a new PVC. Deleting the Restore does not delete the PVC.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pvc: Option<NewPvc>,
     /// Restore into an existing PVC in this namespace.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pvc_ref: Option<PvcRef>,
     /// Populate each PVC whose `dataSourceRef` names this Restore, before the PVC is bound.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub populator: Option<Populator>,
     /// Restore nothing, and write a list of the files to the Job's log. Used by `kubectl holdfast ls`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listing: Option<FileListing>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<UnsupportedValue>,
 }
 
@@ -169,6 +155,7 @@ pub struct FileListing {
 }
 
 /// A PVC to create.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NewPvc {
@@ -176,11 +163,9 @@ pub struct NewPvc {
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
     /// StorageClass of the PVC. Defaults to the cluster's default class.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,
     /// Size of the PVC, such as `5Gi`. Defaults to the snapshot size plus 25%, and at least 1Gi.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub capacity: Option<String>,
     /// Access modes of the PVC. Defaults to ReadWriteOnce.
@@ -216,6 +201,7 @@ pub struct Selection {
 pub struct Populator {}
 
 /// How files are written. By default, the restore fails if the target is not empty.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreOptions {
@@ -223,43 +209,32 @@ pub struct RestoreOptions {
     #[serde(default)]
     pub enable_file_deletion: bool,
     /// Overwrite files that already exist in the target.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overwrite_files: Option<bool>,
     /// Keep files that already exist in the target.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skip_existing: Option<bool>,
     /// Report owners, modes and extended attributes that cannot be set in `status.notRestored` instead of
     /// failing. Defaults to true.
     #[serde(default = "crate::shared::default_true")]
     pub ignore_permission_errors: bool,
     /// Do not restore file ownership.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skip_owners: Option<bool>,
     /// Write sparse files. Defaults to true unless restoring over existing files.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write_sparse_files: Option<bool>,
     /// Write each file under a temporary name and rename it, also in an empty target. Must be true. Kopia only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write_files_atomically: Option<bool>,
     /// Number of files restored at the same time. Defaults to 8. Kopia only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1024))]
     pub parallel: Option<u32>,
     /// Do not restore modes. New files are accessible only to their owner. Kopia only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skip_permissions: Option<bool>,
     /// Do not restore modification times. Kopia only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skip_times: Option<bool>,
     /// Must be true, and requires `overwriteFiles` or `enableFileDeletion`, which imply it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overwrite_directories: Option<bool>,
     /// Must be true, and requires `overwriteFiles` or `enableFileDeletion`, which imply it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overwrite_symlinks: Option<bool>,
     /// Restore every readable file of a damaged snapshot. If any file is skipped, the Restore ends as Failed
     /// and names it. Cannot be combined with `enableFileDeletion`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignore_errors: Option<bool>,
 }
 
@@ -279,15 +254,14 @@ impl RestoreOptions {
 }
 
 /// Behaviour if no snapshot matches.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestorePolicy {
     /// Default: Continue with `source.fromPolicy`, else Fail.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_missing_snapshot: Option<OnMissingSnapshot>,
     /// How long after creation to wait for a matching snapshot, such as `5m`. By default, the Restore does
     /// not wait.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub wait_timeout: Option<String>,
 }
@@ -307,51 +281,39 @@ pub enum OnMissingSnapshot {
 }
 
 /// Observed state of a restore.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreStatus {
     /// Lifecycle phase.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<RestorePhase>,
     /// Which key of `spec.source` is set.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_kind: Option<String>,
     /// Snapshot selected for this restore.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolved: Option<ResolvedRestore>,
     /// PVC being restored.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<TargetStatus>,
     /// UIDs of existing PVCs whose restore completed or failed in this generation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub finished_pvc_uids: Vec<String>,
     /// Progress of the restore.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<RestoreProgress>,
     /// File metadata that could not be restored. If unset on a completed Restore, the comparison was not
     /// possible.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_restored: Option<NotRestored>,
     /// Start and end of the restore.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timing: Option<Timing>,
     /// Job that runs the restore.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobStatus>,
     /// Permission problems that earlier Jobs found before writing. They determine the next Job's user and groups.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessFindings>,
     /// Number of Jobs that were replaced, for example because the repository was unreachable.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempts: Option<u32>,
     /// Earliest time of the next retry.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_attempt_at: Option<Timestamp>,
     /// Cause of the failure.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<RunFailure>,
     /// Generation most recently observed by the operator.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// Latest observations of the object's state, including Ready, Reconciling and Stalled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -378,6 +340,7 @@ pub enum RestorePhase {
 }
 
 /// Snapshot selected for a restore.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ResolvedRestore {
@@ -385,31 +348,23 @@ pub struct ResolvedRestore {
     #[serde(default)]
     pub resolution: Resolution,
     /// Snapshot ID in the repository, for both Kopia and Restic.
-    #[serde(default, rename = "kopiaSnapshotID", skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "kopiaSnapshotID")]
     pub kopia_snapshot_id: Option<String>,
     /// The Snapshot object, when one was named.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_ref: Option<LocalRef>,
     /// Repository or ClusterRepository in use.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository: Option<RepositoryRef>,
     /// Unique id of the physical repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unique_id: Option<String>,
     /// Username, hostname and path of the snapshot.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
     /// Start time of the snapshot.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_time: Option<Timestamp>,
     /// Logical size of the snapshot in bytes, if known.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_bytes: Option<i64>,
     /// The user and groups that the backup ran with, if the repository was queried and records them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_user: Option<RecordedUser>,
     /// The user and groups of the pod that used the source PVC, if the snapshot records them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub application_user: Option<RecordedUser>,
     /// Time the snapshot was selected.
     #[serde(default)]
@@ -432,17 +387,15 @@ pub struct AccessFindings {
 }
 
 /// A user and its groups.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RecordedUser {
     /// User ID.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uid: Option<i64>,
     /// Group ID.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gid: Option<i64>,
     /// The pod's `fsGroup`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fs_group: Option<i64>,
     /// The pod's `supplementalGroups`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -464,17 +417,15 @@ pub enum Resolution {
 }
 
 /// PVC being restored.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TargetStatus {
     /// Target PVC.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pvc_ref: Option<PvcIdentity>,
     /// Temporary PVC that is populated before its volume is rebound to the target.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pvc_prime: Option<String>,
     /// Populated PersistentVolume, recorded before it is rebound.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<String>,
 }
 

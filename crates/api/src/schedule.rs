@@ -6,8 +6,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 /// SnapshotSchedule creates Snapshots for one or more SnapshotPolicies on a cron schedule.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
@@ -28,23 +30,20 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotScheduleSpec {
     /// SnapshotPolicy to run. Set exactly one of `policyRef` and `policySelector`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy_ref: Option<PolicyRef>,
     /// Selects up to 100 SnapshotPolicies in this namespace by label. Suspended policies are skipped.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy_selector: Option<LabelSelector>,
     /// When backups run.
     pub schedule: ScheduleTimes,
     /// Number of failed Snapshots to keep. Defaults to 10.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub failed_jobs_history_limit: Option<u32>,
     /// Behaviour when this SnapshotSchedule is deleted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion: Option<ScheduleDeletion>,
 }
 
 /// When snapshots are taken.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ScheduleTimes {
@@ -53,11 +52,9 @@ pub struct ScheduleTimes {
     pub cron: String,
     /// Maximum delay added to each run, such as `5m`. At most 24h. Defaults to the repository's
     /// `scheduleDefaults.jitter`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub jitter: Option<String>,
     /// IANA time zone. Defaults to the repository's `scheduleDefaults.timezone`, then UTC.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub timezone: Option<String>,
     /// Run once as soon as the schedule is created.
@@ -71,7 +68,6 @@ pub struct ScheduleTimes {
     #[serde(default)]
     pub concurrency_policy: ConcurrencyPolicy,
     /// Skip a run that is more than this many seconds late. By default, one missed run is started late.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 2_147_483_647))]
     pub starting_deadline_seconds: Option<i64>,
 }
@@ -103,23 +99,20 @@ pub struct ScheduleDeletion {
 }
 
 /// Observed state of a schedule.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotScheduleStatus {
     /// Most recent run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_schedule: Option<Slot>,
     /// Next run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_schedule: Option<Slot>,
     /// Most recent successful run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_successful_schedule: Option<Slot>,
     /// Consecutive failed runs.
     #[serde(default)]
     pub consecutive_failures: u32,
     /// Generation most recently observed by the operator.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// Latest observations of the object's state, including Ready, Reconciling and Stalled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -127,6 +120,7 @@ pub struct SnapshotScheduleStatus {
 }
 
 /// A scheduled run.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Slot {
@@ -134,15 +128,11 @@ pub struct Slot {
     #[serde(alias = "scheduledAt")]
     pub at: Timestamp,
     /// Cron pattern that was used.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cron: Option<String>,
     /// Time zone that was used.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timezone: Option<String>,
     /// Jitter window that was used.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jitter: Option<String>,
     /// Snapshot created for this run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_ref: Option<LocalRef>,
 }

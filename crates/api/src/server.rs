@@ -5,33 +5,29 @@ use crate::shared::LocalRef;
 use k8s_openapi::api::core::v1::{PodSecurityContext, SecurityContext};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use std::collections::BTreeMap;
 
 /// kopia's web UI.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Server {
     /// Namespace of the Deployment and Service. ClusterRepository only. Defaults to the operator's namespace.
     #[schemars(length(min = 1, max = 63))]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     /// Login. Set at most one field. Defaults to `generate`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth: Option<ServerAuth>,
     /// Opens the repository read-only. Otherwise UI users can delete snapshots without deletion protection.
     #[serde(default)]
     pub read_only: bool,
     /// Service settings.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<ServerService>,
     /// Overrides `moverDefaults.resources`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<MoverResources>,
     /// Overrides `moverDefaults.securityContext`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub security_context: Option<SecurityContext>,
     /// Overrides `moverDefaults.podSecurityContext`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_security_context: Option<PodSecurityContext>,
 }
 
@@ -49,17 +45,15 @@ impl Server {
 }
 
 /// Login of the web UI.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ServerAuth {
     /// Stores a random password in the Secret `<repository>-kopia-ui-auth`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generate: Option<GeneratedLogin>,
     /// Reads the login from a Secret in the UI's namespace.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_ref: Option<LoginSecretRef>,
     /// Requires no login.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub insecure: Option<NoLogin>,
 }
 
@@ -74,6 +68,7 @@ pub struct GeneratedLogin {
 }
 
 /// A login stored in a Secret.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LoginSecretRef {
@@ -81,10 +76,8 @@ pub struct LoginSecretRef {
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
     /// Defaults to `username`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub username_key: Option<String>,
     /// Defaults to `password`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password_key: Option<String>,
 }
 
@@ -98,37 +91,32 @@ pub struct NoLogin {
 }
 
 /// The Service of the web UI.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ServerService {
     /// ClusterIP (default), NodePort or LoadBalancer.
     #[serde(rename = "type")]
     #[schemars(regex(pattern = r"^(ClusterIP|NodePort|LoadBalancer)$"))]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub type_: Option<String>,
     /// Defaults to 51515.
     #[schemars(range(min = 1, max = 65_535))]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
     /// Annotations of the Service.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub annotations: Option<BTreeMap<String, String>>,
 }
 
 /// Location of the web UI.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ServerStatus {
     /// `host:port` of the Service.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
     /// Namespace of the Deployment and Service.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     /// Generate, SecretRef or Insecure.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth_mode: Option<String>,
     /// Secret with the generated login.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generated_secret_ref: Option<LocalRef>,
 }

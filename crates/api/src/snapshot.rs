@@ -7,10 +7,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use std::collections::BTreeMap;
 
 /// Snapshot represents one backup. Creating a Snapshot runs the backup; deleting it deletes the data,
 /// depending on `deletionPolicy`.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
@@ -36,109 +38,85 @@ use std::collections::BTreeMap;
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotSpec {
     /// SnapshotPolicy that defines the backup. Unset on discovered Snapshots.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy_ref: Option<PolicyRef>,
     /// Tags to write into the repository: at most 10.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, String>,
     /// Retry limit and deadline of the Job.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_policy: Option<FailurePolicy>,
     /// Effect of deleting this object on its data. Defaults to the policy's `defaultDeletionPolicy`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion_policy: Option<DeletionPolicy>,
     /// Effect of deleting the owning schedule, which sets this field. Defaults to Retain.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_schedule_delete: Option<CascadePolicy>,
     /// Pin the snapshot in the repository and exempt it from retention. Deleting this object still deletes
     /// the data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pin: bool,
     /// Free-form description stored with the snapshot.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub description: Option<String>,
     /// Selects one of the policy's repositories. If unset, the operator selects the first and creates Snapshots
     /// for the others.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository: Option<RepositoryRef>,
     /// Selects one of the policy's sources. If unset, the operator selects the first and creates Snapshots for
     /// the others.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pvc: Option<LocalRef>,
 }
 
 /// Retry limit and deadline of the Job.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FailurePolicy {
     /// Number of retries before the Job fails. Defaults to 2.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 20))]
     pub backoff_limit: Option<i32>,
     /// Seconds after which the Job is terminated. Defaults to 48 hours.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 2_147_483_647))]
     pub active_deadline_seconds: Option<i64>,
     /// Seconds after which a Job whose pod cannot start fails. Defaults to 300 for backups and maintenance, and to
     /// no limit for restores.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 2_147_483_647))]
     pub pod_startup_deadline_seconds: Option<i64>,
 }
 
 /// Observed state of a backup.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotStatus {
     /// Lifecycle phase.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<SnapshotPhase>,
     /// How the Snapshot was created.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
     /// The snapshot as stored in the repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<RecordedSnapshot>,
     /// Start and end of the backup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timing: Option<Timing>,
     /// Size and file counts of the backup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stats: Option<Stats>,
     /// Values formatted for `kubectl get`. Do not parse them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub display: Option<DisplayValues>,
     /// Job that runs the backup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobStatus>,
     /// Repository, sources and identity, fixed when the backup started.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolved: Option<Resolved>,
     /// Temporary copy of the source. Removed once the copy is deleted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staged: Option<Staged>,
     /// Progress of the policy's hooks.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hooks: Option<crate::hooks::HooksStatus>,
     /// Why the run failed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<RunFailure>,
     /// Retry state of a backup that could not reach the repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interrupted: Option<Interrupted>,
     /// Whether the snapshot is pinned in the repository, by any client. Retention never prunes a pinned
     /// snapshot.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned: Option<bool>,
     /// Status of pinning or unpinning.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pin: Option<PinStatus>,
     /// Status of deleting the data.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion: Option<DeletionStatus>,
     /// Generation most recently observed by the operator.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// Latest observations of the object's state, including Ready, Reconciling and Stalled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -169,6 +147,7 @@ pub enum SnapshotPhase {
 }
 
 /// A snapshot as stored in the repository.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RecordedSnapshot {
@@ -176,25 +155,21 @@ pub struct RecordedSnapshot {
     #[serde(rename = "kopiaSnapshotID")]
     pub kopia_snapshot_id: String,
     /// Username, hostname and path of the snapshot.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
     /// Description stored with the snapshot.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
 }
 
 /// Start and end of a backup or restore.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Timing {
     /// Start time. For a backup, as recorded in the repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_time: Option<Timestamp>,
     /// End time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end_time: Option<Timestamp>,
     /// Duration in seconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub duration_seconds: Option<i64>,
 }
 
@@ -223,16 +198,14 @@ pub struct Stats {
 }
 
 /// Formatted copies of status fields, because a CRD's printer columns cannot format values.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct DisplayValues {
     /// First eight characters of the snapshot ID.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// Size of the source, such as `1.4 GiB`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<String>,
     /// Duration of the backup, such as `2m5s`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub duration: Option<String>,
 }
 
@@ -272,35 +245,31 @@ pub struct Interrupted {
 }
 
 /// Inputs of a backup, fixed when it starts.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Resolved {
     /// Repository or ClusterRepository in use.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository: Option<RepositoryRef>,
     /// Unique id of the physical repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unique_id: Option<String>,
     /// Volumes being backed up.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<ResolvedSource>,
     /// Identity to record. See `status.snapshot.identity` after completion.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
     /// Description to record. See `status.snapshot.description` after completion.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
 }
 
 /// The temporary copy of a backup's source.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Staged {
     /// Name of the VolumeSnapshot. Unset for a clone.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_snapshot_name: Option<String>,
     /// Name of the temporary PVC.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pvc_name: Option<String>,
 }
 
@@ -328,6 +297,7 @@ pub struct RunFailure {
 }
 
 /// Status of pinning a snapshot in its repository (`docs/design/retention.md#pins`).
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PinStatus {
@@ -335,47 +305,38 @@ pub struct PinStatus {
     #[serde(default)]
     pub set_by_operator: bool,
     /// Time the pin state was read from the repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_at: Option<Timestamp>,
     /// Pin Job whose result is not yet recorded.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<String>,
     /// Failed attempts.
     #[serde(default)]
     pub attempts: u32,
     /// Error of the last attempt.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
     /// Earliest time of the next retry.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_attempt_at: Option<Timestamp>,
     /// Time a pin Job failed after possibly changing the snapshot ID. Retention does not rely on this
     /// snapshot until the ID is read again.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result_lost_at: Option<Timestamp>,
 }
 
 /// Status of deleting a Snapshot's data (`docs/design/deletion.md#batches`).
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletionStatus {
     /// Delete Job that this Snapshot is assigned to.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<String>,
     /// Result that the Job reported for this Snapshot.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<String>,
     /// Failed attempts.
     #[serde(default)]
     pub attempts: u32,
     /// Error of the last attempt.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
     /// Earliest time of the next retry.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_attempt_at: Option<Timestamp>,
     /// Time the operator renewed the `pruned-at` annotation on an already terminating Snapshot after an
     /// upgrade. If both match, the deletion counts as a prune regardless of its age.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prune_confirmed_at: Option<Timestamp>,
 }

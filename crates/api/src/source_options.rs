@@ -5,6 +5,7 @@ use crate::policy::SnapshotPolicySpec;
 use crate::shared::UnsupportedValue;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 /// Default `ignoreRules`: system directories at the volume root. Deeper paths with these names may be
 /// application data.
@@ -33,25 +34,24 @@ pub struct Compression {
 }
 
 /// Files to exclude from backups.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Files {
     /// Patterns to exclude, in `.gitignore` syntax without negation. Setting this field, even to an empty
     /// list, replaces the defaults: `/lost+found`, `/System Volume Information`, `/$RECYCLE.BIN`, `/@eaDir`,
     /// `/.snapshot` and `/.zfs`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 100), inner(length(min = 1, max = 1024)))]
     pub ignore_rules: Option<Vec<String>>,
     /// Exclude directories marked with `CACHEDIR.TAG`. Defaults to the repository's kopia policy (initially
     /// true), and to false for Restic.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignore_cache_dirs: Option<bool>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignore_identical_snapshots: Option<UnsupportedValue>,
 }
 
 /// Read errors to tolerate. Skipped entries are counted in the Snapshot's `status.stats.filesFailed`.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ErrorHandling {
@@ -63,31 +63,26 @@ pub struct ErrorHandling {
     pub ignore_dir_errors: bool,
     /// Skip sockets, pipes and devices instead of failing the backup. Defaults to the repository's kopia
     /// policy (initially true). Kopia only; Restic backs them up.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignore_unknown_types: Option<bool>,
     /// Must be true: a backup always stops at the first fatal error. Kopia only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fail_fast: Option<bool>,
 }
 
 /// How files are read and checked for changes.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Upload {
     /// Chance, in percent, that a backup reads a file again although its size and modification time are
     /// unchanged. 100 reads every file. Defaults to 0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 100))]
     pub force_hash_percent: Option<u8>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_parallel_snapshots: Option<UnsupportedValue>,
     /// Number of files read at the same time. Defaults to the number of CPUs. Kopia only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 256))]
     pub max_parallel_file_reads: Option<u32>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit_mb: Option<UnsupportedValue>,
 }
 

@@ -4,95 +4,84 @@ use crate::shared::UnsupportedValue;
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 /// Scheduled checks of backups.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Verification {
     /// Checks all snapshots of the source and reads a sample of the files.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quick: Option<QuickVerification>,
     /// Restores the newest snapshot to a temporary volume, which defaults to `moverDefaults.scratch`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deep: Option<DeepVerification>,
     /// Percentage of files that a quick run reads. Defaults to 1.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 100))]
     pub verify_files_percent: Option<u8>,
     /// CEL expression over `stats`, `snapshot`, `restored` and `tier` that must be true for a run to pass, such
     /// as `stats.files > 0`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub success_expr: Option<String>,
 }
 
 /// A check with sampled reads.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct QuickVerification {
     /// When to run. If unset, only the `run-requested` annotation starts a run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<VerificationSchedule>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cron: Option<UnsupportedValue>,
     /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jitter: Option<UnsupportedValue>,
     /// Number of directories checked at the same time. Kopia only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1024))]
     pub parallel: Option<u32>,
     /// Number of files read at the same time. Kopia only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1024))]
     pub file_parallelism: Option<u32>,
     /// Number of files that may wait to be read. Kopia only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 10000000))]
     pub file_queue_length: Option<u32>,
     /// Number of errors after which the check stops. 0 selects the default of 10000. Kopia only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 1000000))]
     pub max_errors: Option<u32>,
 }
 
 /// A test restore.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeepVerification {
     /// When to run. If unset, only the `run-requested` annotation starts a run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<VerificationSchedule>,
     /// Size of the temporary PVC, such as 20Gi. Without a size, an emptyDir is used.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 32))]
     pub capacity: Option<String>,
     /// StorageClass of the temporary PVC. Requires a capacity.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
     /// Number of files restored at the same time. Kopia only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1024))]
     pub parallel: Option<u32>,
 }
 
 /// The volume for test restores.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Scratch {
     /// Size of the temporary PVC, such as 20Gi. Without a size, an emptyDir is used.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 32))]
     pub capacity: Option<String>,
     /// StorageClass of the temporary PVC. Requires a capacity.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
 }
 
 /// A cron schedule. Time zone and jitter default to the repository's `scheduleDefaults`.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct VerificationSchedule {
@@ -100,33 +89,28 @@ pub struct VerificationSchedule {
     #[schemars(length(min = 1, max = 128))]
     pub cron: String,
     /// Maximum delay added to each run, such as `5m`. At most 24h.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub jitter: Option<String>,
     /// IANA time zone.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub timezone: Option<String>,
 }
 
 /// The last verification of one mode.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct VerificationRun {
     /// Time the result was recorded.
     pub finished_at: Timestamp,
     /// Time of the last successful run, which may be an earlier run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_success_at: Option<Timestamp>,
     /// UID of the Job.
     pub job_uid: String,
     /// Value of the `run-requested` annotation when the run started.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
     /// Damaged snapshots found by the last complete run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub damage: Option<String>,
     /// Why the run could not complete or did not satisfy `successExpr`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }

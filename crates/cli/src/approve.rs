@@ -14,6 +14,7 @@ use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde::Serialize;
 use serde_json::json;
+use serde_with::skip_serializing_none;
 
 use crate::connect::{Connection, RequestInfo};
 use crate::output::Output;
@@ -36,16 +37,14 @@ pub struct Args {
 }
 
 /// The result of `approve`.
+#[skip_serializing_none]
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Approved<'a> {
     approved: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
     repository: Option<String>,
     /// The value of the acknowledgement.
-    #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     wave: Option<&'a Wave>,
     notes: &'a [String],
 }

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 /// The storage of a repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +18,7 @@ pub enum BackendAccess {
 }
 
 /// An S3 bucket. The credentials are files in [`crate::BACKEND_DIR`], named after the Secret's keys.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct BucketAccess {
@@ -26,10 +28,8 @@ pub struct BucketAccess {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub prefix: String,
     /// `host` or `host:port`; absent for AWS.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
     /// Region.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
     /// Use plain HTTP.
     #[serde(default)]
@@ -41,6 +41,5 @@ pub struct BucketAccess {
     #[serde(default)]
     pub private_ca: bool,
     /// Open the bucket read-only, as it was at this time. Kopia only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub point_in_time: Option<Timestamp>,
 }

@@ -4,6 +4,7 @@
 //! the tag, so its values are untrusted.
 
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use std::collections::BTreeMap;
 
 const TAG: &str = "kopiur-meta";
@@ -12,17 +13,15 @@ const SCHEMA: u32 = 1;
 pub const GROUPS_LIMIT: usize = 16;
 
 /// The user and groups that a backup or an application ran with.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupUser {
     /// The container's `runAsUser`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub uid: Option<i32>,
     /// The container's `runAsGroup`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub gid: Option<i32>,
     /// The pod's `fsGroup`, if configured.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub fs_group: Option<i32>,
     /// The pod's `supplementalGroups`, at most [`GROUPS_LIMIT`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

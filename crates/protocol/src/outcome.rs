@@ -7,19 +7,19 @@ use crate::restore::RestoreResult;
 use crate::result_codes::{self, ResultCode};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 /// The mover's final report.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Outcome {
     /// Must equal [`crate::VERSION`].
     pub version: u32,
     /// Unique id of the repository that was connected; absent when the connection failed.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub unique_id: Option<String>,
     /// Why the operation failed; absent on success. If a delete batch also has result codes, they remain
     /// valid and this explains the first failure.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<Failure>,
     /// The operation's result. Serialized last.
     pub result: OperationResult,
@@ -178,6 +178,7 @@ pub enum OperationResult {
 pub const DAMAGED_LIMIT: usize = 20;
 
 /// The result of verifying a source's snapshots.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Verification {
@@ -192,17 +193,15 @@ pub struct Verification {
     /// Bytes written by the test restore.
     pub bytes: u64,
     /// Full id of the newest snapshot. Set only if the verification passed.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub newest_id: Option<String>,
     /// Number of files in that snapshot, if its metadata has the total.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub newest_files: Option<u64>,
     /// Logical size of that snapshot in bytes, if its metadata has the total.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub newest_bytes: Option<u64>,
 }
 
 /// A newly created snapshot.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TakenSnapshot {
@@ -217,7 +216,6 @@ pub struct TakenSnapshot {
     /// Logical size of the source in bytes.
     pub size_bytes: u64,
     /// Bytes the repository grew by, when the engine can tell.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_new: Option<u64>,
     /// Files not in the parent snapshot.
     pub files_new: u64,
@@ -229,7 +227,6 @@ pub struct TakenSnapshot {
     #[serde(default)]
     pub files_failed: u64,
     /// Summary of the source data that the engine did not store although the policy does not exclude it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub omitted: Option<String>,
 }
 

@@ -6,6 +6,7 @@
 use crate::work::Source;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 /// Maximum number of example paths in a result, to fit [`crate::MESSAGE_LIMIT`].
 pub const EXAMPLES_LIMIT: usize = 10;
@@ -17,6 +18,7 @@ pub const NAMES_LIMIT: usize = 4;
 pub const EXAMPLE_LENGTH: usize = 120;
 
 /// Selects the snapshot to restore.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct SnapshotQuery {
@@ -25,39 +27,34 @@ pub struct SnapshotQuery {
     /// Host name.
     pub hostname: String,
     /// Source path. Optional if the identity has only one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
     /// Selects this exact snapshot of the identity.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_id: Option<String>,
     /// Number of snapshots to go back from the newest.
     #[serde(default)]
     pub offset: u32,
     /// Considers only snapshots started at or before this time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub as_of: Option<Timestamp>,
     /// Where to look for other identities with this path if the identity has no snapshots. Absent disables
     /// the search.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub others: Option<IdentityScope>,
 }
 
 /// Limits which other identities a result may reveal.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct IdentityScope {
     /// Only identities of this namespace. Absent for a namespaced Repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     /// `spec.identityDefaults.cluster` of the repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
     /// Name of the PVC that the policy backs up.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pvc: Option<String>,
 }
 
 /// One snapshot to restore.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RestoreItem {
@@ -68,7 +65,6 @@ pub struct RestoreItem {
     /// The source that the snapshot must have.
     pub source: Source,
     /// Start time, used to find a snapshot whose id has changed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_time: Option<Timestamp>,
     /// Directory inside the container to write to.
     pub to: String,
@@ -78,7 +74,6 @@ pub struct RestoreItem {
     /// How files are written.
     pub options: WriteOptions,
     /// Lists these files instead of restoring.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listing: Option<crate::files::FileQuery>,
     /// Optional permission checks before anything is written.
     #[serde(default)]
@@ -215,6 +210,7 @@ pub enum Rejection {
 }
 
 /// The snapshot that a query selected.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ResolvedSnapshot {
@@ -225,16 +221,12 @@ pub struct ResolvedSnapshot {
     /// Start of the backup.
     pub start_time: Timestamp,
     /// Logical size in bytes, when the repository records it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_bytes: Option<u64>,
     /// The user and groups that the backup ran with, if recorded.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_user: Option<Box<crate::metadata::BackupUser>>,
     /// The user and groups of the pod that used the source PVC, if recorded.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub application_user: Option<Box<crate::metadata::BackupUser>>,
     /// The cluster that took the snapshot, if it is not this cluster.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other_cluster: Option<String>,
 }
 

@@ -6,6 +6,7 @@ use crate::backend::BackendAccess;
 use crate::restore::{RestoreItem, SnapshotQuery};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -30,6 +31,7 @@ pub struct MoverJobSpec {
 }
 
 /// How to reach a repository. The password is the file [`crate::SECRET_DIR`]`/<password_key>`.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RepositoryAccess {
@@ -41,21 +43,16 @@ pub struct RepositoryAccess {
     pub password_key: String,
     /// The unique id recorded when the repository was first connected. Absent only for a bootstrap that may
     /// still learn it; every other operation fails with `RepositoryReplaced` on a different id.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub unique_id: Option<String>,
     /// UID that a mover started as root switches to, keeping its other capabilities, so that repository files
     /// keep one owner.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<u32>,
     /// Limits of kopia's cache in [`crate::CACHE_DIR`]. If absent, default limits and a temporary directory
     /// are used.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<CacheSizes>,
     /// Kopia format and parameters. Only set for a bootstrap.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kopia: Option<KopiaFormat>,
     /// Bandwidth limits. Kopia only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub throttle: Option<Throttle>,
 }
 
@@ -106,41 +103,31 @@ pub struct VerifyTuning {
 }
 
 /// Format and parameters of a Kopia repository. Absent fields keep kopia's default or the current value.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct KopiaFormat {
     /// Encryption algorithm of a new repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<String>,
     /// Splitter of a new repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub splitter: Option<String>,
     /// Hash algorithm of a new repository.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash: Option<String>,
     /// Error correction algorithm of a new repository, and its overhead in percent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ecc: Option<(String, u32)>,
     /// Minimum epoch duration in seconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch_min_seconds: Option<u64>,
     /// Number of index blobs that ends an epoch after its minimum duration.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advance_on_count: Option<u32>,
     /// Index size in MiB that ends an epoch after its minimum duration.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advance_on_size_mib: Option<u32>,
     /// Number of epochs between full index checkpoints.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint_frequency: Option<u32>,
     /// Number of old index blobs deleted at the same time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delete_parallelism: Option<u32>,
     /// Object lock mode (`GOVERNANCE`, `COMPLIANCE` or `none`) and period in seconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blob_retention: Option<(String, u64)>,
     /// Also lock all existing data for a full period from now, spending at most this many seconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extend_locks_seconds: Option<u32>,
 }
 
@@ -276,14 +263,13 @@ pub struct BackupItem {
 }
 
 /// Backup options from the SnapshotPolicy. Absent fields follow the engine and the repository's policies.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct BackupOptions {
     /// Exclusions in `.gitignore` syntax, without negations. They add to the repository's global rules.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignore: Option<Vec<String>>,
     /// Skip directories with a `CACHEDIR.TAG`. If absent, Kopia follows its policy and Restic includes them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignore_cache_dirs: Option<bool>,
     /// Skip and count unreadable files. Kopia only.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -292,20 +278,16 @@ pub struct BackupOptions {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ignore_dir_errors: bool,
     /// Whether sockets, pipes and devices are skipped or fail the backup. Kopia only: Restic stores them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignore_unknown_types: Option<bool>,
     /// Kopia compression algorithm for new data. Restic always uses zstd.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compressor: Option<String>,
     /// File extensions, such as `.jpg`, to store uncompressed in addition to the repository's list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub never_compress: Vec<String>,
     /// Chance, from 0 to 100, that a file with unchanged metadata is read again. Kopia draws per file, Restic once
     /// per backup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub force_hash_percent: Option<u8>,
     /// Number of files read at the same time. Kopia only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parallel_reads: Option<u32>,
 }
 
@@ -329,6 +311,7 @@ impl fmt::Display for Source {
 }
 
 /// One deletion in a batch.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct BatchMember {
@@ -339,10 +322,8 @@ pub struct BatchMember {
     /// The expected source. A snapshot with a different source is not deleted.
     pub source: Source,
     /// The expected start time, compared to the second. If absent, only the source is compared.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub start_time: Option<Timestamp>,
     /// For a retention prune, the index of the `kept` group whose snapshots must all exist.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub justified_by: Option<u32>,
     /// Whether the Snapshot recorded this repository's unique id. Only then does an absent id prove that the
     /// data is gone.

@@ -7,10 +7,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use std::collections::BTreeMap;
 
 /// Backup records the result of a BackupJob. It has no status subresource, so any user who can write a Backup
 /// can also set its status.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "backups.cozystack.io",
@@ -26,12 +28,10 @@ pub struct BackupSpec {
     /// Application that was backed up.
     pub application_ref: TypedRef,
     /// Plan that scheduled the backup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan_ref: Option<NameRef>,
     /// Strategy that produced the backup.
     pub strategy_ref: TypedRef,
     /// Time the backup was taken.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub taken_at: Option<Timestamp>,
     /// Driver-specific data needed for restores.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -39,6 +39,7 @@ pub struct BackupSpec {
 }
 
 /// Status of a Backup, written by its creator.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupStatus {
@@ -51,10 +52,8 @@ pub struct BackupStatus {
     #[schemars(with = "Option<String>")]
     pub phase: Option<BackupPhase>,
     /// Stored data, as reported by the driver.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub artifact: Option<BackupArtifact>,
     /// Driver-specific description of the resources to restore.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub underlying_resources: Option<FreeForm>,
     /// Latest observations of the object's state.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -62,16 +61,15 @@ pub struct BackupStatus {
 }
 
 /// Stored data, as reported by the driver.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupArtifact {
     /// Location of the data. Some drivers report a synthetic URI.
     pub uri: String,
     /// Reported size in bytes, which is not verified. Zero or unset means unknown.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_bytes: Option<i64>,
     /// Checksum of the data.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checksum: Option<String>,
 }
 

@@ -7,6 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 /// BackupJob requests one backup of an application.
 #[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
@@ -36,6 +37,7 @@ pub struct BackupJobSpec {
 }
 
 /// Observed state of a BackupJob.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupJobStatus {
@@ -48,16 +50,12 @@ pub struct BackupJobStatus {
     #[schemars(with = "Option<String>")]
     pub phase: Option<JobPhase>,
     /// Backup that records the result.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_ref: Option<NameRef>,
     /// Time the backup started.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Timestamp>,
     /// Time the backup finished.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completed_at: Option<Timestamp>,
     /// Human-readable cause of a failure.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// `Ready`, with reasons such as `BackupClassNotFound`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

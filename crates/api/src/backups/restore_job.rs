@@ -6,8 +6,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 /// RestoreJob requests the restore of a Backup.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "backups.cozystack.io",
@@ -24,14 +26,13 @@ pub struct RestoreJobSpec {
     /// Backup to restore.
     pub backup_ref: NameRef,
     /// Application to restore into. Defaults to the original application.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_application_ref: Option<TypedRef>,
     /// Driver-specific options.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<FreeForm>,
 }
 
 /// Observed state of a RestoreJob.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreJobStatus {
@@ -44,13 +45,10 @@ pub struct RestoreJobStatus {
     #[schemars(with = "Option<String>")]
     pub phase: Option<JobPhase>,
     /// Time the restore started.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Timestamp>,
     /// Time the restore finished.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completed_at: Option<Timestamp>,
     /// Human-readable cause of a failure.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// Latest observations of the object's state.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

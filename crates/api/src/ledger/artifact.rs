@@ -5,10 +5,12 @@ use jiff::Timestamp;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 /// Artifact records stored backup data, or a running BackupJob, that counts against a namespace's quota. The
 /// operator manages Artifacts. The spec is immutable: `key` or `backupUid` identifies stored data, and `job`
 /// alone identifies a running backup. An Artifact without a status counts with an unknown size.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "ledger.backups.cozystack.io",
@@ -36,30 +38,23 @@ pub struct ArtifactSpec {
     #[schemars(length(min = 1, max = 63))]
     pub namespace: String,
     /// Strategy that wrote the data. Unset if a running backup's strategy is unknown.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strategy: Option<ArtifactStrategy>,
     /// Storage location, such as a bucket or server. Set together with `key`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 2048))]
     pub place: Option<String>,
     /// Identifier of the data within `place`. Backups with the same key share one Artifact.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 2048))]
     pub key: Option<String>,
     /// For a Holdfast snapshot, the repository's storage, such as `s3://BUCKET/PREFIX`. BackupStores do not charge the
     /// repository's files again.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 2048))]
     pub storage: Option<String>,
     /// UID of the Backup or BackupJob, used if the driver reports no key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128))]
     pub backup_uid: Option<String>,
     /// Backup for which this Artifact was created.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recorded_for: Option<RecordedBackup>,
     /// BackupJob that was admitted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<ArtifactJob>,
     /// Application that was backed up.
     pub application_ref: TypedRef,
@@ -83,6 +78,7 @@ pub struct ArtifactStrategy {
 }
 
 /// A Backup that refers to an artifact.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RecordedBackup {
@@ -93,10 +89,8 @@ pub struct RecordedBackup {
     #[schemars(length(max = 253))]
     pub name: String,
     /// Creation time of the Backup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_at: Option<Timestamp>,
     /// Largest size that the Backup has reported, in bytes. Reporting less does not lower the charge.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub claimed_bytes: Option<i64>,
 }
@@ -117,6 +111,7 @@ pub struct ArtifactJob {
 }
 
 /// Accounting state of an Artifact.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ArtifactStatus {
@@ -125,19 +120,14 @@ pub struct ArtifactStatus {
     #[serde(default)]
     pub state: ArtifactState,
     /// Machine-readable reason for the state, also used in events and metrics.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// Human-readable reason for the state.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// UID of the namespace when it was last seen.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace_uid: Option<String>,
     /// Charged size for display, such as `48Mi`, or `unknown`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<String>,
     /// Charged size in bytes. Unset if unknown.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub size_bytes: Option<i64>,
     /// Source of the size: `claim` (the Backup's status), `measured` (a BackupStore listing), `prefix`
@@ -145,7 +135,6 @@ pub struct ArtifactStatus {
     #[serde(default)]
     pub size_source: SizeSource,
     /// Capabilities of the driver when the Artifact was written.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capabilities: Option<ArtifactCapabilities>,
     /// Source of the capabilities: the built-in table or an annotation on the strategy.
     #[serde(default)]
@@ -162,13 +151,11 @@ pub struct ArtifactStatus {
     #[serde(default)]
     pub shared_across_namespaces: bool,
     /// User who wrote off the Artifact.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub written_off_by: Option<String>,
     /// Times of lifecycle events.
     #[serde(default)]
     pub times: ArtifactTimes,
     /// Result of looking for the data in BackupStore listings.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listing: Option<ArtifactListing>,
 }
 
@@ -253,32 +240,25 @@ pub struct ArtifactCapabilities {
 }
 
 /// Times of lifecycle events, by the operator's clock unless noted.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ArtifactTimes {
     /// Time the Artifact was created.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recorded_at: Option<Timestamp>,
     /// Time the BackupJob was admitted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admitted_at: Option<Timestamp>,
     /// Start time reported by the BackupJob.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Timestamp>,
     /// Time the first Backup was observed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attributed_at: Option<Timestamp>,
     /// Time the newest Backup was observed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_backup_at: Option<Timestamp>,
     /// Time the last Backup was deleted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleted_at: Option<Timestamp>,
     /// Time the data was confirmed deleted or written off.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub released_at: Option<Timestamp>,
     /// Time a listing last contained the data.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_seen_in_listing: Option<Timestamp>,
 }
 

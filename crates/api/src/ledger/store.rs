@@ -6,9 +6,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 
 /// BackupStore describes an S3 bucket that the operator lists periodically to measure backup storage per
 /// namespace.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "ledger.backups.cozystack.io",
@@ -38,14 +40,12 @@ pub struct BackupStoreSpec {
     #[schemars(length(min = 1, max = 2048))]
     pub endpoint: String,
     /// S3 region. Defaults to `us-east-1`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub region: Option<String>,
     /// Use path-style addressing, which most self-hosted servers require. Defaults to true.
     #[serde(default = "crate::shared::default_true")]
     pub force_path_style: bool,
     /// CA certificates to trust in addition to the system's.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_bundle: Option<StoreCaBundle>,
     /// S3 credentials. List permission is sufficient.
     pub credentials: StoreCredentials,
@@ -57,7 +57,6 @@ pub struct BackupStoreSpec {
     pub layout: StoreLayout,
     /// The most quota that one listing frees per namespace without an administrator's approval. Missing backups
     /// do not count while a newer backup of the same application is listed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release_threshold: Option<StoreReleaseThreshold>,
     /// Suspends listings.
     #[serde(default)]
@@ -77,14 +76,13 @@ impl BackupStoreSpec {
 }
 
 /// The most quota that one listing frees per namespace without approval.
+#[skip_serializing_none]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct StoreReleaseThreshold {
     /// Number of Artifacts. Defaults to 10.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 1_000_000))]
     pub artifacts: Option<u32>,
     /// Percentage of the namespace's bytes in this store. Defaults to 50.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 100))]
     pub percent: Option<u32>,
 }
@@ -105,6 +103,7 @@ fn six_hours() -> String {
 }
 
 /// How keys, below the prefix, map to namespaces and artifacts.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StoreLayout {
@@ -116,10 +115,8 @@ pub struct StoreLayout {
     pub path: String,
     /// `Cozystack` also recognizes the Velero and FoundationDB directories of Cozystack's shared bucket, and
     /// the keys `accessKey` and `secretKey` in the credentials Secret.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preset: Option<LayoutPreset>,
     /// Namespace that owns all objects. Required if `path` has no `{namespace}`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
     /// Strategy kinds whose Artifacts are released when missing from listings. Defaults to all kinds with
@@ -176,6 +173,7 @@ fn secret_key() -> String {
 }
 
 /// Results of listing the bucket.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupStoreStatus {
@@ -183,41 +181,31 @@ pub struct BackupStoreStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
     /// Generation most recently observed by the operator.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// Last complete listing.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_complete_listing: Option<CompleteListing>,
     /// Time the last listing ended, successfully or not.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_attempt_at: Option<Timestamp>,
     /// Consecutive failed listings.
     #[serde(default)]
     pub failures: u32,
     /// Error of the last listing.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
     /// Time the next listing is due.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_listing_at: Option<Timestamp>,
     /// Progress of the running listing.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<ListingProgress>,
     /// Storage that belongs to no Artifact, for the 100 namespaces with the most.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 100))]
     pub unaccounted: Vec<UnaccountedBytes>,
     /// Total for the namespaces omitted from `unaccounted`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unaccounted_elsewhere: Option<UnaccountedElsewhere>,
     /// Whether the bucket keeps old object versions, which are not measured. Unset if unknown.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub versioned: Option<bool>,
     /// Artifacts missing from the bucket that stay charged until an administrator approves their release.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_release: Option<PendingRelease>,
     /// Last release that an administrator approved.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approved_release: Option<ApprovedRelease>,
 }
 

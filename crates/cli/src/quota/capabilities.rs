@@ -9,6 +9,7 @@ use kube::api::Api;
 use kube::core::{DynamicObject, PartialObjectMeta};
 use kube::discovery::{ApiResource, Scope};
 use serde::Serialize;
+use serde_with::skip_serializing_none;
 
 use crate::connect::{Connection, RequestInfo, list};
 use crate::output::Output;
@@ -35,6 +36,7 @@ pub struct CapabilitiesReport {
 }
 
 /// One strategy.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Strategy {
@@ -43,7 +45,6 @@ pub struct Strategy {
     /// Kind.
     pub kind: String,
     /// Name; absent if the CRD is installed but has no objects.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// The effect of deleting a Backup on the stored data.
     pub deletion: &'static str,
@@ -60,10 +61,8 @@ pub struct Strategy {
     /// `builtIn`, `annotation` or `unknown`.
     pub from: &'static str,
     /// Why the capabilities annotation is ignored.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// The driver behaviour that justifies the built-in values.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub evidence: Option<&'static str>,
 }
 

@@ -15,6 +15,7 @@ use holdfast_quota_core::{Dimension, Ledger, Record, Usage, amount};
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::Value;
+use serde_with::skip_serializing_none;
 
 use super::read::{Cluster, DIMENSIONS};
 use super::reclaimable::{self, Suggestion};
@@ -47,13 +48,13 @@ pub enum UsageSource {
 }
 
 /// The usage and limits of one namespace.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Namespace {
     /// The object's name.
     pub namespace: String,
     /// Whether the namespace exists; absent if unknown.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub alive: Option<bool>,
     /// The source of the usage.
     pub from: UsageSource,
@@ -62,10 +63,8 @@ pub struct Namespace {
     /// Number of charged artifacts.
     pub used_count: i64,
     /// The lowest size limit, in bytes.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub hard_bytes: Option<i64>,
     /// The lowest count limit.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub hard_count: Option<i64>,
     /// The usage breakdown.
     #[serde(flatten)]
@@ -125,6 +124,7 @@ pub struct Key {
 }
 
 /// One artifact.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Item {
@@ -133,7 +133,6 @@ pub struct Item {
     /// The namespace of the Backup that produced the artifact.
     pub namespace: String,
     /// Size in bytes; absent if unknown.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes: Option<i64>,
     /// The lifecycle state.
     pub state: &'static str,
@@ -142,21 +141,19 @@ pub struct Item {
     /// The application that was backed up.
     pub application: String,
     /// The storage location, if known.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub location: Option<String>,
 }
 
 /// The listing status of one BackupStore.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Store {
     /// The object's name.
     pub name: String,
     /// When its last complete listing ended.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub listed_at: Option<Timestamp>,
     /// Why the last attempt failed.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
     /// Stored bytes that match no record, in all namespaces.
     pub unaccounted: i64,
