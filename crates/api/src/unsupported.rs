@@ -51,24 +51,6 @@ impl Unsupported {
     }
 }
 
-const fn object(parent: &'static str, field: &'static str, instead: &'static str) -> Unsupported {
-    typed(Shape::Object, parent, field, instead)
-}
-
-const fn typed(
-    shape: Shape,
-    parent: &'static str,
-    field: &'static str,
-    instead: &'static str,
-) -> Unsupported {
-    Unsupported {
-        parent,
-        field,
-        instead,
-        shape,
-    }
-}
-
 const REMOVE: &str = "remove the field";
 const BACKEND: &str = "use spec.backend.filesystem or spec.backend.s3";
 const PVC: &str = "use sources[].pvc";
@@ -80,132 +62,110 @@ const EPOCH: &str = "remove the field; kopia's safety margins depend on it";
 const BYTES_ONLY: &str = "limit bytes per second; kopia has no connection flag for request rates";
 const DEFAULTS_ONLY: &str = "set it in the repository's spec.moverDefaults";
 
-/// The given fields, followed by the unsupported mover settings at path `$at`.
-macro_rules! with_mover {
-    ($($at:literal)|+, $($row:expr),* $(,)?) => {
+/// Lists fields by the path of their parent, as `name: Shape => remedy`. `mover:` adds the fields that no mover settings
+/// support, at the given paths.
+macro_rules! fields {
+    ($(mover: $($at:literal),+;)? $($parent:literal { $($field:ident: $shape:ident => $instead:expr,)+ })+) => {
         &[
-            $($row,)* $(
-            typed(Shape::Objects, concat!($at, ".resources"), "claims", REMOVE),
-        )+
+            $($(Unsupported { parent: $parent, field: stringify!($field), instead: $instead, shape: Shape::$shape },)+)+
+            $($(Unsupported { parent: concat!($at, ".resources"), field: "claims", instead: REMOVE, shape: Shape::Objects },)+)?
         ]
     };
 }
 
 /// Unsupported fields of Repository and ClusterRepository.
-pub const REPOSITORY: &[Unsupported] = with_mover!(
-    "spec.moverDefaults" | "spec.maintenance.mover",
-    object("spec.maintenance.mover", "scratch", DEFAULTS_ONLY),
-    object("spec.maintenance.mover", "throttle", DEFAULTS_ONLY),
-    typed(
-        Shape::Integer,
-        "spec.moverDefaults.throttle",
-        "readOpsPerSecond",
-        BYTES_ONLY
-    ),
-    typed(
-        Shape::Integer,
-        "spec.moverDefaults.throttle",
-        "writeOpsPerSecond",
-        BYTES_ONLY
-    ),
-    typed(Shape::String, "spec.catalog", "foreignSnapshots", REMOVE),
-    typed(Shape::String, "spec.maintenance.schedule.quick", "timezone", ZONE),
-    typed(Shape::String, "spec.maintenance.schedule.full", "timezone", ZONE),
-    typed(Shape::Boolean, "spec.maintenance.mover", "privilegedMode", REMOVE),
-    typed(
-        Shape::Integer,
-        "spec.maintenance.mover",
-        "ttlSecondsAfterFinished",
-        REMOVE
-    ),
-    object(
-        "spec.maintenance.mover",
-        "inheritSecurityContextFrom",
-        BACKUPS_ONLY
-    ),
-    object("spec.maintenance.mover", "sourceColocation", BACKUPS_ONLY),
-    typed(Shape::Objects, "spec.server.resources", "claims", REMOVE),
-    typed(
-        Shape::Integer,
-        "spec.bootstrap.failurePolicy",
-        "podStartupDeadlineSeconds",
-        REMOVE
-    ),
-    typed(Shape::String, "spec.parameters.epoch", "refreshFrequency", EPOCH),
-    object("spec", "seed", REMOVE),
-    object("spec.backend", "azure", BACKEND),
-    object("spec.backend", "gcs", BACKEND),
-    object("spec.backend", "b2", BACKEND),
-    object("spec.backend", "sftp", BACKEND),
-    object("spec.backend", "webDav", BACKEND),
-    object("spec.backend", "rclone", BACKEND),
-    object("spec.backend", "gdrive", BACKEND),
-    object(
-        "spec.backend.s3.auth",
-        "workloadIdentity",
-        "use auth.secretRef, with a Secret that holds the keys",
-    ),
-);
+pub const REPOSITORY: &[Unsupported] = fields! {
+    mover: "spec.moverDefaults", "spec.maintenance.mover";
+    "spec.maintenance.mover" {
+        scratch: Object => DEFAULTS_ONLY,
+        throttle: Object => DEFAULTS_ONLY,
+        privilegedMode: Boolean => REMOVE,
+        ttlSecondsAfterFinished: Integer => REMOVE,
+        inheritSecurityContextFrom: Object => BACKUPS_ONLY,
+        sourceColocation: Object => BACKUPS_ONLY,
+    }
+    "spec.moverDefaults.throttle" {
+        readOpsPerSecond: Integer => BYTES_ONLY,
+        writeOpsPerSecond: Integer => BYTES_ONLY,
+    }
+    "spec.catalog" {
+        foreignSnapshots: String => REMOVE,
+    }
+    "spec.maintenance.schedule.quick" {
+        timezone: String => ZONE,
+    }
+    "spec.maintenance.schedule.full" {
+        timezone: String => ZONE,
+    }
+    "spec.server.resources" {
+        claims: Objects => REMOVE,
+    }
+    "spec.bootstrap.failurePolicy" {
+        podStartupDeadlineSeconds: Integer => REMOVE,
+    }
+    "spec.parameters.epoch" {
+        refreshFrequency: String => EPOCH,
+    }
+    "spec" {
+        seed: Object => REMOVE,
+    }
+    "spec.backend" {
+        azure: Object => BACKEND,
+        gcs: Object => BACKEND,
+        b2: Object => BACKEND,
+        sftp: Object => BACKEND,
+        webDav: Object => BACKEND,
+        rclone: Object => BACKEND,
+        gdrive: Object => BACKEND,
+    }
+    "spec.backend.s3.auth" {
+        workloadIdentity: Object => "use auth.secretRef, with a Secret that holds the keys",
+    }
+};
 
 /// Additional unsupported fields of ClusterRepository.
 pub const CLUSTER_REPOSITORY: &[Unsupported] = &[];
 
 /// Unsupported fields of SnapshotPolicy.
-pub const POLICY: &[Unsupported] = with_mover!(
-    "spec.mover",
-    object("spec.mover", "scratch", DEFAULTS_ONLY),
-    object("spec.mover", "throttle", DEFAULTS_ONLY),
-    typed(
-        Shape::Boolean,
-        "spec.files",
-        "ignoreIdenticalSnapshots",
-        "remove the field; every backup creates a snapshot, and unchanged data takes no extra space",
-    ),
-    typed(
-        Shape::Integer,
-        "spec.upload",
-        "maxParallelSnapshots",
-        "remove the field; each Job takes one snapshot"
-    ),
-    typed(
-        Shape::Integer,
-        "spec.upload",
-        "limitMb",
-        "remove the field; kopia would stop and leave an incomplete snapshot"
-    ),
-    typed(
-        Shape::String,
-        "spec.verification.quick",
-        "cron",
-        "move it under quick.schedule"
-    ),
-    typed(
-        Shape::String,
-        "spec.verification.quick",
-        "jitter",
-        "move it under quick.schedule"
-    ),
-    object("spec", "preflight", REMOVE),
-    object("spec.hooks.beforeSnapshot[]", "runJob", "use workloadExec"),
-    object("spec.hooks.beforeSnapshot[]", "httpRequest", "use workloadExec"),
-    object("spec.hooks.afterSnapshot[]", "runJob", "use workloadExec"),
-    object("spec.hooks.afterSnapshot[]", "httpRequest", "use workloadExec"),
-    typed(Shape::Strings, "spec", "extraArgs", REMOVE),
-    object("spec.sources[]", "pvcSelector", PVC),
-    object("spec.sources[]", "nfs", PVC),
-    object("spec.sources[]", "stream", PVC),
-    typed(
-        Shape::Boolean,
-        "spec.sources[]",
-        "acknowledgeLiveMutation",
-        REMOVE
-    ),
-    object(
-        "spec.mover.inheritSecurityContextFrom",
-        "snapshot",
-        "use pvcConsumer or workloadSelector"
-    ),
-);
+pub const POLICY: &[Unsupported] = fields! {
+    mover: "spec.mover";
+    "spec.mover" {
+        scratch: Object => DEFAULTS_ONLY,
+        throttle: Object => DEFAULTS_ONLY,
+    }
+    "spec.files" {
+        ignoreIdenticalSnapshots: Boolean => "remove the field; every backup creates a snapshot, and unchanged data takes no extra space",
+    }
+    "spec.upload" {
+        maxParallelSnapshots: Integer => "remove the field; each Job takes one snapshot",
+        limitMb: Integer => "remove the field; kopia would stop and leave an incomplete snapshot",
+    }
+    "spec.verification.quick" {
+        cron: String => "move it under quick.schedule",
+        jitter: String => "move it under quick.schedule",
+    }
+    "spec" {
+        preflight: Object => REMOVE,
+        extraArgs: Strings => REMOVE,
+    }
+    "spec.hooks.beforeSnapshot[]" {
+        runJob: Object => "use workloadExec",
+        httpRequest: Object => "use workloadExec",
+    }
+    "spec.hooks.afterSnapshot[]" {
+        runJob: Object => "use workloadExec",
+        httpRequest: Object => "use workloadExec",
+    }
+    "spec.sources[]" {
+        pvcSelector: Object => PVC,
+        nfs: Object => PVC,
+        stream: Object => PVC,
+        acknowledgeLiveMutation: Boolean => REMOVE,
+    }
+    "spec.mover.inheritSecurityContextFrom" {
+        snapshot: Object => "use pvcConsumer or workloadSelector",
+    }
+};
 
 /// Unsupported fields of SnapshotSchedule.
 pub const SCHEDULE: &[Unsupported] = &[];
@@ -214,105 +174,78 @@ pub const SCHEDULE: &[Unsupported] = &[];
 pub const SNAPSHOT: &[Unsupported] = &[];
 
 /// Unsupported fields of Maintenance.
-pub const MAINTENANCE: &[Unsupported] = with_mover!(
-    "spec.mover",
-    object("spec.mover", "scratch", DEFAULTS_ONLY),
-    object("spec.mover", "throttle", DEFAULTS_ONLY),
-    typed(Shape::String, "spec.schedule.quick", "timezone", ZONE),
-    typed(Shape::String, "spec.schedule.full", "timezone", ZONE),
-    typed(
-        Shape::Boolean,
-        "spec.mover",
-        "privilegedMode",
-        "remove the field; maintenance never runs as root"
-    ),
-    object(
-        "spec.mover",
-        "inheritSecurityContextFrom",
-        "set spec.mover.securityContext"
-    ),
-    object("spec.mover", "sourceColocation", BACKUPS_ONLY),
-    typed(
-        Shape::Integer,
-        "spec.mover",
-        "ttlSecondsAfterFinished",
-        "remove the field; maintenance Jobs are deleted once their result is recorded",
-    ),
-    object(
-        "spec",
-        "credentialProjection",
-        "remove the field; maintenance Jobs run in the namespace of the repository's Secret",
-    ),
-);
+pub const MAINTENANCE: &[Unsupported] = fields! {
+    mover: "spec.mover";
+    "spec.mover" {
+        scratch: Object => DEFAULTS_ONLY,
+        throttle: Object => DEFAULTS_ONLY,
+        privilegedMode: Boolean => "remove the field; maintenance never runs as root",
+        inheritSecurityContextFrom: Object => "set spec.mover.securityContext",
+        sourceColocation: Object => BACKUPS_ONLY,
+        ttlSecondsAfterFinished: Integer => "remove the field; maintenance Jobs are deleted once their result is recorded",
+    }
+    "spec.schedule.quick" {
+        timezone: String => ZONE,
+    }
+    "spec.schedule.full" {
+        timezone: String => ZONE,
+    }
+    "spec" {
+        credentialProjection: Object => "remove the field; maintenance Jobs run in the namespace of the repository's Secret",
+    }
+};
 
 const DESTINATION: &str = "use spec.destination.filesystem or spec.destination.s3";
 
 /// Unsupported fields of RepositoryReplication.
-pub const REPLICATION: &[Unsupported] = with_mover!(
-    "spec.mover",
-    object("spec.mover", "scratch", DEFAULTS_ONLY),
-    object("spec.mover", "throttle", DEFAULTS_ONLY),
-    object(
-        "spec.mover",
-        "cache",
-        "remove the field; replication reads each object once"
-    ),
-    object("spec.mover", "inheritSecurityContextFrom", BACKUPS_ONLY),
-    object("spec.mover", "sourceColocation", BACKUPS_ONLY),
-    typed(Shape::Boolean, "spec.mover", "privilegedMode", REMOVE),
-    typed(Shape::Integer, "spec.mover", "ttlSecondsAfterFinished", REMOVE),
-    object(
-        "spec",
-        "destinationEncryption",
-        "remove the field; the copy has the source's password"
-    ),
-    typed(
-        Shape::Integer,
-        "spec.sync",
-        "maxDownloadSpeedBytesPerSecond",
-        "remove the field; kopia ignores this limit when it copies a repository"
-    ),
-    typed(
-        Shape::Integer,
-        "spec.sync",
-        "maxUploadSpeedBytesPerSecond",
-        "remove the field; kopia ignores this limit when it copies a repository"
-    ),
-    typed(
-        Shape::Boolean,
-        "spec.sync",
-        "update",
-        "remove the field; objects in the copy are never overwritten"
-    ),
-    typed(Shape::String, "spec.destination.s3", "pointInTime", REMOVE),
-    object(
-        "spec.destination.s3.auth",
-        "workloadIdentity",
-        "use auth.secretRef"
-    ),
-    object("spec.destination", "azure", DESTINATION),
-    object("spec.destination", "gcs", DESTINATION),
-    object("spec.destination", "b2", DESTINATION),
-    object("spec.destination", "sftp", DESTINATION),
-    object("spec.destination", "webDav", DESTINATION),
-    object("spec.destination", "rclone", DESTINATION),
-    object("spec.destination", "gdrive", DESTINATION),
-);
+pub const REPLICATION: &[Unsupported] = fields! {
+    mover: "spec.mover";
+    "spec.mover" {
+        scratch: Object => DEFAULTS_ONLY,
+        throttle: Object => DEFAULTS_ONLY,
+        cache: Object => "remove the field; replication reads each object once",
+        inheritSecurityContextFrom: Object => BACKUPS_ONLY,
+        sourceColocation: Object => BACKUPS_ONLY,
+        privilegedMode: Boolean => REMOVE,
+        ttlSecondsAfterFinished: Integer => REMOVE,
+    }
+    "spec" {
+        destinationEncryption: Object => "remove the field; the copy has the source's password",
+    }
+    "spec.sync" {
+        maxDownloadSpeedBytesPerSecond: Integer => "remove the field; kopia ignores this limit when it copies a repository",
+        maxUploadSpeedBytesPerSecond: Integer => "remove the field; kopia ignores this limit when it copies a repository",
+        update: Boolean => "remove the field; objects in the copy are never overwritten",
+    }
+    "spec.destination.s3" {
+        pointInTime: String => REMOVE,
+    }
+    "spec.destination.s3.auth" {
+        workloadIdentity: Object => "use auth.secretRef",
+    }
+    "spec.destination" {
+        azure: Object => DESTINATION,
+        gcs: Object => DESTINATION,
+        b2: Object => DESTINATION,
+        sftp: Object => DESTINATION,
+        webDav: Object => DESTINATION,
+        rclone: Object => DESTINATION,
+        gdrive: Object => DESTINATION,
+    }
+};
 
 /// Unsupported fields of Restore.
-pub const RESTORE: &[Unsupported] = with_mover!(
-    "spec.mover",
-    object("spec.mover", "scratch", DEFAULTS_ONLY),
-    object("spec.mover", "throttle", DEFAULTS_ONLY),
-    object("spec.mover", "sourceColocation", BACKUPS_ONLY),
-    object(
-        "spec.mover.inheritSecurityContextFrom",
-        "pvcConsumer",
-        "use snapshot or workloadSelector"
-    ),
-    object(
-        "spec.target",
-        "stream",
-        "restore to a PVC and read the data from there",
-    ),
-);
+pub const RESTORE: &[Unsupported] = fields! {
+    mover: "spec.mover";
+    "spec.mover" {
+        scratch: Object => DEFAULTS_ONLY,
+        throttle: Object => DEFAULTS_ONLY,
+        sourceColocation: Object => BACKUPS_ONLY,
+    }
+    "spec.mover.inheritSecurityContextFrom" {
+        pvcConsumer: Object => "use snapshot or workloadSelector",
+    }
+    "spec.target" {
+        stream: Object => "restore to a PVC and read the data from there",
+    }
+};

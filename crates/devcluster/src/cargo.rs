@@ -41,7 +41,7 @@ pub fn build(
 }
 
 /// Returns the path of the [`DEVTOOLS`] executable, and builds it first. If it is the running program, the path is
-/// `/proc/PID/exe`, which survives a rebuild but ends with this process.
+/// `/proc/self/exe`, which survives a rebuild but names another program in any other process.
 pub fn devtools(workspace: &Path) -> Result<PathBuf> {
     // The demo starts its cluster while another build holds Cargo's lock.
     if std::env::args_os()

@@ -15,6 +15,7 @@ pub const USERNAME: &str = "spec.identity.username must have 1 to 253 bytes, mus
 /// Message for an invalid hostname.
 pub const HOSTNAME: &str = "spec.identity.hostname must have 1 to 253 bytes, must not contain '@', ':', '/' or control \
  characters, and must not start with '-' or start or end with whitespace";
+const CRON: &str = r"self.cron.matches('^\\S+( +\\S+){4}$')";
 const JITTER: &str = r"!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))";
 const VALUES_MATCH_OPERATOR: &str =
     "(self.operator in ['In', 'NotIn']) == (has(self.values) && size(self.values) > 0)";
@@ -60,11 +61,12 @@ macro_rules! no_reserved_keys {
     };
 }
 
-/// The given rules, followed by the common rules for the mover settings at path `$at`.
-macro_rules! with_mover {
-    ($($at:literal)|+, $($row:expr),* $(,)?) => {
+/// Lists rules by the path of their object, as `expression => message`. `mover:` adds the common rules for the mover
+/// settings at the given paths.
+macro_rules! rules {
+    ($(mover: $($at:literal),+;)? $($path:literal { $($rule:expr => $message:expr,)+ })+) => {
         &[
-            $($row,)* $(
+            $($(rule($path, $rule, $message),)+)+ $($(
             rule($at, no_reserved_keys!("podLabels"), concat!($at, ".podLabels ", reserved_key_message!())),
             rule($at, no_reserved_keys!("podAnnotations"), concat!($at, ".podAnnotations ", reserved_key_message!())),
             rule(
@@ -72,729 +74,460 @@ macro_rules! with_mover {
                 r"!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')",
                 concat!($at, ".cache.capacity must be a size such as 5Gi"),
             ),
-        )+
+        )+)?
         ]
     };
 }
 
 /// Rules for both Repository and ClusterRepository.
-pub const REPOSITORY: &[Rule] = with_mover!(
-    "spec.moverDefaults" | "spec.maintenance.mover",
-    rule(
-        "spec.deletionProtection.slidingWindow",
-        r"self.duration.matches('^([0-9]+(h|m|s))+$') && duration(self.duration) > duration('0s') && duration(self.duration) <= duration('24h')",
-        "spec.deletionProtection.slidingWindow.duration must be a positive duration of at most \
-         24h, such as 90m or 12h",
-    ),
-    rule(
-        "spec.deletionProtection",
-        r"!has(self.minimumAge) || self.minimumAge.matches('^([0-9]{1,5}(h|m|s)){1,3}$')",
-        "spec.deletionProtection.minimumAge must be a duration such as 90m or 168h"
-    ),
-    rule(
-        "spec.deletionProtection",
-        "!has(self.slidingWindow) || !has(self.threshold) || self.threshold != 0",
-        "spec.deletionProtection.slidingWindow has no effect with threshold: 0, which disables \
-         deletion protection: remove one of them",
-    ),
-    rule(
-        "spec.catalog",
-        r"!has(self.refreshInterval) || (self.refreshInterval.matches('^([0-9]+(h|m|s))+$') && duration(self.refreshInterval) >= duration('30s'))",
-        "spec.catalog.refreshInterval must be a duration of at least 30s, such as 45m or 6h",
-    ),
-    rule(
-        "spec.catalog",
+pub const REPOSITORY: &[Rule] = rules! {
+    mover: "spec.moverDefaults", "spec.maintenance.mover";
+    "spec.deletionProtection.slidingWindow" {
+        r"self.duration.matches('^([0-9]+(h|m|s))+$') && duration(self.duration) > duration('0s') && duration(self.duration) <= duration('24h')"
+            => "spec.deletionProtection.slidingWindow.duration must be a positive duration of at most 24h, such as \
+                90m or 12h",
+    }
+    "spec.deletionProtection" {
+        r"!has(self.minimumAge) || self.minimumAge.matches('^([0-9]{1,5}(h|m|s)){1,3}$')"
+            => "spec.deletionProtection.minimumAge must be a duration such as 90m or 168h",
+        "!has(self.slidingWindow) || !has(self.threshold) || self.threshold != 0"
+            => "spec.deletionProtection.slidingWindow has no effect with threshold: 0, which disables deletion \
+                protection: remove one of them",
+    }
+    "spec.catalog" {
+        r"!has(self.refreshInterval) || (self.refreshInterval.matches('^([0-9]+(h|m|s))+$') && duration(self.refreshInterval) >= duration('30s'))"
+            => "spec.catalog.refreshInterval must be a duration of at least 30s, such as 45m or 6h",
         // Kopiur stores the default interval in every object.
-        "!has(self.refreshInterval) || self.refreshInterval == '1h' || (has(self.periodicRefresh) && self.periodicRefresh)",
-        "spec.catalog.refreshInterval has no effect without periodicRefresh: true: set it, or remove the interval",
-    ),
-    rule(
-        "spec.moverDefaults.securityContext",
-        NOT_ROOT,
-        ROOT_IN_MOVER_DEFAULTS,
-    ),
-    rule(
-        "spec",
-        "self.engine == 'Kopia' || !has(self.moverDefaults) || !has(self.moverDefaults.throttle)",
-        "spec.moverDefaults.throttle requires engine Kopia: remove the field",
-    ),
-    rule(
-        "spec",
-        "self.engine == 'Kopia' || !has(self.moverDefaults) || !has(self.moverDefaults.cache)",
-        "spec.moverDefaults.cache requires engine Kopia, because the Restic engine uses no cache: \
-     remove the field",
-    ),
-    rule(
-        "spec.moverDefaults.podSecurityContext",
-        NO_ROOT_GROUP,
-        "spec.moverDefaults.podSecurityContext: fsGroup and supplementalGroups must be greater \
-         than 0",
-    ),
-    rule(
-        "spec.scheduleDefaults",
-        JITTER,
-        "spec.scheduleDefaults.jitter must be a duration of at most 24h, such as 90s or 1h30m",
-    ),
-    rule(
-        "spec.maintenance.schedule.quick",
-        r"self.cron.matches('^\\S+( +\\S+){4}$')",
-        "spec.maintenance.schedule.quick.cron needs five fields: minute hour day month weekday",
-    ),
-    rule(
-        "spec.maintenance.schedule.quick",
-        JITTER,
-        "spec.maintenance.schedule.quick.jitter must be a duration of at most 24h, such as 90s or \
-         1h30m",
-    ),
-    rule(
-        "spec.maintenance.schedule.full",
-        r"self.cron.matches('^\\S+( +\\S+){4}$')",
-        "spec.maintenance.schedule.full.cron needs five fields: minute hour day month weekday",
-    ),
-    rule(
-        "spec.maintenance.schedule.full",
-        JITTER,
-        "spec.maintenance.schedule.full.jitter must be a duration of at most 24h, such as 90s or \
-         1h30m",
-    ),
-    rule(
-        "spec",
-        "self.engine == 'Kopia' || !has(self.maintenance) || !has(self.maintenance.takeoverPolicy)",
-        "spec.maintenance.takeoverPolicy requires engine Kopia, because Restic repositories record no \
- maintenance owner: remove the field",
-    ),
-    rule(
-        "spec.identityDefaults",
-        "!has(self.cluster) || self.cluster.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')",
-        CLUSTER,
-    ),
-    rule(
-        "spec",
-        "self.engine == 'Kopia' || !has(self.server)",
-        "spec.server requires engine Kopia: remove the field"
-    ),
-    rule(
-        "spec",
-        "self.engine == 'Kopia' || !has(self.health) || !has(self.health.indexBlobWarnThreshold)",
-        "spec.health.indexBlobWarnThreshold requires engine Kopia: remove the field"
-    ),
-    rule(
-        "spec.server.auth",
-        "(has(self.generate) ? 1 : 0) + (has(self.secretRef) ? 1 : 0) + (has(self.insecure) ? 1 : 0) <= 1",
-        "spec.server.auth accepts at most one of generate, secretRef and insecure"
-    ),
-    rule(
-        "spec.server.auth.insecure",
-        "self.acknowledgeInsecure",
-        "spec.server.auth.insecure exposes all backups without a login: set acknowledgeInsecure: true"
-    ),
-    rule(
-        "spec.health.probe",
-        r"!has(self.interval) || (self.interval.matches('^([0-9]+(h|m|s))+$') && duration(self.interval) >= duration('30s'))",
-        "spec.health.probe.interval must be a duration of at least 30s, such as 90s or 2h",
-    ),
-    rule(
-        "spec.create",
-        "!has(self.encryption) || self.encryption in ['AES256-GCM-HMAC-SHA256', 'CHACHA20-POLY1305-HMAC-SHA256']",
-        "spec.create.encryption must be AES256-GCM-HMAC-SHA256 or CHACHA20-POLY1305-HMAC-SHA256",
-    ),
-    rule(
-        "spec.create",
-        "!has(self.splitter) || self.splitter in ['DYNAMIC', 'DYNAMIC-128K-BUZHASH', 'DYNAMIC-128K-RABINKARP', 'DYNAMIC-1M-BUZHASH', 'DYNAMIC-1M-RABINKARP', 'DYNAMIC-256K-BUZHASH', 'DYNAMIC-256K-RABINKARP', 'DYNAMIC-2M-BUZHASH', 'DYNAMIC-2M-RABINKARP', 'DYNAMIC-4M-BUZHASH', 'DYNAMIC-4M-RABINKARP', 'DYNAMIC-512K-BUZHASH', 'DYNAMIC-512K-RABINKARP', 'DYNAMIC-8M-BUZHASH', 'DYNAMIC-8M-RABINKARP', 'FIXED', 'FIXED-128K', 'FIXED-1M', 'FIXED-256K', 'FIXED-2M', 'FIXED-4M', 'FIXED-512K', 'FIXED-8M']",
-        "spec.create.splitter must be a kopia splitter, such as DYNAMIC-4M-BUZHASH or FIXED-4M",
-    ),
-    rule(
-        "spec.create",
-        "!has(self.hash) || self.hash in ['BLAKE2B-256', 'BLAKE2B-256-128', 'BLAKE2S-128', 'BLAKE2S-256', 'BLAKE3-256', 'BLAKE3-256-128', 'HMAC-SHA224', 'HMAC-SHA256', 'HMAC-SHA256-128', 'HMAC-SHA3-224', 'HMAC-SHA3-256']",
-        "spec.create.hash must be a kopia hash algorithm, such as BLAKE2B-256-128, BLAKE3-256 or \
-     HMAC-SHA256",
-    ),
-    rule(
-        "spec.create.ecc",
-        "self.algorithm == 'REED-SOLOMON-CRC32'",
-        "spec.create.ecc.algorithm must be REED-SOLOMON-CRC32"
-    ),
-    rule(
-        "spec.create",
-        "!has(self.encryption) || !has(oldSelf.encryption) || self.encryption == oldSelf.encryption",
-        "spec.create.encryption is immutable: create a new repository",
-    ),
-    rule(
-        "spec.create",
-        "!has(self.splitter) || !has(oldSelf.splitter) || self.splitter == oldSelf.splitter",
-        "spec.create.splitter is immutable: create a new repository",
-    ),
-    rule(
-        "spec.create",
-        "!has(self.hash) || !has(oldSelf.hash) || self.hash == oldSelf.hash",
-        "spec.create.hash is immutable: create a new repository",
-    ),
-    rule(
-        "spec.create",
-        "!has(self.ecc) || !has(oldSelf.ecc) || self.ecc == oldSelf.ecc",
-        "spec.create.ecc is immutable: create a new repository",
-    ),
-    rule(
-        "spec",
-        "self.engine == 'Kopia' || !has(self.create) || (!has(self.create.encryption) && !has(self.create.splitter) && !has(self.create.hash) && !has(self.create.ecc))",
-        "spec.create: encryption, splitter, hash and ecc require engine Kopia: remove these fields",
-    ),
-    rule(
-        "spec",
-        "self.engine == 'Kopia' || !has(self.parameters)",
-        "spec.parameters requires engine Kopia: remove the field",
-    ),
-    rule(
-        "spec.parameters.epoch",
-        r"!has(self.minDuration) || (self.minDuration.matches('^([0-9]+(h|m|s))+$') && duration(self.minDuration) >= duration('1h'))",
-        "spec.parameters.epoch.minDuration must be a duration of at least 1h, such as 90m or 6h",
-    ),
-    rule(
-        "spec",
-        "self.mode != 'ReadOnly' || (!has(self.parameters) && (!has(self.server) || (has(self.server.readOnly) && self.server.readOnly)))",
-        "spec.mode: ReadOnly forbids writes: remove spec.parameters, and set readOnly: true in spec.server if present",
-    ),
-    rule(
-        "spec.backend",
-        ONE_BACKEND,
-        "spec.backend needs exactly one key: set spec.backend.filesystem or spec.backend.s3",
-    ),
-    rule(
-        "spec.backend.s3.auth",
-        HAS_S3_CREDENTIALS,
-        "spec.backend.s3.auth.secretRef is required: name the Secret that holds the S3 credentials",
-    ),
-    rule(
-        "spec.backend.s3",
-        BARE_ENDPOINT,
-        "spec.backend.s3.endpoint must be host or host:port, without a scheme or path",
-    ),
-    rule(
-        "spec.backend.s3",
-        CLEAN_PREFIX,
-        "spec.backend.s3.prefix must not start with '/' or contain an empty, '.' or '..' segment",
-    ),
-    rule(
-        "spec",
-        "!has(self.backend.s3) || !has(self.backend.s3.pointInTime) || (self.engine == 'Kopia' && !has(self.parameters) && (!has(self.create) || !self.create.enabled))",
-        "spec.backend.s3.pointInTime requires engine Kopia and is read-only: remove spec.parameters and spec.create",
-    ),
-    rule(
-        "spec.parameters.blobRetention",
-        "(has(self.governance) ? 1 : 0) + (has(self.compliance) ? 1 : 0) + (has(self.disabled) && self.disabled ? 1 : 0) == 1",
-        "spec.parameters.blobRetention needs exactly one of governance, compliance and disabled: true",
-    ),
-    rule(
-        "spec.parameters.blobRetention.governance",
-        "self.period.matches('^([0-9]+(h|m|s))+$') && duration(self.period) >= duration('24h') && duration(self.period) <= duration('87600h')",
-        "spec.parameters.blobRetention.governance.period must be between 24h and 87600h, such as 720h",
-    ),
-    rule(
-        "spec.parameters.blobRetention.compliance",
-        "self.period.matches('^([0-9]+(h|m|s))+$') && duration(self.period) >= duration('24h') && duration(self.period) <= duration('87600h')",
-        "spec.parameters.blobRetention.compliance.period must be between 24h and 87600h, such as 720h",
-    ),
-    rule(
-        "spec",
-        "!has(self.parameters) || !has(self.parameters.blobRetention) || has(self.backend.s3)",
-        "spec.parameters.blobRetention requires spec.backend.s3: remove the field",
-    ),
-    rule(
-        "spec.backend.s3.tls",
-        ONE_TLS_OPTION,
-        "spec.backend.s3.tls accepts at most one of disableTls, insecureSkipVerify and caBundleRef",
-    ),
-    rule(
-        "spec.backend.filesystem.volume",
-        ONE_VOLUME,
-        "spec.backend.filesystem.volume needs exactly one key: set volume.pvc.name or volume.nfs",
-    ),
-);
+        "!has(self.refreshInterval) || self.refreshInterval == '1h' || (has(self.periodicRefresh) && self.periodicRefresh)"
+            => "spec.catalog.refreshInterval has no effect without periodicRefresh: true: set it, or remove the interval",
+    }
+    "spec.moverDefaults.securityContext" {
+        NOT_ROOT => ROOT_IN_MOVER_DEFAULTS,
+    }
+    "spec" {
+        "self.engine == 'Kopia' || !has(self.moverDefaults) || !has(self.moverDefaults.throttle)"
+            => "spec.moverDefaults.throttle requires engine Kopia: remove the field",
+        "self.engine == 'Kopia' || !has(self.moverDefaults) || !has(self.moverDefaults.cache)"
+            => "spec.moverDefaults.cache requires engine Kopia, because the Restic engine uses no cache: remove the field",
+        "self.engine == 'Kopia' || !has(self.maintenance) || !has(self.maintenance.takeoverPolicy)"
+            => "spec.maintenance.takeoverPolicy requires engine Kopia, because Restic repositories record no \
+                maintenance owner: remove the field",
+        "self.engine == 'Kopia' || !has(self.server)" => "spec.server requires engine Kopia: remove the field",
+        "self.engine == 'Kopia' || !has(self.health) || !has(self.health.indexBlobWarnThreshold)"
+            => "spec.health.indexBlobWarnThreshold requires engine Kopia: remove the field",
+        "self.engine == 'Kopia' || !has(self.create) || (!has(self.create.encryption) && !has(self.create.splitter) && !has(self.create.hash) && !has(self.create.ecc))"
+            => "spec.create: encryption, splitter, hash and ecc require engine Kopia: remove these fields",
+        "self.engine == 'Kopia' || !has(self.parameters)" => "spec.parameters requires engine Kopia: remove the field",
+        "self.mode != 'ReadOnly' || (!has(self.parameters) && (!has(self.server) || (has(self.server.readOnly) && self.server.readOnly)))"
+            => "spec.mode: ReadOnly forbids writes: remove spec.parameters, and set readOnly: true in spec.server \
+                if present",
+        "!has(self.backend.s3) || !has(self.backend.s3.pointInTime) || (self.engine == 'Kopia' && !has(self.parameters) && (!has(self.create) || !self.create.enabled))"
+            => "spec.backend.s3.pointInTime requires engine Kopia and is read-only: remove spec.parameters and \
+                spec.create",
+        "!has(self.parameters) || !has(self.parameters.blobRetention) || has(self.backend.s3)"
+            => "spec.parameters.blobRetention requires spec.backend.s3: remove the field",
+    }
+    "spec.moverDefaults.podSecurityContext" {
+        NO_ROOT_GROUP => "spec.moverDefaults.podSecurityContext: fsGroup and supplementalGroups must be greater than 0",
+    }
+    "spec.scheduleDefaults" {
+        JITTER => "spec.scheduleDefaults.jitter must be a duration of at most 24h, such as 90s or 1h30m",
+    }
+    "spec.maintenance.schedule.quick" {
+        CRON => "spec.maintenance.schedule.quick.cron needs five fields: minute hour day month weekday",
+        JITTER => "spec.maintenance.schedule.quick.jitter must be a duration of at most 24h, such as 90s or 1h30m",
+    }
+    "spec.maintenance.schedule.full" {
+        CRON => "spec.maintenance.schedule.full.cron needs five fields: minute hour day month weekday",
+        JITTER => "spec.maintenance.schedule.full.jitter must be a duration of at most 24h, such as 90s or 1h30m",
+    }
+    "spec.identityDefaults" {
+        "!has(self.cluster) || self.cluster.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')" => CLUSTER,
+    }
+    "spec.server.auth" {
+        "(has(self.generate) ? 1 : 0) + (has(self.secretRef) ? 1 : 0) + (has(self.insecure) ? 1 : 0) <= 1"
+            => "spec.server.auth accepts at most one of generate, secretRef and insecure",
+    }
+    "spec.server.auth.insecure" {
+        "self.acknowledgeInsecure"
+            => "spec.server.auth.insecure exposes all backups without a login: set acknowledgeInsecure: true",
+    }
+    "spec.health.probe" {
+        r"!has(self.interval) || (self.interval.matches('^([0-9]+(h|m|s))+$') && duration(self.interval) >= duration('30s'))"
+            => "spec.health.probe.interval must be a duration of at least 30s, such as 90s or 2h",
+    }
+    "spec.create" {
+        "!has(self.encryption) || self.encryption in ['AES256-GCM-HMAC-SHA256', 'CHACHA20-POLY1305-HMAC-SHA256']"
+            => "spec.create.encryption must be AES256-GCM-HMAC-SHA256 or CHACHA20-POLY1305-HMAC-SHA256",
+        "!has(self.splitter) || self.splitter in ['DYNAMIC', 'DYNAMIC-128K-BUZHASH', 'DYNAMIC-128K-RABINKARP', 'DYNAMIC-1M-BUZHASH', 'DYNAMIC-1M-RABINKARP', 'DYNAMIC-256K-BUZHASH', 'DYNAMIC-256K-RABINKARP', 'DYNAMIC-2M-BUZHASH', 'DYNAMIC-2M-RABINKARP', 'DYNAMIC-4M-BUZHASH', 'DYNAMIC-4M-RABINKARP', 'DYNAMIC-512K-BUZHASH', 'DYNAMIC-512K-RABINKARP', 'DYNAMIC-8M-BUZHASH', 'DYNAMIC-8M-RABINKARP', 'FIXED', 'FIXED-128K', 'FIXED-1M', 'FIXED-256K', 'FIXED-2M', 'FIXED-4M', 'FIXED-512K', 'FIXED-8M']"
+            => "spec.create.splitter must be a kopia splitter, such as DYNAMIC-4M-BUZHASH or FIXED-4M",
+        "!has(self.hash) || self.hash in ['BLAKE2B-256', 'BLAKE2B-256-128', 'BLAKE2S-128', 'BLAKE2S-256', 'BLAKE3-256', 'BLAKE3-256-128', 'HMAC-SHA224', 'HMAC-SHA256', 'HMAC-SHA256-128', 'HMAC-SHA3-224', 'HMAC-SHA3-256']"
+            => "spec.create.hash must be a kopia hash algorithm, such as BLAKE2B-256-128, BLAKE3-256 or HMAC-SHA256",
+        "!has(self.encryption) || !has(oldSelf.encryption) || self.encryption == oldSelf.encryption"
+            => "spec.create.encryption is immutable: create a new repository",
+        "!has(self.splitter) || !has(oldSelf.splitter) || self.splitter == oldSelf.splitter"
+            => "spec.create.splitter is immutable: create a new repository",
+        "!has(self.hash) || !has(oldSelf.hash) || self.hash == oldSelf.hash"
+            => "spec.create.hash is immutable: create a new repository",
+        "!has(self.ecc) || !has(oldSelf.ecc) || self.ecc == oldSelf.ecc"
+            => "spec.create.ecc is immutable: create a new repository",
+    }
+    "spec.create.ecc" {
+        "self.algorithm == 'REED-SOLOMON-CRC32'" => "spec.create.ecc.algorithm must be REED-SOLOMON-CRC32",
+    }
+    "spec.parameters.epoch" {
+        r"!has(self.minDuration) || (self.minDuration.matches('^([0-9]+(h|m|s))+$') && duration(self.minDuration) >= duration('1h'))"
+            => "spec.parameters.epoch.minDuration must be a duration of at least 1h, such as 90m or 6h",
+    }
+    "spec.backend" {
+        ONE_BACKEND => "spec.backend needs exactly one key: set spec.backend.filesystem or spec.backend.s3",
+    }
+    "spec.backend.s3.auth" {
+        HAS_S3_CREDENTIALS
+            => "spec.backend.s3.auth.secretRef is required: name the Secret that holds the S3 credentials",
+    }
+    "spec.backend.s3" {
+        BARE_ENDPOINT => "spec.backend.s3.endpoint must be host or host:port, without a scheme or path",
+        CLEAN_PREFIX => "spec.backend.s3.prefix must not start with '/' or contain an empty, '.' or '..' segment",
+    }
+    "spec.parameters.blobRetention" {
+        "(has(self.governance) ? 1 : 0) + (has(self.compliance) ? 1 : 0) + (has(self.disabled) && self.disabled ? 1 : 0) == 1"
+            => "spec.parameters.blobRetention needs exactly one of governance, compliance and disabled: true",
+    }
+    "spec.parameters.blobRetention.governance" {
+        "self.period.matches('^([0-9]+(h|m|s))+$') && duration(self.period) >= duration('24h') && duration(self.period) <= duration('87600h')"
+            => "spec.parameters.blobRetention.governance.period must be between 24h and 87600h, such as 720h",
+    }
+    "spec.parameters.blobRetention.compliance" {
+        "self.period.matches('^([0-9]+(h|m|s))+$') && duration(self.period) >= duration('24h') && duration(self.period) <= duration('87600h')"
+            => "spec.parameters.blobRetention.compliance.period must be between 24h and 87600h, such as 720h",
+    }
+    "spec.backend.s3.tls" {
+        ONE_TLS_OPTION => "spec.backend.s3.tls accepts at most one of disableTls, insecureSkipVerify and caBundleRef",
+    }
+    "spec.backend.filesystem.volume" {
+        ONE_VOLUME => "spec.backend.filesystem.volume needs exactly one key: set volume.pvc.name or volume.nfs",
+    }
+};
 
 /// Additional rules for Repository.
-pub const NAMESPACED_REPOSITORY: &[Rule] = &[
-    rule(
-        "spec.server",
-        "!has(self.__namespace__)",
-        "spec.server.namespace is only for a ClusterRepository: remove the field",
-    ),
-    rule(
-        "spec.catalog",
-        "!has(self.fallbackNamespace)",
-        "spec.catalog.fallbackNamespace is only for a ClusterRepository: remove the field",
-    ),
-    rule(
-        "spec.encryption.passwordSecretRef",
-        "!has(self.__namespace__)",
-        "spec.encryption.passwordSecretRef.namespace is only for a ClusterRepository: remove the \
-         field and put the Secret in the Repository's namespace",
-    ),
-    rule(
-        "spec.backend.s3.auth.secretRef",
-        "!has(self.__namespace__)",
-        "spec.backend.s3.auth.secretRef.namespace is only for a ClusterRepository: remove the \
-         field and put the Secret in the Repository's namespace",
-    ),
-];
+pub const NAMESPACED_REPOSITORY: &[Rule] = rules! {
+    "spec.server" {
+        "!has(self.__namespace__)" => "spec.server.namespace is only for a ClusterRepository: remove the field",
+    }
+    "spec.catalog" {
+        "!has(self.fallbackNamespace)"
+            => "spec.catalog.fallbackNamespace is only for a ClusterRepository: remove the field",
+    }
+    "spec.encryption.passwordSecretRef" {
+        "!has(self.__namespace__)"
+            => "spec.encryption.passwordSecretRef.namespace is only for a ClusterRepository: remove the field and \
+                put the Secret in the Repository's namespace",
+    }
+    "spec.backend.s3.auth.secretRef" {
+        "!has(self.__namespace__)"
+            => "spec.backend.s3.auth.secretRef.namespace is only for a ClusterRepository: remove the field and put \
+                the Secret in the Repository's namespace",
+    }
+};
 
 /// Additional rules for ClusterRepository.
-pub const CLUSTER_REPOSITORY: &[Rule] = &[
-    rule(
-        "spec.allowedNamespaces",
-        "(has(self.list) ? 1 : 0) + (has(self.selector) ? 1 : 0) + (has(self.all) ? 1 : 0) == 1",
-        "spec.allowedNamespaces needs exactly one of list, selector, all",
-    ),
-    rule(
-        "spec.allowedNamespaces",
-        "!has(self.all) || self.all",
-        "spec.allowedNamespaces.all: false is not allowed: use list: [] to allow no namespace",
-    ),
-    rule(
-        "spec.allowedNamespaces.selector.matchExpressions[]",
-        VALUES_MATCH_OPERATOR,
-        "spec.allowedNamespaces.selector.matchExpressions[].values must be set for In and NotIn, \
-         and empty for other operators",
-    ),
-];
+pub const CLUSTER_REPOSITORY: &[Rule] = rules! {
+    "spec.allowedNamespaces" {
+        "(has(self.list) ? 1 : 0) + (has(self.selector) ? 1 : 0) + (has(self.all) ? 1 : 0) == 1"
+            => "spec.allowedNamespaces needs exactly one of list, selector, all",
+        "!has(self.all) || self.all"
+            => "spec.allowedNamespaces.all: false is not allowed: use list: [] to allow no namespace",
+    }
+    "spec.allowedNamespaces.selector.matchExpressions[]" {
+        VALUES_MATCH_OPERATOR
+            => "spec.allowedNamespaces.selector.matchExpressions[].values must be set for In and NotIn, and empty \
+                for other operators",
+    }
+};
 
 /// Retention without counts prunes nothing. Counts that are all zero would prune everything.
 const KEEPS_SOMETHING: &str = "(!has(self.keepLatest) && !has(self.keepHourly) && !has(self.keepDaily) && !has(self.keepWeekly) && !has(self.keepMonthly) && !has(self.keepAnnual)) || (has(self.keepLatest) && self.keepLatest > 0) || (has(self.keepHourly) && self.keepHourly > 0) || (has(self.keepDaily) && self.keepDaily > 0) || (has(self.keepWeekly) && self.keepWeekly > 0) || (has(self.keepMonthly) && self.keepMonthly > 0) || (has(self.keepAnnual) && self.keepAnnual > 0)";
 
 /// Rules for SnapshotPolicy.
-pub const POLICY: &[Rule] = with_mover!(
-    "spec.mover",
-    rule(
-        "spec",
-        "has(self.repository) != has(self.repositories)",
-        "spec needs exactly one of repository and repositories",
-    ),
-    rule(
-        "spec.repositories[]",
-        "self.kind != 'ClusterRepository' || !has(self.__namespace__)",
-        "spec.repositories[].namespace is not allowed with kind ClusterRepository: remove it"
-    ),
-    rule(
-        "spec",
-        "!has(self.repositories) || self.repositories.all(a, self.repositories.exists_one(b, a.kind == b.kind && a.name == b.name))",
-        "spec.repositories lists a repository twice: remove the duplicate"
-    ),
-    rule(
-        "spec",
-        "!has(self.repositories) || size(self.repositories) * size(self.sources) <= 100",
-        "spec.sources and spec.repositories make more than 100 combinations: split the policy"
-    ),
-    rule(
-        "spec",
-        "!has(self.repositories) || !has(self.hooks)",
-        "spec.hooks cannot be combined with spec.repositories: create one SnapshotPolicy per repository"
-    ),
-    rule(
-        "spec.hooks.beforeSnapshot[]",
-        "has(self.workloadExec) || has(self.runJob) || has(self.httpRequest)",
-        "spec.hooks.beforeSnapshot[].workloadExec is required"
-    ),
-    rule(
-        "spec.hooks.afterSnapshot[]",
-        "has(self.workloadExec) || has(self.runJob) || has(self.httpRequest)",
-        "spec.hooks.afterSnapshot[].workloadExec is required"
-    ),
-    rule(
-        "spec.repository",
-        "self.kind != 'ClusterRepository' || !has(self.__namespace__)",
-        "spec.repository.namespace is not allowed with kind ClusterRepository: remove it",
-    ),
-    rule(
-        "spec",
-        "self.sources.all(a, !has(a.pvc) || self.sources.exists_one(b, has(b.pvc) && a.pvc.name == b.pvc.name))",
-        "spec.sources lists a PVC twice: remove the duplicate",
-    ),
-    rule(
-        "spec",
-        "self.copyMethod != 'Direct' || !has(self.staging)",
-        "spec.staging does not apply to copyMethod: Direct: remove it",
-    ),
-    rule(
-        "spec",
-        "!has(self.groupBy) || self.groupBy == 'None' || (self.groupBy == 'VolumeGroupSnapshot' && size(self.sources) == 1)",
-        "spec.groupBy: group snapshots of several sources are not supported by this release: use None",
-    ),
-    rule(
-        "spec.retention",
-        KEEPS_SOMETHING,
-        "spec.retention keeps nothing: set one of its counts to 1 or more, or remove retention to keep everything",
-    ),
-    rule(
-        "spec.compression",
-        "!has(self.compressor) || self.compressor in ['none', 'deflate-best-compression', 'deflate-best-speed', 'deflate-default', 'gzip', 'gzip-best-compression', 'gzip-best-speed', 'pgzip', 'pgzip-best-compression', 'pgzip-best-speed', 's2-better', 's2-default', 's2-parallel-4', 's2-parallel-8', 'zstd', 'zstd-best-compression', 'zstd-better-compression', 'zstd-fastest']",
-        "spec.compression.compressor must be none or a kopia algorithm of the zstd, s2, gzip, pgzip or \
- deflate family, such as zstd-fastest",
-    ),
-    rule(
-        "spec.compression",
-        r"!has(self.neverCompress) || self.neverCompress.all(end, end.matches('^[*]?[.][^.*?/]+$'))",
-        "spec.compression.neverCompress must list file extensions, such as .jpg or *.jpg",
-    ),
-    rule(
-        "spec.files",
-        "!has(self.ignoreRules) || self.ignoreRules.all(r, !r.startsWith('!') && !r.startsWith('#') && !r.endsWith('\\\\'))",
-        "spec.files.ignoreRules: a pattern must not start with '!' or '#', or end with '\\'; list only \
- the paths to exclude",
-    ),
-    rule(
-        "spec.mover",
-        ROOT_ONLY_IF_PRIVILEGED,
-        ROOT_WITHOUT_PRIVILEGED_MODE
-    ),
-    rule(
-        "spec.mover.inheritSecurityContextFrom",
-        ONE_INHERITANCE_SOURCE,
-        "spec.mover.inheritSecurityContextFrom needs pvcConsumer or workloadSelector, but not both"
-    ),
-    rule(
-        "spec.sources[]",
-        "!has(self.sourcePathOverride) || (self.sourcePathOverride.matches('^(/[^/[:cntrl:]]+)+$') && !self.sourcePathOverride.matches('/[.][.]?(/|$)'))",
-        "spec.sources[].sourcePathOverride must be an absolute path such as /data, without empty, '.' or '..' segments"
-    ),
-    rule(
-        "spec",
-        "!has(self.credentialProjection) || !self.credentialProjection.enabled || (has(self.repository) && self.repository.kind == 'ClusterRepository') || (has(self.repositories) && self.repositories.exists(r, r.kind == 'ClusterRepository'))",
-        PROJECTION,
-    ),
-    rule(
-        "spec.identity",
-        r"!has(self.username) || self.username.matches('^[^-@:/[:cntrl:][:space:]]([^@:/[:cntrl:]]*[^@:/[:cntrl:][:space:]])?$')",
-        USERNAME,
-    ),
-    rule(
-        "spec.identity",
-        r"!has(self.hostname) || self.hostname.matches('^[^-@:/[:cntrl:][:space:]]([^@:/[:cntrl:]]*[^@:/[:cntrl:][:space:]])?$')",
-        HOSTNAME,
-    ),
-    rule(
-        "spec.sources[]",
-        "!has(self.sourcePathStrategy) || self.sourcePathStrategy == 'PvcName'",
-        "spec.sources[].sourcePathStrategy supports only PvcName: use sourcePathOverride",
-    ),
-    rule(
-        "spec.sources[]",
-        "has(self.pvc)",
-        "spec.sources[].pvc is required: name a PVC in this namespace",
-    ),
-    rule(
-        "spec",
-        "self.copyMethod != 'Direct' || self.sources.all(a, a.readOnly)",
-        "spec.sources[].readOnly: false would let fsGroup change the live volume: remove the field, or set \
- copyMethod to Snapshot or Clone",
-    ),
-    rule(
-        "spec.errorHandling",
-        "!has(self.failFast) || self.failFast",
-        "spec.errorHandling.failFast: false would save a partly read source as a complete snapshot: remove the field",
-    ),
-);
-
-const SCHEDULE_CRON: Rule = rule(
-    "spec.schedule",
-    r"self.cron.matches('^\\S+( +\\S+){4}$')",
-    "spec.schedule.cron needs five fields: minute hour day month weekday",
-);
-const SCHEDULE_JITTER: Rule = rule(
-    "spec.schedule",
-    JITTER,
-    "spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m",
-);
+pub const POLICY: &[Rule] = rules! {
+    mover: "spec.mover";
+    "spec" {
+        "has(self.repository) != has(self.repositories)" => "spec needs exactly one of repository and repositories",
+        "!has(self.repositories) || self.repositories.all(a, self.repositories.exists_one(b, a.kind == b.kind && a.name == b.name))"
+            => "spec.repositories lists a repository twice: remove the duplicate",
+        "!has(self.repositories) || size(self.repositories) * size(self.sources) <= 100"
+            => "spec.sources and spec.repositories make more than 100 combinations: split the policy",
+        "!has(self.repositories) || !has(self.hooks)"
+            => "spec.hooks cannot be combined with spec.repositories: create one SnapshotPolicy per repository",
+        "self.sources.all(a, !has(a.pvc) || self.sources.exists_one(b, has(b.pvc) && a.pvc.name == b.pvc.name))"
+            => "spec.sources lists a PVC twice: remove the duplicate",
+        "self.copyMethod != 'Direct' || !has(self.staging)"
+            => "spec.staging does not apply to copyMethod: Direct: remove it",
+        "!has(self.groupBy) || self.groupBy == 'None' || (self.groupBy == 'VolumeGroupSnapshot' && size(self.sources) == 1)"
+            => "spec.groupBy: group snapshots of several sources are not supported by this release: use None",
+        "!has(self.credentialProjection) || !self.credentialProjection.enabled || (has(self.repository) && self.repository.kind == 'ClusterRepository') || (has(self.repositories) && self.repositories.exists(r, r.kind == 'ClusterRepository'))"
+            => PROJECTION,
+        "self.copyMethod != 'Direct' || self.sources.all(a, a.readOnly)"
+            => "spec.sources[].readOnly: false would let fsGroup change the live volume: remove the field, or set \
+                copyMethod to Snapshot or Clone",
+    }
+    "spec.repositories[]" {
+        "self.kind != 'ClusterRepository' || !has(self.__namespace__)"
+            => "spec.repositories[].namespace is not allowed with kind ClusterRepository: remove it",
+    }
+    "spec.hooks.beforeSnapshot[]" {
+        "has(self.workloadExec) || has(self.runJob) || has(self.httpRequest)"
+            => "spec.hooks.beforeSnapshot[].workloadExec is required",
+    }
+    "spec.hooks.afterSnapshot[]" {
+        "has(self.workloadExec) || has(self.runJob) || has(self.httpRequest)"
+            => "spec.hooks.afterSnapshot[].workloadExec is required",
+    }
+    "spec.repository" {
+        "self.kind != 'ClusterRepository' || !has(self.__namespace__)"
+            => "spec.repository.namespace is not allowed with kind ClusterRepository: remove it",
+    }
+    "spec.retention" {
+        KEEPS_SOMETHING
+            => "spec.retention keeps nothing: set one of its counts to 1 or more, or remove retention to keep everything",
+    }
+    "spec.compression" {
+        "!has(self.compressor) || self.compressor in ['none', 'deflate-best-compression', 'deflate-best-speed', 'deflate-default', 'gzip', 'gzip-best-compression', 'gzip-best-speed', 'pgzip', 'pgzip-best-compression', 'pgzip-best-speed', 's2-better', 's2-default', 's2-parallel-4', 's2-parallel-8', 'zstd', 'zstd-best-compression', 'zstd-better-compression', 'zstd-fastest']"
+            => "spec.compression.compressor must be none or a kopia algorithm of the zstd, s2, gzip, pgzip or \
+                deflate family, such as zstd-fastest",
+        r"!has(self.neverCompress) || self.neverCompress.all(end, end.matches('^[*]?[.][^.*?/]+$'))"
+            => "spec.compression.neverCompress must list file extensions, such as .jpg or *.jpg",
+    }
+    "spec.files" {
+        "!has(self.ignoreRules) || self.ignoreRules.all(r, !r.startsWith('!') && !r.startsWith('#') && !r.endsWith('\\\\'))"
+            => "spec.files.ignoreRules: a pattern must not start with '!' or '#', or end with '\\'; list only the \
+                paths to exclude",
+    }
+    "spec.mover" {
+        ROOT_ONLY_IF_PRIVILEGED => ROOT_WITHOUT_PRIVILEGED_MODE,
+    }
+    "spec.mover.inheritSecurityContextFrom" {
+        ONE_INHERITANCE_SOURCE
+            => "spec.mover.inheritSecurityContextFrom needs pvcConsumer or workloadSelector, but not both",
+    }
+    "spec.sources[]" {
+        "!has(self.sourcePathOverride) || (self.sourcePathOverride.matches('^(/[^/[:cntrl:]]+)+$') && !self.sourcePathOverride.matches('/[.][.]?(/|$)'))"
+            => "spec.sources[].sourcePathOverride must be an absolute path such as /data, without empty, '.' or \
+                '..' segments",
+        "!has(self.sourcePathStrategy) || self.sourcePathStrategy == 'PvcName'"
+            => "spec.sources[].sourcePathStrategy supports only PvcName: use sourcePathOverride",
+        "has(self.pvc)" => "spec.sources[].pvc is required: name a PVC in this namespace",
+    }
+    "spec.identity" {
+        r"!has(self.username) || self.username.matches('^[^-@:/[:cntrl:][:space:]]([^@:/[:cntrl:]]*[^@:/[:cntrl:][:space:]])?$')"
+            => USERNAME,
+        r"!has(self.hostname) || self.hostname.matches('^[^-@:/[:cntrl:][:space:]]([^@:/[:cntrl:]]*[^@:/[:cntrl:][:space:]])?$')"
+            => HOSTNAME,
+    }
+    "spec.errorHandling" {
+        "!has(self.failFast) || self.failFast"
+            => "spec.errorHandling.failFast: false would save a partly read source as a complete snapshot: remove \
+                the field",
+    }
+};
 
 /// Rules for SnapshotSchedule.
-pub const SCHEDULE: &[Rule] = &[
-    rule(
-        "spec",
-        "has(self.policyRef) != has(self.policySelector)",
-        "spec needs exactly one of policyRef and policySelector",
-    ),
-    rule(
-        "spec.policySelector.matchExpressions[]",
-        VALUES_MATCH_OPERATOR,
-        "spec.policySelector.matchExpressions[].values must be set for In and NotIn, and empty \
-         for other operators",
-    ),
-    SCHEDULE_CRON,
-    SCHEDULE_JITTER,
-];
+pub const SCHEDULE: &[Rule] = rules! {
+    "spec" {
+        "has(self.policyRef) != has(self.policySelector)" => "spec needs exactly one of policyRef and policySelector",
+    }
+    "spec.policySelector.matchExpressions[]" {
+        VALUES_MATCH_OPERATOR
+            => "spec.policySelector.matchExpressions[].values must be set for In and NotIn, and empty for other operators",
+    }
+    "spec.schedule" {
+        CRON => "spec.schedule.cron needs five fields: minute hour day month weekday",
+        JITTER => "spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m",
+    }
+};
 
 /// Rules for Artifact.
-pub const ARTIFACT: &[Rule] = &[
-    rule("spec", "self == oldSelf", "spec is immutable"),
-    rule(
-        "spec",
-        "(has(self.key) ? 1 : 0) + (has(self.backupUid) ? 1 : 0) <= 1 && (has(self.key) || has(self.backupUid) || has(self.job))",
-        "spec needs key, backupUid or job, and must not have both key and backupUid",
-    ),
-    rule(
-        "spec",
-        "has(self.place) == has(self.key)",
-        "spec.place and spec.key must be set together",
-    ),
-    rule(
-        "spec",
-        "has(self.strategy) || !(has(self.key) || has(self.backupUid))",
-        "spec.strategy is required with spec.key and spec.backupUid",
-    ),
-];
+pub const ARTIFACT: &[Rule] = rules! {
+    "spec" {
+        "self == oldSelf" => "spec is immutable",
+        "(has(self.key) ? 1 : 0) + (has(self.backupUid) ? 1 : 0) <= 1 && (has(self.key) || has(self.backupUid) || has(self.job))"
+            => "spec needs key, backupUid or job, and must not have both key and backupUid",
+        "has(self.place) == has(self.key)" => "spec.place and spec.key must be set together",
+        "has(self.strategy) || !(has(self.key) || has(self.backupUid))"
+            => "spec.strategy is required with spec.key and spec.backupUid",
+    }
+};
 
 /// Rules for BackupStore.
-pub const STORE: &[Rule] = &[
-    rule(
-        "spec.layout",
-        "self.path.matches('^(([A-Za-z0-9._-]+|[{]namespace[}]|[{]application[}]|[{]any[}])/)*[{]artifact[.][.][.][}]$')",
-        "spec.layout.path must consist of literal segments, {namespace}, {application} and {any}, \
-         joined by '/', and end with {artifact...}",
-    ),
-    rule(
-        "spec.layout",
-        "self.path.split('{namespace}').size() == (has(self.__namespace__) ? 1 : 2)",
-        "spec.layout must specify the namespace exactly once: as {namespace} in path, or in the \
-         namespace field",
-    ),
-    rule(
-        "spec.layout",
-        "self.path.split('{application}').size() <= 2",
-        "spec.layout.path has {application} more than once",
-    ),
-    rule(
-        "spec",
-        "!has(self.prefix) || self.prefix == '' || (self.prefix.endsWith('/') && !self.prefix.startsWith('/'))",
-        "spec.prefix must be empty, or end with '/' and not start with '/'",
-    ),
-    rule(
-        "spec",
-        "self.endpoint.matches('^https?://[^/]+/?$')",
-        "spec.endpoint must be a URL without a path, such as https://s3.example.org",
-    ),
-    rule(
-        "spec",
-        "self.interval.matches('^([0-9]+(s|m|h))+$') && duration(self.interval) >= duration('1m') && duration(self.interval) <= duration('168h')",
-        "spec.interval must be a duration from 1m to 168h, such as 30m or 6h",
-    ),
-];
+pub const STORE: &[Rule] = rules! {
+    "spec.layout" {
+        "self.path.matches('^(([A-Za-z0-9._-]+|[{]namespace[}]|[{]application[}]|[{]any[}])/)*[{]artifact[.][.][.][}]$')"
+            => "spec.layout.path must consist of literal segments, {namespace}, {application} and {any}, joined by \
+                '/', and end with {artifact...}",
+        "self.path.split('{namespace}').size() == (has(self.__namespace__) ? 1 : 2)"
+            => "spec.layout must specify the namespace exactly once: as {namespace} in path, or in the namespace field",
+        "self.path.split('{application}').size() <= 2" => "spec.layout.path has {application} more than once",
+    }
+    "spec" {
+        "!has(self.prefix) || self.prefix == '' || (self.prefix.endsWith('/') && !self.prefix.startsWith('/'))"
+            => "spec.prefix must be empty, or end with '/' and not start with '/'",
+        "self.endpoint.matches('^https?://[^/]+/?$')"
+            => "spec.endpoint must be a URL without a path, such as https://s3.example.org",
+        "self.interval.matches('^([0-9]+(s|m|h))+$') && duration(self.interval) >= duration('1m') && duration(self.interval) <= duration('168h')"
+            => "spec.interval must be a duration from 1m to 168h, such as 30m or 6h",
+    }
+};
 
 /// Rules for BackupJob, matching Cozystack's CRD.
-pub const BACKUP_JOB: &[Rule] = &[rule(
-    "spec",
-    "self.backupClassName == oldSelf.backupClassName",
-    "backupClassName is immutable",
-)];
+pub const BACKUP_JOB: &[Rule] = rules! {
+    "spec" {
+        "self.backupClassName == oldSelf.backupClassName" => "backupClassName is immutable",
+    }
+};
 
 /// Rules for Restore.
-pub const RESTORE: &[Rule] = with_mover!(
-    "spec.mover",
-    rule(
-        "spec.mover.inheritSecurityContextFrom",
-        ONE_INHERITANCE_SOURCE,
-        "spec.mover.inheritSecurityContextFrom needs snapshot or workloadSelector, but not both"
-    ),
-    rule(
-        "spec.mover",
-        ROOT_ONLY_IF_PRIVILEGED,
-        ROOT_WITHOUT_PRIVILEGED_MODE
-    ),
-    rule(
-        "spec.mover.cache",
-        "!has(self.mode) || self.mode != 'Persistent'",
-        "spec.mover.cache.mode: Persistent is not supported on a Restore, which has no later run to use the cache: remove the field"
-    ),
-    rule(
-        "spec.source",
-        "(has(self.snapshotRef) ? 1 : 0) + (has(self.fromPolicy) ? 1 : 0) + (has(self.identity) ? 1 : 0) == 1",
-        "spec.source needs exactly one of snapshotRef, fromPolicy, identity",
-    ),
-    rule(
-        "spec.target",
-        "(has(self.pvc) ? 1 : 0) + (has(self.pvcRef) ? 1 : 0) + (has(self.populator) ? 1 : 0) + (has(self.listing) ? 1 : 0) == 1",
-        "spec.target needs exactly one of pvc, pvcRef, populator, listing",
-    ),
-    rule(
-        "spec",
-        "!has(self.target.listing) || !(has(self.selection) || has(self.options))",
-        "spec.target.listing writes no files: remove spec.selection and spec.options",
-    ),
-    rule(
-        "spec",
-        "!has(self.source.identity) || has(self.repository)",
-        "spec.repository is required with source.identity: name the repository",
-    ),
-    rule(
-        "spec",
-        "!has(self.source.snapshotRef) || !has(self.repository)",
-        "spec.repository is not allowed with source.snapshotRef, because the Snapshot determines \
-         the repository: remove the field",
-    ),
-    rule(
-        "spec.repository",
-        "self.kind != 'ClusterRepository' || !has(self.__namespace__)",
-        "spec.repository.namespace is not allowed with kind ClusterRepository: remove it",
-    ),
-    rule(
-        "spec.source.identity",
-        "!has(self.snapshotID) || (!has(self.asOf) && self.offset == 0)",
-        "spec.source.identity.snapshotID cannot be combined with asOf or offset",
-    ),
-    rule(
-        "spec.options",
-        "!(has(self.skipExisting) && self.skipExisting && ((has(self.overwriteFiles) && self.overwriteFiles) || self.enableFileDeletion))",
-        "spec.options.skipExisting cannot be combined with overwriteFiles or enableFileDeletion",
-    ),
-    rule(
-        "spec.options",
-        "!(has(self.writeSparseFiles) && self.writeSparseFiles && ((has(self.overwriteFiles) && self.overwriteFiles) || (has(self.skipExisting) && self.skipExisting) || self.enableFileDeletion))",
-        "spec.options.writeSparseFiles needs an empty target and cannot be combined with \
-         overwriteFiles, skipExisting or enableFileDeletion",
-    ),
-    rule(
-        "spec.options",
-        "!has(self.writeFilesAtomically) || self.writeFilesAtomically",
-        "spec.options.writeFilesAtomically: false would let kopia write through symlinks in the target: remove the field",
-    ),
-    rule(
-        "spec.options",
-        "!(has(self.writeFilesAtomically) && has(self.writeSparseFiles) && self.writeSparseFiles)",
-        "spec.options.writeFilesAtomically makes kopia ignore writeSparseFiles: remove one of the fields",
-    ),
-    rule(
-        "spec.options",
-        "!has(self.overwriteDirectories) || (self.overwriteDirectories && ((has(self.overwriteFiles) && self.overwriteFiles) || self.enableFileDeletion))",
-        "spec.options.overwriteDirectories must be true and requires overwriteFiles or enableFileDeletion, because files, directories and symlinks are overwritten together",
-    ),
-    rule(
-        "spec.options",
-        "!has(self.overwriteSymlinks) || (self.overwriteSymlinks && ((has(self.overwriteFiles) && self.overwriteFiles) || self.enableFileDeletion))",
-        "spec.options.overwriteSymlinks must be true and requires overwriteFiles or enableFileDeletion, because files, directories and symlinks are overwritten together",
-    ),
-    rule(
-        "spec.policy",
-        r"!has(self.waitTimeout) || self.waitTimeout.matches('^([0-9]+(s|m|h))+$')",
-        "spec.policy.waitTimeout must be a duration such as 90s or 1h30m",
-    ),
-    rule(
-        "spec.target.pvc",
-        r"!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')",
-        "spec.target.pvc.capacity must be a size such as 5Gi",
-    ),
-    rule(
-        "spec.target.pvc",
-        "!has(self.accessModes) || self.accessModes.all(m, m in ['ReadWriteOnce', 'ReadWriteMany', 'ReadWriteOncePod'])",
-        "spec.target.pvc.accessModes must be writable: ReadWriteOnce, ReadWriteMany or \
-         ReadWriteOncePod",
-    ),
-    rule(
-        "spec",
-        "self == oldSelf || (has(self.target.populator) && has(oldSelf.target.populator))",
-        "spec is immutable unless the target is populator: create a new Restore",
-    ),
-);
+pub const RESTORE: &[Rule] = rules! {
+    mover: "spec.mover";
+    "spec.mover.inheritSecurityContextFrom" {
+        ONE_INHERITANCE_SOURCE
+            => "spec.mover.inheritSecurityContextFrom needs snapshot or workloadSelector, but not both",
+    }
+    "spec.mover" {
+        ROOT_ONLY_IF_PRIVILEGED => ROOT_WITHOUT_PRIVILEGED_MODE,
+    }
+    "spec.mover.cache" {
+        "!has(self.mode) || self.mode != 'Persistent'"
+            => "spec.mover.cache.mode: Persistent is not supported on a Restore, which has no later run to use the \
+                cache: remove the field",
+    }
+    "spec.source" {
+        "(has(self.snapshotRef) ? 1 : 0) + (has(self.fromPolicy) ? 1 : 0) + (has(self.identity) ? 1 : 0) == 1"
+            => "spec.source needs exactly one of snapshotRef, fromPolicy, identity",
+    }
+    "spec.target" {
+        "(has(self.pvc) ? 1 : 0) + (has(self.pvcRef) ? 1 : 0) + (has(self.populator) ? 1 : 0) + (has(self.listing) ? 1 : 0) == 1"
+            => "spec.target needs exactly one of pvc, pvcRef, populator, listing",
+    }
+    "spec" {
+        "!has(self.target.listing) || !(has(self.selection) || has(self.options))"
+            => "spec.target.listing writes no files: remove spec.selection and spec.options",
+        "!has(self.source.identity) || has(self.repository)"
+            => "spec.repository is required with source.identity: name the repository",
+        "!has(self.source.snapshotRef) || !has(self.repository)"
+            => "spec.repository is not allowed with source.snapshotRef, because the Snapshot determines the \
+                repository: remove the field",
+        "self == oldSelf || (has(self.target.populator) && has(oldSelf.target.populator))"
+            => "spec is immutable unless the target is populator: create a new Restore",
+    }
+    "spec.repository" {
+        "self.kind != 'ClusterRepository' || !has(self.__namespace__)"
+            => "spec.repository.namespace is not allowed with kind ClusterRepository: remove it",
+    }
+    "spec.source.identity" {
+        "!has(self.snapshotID) || (!has(self.asOf) && self.offset == 0)"
+            => "spec.source.identity.snapshotID cannot be combined with asOf or offset",
+    }
+    "spec.options" {
+        "!(has(self.skipExisting) && self.skipExisting && ((has(self.overwriteFiles) && self.overwriteFiles) || self.enableFileDeletion))"
+            => "spec.options.skipExisting cannot be combined with overwriteFiles or enableFileDeletion",
+        "!(has(self.writeSparseFiles) && self.writeSparseFiles && ((has(self.overwriteFiles) && self.overwriteFiles) || (has(self.skipExisting) && self.skipExisting) || self.enableFileDeletion))"
+            => "spec.options.writeSparseFiles needs an empty target and cannot be combined with overwriteFiles, \
+                skipExisting or enableFileDeletion",
+        "!has(self.writeFilesAtomically) || self.writeFilesAtomically"
+            => "spec.options.writeFilesAtomically: false would let kopia write through symlinks in the target: \
+                remove the field",
+        "!(has(self.writeFilesAtomically) && has(self.writeSparseFiles) && self.writeSparseFiles)"
+            => "spec.options.writeFilesAtomically makes kopia ignore writeSparseFiles: remove one of the fields",
+        "!has(self.overwriteDirectories) || (self.overwriteDirectories && ((has(self.overwriteFiles) && self.overwriteFiles) || self.enableFileDeletion))"
+            => "spec.options.overwriteDirectories must be true and requires overwriteFiles or enableFileDeletion, \
+                because files, directories and symlinks are overwritten together",
+        "!has(self.overwriteSymlinks) || (self.overwriteSymlinks && ((has(self.overwriteFiles) && self.overwriteFiles) || self.enableFileDeletion))"
+            => "spec.options.overwriteSymlinks must be true and requires overwriteFiles or enableFileDeletion, \
+                because files, directories and symlinks are overwritten together",
+    }
+    "spec.policy" {
+        r"!has(self.waitTimeout) || self.waitTimeout.matches('^([0-9]+(s|m|h))+$')"
+            => "spec.policy.waitTimeout must be a duration such as 90s or 1h30m",
+    }
+    "spec.target.pvc" {
+        r"!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
+            => "spec.target.pvc.capacity must be a size such as 5Gi",
+        "!has(self.accessModes) || self.accessModes.all(m, m in ['ReadWriteOnce', 'ReadWriteMany', 'ReadWriteOncePod'])"
+            => "spec.target.pvc.accessModes must be writable: ReadWriteOnce, ReadWriteMany or ReadWriteOncePod",
+    }
+};
 
 /// Rules for Maintenance.
-pub const MAINTENANCE: &[Rule] = with_mover!(
-    "spec.mover",
-    rule(
-        "spec.mover.securityContext",
-        NOT_ROOT,
-        "spec.mover.securityContext: runAsUser and runAsGroup must be greater than 0, because maintenance \
- never runs as root"
-    ),
-    rule("spec.mover.podSecurityContext", NO_ROOT_GROUP, ROOT_GROUP_MESSAGE),
-    rule(
-        "spec.repository",
-        "self == oldSelf",
-        "spec.repository is immutable: create a new Maintenance",
-    ),
-    rule(
-        "spec.repository",
-        "self.kind != 'ClusterRepository' || !has(self.__namespace__)",
-        "spec.repository.namespace is not allowed with kind ClusterRepository: remove it",
-    ),
-    rule(
-        "spec.schedule.quick",
-        r"self.cron.matches('^\\S+( +\\S+){4}$')",
-        "spec.schedule.quick.cron needs five fields: minute hour day month weekday",
-    ),
-    rule(
-        "spec.schedule.full",
-        r"self.cron.matches('^\\S+( +\\S+){4}$')",
-        "spec.schedule.full.cron needs five fields: minute hour day month weekday",
-    ),
-    rule(
-        "spec.schedule.quick",
-        JITTER,
-        "spec.schedule.quick.jitter must be a duration of at most 24h, such as 90s or 1h30m",
-    ),
-    rule(
-        "spec.schedule.full",
-        JITTER,
-        "spec.schedule.full.jitter must be a duration of at most 24h, such as 90s or 1h30m",
-    ),
-    rule(
-        "spec.ownership",
-        r"!has(self.owner) || (self.owner.matches('^[A-Za-z0-9._@/:-]+$') && self.owner != 'me')",
-        "spec.ownership.owner must contain only letters, digits and . _ @ / : - and must not be \
-         'me', which kopia reserves for the current user",
-    ),
-);
+pub const MAINTENANCE: &[Rule] = rules! {
+    mover: "spec.mover";
+    "spec.mover.securityContext" {
+        NOT_ROOT
+            => "spec.mover.securityContext: runAsUser and runAsGroup must be greater than 0, because maintenance \
+                never runs as root",
+    }
+    "spec.mover.podSecurityContext" {
+        NO_ROOT_GROUP => ROOT_GROUP_MESSAGE,
+    }
+    "spec.repository" {
+        "self == oldSelf" => "spec.repository is immutable: create a new Maintenance",
+        "self.kind != 'ClusterRepository' || !has(self.__namespace__)"
+            => "spec.repository.namespace is not allowed with kind ClusterRepository: remove it",
+    }
+    "spec.schedule.quick" {
+        CRON => "spec.schedule.quick.cron needs five fields: minute hour day month weekday",
+        JITTER => "spec.schedule.quick.jitter must be a duration of at most 24h, such as 90s or 1h30m",
+    }
+    "spec.schedule.full" {
+        CRON => "spec.schedule.full.cron needs five fields: minute hour day month weekday",
+        JITTER => "spec.schedule.full.jitter must be a duration of at most 24h, such as 90s or 1h30m",
+    }
+    "spec.ownership" {
+        r"!has(self.owner) || (self.owner.matches('^[A-Za-z0-9._@/:-]+$') && self.owner != 'me')"
+            => "spec.ownership.owner must contain only letters, digits and . _ @ / : - and must not be 'me', which \
+                kopia reserves for the current user",
+    }
+};
 
 /// Rules for RepositoryReplication.
-pub const REPLICATION: &[Rule] = &[
-    rule(
-        "spec.destination",
-        ONE_BACKEND,
-        "spec.destination needs exactly one key: set spec.destination.filesystem or spec.destination.s3",
-    ),
-    rule(
-        "spec.destination.s3.auth",
-        HAS_S3_CREDENTIALS,
-        "spec.destination.s3.auth.secretRef is required: name the Secret that holds the S3 credentials",
-    ),
-    rule(
-        "spec.destination.s3",
-        BARE_ENDPOINT,
-        "spec.destination.s3.endpoint must be host or host:port, without a scheme or path",
-    ),
-    rule(
-        "spec.destination.s3",
-        CLEAN_PREFIX,
-        "spec.destination.s3.prefix must not start with '/' or contain an empty, '.' or '..' segment",
-    ),
-    rule(
-        "spec.destination.s3.tls",
-        ONE_TLS_OPTION,
-        "spec.destination.s3.tls accepts at most one of disableTls, insecureSkipVerify and caBundleRef",
-    ),
-    rule(
-        "spec.destination.filesystem.volume",
-        ONE_VOLUME,
-        "spec.destination.filesystem.volume needs exactly one key: set volume.pvc.name or volume.nfs",
-    ),
-    rule(
-        "spec.mover",
-        no_reserved_keys!("podLabels"),
-        concat!("spec.mover.podLabels ", reserved_key_message!()),
-    ),
-    rule(
-        "spec.mover",
-        no_reserved_keys!("podAnnotations"),
-        concat!("spec.mover.podAnnotations ", reserved_key_message!()),
-    ),
-    rule(
-        "spec.sourceRef",
-        "self.kind != 'ClusterRepository' || !has(self.__namespace__)",
-        "spec.sourceRef.namespace is not allowed with kind ClusterRepository: remove it",
-    ),
-    SCHEDULE_CRON,
-    SCHEDULE_JITTER,
-];
+pub const REPLICATION: &[Rule] = rules! {
+    "spec.destination" {
+        ONE_BACKEND => "spec.destination needs exactly one key: set spec.destination.filesystem or spec.destination.s3",
+    }
+    "spec.destination.s3.auth" {
+        HAS_S3_CREDENTIALS
+            => "spec.destination.s3.auth.secretRef is required: name the Secret that holds the S3 credentials",
+    }
+    "spec.destination.s3" {
+        BARE_ENDPOINT => "spec.destination.s3.endpoint must be host or host:port, without a scheme or path",
+        CLEAN_PREFIX => "spec.destination.s3.prefix must not start with '/' or contain an empty, '.' or '..' segment",
+    }
+    "spec.destination.s3.tls" {
+        ONE_TLS_OPTION
+            => "spec.destination.s3.tls accepts at most one of disableTls, insecureSkipVerify and caBundleRef",
+    }
+    "spec.destination.filesystem.volume" {
+        ONE_VOLUME => "spec.destination.filesystem.volume needs exactly one key: set volume.pvc.name or volume.nfs",
+    }
+    "spec.mover" {
+        no_reserved_keys!("podLabels") => concat!("spec.mover.podLabels ", reserved_key_message!()),
+        no_reserved_keys!("podAnnotations") => concat!("spec.mover.podAnnotations ", reserved_key_message!()),
+    }
+    "spec.sourceRef" {
+        "self.kind != 'ClusterRepository' || !has(self.__namespace__)"
+            => "spec.sourceRef.namespace is not allowed with kind ClusterRepository: remove it",
+    }
+    "spec.schedule" {
+        CRON => "spec.schedule.cron needs five fields: minute hour day month weekday",
+        JITTER => "spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m",
+    }
+};
 
 /// Rules for Snapshot.
-pub const SNAPSHOT: &[Rule] = &[rule(
-    "spec",
-    "!has(self.tags) || (size(self.tags) <= 10 && self.tags.all(k, size(k) > 0 && size(k) <= 63 && !k.contains(':') && !k.contains('=') && !k.startsWith('kopiur') && !k.startsWith('holdfast') && size(self.tags[k]) <= 256))",
-    "spec.tags allows at most 10 tags; keys must have 1 to 63 bytes, contain no ':' or '=' and \
-     not start with kopiur or holdfast; values must have at most 256 bytes",
-)];
+pub const SNAPSHOT: &[Rule] = rules! {
+    "spec" {
+        "!has(self.tags) || (size(self.tags) <= 10 && self.tags.all(k, size(k) > 0 && size(k) <= 63 && !k.contains(':') && !k.contains('=') && !k.startsWith('kopiur') && !k.startsWith('holdfast') && size(self.tags[k]) <= 256))"
+            => "spec.tags allows at most 10 tags; keys must have 1 to 63 bytes, contain no ':' or '=' and not start \
+                with kopiur or holdfast; values must have at most 256 bytes",
+    }
+};

@@ -67,7 +67,7 @@ label! {
         /// The run failed.
         Failed = "failed",
         /// Skipped because another client owns the repository's maintenance.
-        MaintainedElsewhere = "left_to_owner",
+        MaintainedElsewhere = "maintained_elsewhere",
     }
 }
 

@@ -68,6 +68,13 @@ struct ByPolicy {
     policy: String,
 }
 
+impl ByPolicy {
+    fn of(namespace: &str, policy: &str) -> Self {
+        let (namespace, policy) = (namespace.to_owned(), policy.to_owned());
+        Self { namespace, policy }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Completed {
     result: BackupResult,
@@ -119,6 +126,14 @@ fn restore_durations() -> Histogram {
     Histogram::new(RESTORE_SECONDS)
 }
 
+/// Sets a gauge, or removes its series if `value` is `None`.
+fn set<L: Clone + Eq + std::hash::Hash>(family: &Family<L, Gauge>, labels: &L, value: Option<i64>) {
+    match value {
+        Some(value) => _ = family.get_or_create(labels).set(value),
+        None => _ = family.remove(labels),
+    }
+}
+
 /// The metrics of the backup controllers.
 pub struct BackupMetrics {
     /// The registry and the metrics common to all controllers.
@@ -153,7 +168,6 @@ pub struct BackupMetrics {
     lock_period: Family<ByRepository, Gauge>,
 }
 
-/// Includes the namespace, so that a Repository with the same name elsewhere cannot hide a lapsing lock.
 impl BackupMetrics {
     /// Registers the metrics.
     #[must_use]
@@ -414,13 +428,8 @@ maintenance_configured: runtime.leader_gauge(
     /// Sets the Unix time until which data is locked and the lock period in seconds, or removes both gauges.
     pub fn object_lock(&self, repository: &RepositoryKey, lock: Option<(i64, i64)>) {
         let labels = ByRepository::of(repository);
-        if let Some((until, period)) = lock {
-            self.locked_until.get_or_create(&labels).set(until);
-            self.lock_period.get_or_create(&labels).set(period);
-        } else {
-            self.locked_until.remove(&labels);
-            self.lock_period.remove(&labels);
-        }
+        set(&self.locked_until, &labels, lock.map(|(until, _)| until));
+        set(&self.lock_period, &labels, lock.map(|(_, period)| period));
     }
 
     /// Sets whether a Maintenance covers the repository object, and initializes the run counters to 0.
@@ -445,10 +454,7 @@ maintenance_configured: runtime.leader_gauge(
 
     /// Reports whether a policy's pruning awaits approval. The series exists only while it does.
     pub fn prune_held(&self, namespace: &str, policy: &str, held: bool) {
-        let labels = ByPolicy {
-            namespace: namespace.to_owned(),
-            policy: policy.to_owned(),
-        };
+        let labels = ByPolicy::of(namespace, policy);
         if held {
             self.prune_held.get_or_create(&labels).set(1);
         } else {
@@ -458,15 +464,8 @@ maintenance_configured: runtime.leader_gauge(
 
     /// Sets the time of a policy's last successful backup. `None` removes the series.
     pub fn last_backup(&self, namespace: &str, policy: &str, at: Option<jiff::Timestamp>) {
-        let labels = ByPolicy {
-            namespace: namespace.to_owned(),
-            policy: policy.to_owned(),
-        };
-        if let Some(at) = at {
-            self.last_backup.get_or_create(&labels).set(at.as_second());
-        } else {
-            self.last_backup.remove(&labels);
-        }
+        let labels = ByPolicy::of(namespace, policy);
+        set(&self.last_backup, &labels, at.map(|at| at.as_second()));
     }
 
     /// Records the duration of a finished restore.
@@ -480,27 +479,14 @@ maintenance_configured: runtime.leader_gauge(
             namespace: key.namespace.clone(),
             schedule: key.name.clone(),
         };
-        match stalled {
-            Some(stalled) => _ = self.schedule_stalled.get_or_create(&labels).set(stalled.into()),
-            None => _ = self.schedule_stalled.remove(&labels),
-        }
+        set(&self.schedule_stalled, &labels, stalled.map(i64::from));
     }
 
     /// Sets a policy's verification gauges. `None` and `false` remove the respective series.
     pub fn verification(&self, namespace: &str, policy: &str, at: Option<jiff::Timestamp>, failed: bool) {
-        let labels = ByPolicy {
-            namespace: namespace.to_owned(),
-            policy: policy.to_owned(),
-        };
-        for (gauge, value) in [
-            (&self.last_verified, at.map(|at| at.as_second())),
-            (&self.verification_failed, failed.then_some(1)),
-        ] {
-            match value {
-                Some(value) => _ = gauge.get_or_create(&labels).set(value),
-                None => _ = gauge.remove(&labels),
-            }
-        }
+        let labels = ByPolicy::of(namespace, policy);
+        set(&self.last_verified, &labels, at.map(|at| at.as_second()));
+        set(&self.verification_failed, &labels, failed.then_some(1));
     }
 
     /// Sets a RepositoryReplication's gauges. `None` and `false` remove the respective series.
@@ -509,15 +495,8 @@ maintenance_configured: runtime.leader_gauge(
             namespace: namespace.to_owned(),
             name: name.to_owned(),
         };
-        for (gauge, value) in [
-            (&self.last_replicated, at.map(|at| at.as_second())),
-            (&self.replication_failed, failed.then_some(1)),
-        ] {
-            match value {
-                Some(value) => _ = gauge.get_or_create(&labels).set(value),
-                None => _ = gauge.remove(&labels),
-            }
-        }
+        set(&self.last_replicated, &labels, at.map(|at| at.as_second()));
+        set(&self.replication_failed, &labels, failed.then_some(1));
     }
 
     /// A schedule created a Snapshot.
