@@ -221,7 +221,7 @@ async fn periodic_refresh_scans_after_interval() {
         (json!({ "periodicRefresh": true, "refreshInterval": "90m" }), 1),
     ] {
         let fixture = Fixture::new(10);
-        *fixture.ctx.endpoint.write().unwrap() = Some(Endpoint {
+        *fixture.ctx.endpoint.write() = Some(Endpoint {
             address: "127.0.0.1:1".to_owned(),
             server_name: "nobody".to_owned(),
             ca: String::new(),
@@ -471,7 +471,7 @@ async fn read_only_mode_allows_restores_and_catalog_scans() {
 
     let fixture = Fixture::new(10);
     set_mode(&fixture, "ReadOnly");
-    *fixture.ctx.endpoint.write().unwrap() = Some(Endpoint {
+    *fixture.ctx.endpoint.write() = Some(Endpoint {
         address: "127.0.0.1:1".to_owned(),
         server_name: "nobody".to_owned(),
         ca: String::new(),

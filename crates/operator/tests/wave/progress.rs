@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 #[tokio::test]
 async fn mover_progress_appears_in_restore_status() {
     let fixture = projection_fixture();
-    *fixture.ctx.endpoint.write().unwrap() = Some(Endpoint {
+    *fixture.ctx.endpoint.write() = Some(Endpoint {
         address: "127.0.0.1:1".to_owned(),
         server_name: "nobody".to_owned(),
         ca: String::new(),
