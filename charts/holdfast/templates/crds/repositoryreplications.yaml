@@ -847,6 +847,12 @@ spec:
                 description: The last finished run.
                 nullable: true
                 properties:
+                  approvalToken:
+                    description: >-
+                      Value of the `allow-missing-snapshots` annotation that approves removing the
+                      snapshots that the source lost.
+                    nullable: true
+                    type: string
                   failures:
                     description: Consecutive failed runs, including this run.
                     minimum: 0.0
