@@ -50,9 +50,18 @@ impl Catalog {
     /// hour.
     #[must_use]
     pub fn interval(&self) -> Option<SignedDuration> {
-        let configured = self.refresh_interval.as_deref().and_then(duration);
+        let Self {
+            periodic_refresh,
+            refresh_interval,
+            // Read by the scan.
+            retain: _,
+            fallback_namespace: _,
+            adoption: _,
+            foreign_snapshots: _, // Unsupported.
+        } = self;
+        let configured = refresh_interval.as_deref().and_then(duration);
         let every = configured.unwrap_or(SignedDuration::from_hours(1));
-        self.periodic_refresh.then_some(every.max(Self::MIN_INTERVAL))
+        periodic_refresh.then_some(every.max(Self::MIN_INTERVAL))
     }
 }
 

@@ -35,10 +35,20 @@ impl Server {
     /// The pod settings that override the repository's `moverDefaults`.
     #[must_use]
     pub fn pod_settings(&self) -> MoverDefaults {
+        let Self {
+            resources,
+            security_context,
+            pod_security_context,
+            // Read by the server controller.
+            namespace: _,
+            auth: _,
+            read_only: _,
+            service: _,
+        } = self.clone();
         MoverDefaults {
-            resources: self.resources.clone(),
-            security_context: self.security_context.clone(),
-            pod_security_context: self.pod_security_context.clone(),
+            resources,
+            security_context,
+            pod_security_context,
             ..MoverDefaults::default()
         }
     }

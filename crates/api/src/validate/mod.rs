@@ -59,11 +59,38 @@ pub fn cluster_repository(spec: &ClusterRepositorySpec) -> Vec<Violation> {
 pub fn policy(spec: &SnapshotPolicySpec) -> Vec<Violation> {
     static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::policy()));
     let mut violations = Violations(SCHEMA.check(spec));
-    violations.check_affinity("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
+    let SnapshotPolicySpec {
+        sources,
+        identity,
+        mover,
+        // Read by the policy controller.
+        repository: _,
+        repositories: _,
+        suspend: _,
+        retention: _,
+        deletion: _,
+        adoption: _,
+        // Read by the snapshot controller and its Jobs.
+        default_deletion_policy: _,
+        copy_method: _,
+        volume_snapshot_class_name: _,
+        staging: _,
+        compression: _,
+        files: _,
+        error_handling: _,
+        upload: _,
+        hooks: _,
+        credential_projection: _,
+        verification: _, // Read by the verification controller.
+        // The CEL rules reject every value that would have an effect.
+        group_by: _,
+        preflight: _,
+        extra_args: _,
+    } = spec;
+    violations.check_affinity("spec.mover", mover.as_ref().map(|mover| &mover.own));
     // Comparing every pair of paths would exceed the API server's CEL cost limit.
     let mut paths = std::collections::BTreeSet::new();
-    if !spec
-        .sources
+    if !sources
         .iter()
         .filter_map(|source| source.path())
         .all(|path| paths.insert(path))
@@ -71,7 +98,7 @@ pub fn policy(spec: &SnapshotPolicySpec) -> Vec<Violation> {
         violations.add("spec.sources has two entries with the same path: change a sourcePathOverride");
     }
     // The CEL patterns cover neither the length in bytes nor Unicode whitespace and control characters.
-    if let Some(names) = &spec.identity {
+    if let Some(names) = identity {
         for (name, message) in [
             (&names.username, rules::USERNAME),
             (&names.hostname, rules::HOSTNAME),
@@ -103,7 +130,20 @@ pub fn schedule(spec: &SnapshotScheduleSpec, namespace: Option<&str>) -> Vec<Vio
 pub fn snapshot(spec: &SnapshotSpec, namespace: Option<&str>) -> Vec<Violation> {
     static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::snapshot()));
     let mut violations = Violations(SCHEMA.check(spec));
-    if let Some(policy) = &spec.policy_ref {
+    let SnapshotSpec {
+        policy_ref,
+        // Read by the snapshot controller.
+        repository: _,
+        pvc: _,
+        tags: _,
+        description: _,
+        failure_policy: _,
+        pin: _,
+        // Read by the deletion controller.
+        deletion_policy: _,
+        on_schedule_delete: _,
+    } = spec;
+    if let Some(policy) = policy_ref {
         violations.check_namespace("spec.policyRef", policy.namespace.as_deref(), namespace);
     }
     violations.0
@@ -175,33 +215,51 @@ impl Violations {
     }
 
     fn check_repository(&mut self, spec: &RepositorySpec) {
-        let maintenance = spec.maintenance.as_ref().and_then(|m| m.mover.as_ref());
+        let RepositorySpec {
+            backend,
+            mover_defaults,
+            maintenance,
+            server,
+            catalog,
+            health,
+            parameters,
+            identity_defaults,
+            // Read by the repository controller and the Jobs.
+            engine: _,
+            encryption: _,
+            create: _,
+            mode: _,
+            suspend: _,
+            bootstrap: _,
+            concurrency: _,
+            // Read by the deletion controller.
+            on_namespace_delete: _,
+            deletion_protection: _,
+            schedule_defaults: _, // Read by the schedule controller.
+            seed: _,              // Unsupported.
+        } = spec;
+        let maintenance = maintenance.as_ref().and_then(|m| m.mover.as_ref());
         for (path, settings) in [
-            ("spec.moverDefaults", spec.mover_defaults.as_ref()),
+            ("spec.moverDefaults", mover_defaults.as_ref()),
             ("spec.maintenance.mover", maintenance.map(|mover| &mover.own)),
         ] {
             self.check_affinity(path, settings);
             self.check_unprivileged(path, settings);
         }
-        self.check_backend("spec.backend", &spec.backend);
-        let server = spec.server.as_ref().map(|server| server.pod_settings());
+        self.check_backend("spec.backend", backend);
+        let server = server.as_ref().map(|server| server.pod_settings());
         self.check_unprivileged("spec.server", server.as_ref());
-        let refresh = spec
-            .catalog
-            .as_ref()
-            .and_then(|catalog| catalog.refresh_interval.as_deref());
+        let refresh = catalog.as_ref().and_then(|c| c.refresh_interval.as_deref());
         self.check_duration("spec.catalog.refreshInterval", refresh);
-        let probe = spec
-            .health
-            .as_ref()
-            .and_then(|health| health.probe.as_ref()?.interval.as_deref());
-        self.check_duration("spec.health.probe.interval", probe);
-        let epoch = spec
-            .parameters
-            .as_ref()
-            .and_then(|p| p.epoch.as_ref()?.min_duration.as_deref());
-        self.check_duration("spec.parameters.epoch.minDuration", epoch);
-        let Some(defaults) = &spec.identity_defaults else {
+        let probe = health.as_ref().and_then(|h| h.probe.as_ref());
+        self.check_duration(
+            "spec.health.probe.interval",
+            probe.and_then(|p| p.interval.as_deref()),
+        );
+        let epoch = parameters.as_ref().and_then(|p| p.epoch.as_ref());
+        let min_duration = epoch.and_then(|epoch| epoch.min_duration.as_deref());
+        self.check_duration("spec.parameters.epoch.minDuration", min_duration);
+        let Some(defaults) = identity_defaults else {
             return;
         };
         for (field, expression) in [

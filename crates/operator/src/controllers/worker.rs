@@ -25,14 +25,15 @@ const PAUSED_REQUEUE: Duration = Duration::from_secs(15);
 /// Starts all workers. After `end` is cancelled, they finish their current reconcile and exit.
 pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
     let mut tasks = Tasks::default();
+    // Each row has a work queue, its kind in metrics, its variant of `Dirty`, and its reconciler.
     macro_rules! spawn {
-        ($reconcile:path, $queue:ident, $kind:expr, $dirty:path) => {
+        ($($queue:ident: $kind:ident, $dirty:ident => $reconcile:path;)+) => {$(
             let (ctx, end) = (Arc::clone(ctx), end.clone());
             tasks.worker(concat!(stringify!($queue), " worker"), async move {
                 let ctx = &*ctx;
                 let reconcile = |key| async move {
-                    let dirty = $dirty(Clone::clone(&key));
-                    if is_paused(ctx, $kind, &dirty).await {
+                    let dirty = Dirty::$dirty(Clone::clone(&key));
+                    if is_paused(ctx, Kind::$kind, &dirty).await {
                         if let Dirty::Snapshot(key) = &dirty {
                             limits::release(ctx, key);
                         }
@@ -41,44 +42,21 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
                     $reconcile(ctx, &key).await
                 };
                 let (metrics, queue) = (&ctx.metrics.runtime, &ctx.queues.$queue);
-                work(&ctx.leadership, metrics, $kind, queue, reconcile, &end).await;
+                work(&ctx.leadership, metrics, Kind::$kind, queue, reconcile, &end).await;
             });
-        };
+        )+};
     }
     for _ in 0..ctx.settings.reconcile_concurrency.max(1) {
-        spawn!(
-            reconcile_repository,
-            repositories,
-            Kind::Repository,
-            Dirty::Repository
-        );
-        spawn!(reconcile_policy, policies, Kind::SnapshotPolicy, Dirty::Policy);
-        spawn!(
-            schedule::reconcile,
-            schedules,
-            Kind::SnapshotSchedule,
-            Dirty::Schedule
-        );
-        spawn!(reconcile_snapshot, snapshots, Kind::Snapshot, Dirty::Snapshot);
-        spawn!(
-            replication::reconcile,
-            replications,
-            Kind::Replication,
-            Dirty::Replication
-        );
-        spawn!(restore::reconcile, restores, Kind::Restore, Dirty::Restore);
-        spawn!(
-            maintenance::reconcile,
-            maintenances,
-            Kind::Maintenance,
-            Dirty::Maintenance
-        );
-        spawn!(
-            deletion::reconcile,
-            deletions,
-            Kind::DeletionQueue,
-            Dirty::DeletionQueue
-        );
+        spawn! {
+            repositories: Repository, Repository => reconcile_repository;
+            policies: SnapshotPolicy, Policy => reconcile_policy;
+            schedules: SnapshotSchedule, Schedule => schedule::reconcile;
+            snapshots: Snapshot, Snapshot => reconcile_snapshot;
+            replications: Replication, Replication => replication::reconcile;
+            restores: Restore, Restore => restore::reconcile;
+            maintenances: Maintenance, Maintenance => maintenance::reconcile;
+            deletions: DeletionQueue, DeletionQueue => deletion::reconcile;
+        }
     }
     tasks.worker("backup resync", resync(Arc::clone(ctx), end.clone()));
     tasks.worker(

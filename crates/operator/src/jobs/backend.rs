@@ -3,7 +3,7 @@
 
 use super::{BuildError, Mount, pod};
 use crate::cache::views::RepositoryView;
-use holdfast_api::backend::{Location, NfsVolume, S3Backend, Storage};
+use holdfast_api::backend::{Location, NfsVolume, S3Backend, S3Tls, Storage};
 use holdfast_api::repository::Engine;
 use holdfast_protocol::backend::{BackendAccess, BucketAccess};
 use holdfast_protocol::work::{EngineKind, RepositoryAccess, Throttle};
@@ -116,15 +116,28 @@ pub fn access(view: &RepositoryView) -> RepositoryAccess {
 }
 
 fn bucket(s3: &S3Backend) -> BucketAccess {
-    let tls = s3.tls.clone().unwrap_or_default();
+    let S3Backend {
+        bucket,
+        prefix,
+        endpoint,
+        region,
+        tls,
+        point_in_time,
+        auth: _, // Read by `credentials`.
+    } = s3.clone();
+    let S3Tls {
+        disable_tls,
+        insecure_skip_verify,
+        ca_bundle_ref,
+    } = tls.unwrap_or_default();
     BucketAccess {
-        name: s3.bucket.clone(),
-        prefix: s3.prefix.clone(),
-        endpoint: s3.endpoint.clone(),
-        region: s3.region.clone(),
-        disable_tls: tls.disable_tls,
-        insecure_skip_verify: tls.insecure_skip_verify,
-        private_ca: tls.ca_bundle_ref.is_some(),
-        point_in_time: s3.point_in_time,
+        name: bucket,
+        prefix,
+        endpoint,
+        region,
+        disable_tls,
+        insecure_skip_verify,
+        private_ca: ca_bundle_ref.is_some(),
+        point_in_time,
     }
 }

@@ -179,11 +179,14 @@ impl Mover {
             self.settings = spec.over(&self.settings);
         }
         self.overrides = spec.cloned();
-        self.startup_seconds = failure.and_then(|f| f.pod_startup_deadline_seconds);
-        self.backoff_limit = failure.and_then(|f| f.backoff_limit).unwrap_or(2);
-        self.active_deadline_seconds = failure
-            .and_then(|f| f.active_deadline_seconds)
-            .unwrap_or(deadline);
+        let FailurePolicy {
+            backoff_limit,
+            active_deadline_seconds,
+            pod_startup_deadline_seconds,
+        } = failure.cloned().unwrap_or_default();
+        self.startup_seconds = pod_startup_deadline_seconds;
+        self.backoff_limit = backoff_limit.unwrap_or(2);
+        self.active_deadline_seconds = active_deadline_seconds.unwrap_or(deadline);
     }
 
     /// Makes the mover post progress or listings to the operator under `id`. Returns false if the operator's

@@ -104,8 +104,24 @@ pub(super) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
         .into_iter()
         .map(|Mount(volume, mount)| (volume, mount))
         .unzip();
-    let settings = &mover.settings;
-    let (mut pod_context, mut context) = security_contexts(settings);
+    let MoverDefaults {
+        resources,
+        node_selector,
+        tolerations,
+        affinity,
+        // Read by `security_contexts`.
+        security_context: _,
+        pod_security_context: _,
+        // Read by `Mover`, `cache_volume`, `colocation`, `backend` and the verification controller.
+        pod_labels: _,
+        pod_annotations: _,
+        ttl_seconds_after_finished: _,
+        cache: _,
+        scratch: _,
+        source_colocation: _,
+        throttle: _,
+    } = mover.settings.clone();
+    let (mut pod_context, mut context) = security_contexts(&mover.settings);
     if mover.privileged {
         privileged::elevate(mover, &mut pod_context, &mut context);
     }
@@ -117,14 +133,13 @@ pub(super) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
         termination_message_policy: Some("File".into()),
         volume_mounts: Some(mounts),
         security_context: Some(context),
-        resources: settings.resources.as_ref().map(|resources| ResourceRequirements {
+        resources: resources.map(|resources| ResourceRequirements {
             limits: resources.limits.as_ref().map(quantities),
             requests: resources.requests.as_ref().map(quantities),
             claims: None,
         }),
         ..mover.container.as_ref().clone()
     };
-    let affinity = settings.affinity.clone();
     Ok(PodSpec {
         restart_policy: Some("Never".into()),
         service_account_name: Some(names::MOVER_SERVICE_ACCOUNT.into()),
@@ -134,8 +149,8 @@ pub(super) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
         security_context: Some(pod_context),
         containers: vec![container],
         volumes: Some(volumes),
-        node_selector: settings.node_selector.clone(),
-        tolerations: settings.tolerations.clone(),
+        node_selector,
+        tolerations,
         affinity: affinity.map(|a| serde_json::from_value(a.0)).transpose()?,
         ..PodSpec::default()
     })

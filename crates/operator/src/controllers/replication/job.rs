@@ -4,7 +4,8 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::jobs::{self, Mover, Owner, StartError, job_name, short_hash};
-use holdfast_api::{RepositoryReplication, names};
+use holdfast_api::replication::SyncOptions;
+use holdfast_api::{RepositoryReplication, RepositoryReplicationSpec, names};
 use holdfast_protocol::replication::{DESTINATION_DIR, DeleteExtra, Replication};
 use holdfast_protocol::work::Operation;
 use kube::ResourceExt;
@@ -19,23 +20,42 @@ pub async fn mover(
     source: &RepositoryView,
     delete_extra: Option<DeleteExtra>,
 ) -> Result<Mover, StartError> {
-    let (key, spec) = (ObjectKey::of(replication), &replication.spec);
-    let storage = spec.destination.storage();
+    let RepositoryReplicationSpec {
+        destination,
+        sync,
+        mover: settings,
+        // Read by `observe`.
+        source_ref: _,
+        schedule: _,
+        suspend: _,
+        destination_encryption: _, // Unsupported.
+    } = &replication.spec;
+    let SyncOptions {
+        parallel,
+        times,
+        must_exist,
+        delete_extra: _, // Read by `record_deletions`.
+        // Unsupported.
+        update: _,
+        max_download_speed_bytes_per_second: _,
+        max_upload_speed_bytes_per_second: _,
+    } = sync.clone().unwrap_or_default();
+    let (key, storage) = (ObjectKey::of(replication), destination.storage());
     jobs::check_prerequisites(ctx, source, &key.namespace, false).await??;
     jobs::check_storage(ctx, storage, &key.namespace).await?;
     let (destination, mount) = jobs::second_storage(storage, "destination", DESTINATION_DIR)?;
     let operation = Operation::Replicate(Box::new(Replication {
         destination,
         mount: DESTINATION_DIR.to_owned(),
-        parallel: spec.sync.as_ref().and_then(|sync| sync.parallel).unwrap_or(1),
-        times: spec.sync.iter().any(|sync| sync.times == Some(true)),
-        must_exist: spec.sync.iter().any(|sync| sync.must_exist == Some(true)),
+        parallel: parallel.unwrap_or(1),
+        times: times == Some(true),
+        must_exist: must_exist == Some(true),
         delete_extra,
     }));
     let hash = short_hash(&replication.uid().unwrap_or_default());
     let name = job_name(&format!("{}-repl-{hash}", key.name));
     let mut mover = Mover::new(ctx, source, Owner::of(replication), name, operation);
-    mover.configure(spec.mover.as_ref(), None, DEADLINE_SECONDS);
+    mover.configure(settings.as_ref(), None, DEADLINE_SECONDS);
     // The operator retries with an up-to-date list of deletions.
     mover.run_once();
     mover.settings.cache = None;
