@@ -78,7 +78,7 @@
         quota are rejected (QuotaUnknown).
       runbook_url: docs/runbooks/quota-usage-unknown.md
   - alert: BackupLedgerBehind
-    expr: min_over_time((max(cozystack_backup_quota_ledger_behind))[10m:1m]) > 0
+    expr: min_over_time((max(cozystack_backup_quota_ledger_backlog))[10m:1m]) > 0
     for: 5m
     labels:
       severity: warning
@@ -98,7 +98,7 @@
       description: BackupJobs are rejected and Snapshots wait because the operator cannot determine usage or limits.
       runbook_url: docs/runbooks/quota-usage-unknown.md
   - alert: BackupQuotaStatusUpdateDenied
-    expr: max by (namespace, quota) (cozystack_backup_quota_write_refused) == 1
+    expr: max by (namespace, quota) (cozystack_backup_quota_write_denied) == 1
     for: 5m
     labels:
       severity: warning

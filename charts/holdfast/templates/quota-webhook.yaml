@@ -29,6 +29,6 @@ webhooks:
     timeoutSeconds: 5
     matchConditions:
       # An update starts a backup only if it changes the application.
-      - name: begins-a-backup
+      - name: starts-a-backup
         expression: request.operation == 'CREATE' || object.spec.applicationRef != oldObject.spec.applicationRef
 {{- end }}

@@ -36,8 +36,8 @@ async fn accountant_sees_artifacts_and_tenant_sees_published_usage() {
     let namespace = only(&report);
     for (field, value) in [
         ("namespace", json!(fixture.namespace)),
-        ("alive", json!(true)),
-        ("from", json!("ledger")),
+        ("exists", json!(true)),
+        ("source", json!("ledger")),
         ("usedBytes", json!(5 * MI)),
         ("usedCount", json!(2)),
         ("hardBytes", json!(10_i64 << 30)),
@@ -82,7 +82,7 @@ async fn accountant_sees_artifacts_and_tenant_sees_published_usage() {
     let report = tenant.json(&["quota"]);
     let namespace = only(&report);
     for (field, value) in [
-        ("from", json!("breakdown")),
+        ("source", json!("breakdown")),
         ("usedBytes", json!(5 * MI)),
         ("attributed", json!(3 * MI)),
         ("retained", json!(2 * MI)),
@@ -141,7 +141,7 @@ async fn capabilities_show_origin_and_note_missing_permissions() {
     ] {
         let report = find(name);
         assert_eq!(
-            (&report["deletion"], &report["from"]),
+            (&report["deletion"], &report["source"]),
             (&json!(deletion), &json!(from)),
             "{report:#}"
         );

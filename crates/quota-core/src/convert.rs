@@ -61,7 +61,7 @@ pub fn artifact(record: &Record) -> Artifact {
                 kind: strategy.kind.clone(),
                 name: None,
             }),
-            place: location.map(|at| at.place.clone()),
+            base_uri: location.map(|at| at.base_uri.clone()),
             key: location.map(|at| at.key.clone()),
             backup_uid: identity.and_then(|identity| match &identity.artifact_id {
                 ArtifactId::BackupUid(uid) => Some(uid.clone()),
@@ -118,7 +118,7 @@ pub fn status(record: &Record) -> ArtifactStatus {
         ),
         size_bytes: record.size.bytes,
         size_source: match record.size.source {
-            Source::Claim => SizeSource::Claim,
+            Source::Reported => SizeSource::Reported,
             Source::Measured => SizeSource::Measured,
             Source::Prefix => SizeSource::Prefix,
             Source::Unknown => SizeSource::Unknown,
@@ -168,8 +168,8 @@ pub fn status(record: &Record) -> ArtifactStatus {
         },
         listing: record.listing.as_ref().map(|entry| ArtifactListing {
             store: entry.store.clone(),
-            judged: entry.judged,
-            missed: entry.missed,
+            last_started_at: entry.last_started_at,
+            consecutive_misses: entry.consecutive_misses,
             found: entry.found,
         }),
     }
@@ -180,7 +180,7 @@ fn recorded((uid, entry): (&String, &BackupEntry)) -> RecordedBackup {
         uid: uid.clone(),
         name: entry.name.clone(),
         created_at: entry.created_at,
-        claimed_bytes: entry.reported,
+        reported_bytes: entry.reported,
     }
 }
 
@@ -203,7 +203,7 @@ pub fn record(artifact: &Artifact) -> Record {
         size: Size {
             bytes: status.size_bytes.map(|bytes| bytes.max(0)),
             source: match status.size_source {
-                SizeSource::Claim => Source::Claim,
+                SizeSource::Reported => Source::Reported,
                 SizeSource::Measured => Source::Measured,
                 SizeSource::Prefix => Source::Prefix,
                 SizeSource::Unknown => Source::Unknown,
@@ -225,7 +225,7 @@ pub fn record(artifact: &Artifact) -> Record {
                 let entry = BackupEntry {
                     name: backup.name,
                     created_at: backup.created_at,
-                    reported: backup.claimed_bytes,
+                    reported: backup.reported_bytes,
                 };
                 (backup.uid, entry)
             })
@@ -267,8 +267,8 @@ pub fn record(artifact: &Artifact) -> Record {
         listing: status.listing.map(|entry| {
             Box::new(ListingEntry {
                 store: entry.store,
-                judged: entry.judged,
-                missed: entry.missed,
+                last_started_at: entry.last_started_at,
+                consecutive_misses: entry.consecutive_misses,
                 found: entry.found,
             })
         }),
@@ -283,7 +283,7 @@ fn subject(spec: &ArtifactSpec) -> Subject {
     });
     let artifact_id = match (&spec.key, &spec.backup_uid) {
         (Some(key), _) => Some(ArtifactId::At(Location {
-            place: spec.place.clone().unwrap_or_default(),
+            base_uri: spec.base_uri.clone().unwrap_or_default(),
             key: key.clone(),
         })),
         (None, Some(uid)) => Some(ArtifactId::BackupUid(uid.clone())),
@@ -336,7 +336,7 @@ fn assumed_status(spec: &ArtifactSpec, subject: &Subject, created: Option<Timest
                 .recorded_for
                 .iter()
                 .map(|backup| RecordedBackup {
-                    claimed_bytes: None,
+                    reported_bytes: None,
                     ..backup.clone()
                 })
                 .collect(),

@@ -21,7 +21,7 @@ pub struct StrategyKind {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Location {
     /// Scheme and bucket or server, e.g. `s3://shared-archive`.
-    pub place: String,
+    pub base_uri: String,
     /// Path within the bucket or server, without leading or trailing slashes.
     pub key: String,
 }
@@ -51,8 +51,8 @@ impl Identity {
     /// (`docs/design/quota.md#artifact-identity`).
     #[must_use]
     pub fn record_name(&self) -> String {
-        let (tag, place, key) = match &self.artifact_id {
-            ArtifactId::At(location) => ("at", location.place.as_str(), location.key.as_str()),
+        let (tag, base_uri, key) = match &self.artifact_id {
+            ArtifactId::At(location) => ("at", location.base_uri.as_str(), location.key.as_str()),
             ArtifactId::BackupUid(uid) => ("backup", "", uid.as_str()),
         };
         let mut hasher = Sha256::new();
@@ -61,7 +61,7 @@ impl Identity {
             self.strategy.group.as_str(),
             self.strategy.kind.as_str(),
             tag,
-            place,
+            base_uri,
             key,
         ] {
             // Terminate each part so that different splits hash differently.
@@ -120,10 +120,10 @@ pub fn locate(uri: Option<&str>, driver_metadata: &BTreeMap<String, String>) -> 
     .find_map(|key| metadata(key).and_then(parse_uri))
 }
 
-/// Parses `scheme://place/key`. Any other non-empty string is a key at an unknown location.
+/// Parses `scheme://authority/key`. Any other non-empty string is a key at an unknown location.
 fn parse_uri(uri: &str) -> Option<Location> {
     let uri = uri.trim();
-    let (place, key) = match uri.split_once("://") {
+    let (base_uri, key) = match uri.split_once("://") {
         Some((scheme, rest)) => {
             let (server, key) = rest.split_once('/').unwrap_or((rest, ""));
             // Credentials may change and are not part of the location.
@@ -135,10 +135,10 @@ fn parse_uri(uri: &str) -> Option<Location> {
     let key = key.trim_matches('/');
     // A bare bucket is not an artifact: it would match every object.
     (!key.is_empty()).then(|| Location {
-        place: if place.is_empty() {
+        base_uri: if base_uri.is_empty() {
             "unknown://".to_owned()
         } else {
-            place
+            base_uri
         },
         key: key.to_owned(),
     })

@@ -428,7 +428,7 @@ impl Namespace {
         let is_partial = record.size.source == SizeSource::Measured
             && record
                 .location()
-                .is_some_and(|at| at.place.starts_with("velero://"));
+                .is_some_and(|at| at.base_uri.starts_with("velero://"));
         let application = self
             .applications
             .entry(Arc::clone(&record.application))

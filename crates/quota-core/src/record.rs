@@ -218,7 +218,7 @@ string_enum! {
     /// The origin of a recorded size.
     SizeSource {
         /// A Backup's status.
-        Claim => "claim",
+        Reported => "reported",
         /// A listing.
         Measured => "measured",
         /// The bytes are charged through the prefix record of their directory.
@@ -266,7 +266,7 @@ impl Size {
         }
         Self {
             bytes: Some(reported),
-            source: SizeSource::Claim,
+            source: SizeSource::Reported,
         }
     }
 
@@ -350,7 +350,7 @@ impl Application {
 pub struct BackupEntry {
     /// `metadata.name`.
     pub name: String,
-    /// Creation time; `None` only in records written by an older version.
+    /// `metadata.creationTimestamp`.
     pub created_at: Option<Timestamp>,
     /// The largest size this Backup has reported, in bytes. Only a larger report raises the charge, so an old
     /// report cannot undo a measurement.
@@ -395,9 +395,9 @@ pub struct ListingEntry {
     /// Name of the BackupStore.
     pub store: String,
     /// Start time of the last evaluated listing, so that no listing counts twice.
-    pub judged: Timestamp,
+    pub last_started_at: Timestamp,
     /// Number of consecutive complete listings that missed the artifact.
-    pub missed: u32,
+    pub consecutive_misses: u32,
     /// Whether any complete listing found the artifact.
     pub found: bool,
 }

@@ -4,9 +4,9 @@ use crate::inventory::{Layout, LayoutError, ReleaseThreshold, Scope};
 use holdfast_api::ledger::{BackupStore, LayoutPreset};
 use std::collections::BTreeSet;
 
-/// The value of an Artifact's `spec.place` for data in `bucket`.
+/// The value of an Artifact's `spec.baseUri` for data in `bucket`.
 #[must_use]
-pub fn place(bucket: &str) -> String {
+pub fn base_uri(bucket: &str) -> String {
     format!("s3://{bucket}")
 }
 
@@ -21,7 +21,7 @@ pub fn scope(store: &BackupStore) -> Result<Scope, LayoutError> {
     let default = ReleaseThreshold::default();
     Ok(Scope {
         store: store.metadata.name.clone().unwrap_or_default(),
-        place: place(&store.spec.bucket),
+        base_uri: base_uri(&store.spec.bucket),
         prefix: store.spec.prefix.clone(),
         layout: match layout.preset {
             Some(LayoutPreset::Cozystack) => parsed.with_cozystack_preset(),
@@ -72,7 +72,7 @@ mod tests {
         }))
         .expect("a BackupStore");
         let covered = scope(&store).expect("a valid layout");
-        assert_eq!(covered.place, "s3://shared-archive");
+        assert_eq!(covered.base_uri, "s3://shared-archive");
         assert_eq!(covered.prefix, "tenants/");
         assert_eq!(covered.layout.namespace_of("tenant-a/x.db"), Some("tenant-a"));
         assert!(covered.strategy_kinds.contains("Etcd"));

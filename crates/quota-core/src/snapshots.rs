@@ -39,7 +39,7 @@ const CAPABILITIES: EffectiveCapabilities = EffectiveCapabilities {
 #[must_use]
 pub fn location(repository: &str, snapshot: &str) -> Location {
     Location {
-        place: format!("repository://{}", bounded(repository, 128)),
+        base_uri: format!("repository://{}", bounded(repository, 128)),
         key: bounded(snapshot, 128),
     }
 }
@@ -247,7 +247,7 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
         };
         if record.size.bytes.is_none() {
             let reported = stored.bytes.map(|bytes| Size {
-                source: SizeSource::Claim,
+                source: SizeSource::Reported,
                 ..Size::measured(bytes)
             });
             let inherited = previous.iter().map(|r| r.size).find(|size| size.bytes.is_some());
@@ -324,7 +324,7 @@ pub struct Listed {
 /// Corrects sizes, charges snapshots that have no record, and frees those that are no longer stored.
 #[must_use]
 pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change> {
-    let (strategy, place) = (strategy(), location(&listing.repository, "").place);
+    let (strategy, base_uri) = (strategy(), location(&listing.repository, "").base_uri);
     let in_scope = |namespace: &&str| {
         listing
             .only_namespace
@@ -342,7 +342,7 @@ pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change>
         .flat_map(|name| ledger.of_namespace(name))
     {
         let covered = record.is_snapshot() && (record.storage.is_none() || record.storage == listing.storage);
-        let Some(at) = record.location().filter(|at| covered && at.place == place) else {
+        let Some(at) = record.location().filter(|at| covered && at.base_uri == base_uri) else {
             continue;
         };
         let age = |at: Option<Timestamp>| at.map(|at| listing.started_at.duration_since(at));

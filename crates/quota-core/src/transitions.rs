@@ -133,7 +133,7 @@ fn updated_record(
                 && record
                     .listing
                     .as_ref()
-                    .is_some_and(|entry| entry.judged > fact.created_at);
+                    .is_some_and(|entry| entry.last_started_at > fact.created_at);
             if known || listed_since {
                 // Keep the reference and its reported size without charging, so that neither garbage
                 // collection nor a later Backup of this artifact revives the charge.

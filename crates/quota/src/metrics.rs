@@ -179,12 +179,12 @@ impl QuotaMetrics {
             self.writes.clone(),
         );
         r.register(
-            "cozystack_backup_quota_write_refused",
+            "cozystack_backup_quota_write_denied",
             "1 while the API server denies updates of the ResourceQuota's status",
             self.denied.clone(),
         );
         r.register(
-            "cozystack_backup_quota_misspelt_keys",
+            "cozystack_backup_quota_invalid_keys",
             "Misconfigured backup keys in the ResourceQuota",
             self.misconfigured.clone(),
         );
@@ -202,7 +202,7 @@ impl QuotaMetrics {
             self.records.clone(),
         );
         r.register(
-            "cozystack_backup_quota_ledger_behind",
+            "cozystack_backup_quota_ledger_backlog",
             "Observed changes not yet written to Artifact objects",
             self.backlog.clone(),
         );
@@ -232,7 +232,7 @@ impl QuotaMetrics {
             self.restored.clone(),
         );
         r.register(
-            "cozystack_backup_quota_bad_declarations",
+            "cozystack_backup_quota_invalid_capabilities",
             "Backup strategies with an invalid capabilities annotation",
             self.invalid_capabilities.clone(),
         );

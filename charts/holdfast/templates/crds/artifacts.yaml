@@ -133,7 +133,7 @@ spec:
                 description: Backup for which this Artifact was created.
                 nullable: true
                 properties:
-                  claimedBytes:
+                  reportedBytes:
                     description: >-
                       Largest size that the Backup has reported, in bytes. Reporting less does not
                       lower the charge.
@@ -215,7 +215,7 @@ spec:
                 items:
                   description: A Backup that refers to an artifact.
                   properties:
-                    claimedBytes:
+                    reportedBytes:
                       description: >-
                         Largest size that the Backup has reported, in bytes. Reporting less does not
                         lower the charge.

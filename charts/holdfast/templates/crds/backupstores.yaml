@@ -422,7 +422,7 @@ spec:
                   type: object
                 maxItems: 100
                 type: array
-              unaccountedElsewhere:
+              unaccountedOther:
                 description: Total for the namespaces omitted from `unaccounted`.
                 nullable: true
                 properties:

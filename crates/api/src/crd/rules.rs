@@ -353,7 +353,7 @@ pub const ARTIFACT: &[Rule] = rules! {
         "self == oldSelf" => "spec is immutable",
         "(has(self.key) ? 1 : 0) + (has(self.backupUid) ? 1 : 0) <= 1 && (has(self.key) || has(self.backupUid) || has(self.job))"
             => "spec needs key, backupUid or job, and must not have both key and backupUid",
-        "has(self.place) == has(self.key)" => "spec.place and spec.key must be set together",
+        "has(self.baseUri) == has(self.key)" => "spec.baseUri and spec.key must be set together",
         "has(self.strategy) || !(has(self.key) || has(self.backupUid))"
             => "spec.strategy is required with spec.key and spec.backupUid",
     }

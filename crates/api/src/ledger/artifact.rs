@@ -28,7 +28,7 @@ use serde_with::skip_serializing_none;
     printcolumn = r#"{"name":"Size","type":"string","jsonPath":".status.size"}"#,
     printcolumn = r#"{"name":"Source","type":"string","jsonPath":".status.sizeSource"}"#,
     printcolumn = r#"{"name":"Reason","type":"string","jsonPath":".status.reason"}"#,
-    printcolumn = r#"{"name":"Place","type":"string","priority":1,"jsonPath":".spec.place"}"#,
+    printcolumn = r#"{"name":"Base URI","type":"string","priority":1,"jsonPath":".spec.baseUri"}"#,
     printcolumn = r#"{"name":"Key","type":"string","priority":1,"jsonPath":".spec.key"}"#,
     printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
 )]
@@ -41,8 +41,8 @@ pub struct ArtifactSpec {
     pub strategy: Option<ArtifactStrategy>,
     /// Storage location, such as a bucket or server. Set together with `key`.
     #[schemars(length(max = 2048))]
-    pub place: Option<String>,
-    /// Identifier of the data within `place`. Backups with the same key share one Artifact.
+    pub base_uri: Option<String>,
+    /// Identifier of the data within `baseUri`. Backups with the same key share one Artifact.
     #[schemars(length(min = 1, max = 2048))]
     pub key: Option<String>,
     /// For a Holdfast snapshot, the repository's storage, such as `s3://BUCKET/PREFIX`. BackupStores do not charge the
@@ -92,7 +92,7 @@ pub struct RecordedBackup {
     pub created_at: Option<Timestamp>,
     /// Largest size that the Backup has reported, in bytes. Reporting less does not lower the charge.
     #[schemars(range(min = 0))]
-    pub claimed_bytes: Option<i64>,
+    pub reported_bytes: Option<i64>,
 }
 
 /// A BackupJob.
@@ -130,7 +130,7 @@ pub struct ArtifactStatus {
     /// Charged size in bytes. Unset if unknown.
     #[schemars(range(min = 0))]
     pub size_bytes: Option<i64>,
-    /// Source of the size: `claim` (the Backup's status), `measured` (a BackupStore listing), `prefix`
+    /// Source of the size: `reported` (the Backup's status), `measured` (a BackupStore listing), `prefix`
     /// (included in the Artifact of its directory) or `unknown`.
     #[serde(default)]
     pub size_source: SizeSource,
@@ -147,7 +147,7 @@ pub struct ArtifactStatus {
     #[serde(default)]
     #[schemars(range(min = 0))]
     pub backup_count: u32,
-    /// Whether another namespace is also charged for the same place and key.
+    /// Whether another namespace is also charged for the same base URI and key.
     #[serde(default)]
     pub shared_across_namespaces: bool,
     /// User who wrote off the Artifact.
@@ -185,7 +185,7 @@ pub enum ArtifactState {
 #[serde(rename_all = "camelCase")]
 pub enum SizeSource {
     /// The Backup's status.
-    Claim,
+    Reported,
     /// A listing of the store.
     Measured,
     /// The bytes are charged through the Artifact of their directory.
@@ -270,10 +270,10 @@ pub struct ArtifactListing {
     #[schemars(length(max = 253))]
     pub store: String,
     /// Start time of the last listing applied, which prevents counting a listing twice.
-    pub judged: Timestamp,
+    pub last_started_at: Timestamp,
     /// Consecutive complete listings that did not contain the data.
     #[serde(default)]
-    pub missed: u32,
+    pub consecutive_misses: u32,
     /// Whether any complete listing has contained the data.
     #[serde(default)]
     pub found: bool,

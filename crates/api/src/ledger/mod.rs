@@ -14,5 +14,5 @@ pub use artifact::{
 pub use store::{
     ApprovedRelease, BackupStore, BackupStoreSpec, BackupStoreStatus, CompleteListing, LayoutPreset,
     ListingProgress, PendingRelease, StoreCaBundle, StoreCredentials, StoreLayout, UnaccountedBytes,
-    UnaccountedElsewhere,
+    UnaccountedOther,
 };

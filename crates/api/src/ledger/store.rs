@@ -200,7 +200,7 @@ pub struct BackupStoreStatus {
     #[schemars(length(max = 100))]
     pub unaccounted: Vec<UnaccountedBytes>,
     /// Total for the namespaces omitted from `unaccounted`.
-    pub unaccounted_elsewhere: Option<UnaccountedElsewhere>,
+    pub unaccounted_other: Option<UnaccountedOther>,
     /// Whether the bucket keeps old object versions, which are not measured. Unset if unknown.
     pub versioned: Option<bool>,
     /// Artifacts missing from the bucket that stay charged until an administrator approves their release.
@@ -212,7 +212,7 @@ pub struct BackupStoreStatus {
 /// Total unaccounted storage of the namespaces not listed individually.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct UnaccountedElsewhere {
+pub struct UnaccountedOther {
     /// Number of objects.
     #[schemars(range(min = 0))]
     pub objects: i64,

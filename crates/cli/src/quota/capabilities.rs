@@ -59,7 +59,7 @@ pub struct Strategy {
     /// Whether artifacts can be listed.
     pub enumerable: &'static str,
     /// `builtIn`, `annotation` or `unknown`.
-    pub from: &'static str,
+    pub source: &'static str,
     /// Why the capabilities annotation is ignored.
     pub error: Option<String>,
     /// The driver behaviour that justifies the built-in values.
@@ -88,7 +88,7 @@ impl Strategy {
             identity: identity.as_str(),
             grows_after_ready,
             enumerable: enumerable.as_str(),
-            from: effective.from.as_str(),
+            source: effective.source.as_str(),
             error: error.map(|error| error.to_string()),
             evidence: built_in(names::STRATEGY_GROUP, group, kind).map(|row| row.evidence),
         }
@@ -220,7 +220,7 @@ pub fn table(report: &CapabilitiesReport, style: Style) -> String {
                 strategy.identity,
                 if strategy.grows_after_ready { "yes" } else { "no" },
                 strategy.enumerable,
-                strategy.from,
+                strategy.source,
             ]);
         }
         text.push_str(&format!("{}\n\n{LEGEND}\n", table.trim_fmt()));

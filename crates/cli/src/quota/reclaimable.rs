@@ -15,7 +15,7 @@ pub enum Remedy {
     /// The driver has not confirmed a requested deletion yet.
     WaitForDriver,
     /// The driver's deletion failed or timed out.
-    LookAtDriver,
+    CheckDriver,
     /// No Backup references the data, and the driver will not delete it.
     DeleteBytes,
     /// The driver deletes the data when the Backup is deleted.
@@ -38,7 +38,7 @@ impl Remedy {
     const ALL: [Self; 10] = [
         Self::ShortenRetention,
         Self::WaitForDriver,
-        Self::LookAtDriver,
+        Self::CheckDriver,
         Self::DeleteBytes,
         Self::DeleteBytesAndWriteOff,
         Self::DeleteBackups,
@@ -76,7 +76,7 @@ impl Remedy {
             Self::WaitForDriver => {
                 "the backup driver is deleting the data; quota is freed once the deletion is confirmed"
             }
-            Self::LookAtDriver => {
+            Self::CheckDriver => {
                 "the backup driver failed to delete the data or did not confirm the deletion: check the \
                  driver, delete the data, then exclude the data from the quota with `kubectl holdfast \
                  quota write-off`"
@@ -113,7 +113,7 @@ impl Remedy {
             State::Retained if record.is_snapshot() => Some(Self::DeleteFromRepository),
             State::Retained if record.is_prefix() => Some(Self::ShortenRetention),
             State::PendingPurge if observable => Some(Self::WaitForDriver),
-            State::Retained if purge_failed => Some(Self::LookAtDriver),
+            State::Retained if purge_failed => Some(Self::CheckDriver),
             State::Retained if listed => Some(Self::DeleteBytes),
             State::PendingPurge | State::Retained => Some(Self::DeleteBytesAndWriteOff),
             State::Attributed if driver_deletes && observable => Some(Self::DeleteBackups),
@@ -129,7 +129,7 @@ impl Remedy {
 #[serde(rename_all = "camelCase")]
 pub struct Suggestion {
     /// The action.
-    pub way: Remedy,
+    pub remedy: Remedy,
     /// Number of artifacts.
     pub artifacts: u64,
     /// Sum of the known sizes in bytes.
@@ -137,7 +137,7 @@ pub struct Suggestion {
     /// Number of artifacts of unknown size.
     pub unreported: u64,
     /// Instructions for the user.
-    pub how: &'static str,
+    pub instructions: &'static str,
     /// Names of the largest artifacts.
     pub names: Vec<String>,
 }
@@ -145,10 +145,10 @@ pub struct Suggestion {
 /// Groups records by the action that frees them, least disruptive first.
 pub fn suggestions<'a>(records: impl Iterator<Item = &'a Record> + Clone) -> Vec<Suggestion> {
     let mut suggestions = Vec::new();
-    for way in Remedy::ALL {
+    for remedy in Remedy::ALL {
         let mut matching: Vec<&Record> = records
             .clone()
-            .filter(|record| Remedy::of(record) == Some(way))
+            .filter(|record| Remedy::of(record) == Some(remedy))
             .collect();
         if matching.is_empty() {
             continue;
@@ -156,7 +156,7 @@ pub fn suggestions<'a>(records: impl Iterator<Item = &'a Record> + Clone) -> Vec
         super::report::largest_first(&mut matching);
         let known = matching.iter().filter_map(|record| record.size.bytes);
         suggestions.push(Suggestion {
-            way,
+            remedy,
             artifacts: count(matching.len()),
             bytes: known.fold(0_i64, i64::saturating_add),
             unreported: count(
@@ -165,7 +165,7 @@ pub fn suggestions<'a>(records: impl Iterator<Item = &'a Record> + Clone) -> Vec
                     .filter(|record| record.size.bytes.is_none())
                     .count(),
             ),
-            how: way.message(),
+            instructions: remedy.message(),
             names: matching
                 .iter()
                 .take(MAX_NAMES)

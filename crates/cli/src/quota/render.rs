@@ -34,14 +34,18 @@ pub fn text(report: &Report, only: Option<&str>, now: Timestamp, style: Style) -
     if only.is_none() {
         text.push_str(&stores(&report.stores, now, style));
     }
-    for store in report.stores.iter().filter(|store| store.waiting_records > 0) {
+    for store in report
+        .stores
+        .iter()
+        .filter(|store| store.pending_release_artifacts > 0)
+    {
         text.push_str(&format!(
             "\n{} the bucket of BackupStore {} no longer contains the data of {} ({}). An administrator \
              must approve freeing this quota:\n    {}\n",
             style.waits("waiting:"),
             store.name,
-            artifacts(store.waiting_records),
-            bytes(store.waiting_bytes),
+            artifacts(store.pending_release_artifacts),
+            bytes(store.pending_release_bytes),
             style.strong(&format!("kubectl holdfast quota approve {}", store.name)),
         ));
     }
@@ -70,14 +74,14 @@ fn overview(namespaces: &[Namespace]) -> String {
         "UNACCOUNTED",
     ]);
     for namespace in namespaces {
-        let gone = if namespace.alive == Some(false) {
+        let gone = if namespace.exists == Some(false) {
             " (no such namespace)"
         } else {
             ""
         };
-        let known = |value: String| match namespace.from {
+        let known = |value: String| match namespace.source {
             UsageSource::Ledger | UsageSource::Breakdown => value,
-            UsageSource::Nowhere => "?".to_owned(),
+            UsageSource::Unknown => "?".to_owned(),
         };
         let parts = &namespace.parts;
         table.add_row([
@@ -124,8 +128,8 @@ fn details(namespace: &Namespace, style: Style) -> String {
             names::QUOTA_COUNT
         ));
     }
-    match namespace.from {
-        UsageSource::Nowhere => {
+    match namespace.source {
+        UsageSource::Unknown => {
             text.push_str("\nNo backup usage has been published for this namespace yet.\n");
             return text;
         }
@@ -174,9 +178,9 @@ fn details(namespace: &Namespace, style: Style) -> String {
             largest(&namespace.largest)
         ));
     }
-    if !namespace.frees.is_empty() {
+    if !namespace.suggestions.is_empty() {
         text.push_str(&format!("\n{}\n", style.strong("How to free quota")));
-        for suggestion in &namespace.frees {
+        for suggestion in &namespace.suggestions {
             text.push_str(&render_suggestion(suggestion, style));
         }
     }
@@ -225,12 +229,12 @@ fn render_suggestion(suggestion: &Suggestion, style: Style) -> String {
         "  {}{unknown}, {}: {}\n",
         bytes(suggestion.bytes),
         artifacts(suggestion.artifacts),
-        suggestion.how
+        suggestion.instructions
     );
-    match suggestion.way {
+    match suggestion.remedy {
         Remedy::DeleteBytes
         | Remedy::DeleteBytesAndWriteOff
-        | Remedy::LookAtDriver
+        | Remedy::CheckDriver
         | Remedy::DeleteFromRepository => text.push_str(&format!(
             "    {}\n",
             style.strong(&format!(

@@ -44,7 +44,7 @@ pub enum UsageSource {
     /// Read from the breakdown annotation on a ResourceQuota.
     Breakdown,
     /// Usage is unknown.
-    Nowhere,
+    Unknown,
 }
 
 /// The usage and limits of one namespace.
@@ -55,9 +55,9 @@ pub struct Namespace {
     /// The object's name.
     pub namespace: String,
     /// Whether the namespace exists; absent if unknown.
-    pub alive: Option<bool>,
+    pub exists: Option<bool>,
     /// The source of the usage.
-    pub from: UsageSource,
+    pub source: UsageSource,
     /// Bytes charged.
     pub used_bytes: i64,
     /// Number of charged artifacts.
@@ -74,7 +74,7 @@ pub struct Namespace {
     /// The largest artifacts that are charged.
     pub largest: Vec<Item>,
     /// Suggestions for freeing quota.
-    pub frees: Vec<Suggestion>,
+    pub suggestions: Vec<Suggestion>,
     /// Warnings about misconfigured quotas.
     pub warnings: Vec<String>,
 }
@@ -158,9 +158,9 @@ pub struct Store {
     /// Stored bytes that match no record, in all namespaces.
     pub unaccounted: i64,
     /// Number of records whose release awaits approval.
-    pub waiting_records: u32,
+    pub pending_release_artifacts: u32,
     /// Total size of those records in bytes.
-    pub waiting_bytes: i64,
+    pub pending_release_bytes: i64,
 }
 
 /// Builds the report for the namespace `only`, or for all namespaces.
@@ -215,8 +215,8 @@ fn namespace(cluster: &Cluster, name: &str, stranded: Usage, unaccounted: Option
     });
     let mut report = Namespace {
         namespace: name.to_owned(),
-        alive: cluster.live.as_ref().map(|live| live.contains(name)),
-        from: UsageSource::Nowhere,
+        exists: cluster.live.as_ref().map(|live| live.contains(name)),
+        source: UsageSource::Unknown,
         used_bytes: 0,
         used_count: 0,
         hard_bytes: hard(Dimension::Size),
@@ -224,7 +224,7 @@ fn namespace(cluster: &Cluster, name: &str, stranded: Usage, unaccounted: Option
         parts: Components::default(),
         quotas: quotas.iter().map(|quota| limit(quota)).collect(),
         largest: Vec::new(),
-        frees: Vec::new(),
+        suggestions: Vec::new(),
         warnings: quotas
             .iter()
             .flat_map(|quota| {
@@ -255,7 +255,7 @@ impl Namespace {
             unaccounted,
         };
         let all = published.charged();
-        self.from = UsageSource::Ledger;
+        self.source = UsageSource::Ledger;
         self.used_bytes = all.used_size();
         self.used_count = all.used_count();
         self.parts = Components {
@@ -286,7 +286,7 @@ impl Namespace {
             .flat_map(|namespace| ledger.of_namespace(namespace))
             .filter(|record| record.state.is_charged())
             .collect();
-        self.frees = reclaimable::suggestions(records.iter().copied());
+        self.suggestions = reclaimable::suggestions(records.iter().copied());
         let mut records = records;
         largest_first(&mut records);
         self.largest = records
@@ -317,7 +317,7 @@ impl Namespace {
             return;
         };
         let of = |field: &str| breakdown[field].as_i64().unwrap_or(0);
-        self.from = UsageSource::Breakdown;
+        self.source = UsageSource::Breakdown;
         self.parts = Components {
             attributed: of("attributed"),
             retained: of("retained"),
@@ -361,7 +361,7 @@ pub fn item(record: &Record) -> Item {
         application: format!("{}/{}", record.application.kind, record.application.name),
         location: identity
             .and_then(|identity| identity.location())
-            .map(|at| format!("{}/{}", at.place, at.key)),
+            .map(|at| format!("{}/{}", at.base_uri, at.key)),
     }
 }
 
@@ -376,7 +376,7 @@ fn unaccounted<'a>(stores: impl Iterator<Item = &'a BackupStore>) -> Unaccounted
                 .iter()
                 .map(|part| (part.namespace.clone(), part.bytes))
                 .collect(),
-            is_complete: status.unaccounted_elsewhere.is_none(),
+            is_complete: status.unaccounted_other.is_none(),
         })
         .collect();
     Unaccounted::of(&report)
@@ -409,9 +409,9 @@ fn store(store: &BackupStore, ledger: &Ledger, only: Option<&str>) -> Store {
             .unaccounted
             .iter()
             .map(|part| part.bytes)
-            .chain(status.unaccounted_elsewhere.iter().map(|rest| rest.bytes))
+            .chain(status.unaccounted_other.iter().map(|rest| rest.bytes))
             .fold(0, i64::saturating_add),
-        waiting_records: waiting.map_or(0, |waiting| waiting.records),
-        waiting_bytes: waiting.map_or(0, |waiting| waiting.bytes),
+        pending_release_artifacts: waiting.map_or(0, |waiting| waiting.records),
+        pending_release_bytes: waiting.map_or(0, |waiting| waiting.bytes),
     }
 }

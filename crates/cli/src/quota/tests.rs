@@ -28,14 +28,14 @@ fn artifact(name: &str, namespace: &str, state: &str, reason: &str, bytes: Optio
         "spec": {
             "namespace": namespace,
             "strategy": { "apiGroup": names::STRATEGY_GROUP, "kind": "Etcd" },
-            "place": "s3://shared", "key": format!("{namespace}/{name}"),
+            "baseUri": "s3://shared", "key": format!("{namespace}/{name}"),
             "applicationRef": { "kind": "Etcd", "name": "control" },
         },
         "status": {
             "state": state, "reason": reason,
             "sizeSource": if bytes.is_some() { "measured" } else { "unknown" },
             "capabilities": { "deletion": "none" },
-            "listing": { "store": "shared", "judged": "2026-01-02T00:00:00Z", "missed": 2, "found": true },
+            "listing": { "store": "shared", "lastStartedAt": "2026-01-02T00:00:00Z", "consecutiveMisses": 2, "found": true },
             "times": { "recordedAt": "2026-01-01T00:00:00Z" },
             "backups": if state == "Attributed" { json!([{ "uid": "u", "name": "b" }]) } else { json!([]) },
         },
@@ -130,7 +130,7 @@ fn namespace_report_has_breakdown_limits_and_inherited_usage() {
     let [entry] = report.namespaces.as_slice() else {
         panic!("{:?}", report.namespaces);
     };
-    assert_eq!(entry.from, UsageSource::Ledger);
+    assert_eq!(entry.source, UsageSource::Ledger);
     assert_eq!(entry.used_bytes, 45 * MIB);
     assert_eq!(entry.used_count, 4);
     assert_eq!((entry.hard_bytes, entry.hard_count), (Some(40 * MIB), Some(9)));
@@ -158,7 +158,7 @@ fn namespace_report_has_breakdown_limits_and_inherited_usage() {
 fn namespace_omitted_from_store_status_is_unknown_not_zero() {
     let mut cluster = cluster();
     let store = &mut cluster.stores.as_mut().unwrap()[0];
-    store.status.as_mut().unwrap().unaccounted_elsewhere = Some(holdfast_api::ledger::UnaccountedElsewhere {
+    store.status.as_mut().unwrap().unaccounted_other = Some(holdfast_api::ledger::UnaccountedOther {
         objects: 3,
         bytes: 30,
     });
@@ -202,8 +202,8 @@ fn all_namespaces_report_includes_stores() {
     assert!(text.contains("STORE"), "{text}");
     let json: Value = serde_json::to_value(&report).unwrap();
     assert_eq!(json["namespaces"][1]["retained"], 35 * MIB);
-    assert_eq!(json["namespaces"][1]["frees"][0]["way"], "DeleteBytes");
-    assert_eq!(json["stores"][0]["waitingRecords"], 12);
+    assert_eq!(json["namespaces"][1]["suggestions"][0]["remedy"], "DeleteBytes");
+    assert_eq!(json["stores"][0]["pendingReleaseArtifacts"], 12);
 }
 
 #[test]
@@ -220,10 +220,10 @@ fn user_without_artifact_access_sees_published_usage() {
     };
     let report = report(&cluster, Some("tenant-a"));
     let entry = &report.namespaces[0];
-    assert_eq!(entry.from, UsageSource::Breakdown);
+    assert_eq!(entry.source, UsageSource::Breakdown);
     assert_eq!((entry.used_bytes, entry.hard_bytes), (30, Some(40)));
     assert_eq!((entry.parts.retained, entry.parts.unreported), (20, 2));
-    assert!(entry.largest.is_empty() && entry.frees.is_empty());
+    assert!(entry.largest.is_empty() && entry.suggestions.is_empty());
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn unpublished_usage_is_unknown_not_zero() {
         ..Cluster::default()
     };
     let report = report(&cluster, Some("tenant-a"));
-    assert_eq!(report.namespaces[0].from, UsageSource::Nowhere);
+    assert_eq!(report.namespaces[0].source, UsageSource::Unknown);
     let text = render::text(&report, Some("tenant-a"), at(0), Style::PLAIN);
     assert!(text.contains("No backup usage has been published"), "{text}");
     assert!(text.contains('?'), "{text}");
@@ -266,7 +266,7 @@ fn deleting_backups_is_suggested_only_if_driver_deletes_data() {
         status.capabilities.as_mut().unwrap().deletion = deletion.to_owned();
         Remedy::of(&convert::record(&artifact))
     };
-    for (deletion, way) in [
+    for (deletion, remedy) in [
         ("none", Remedy::DeleteBackupsAndBytes),
         ("recordOnly", Remedy::DeleteBackupsAndBytes),
         ("unheard of", Remedy::DeleteBackupsAndBytes),
@@ -275,7 +275,7 @@ fn deleting_backups_is_suggested_only_if_driver_deletes_data() {
     ] {
         assert_eq!(
             of("Attributed", "ReferencedByBackup", deletion),
-            Some(way),
+            Some(remedy),
             "{deletion}"
         );
     }
@@ -285,7 +285,7 @@ fn deleting_backups_is_suggested_only_if_driver_deletes_data() {
     );
     assert_eq!(
         of("Retained", "PurgeUnconfirmed", "requested"),
-        Some(Remedy::LookAtDriver)
+        Some(Remedy::CheckDriver)
     );
     assert_eq!(
         of("Retained", "RetainedByDriver", "none"),
@@ -306,7 +306,7 @@ fn suggestions_name_largest_artifacts_and_count_unsized() {
     let suggestions = suggestions(all.iter().filter(|record| record.namespace() == "tenant-a"));
     let bytes = suggestions
         .iter()
-        .find(|entry| entry.way == Remedy::DeleteBytes)
+        .find(|entry| entry.remedy == Remedy::DeleteBytes)
         .unwrap();
     assert_eq!((bytes.artifacts, bytes.bytes, bytes.unreported), (2, 30 * MIB, 1));
     assert_eq!(bytes.names, ["etcd-2", "etcd-3"]);
@@ -422,7 +422,7 @@ fn capabilities_report_shows_origin_and_errors() {
     let values: Vec<(&str, &str)> = found
         .strategies
         .iter()
-        .map(|entry| (entry.deletion, entry.from))
+        .map(|entry| (entry.deletion, entry.source))
         .collect();
     assert_eq!(
         values,
@@ -471,7 +471,10 @@ fn report_reads_limits_aliases_and_warns_about_escaping_child_tenant() {
 
 #[test]
 fn pending_release_of_other_namespaces_is_hidden() {
-    assert_eq!(report(&cluster(), Some("tenant-b")).stores[0].waiting_records, 0);
+    assert_eq!(
+        report(&cluster(), Some("tenant-b")).stores[0].pending_release_artifacts,
+        0
+    );
 }
 
 #[test]

@@ -113,13 +113,13 @@ impl ListingAccumulator {
             found_by_time: BTreeMap::new(),
             directories: BTreeMap::new(),
             unaccounted: BTreeMap::new(),
-            unaccounted_elsewhere: Sum::default(),
+            unaccounted_other: Sum::default(),
             all: Sum::default(),
         };
         Self {
             keys,
             tenants,
-            repositories: RepositoryPrefixes::of(ledger, &result.scope.place),
+            repositories: RepositoryPrefixes::of(ledger, &result.scope.base_uri),
             result,
         }
     }
@@ -149,7 +149,7 @@ impl ListingAccumulator {
                     .or_default()
                     .add(bytes);
             } else {
-                result.unaccounted_elsewhere.add(bytes);
+                result.unaccounted_other.add(bytes);
             }
         }
     }
@@ -224,7 +224,7 @@ impl Tenant {
             .filter(|record| record.state != State::Released)
         {
             if record.is_prefix() {
-                if let Some(at) = record.location().filter(|at| at.place == scope.place) {
+                if let Some(at) = record.location().filter(|at| at.base_uri == scope.base_uri) {
                     tenant.directories.insert(at.key.clone(), Directory::default());
                 }
             } else if record.state == State::InFlight {
@@ -296,7 +296,7 @@ fn may_match_by_time(record: &Record, scope: &Scope) -> bool {
         && scope.includes_kind(record)
         && record
             .location()
-            .is_none_or(|at| scope.contains(at) || at.place.starts_with("cnpg://"))
+            .is_none_or(|at| scope.contains(at) || at.base_uri.starts_with("cnpg://"))
 }
 
 /// The result of a complete listing.
@@ -319,7 +319,7 @@ pub struct CompletedListing {
     /// Objects without an owner, by namespace. Keys that do not match the layout are under the empty string.
     pub unaccounted: BTreeMap<String, Sum>,
     /// Objects without an owner in namespaces beyond the tracking limit.
-    pub unaccounted_elsewhere: Sum,
+    pub unaccounted_other: Sum,
     /// Totals of all listed objects.
     pub all: Sum,
 }

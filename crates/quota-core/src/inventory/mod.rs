@@ -82,7 +82,7 @@ fn new_prefixes(ledger: &Ledger, complete: &CompletedListing, now: Timestamp) ->
     for (namespace, directories) in &complete.directories {
         for (path, directory) in directories {
             let at = Location {
-                place: complete.scope.place.clone(),
+                base_uri: complete.scope.base_uri.clone(),
                 key: path.clone(),
             };
             let record = Record::prefix(namespace, at, &directory.application, now);
@@ -192,14 +192,13 @@ fn found(record: &Record, measured: Size, complete: &CompletedListing) -> Option
     };
     let entry = ListingEntry {
         store: complete.scope.store.clone(),
-        judged: started,
-        missed: 0,
+        last_started_at: started,
+        consecutive_misses: 0,
         found: true,
     };
-    let known = record
-        .listing
-        .as_ref()
-        .is_some_and(|existing| existing.store == entry.store && existing.found && existing.missed == 0);
+    let known = record.listing.as_ref().is_some_and(|existing| {
+        existing.store == entry.store && existing.found && existing.consecutive_misses == 0
+    });
     let fresh = record
         .times
         .last_seen_in_listing
@@ -208,7 +207,7 @@ fn found(record: &Record, measured: Size, complete: &CompletedListing) -> Option
     if record
         .listing
         .as_ref()
-        .is_some_and(|existing| existing.judged > started)
+        .is_some_and(|existing| existing.last_started_at > started)
     {
         return None;
     }
@@ -240,11 +239,11 @@ fn missed(record: &Record, complete: &CompletedListing) -> Option<Record> {
         && predates_listing
         && entry.found
         && entry.store == complete.scope.store
-        && entry.judged < started)
+        && entry.last_started_at < started)
         .then(|| Record {
             listing: Some(Box::new(ListingEntry {
-                judged: started,
-                missed: entry.missed.saturating_add(1),
+                last_started_at: started,
+                consecutive_misses: entry.consecutive_misses.saturating_add(1),
                 ..entry.clone()
             })),
             ..record.clone()

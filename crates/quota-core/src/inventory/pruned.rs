@@ -29,8 +29,8 @@ pub(super) fn before_first_listing<'a>(
     }
     let presumed_listed = ListingEntry {
         store: complete.scope.store.clone(),
-        judged: Timestamp::MIN,
-        missed: 0,
+        last_started_at: Timestamp::MIN,
+        consecutive_misses: 0,
         found: true,
     };
     records
@@ -59,5 +59,5 @@ fn series(record: &Record) -> Option<(&Application, &str, &str)> {
         record.effective.capabilities.pruning,
         Pruning::Driver | Pruning::DriverOnNextRun | Pruning::Ttl
     );
-    prunes.then_some((&*record.application, at.place.as_str(), directory))
+    prunes.then_some((&*record.application, at.base_uri.as_str(), directory))
 }

@@ -119,7 +119,7 @@ pub fn approve(ledger: &Ledger, scope: &Scope, token: &str, now: Timestamp) -> O
 fn misses(record: &Record, scope: &Scope) -> Option<u32> {
     let entry = record.listing.as_ref()?;
     let is_stored = !matches!(record.state, State::InFlight | State::Released | State::Unknown);
-    (is_stored && entry.found && entry.store == scope.store).then_some(entry.missed)
+    (is_stored && entry.found && entry.store == scope.store).then_some(entry.consecutive_misses)
 }
 
 pub(super) fn is_releasable(record: &Record, scope: &Scope) -> bool {

@@ -149,7 +149,7 @@ pub struct Scope {
     /// Name of the BackupStore.
     pub store: String,
     /// Scheme and bucket, such as `s3://shared-archive`.
-    pub place: String,
+    pub base_uri: String,
     /// Common prefix of the listed keys.
     pub prefix: String,
     /// How keys map to namespaces.
@@ -205,7 +205,7 @@ impl Scope {
     }
 
     pub(super) fn contains(&self, at: &Location) -> bool {
-        at.place == self.place && at.key.starts_with(&self.prefix)
+        at.base_uri == self.base_uri && at.key.starts_with(&self.prefix)
     }
 
     /// The keys that Cozystack derives from the name of a BackupJob, for a run that produced no Backup.
@@ -260,7 +260,7 @@ impl Scope {
             return vec![at.key.clone()];
         }
         let (prefix, preset) = (&self.prefix, self.layout.cozystack);
-        match at.place.split_once("://") {
+        match at.base_uri.split_once("://") {
             Some(("velero", _)) if preset => vec![format!("{prefix}{VELERO_BACKUPS}{}", at.key)],
             Some(("velero", _)) if self.charges_velero_repository(record.namespace()) => {
                 vec![format!("{VELERO_BACKUPS}{}", at.key)]
@@ -269,7 +269,7 @@ impl Scope {
             Some(("blobstore", host)) if preset => {
                 let (name, query) = at.key.split_once('?').unwrap_or((&at.key, ""));
                 let bucket = query.split('&').find_map(|pair| pair.strip_prefix("bucket="));
-                if self.place.strip_prefix("s3://") != Some(bucket.unwrap_or(host)) {
+                if self.base_uri.strip_prefix("s3://") != Some(bucket.unwrap_or(host)) {
                     return Vec::new();
                 }
                 self.foundationdb_keys(name)

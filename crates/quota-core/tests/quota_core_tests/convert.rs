@@ -30,7 +30,7 @@ fn identity(artifact_id: ArtifactId) -> Identity {
 
 fn keyed() -> Identity {
     identity(ArtifactId::At(Location {
-        place: "s3://shared-archive".into(),
+        base_uri: "s3://shared-archive".into(),
         key: "tenant-acme/control/a.db".into(),
     }))
 }
@@ -85,8 +85,8 @@ fn full(subject: Subject, state: State, reason: Reason) -> Record {
         },
         listing: Some(Box::new(ListingEntry {
             store: "s".into(),
-            judged: t(9),
-            missed: 1,
+            last_started_at: t(9),
+            consecutive_misses: 1,
             found: true,
         })),
     }

@@ -11,9 +11,9 @@ fn metadata(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
         .collect()
 }
 
-fn at(place: &str, key: &str) -> Option<Location> {
+fn at(base_uri: &str, key: &str) -> Option<Location> {
     Some(Location {
-        place: place.into(),
+        base_uri: base_uri.into(),
         key: key.into(),
     })
 }
@@ -21,7 +21,7 @@ fn at(place: &str, key: &str) -> Option<Location> {
 #[test]
 fn location_is_parsed_from_each_driver_uri() {
     let none = BTreeMap::new();
-    for (uri, place, key) in [
+    for (uri, base_uri, key) in [
         (
             "s3://shared-archive/tenant-acme/control/x.db",
             "s3://shared-archive",
@@ -50,7 +50,7 @@ fn location_is_parsed_from_each_driver_uri() {
         ("S3://b/dir/", "s3://b", "dir"),
         ("some-tape-7", "unknown://", "some-tape-7"),
     ] {
-        assert_eq!(locate(Some(uri), &none), at(place, key), "{uri}");
+        assert_eq!(locate(Some(uri), &none), at(base_uri, key), "{uri}");
     }
 }
 
@@ -123,9 +123,9 @@ fn every_identity_field_affects_record_name() {
         }
         .record_name()
     };
-    let key = |place: &str, key: &str| {
+    let key = |base_uri: &str, key: &str| {
         ArtifactId::At(Location {
-            place: place.into(),
+            base_uri: base_uri.into(),
             key: key.into(),
         })
     };

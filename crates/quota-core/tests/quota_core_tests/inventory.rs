@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 fn scope() -> Scope {
     Scope {
         store: "shared".into(),
-        place: "s3://shared-archive".into(),
+        base_uri: "s3://shared-archive".into(),
         prefix: String::new(),
         layout: Layout::parse("{namespace}/{application}/{artifact...}", None).unwrap(),
         strategy_kinds: BTreeSet::new(),
@@ -311,10 +311,7 @@ fn tracked_namespaces_are_bounded() {
     }
     let complete = fold.finish(t(1));
     assert_eq!(complete.unaccounted.len(), 10_000);
-    assert_eq!(
-        complete.unaccounted_elsewhere.bytes, 10_000,
-        "the overflow is summed"
-    );
+    assert_eq!(complete.unaccounted_other.bytes, 10_000, "the overflow is summed");
     assert!(
         !complete.unaccounted.contains_key(""),
         "all keys match the layout"
@@ -370,7 +367,7 @@ fn listing_releases_only_records_in_scope() {
     let mut kinds = scope();
     kinds.strategy_kinds = BTreeSet::from(["MariaDB".to_owned()]);
     let mut elsewhere = scope();
-    elsewhere.place = "s3://another".into();
+    elsewhere.base_uri = "s3://another".into();
     let mut other_store = scope();
     other_store.store = "second".into();
     for scope in [narrow, kinds, elsewhere, other_store] {

@@ -16,7 +16,7 @@ fn new_backup_is_attributed() {
         (record.state, record.reason),
         (State::Attributed, Reason::ReferencedByBackup)
     );
-    assert_eq!(record.size.source, SizeSource::Claim);
+    assert_eq!(record.size.source, SizeSource::Reported);
 }
 
 #[test]

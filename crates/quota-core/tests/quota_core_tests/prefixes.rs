@@ -59,7 +59,7 @@ impl Store {
         let layout = Layout::parse("{namespace}/{application}/{artifact...}", None).unwrap();
         let scope = Scope {
             store: "shared".into(),
-            place: "s3://b".into(),
+            base_uri: "s3://b".into(),
             prefix: String::new(),
             layout: layout.with_cozystack_preset(),
             strategy_kinds: BTreeSet::new(),

@@ -512,7 +512,7 @@ fn bucket_listing_skips_repository_files_but_not_their_neighbours() {
     let mut ledger = World::with_snapshots(1).ledger;
     let scope = Scope {
         store: "shared".into(),
-        place: "s3://b".into(),
+        base_uri: "s3://b".into(),
         prefix: String::new(),
         layout: Layout::parse("{namespace}/{application}/{artifact...}", None).unwrap(),
         strategy_kinds: BTreeSet::new(),

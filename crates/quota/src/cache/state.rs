@@ -221,9 +221,9 @@ impl Interner {
 }
 
 /// The location of a driver object, in the form that artifact identities use.
-fn location(scheme: &str, place: &str, key: &str) -> Location {
+fn location(scheme: &str, authority: &str, key: &str) -> Location {
     Location {
-        place: format!("{scheme}://{place}"),
+        base_uri: format!("{scheme}://{authority}"),
         key: key.to_owned(),
     }
 }
@@ -683,7 +683,7 @@ impl State {
     }
 
     pub(super) fn driver_facts(&self, at: &Location) -> Option<DriverFacts> {
-        let namespace = at.place.strip_prefix("velero://")?;
+        let namespace = at.base_uri.strip_prefix("velero://")?;
         let key = Key::Named(namespace.to_owned(), at.key.clone());
         let driver_object = if self.velero_backups.contains_key(&key) {
             DriverObject::Exists

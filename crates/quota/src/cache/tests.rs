@@ -193,7 +193,7 @@ fn request(backup: &str, processed: Option<usize>) -> Observed {
 fn request_outcome_is_kept_until_backup_is_recreated() {
     let cache = complete();
     let at = Location {
-        place: "velero://velero".to_owned(),
+        base_uri: "velero://velero".to_owned(),
         key: "v".to_owned(),
     };
     let facts = || cache.driver_facts(&at).unwrap();
@@ -218,7 +218,7 @@ fn request_outcome_is_kept_until_backup_is_recreated() {
     );
     cache.forget_location(&at);
     let other = Location {
-        place: "s3://bucket".to_owned(),
+        base_uri: "s3://bucket".to_owned(),
         key: "k".to_owned(),
     };
     assert_eq!(cache.driver_facts(&other), None);
@@ -235,7 +235,7 @@ fn removing_driver_crd_is_not_deletion_evidence() {
     list(&cache, Kind::VeleroBackup, vec![velero("v", "1")]);
     cache.apply(Change::Installed(kinds(&[Kind::Artifact, Kind::Backup])));
     let at = Location {
-        place: "velero://velero".to_owned(),
+        base_uri: "velero://velero".to_owned(),
         key: "v".to_owned(),
     };
     assert_eq!(cache.driver_facts(&at), Some(DriverFacts::default()));

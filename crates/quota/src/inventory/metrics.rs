@@ -114,7 +114,7 @@ impl StoreMetrics {
                 .set(last.completed_at.as_second());
             self.objects.get_or_create(&labels).set(last.objects);
             self.bytes.get_or_create(&labels).set(last.bytes);
-            let elsewhere = status.unaccounted_elsewhere.iter().map(|rest| rest.bytes);
+            let elsewhere = status.unaccounted_other.iter().map(|rest| rest.bytes);
             let unaccounted = status.unaccounted.iter().map(|part| part.bytes).chain(elsewhere);
             self.unaccounted
                 .get_or_create(&labels)

@@ -64,7 +64,7 @@ fn report(status: &BackupStoreStatus) -> StoreReport {
     let parts = status.unaccounted.iter();
     StoreReport {
         by_namespace: parts.map(|part| (part.namespace.clone(), part.bytes)).collect(),
-        is_complete: status.unaccounted_elsewhere.is_none(),
+        is_complete: status.unaccounted_other.is_none(),
     }
 }
 

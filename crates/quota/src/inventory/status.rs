@@ -9,7 +9,7 @@ use holdfast_api::conditions::{self, Kstatus};
 use holdfast_api::diff;
 use holdfast_api::ledger::{
     ApprovedRelease, BackupStore, BackupStoreStatus, CompleteListing, ListingProgress, PendingRelease,
-    UnaccountedBytes, UnaccountedElsewhere,
+    UnaccountedBytes, UnaccountedOther,
 };
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::inventory::{CompletedListing, HeldRelease, Sum};
@@ -119,8 +119,7 @@ pub fn complete(
         objects: listing.all.objects,
         bytes: listing.all.bytes,
     });
-    (status.unaccounted, status.unaccounted_elsewhere) =
-        largest(&listing.unaccounted, listing.unaccounted_elsewhere);
+    (status.unaccounted, status.unaccounted_other) = largest(&listing.unaccounted, listing.unaccounted_other);
     // An unknown result clears the previous value, which may be stale.
     status.versioned = versioned;
     match versioned {
@@ -204,10 +203,7 @@ fn set_listed(status: &mut BackupStoreStatus, generation: Option<i64>, now: Time
 }
 
 /// The largest namespaces in descending order, and the total of the rest.
-fn largest(
-    all: &BTreeMap<String, Sum>,
-    elsewhere: Sum,
-) -> (Vec<UnaccountedBytes>, Option<UnaccountedElsewhere>) {
+fn largest(all: &BTreeMap<String, Sum>, elsewhere: Sum) -> (Vec<UnaccountedBytes>, Option<UnaccountedOther>) {
     let mut listed: Vec<UnaccountedBytes> = all
         .iter()
         .map(|(namespace, sum)| UnaccountedBytes {
@@ -217,7 +213,7 @@ fn largest(
         })
         .collect();
     listed.sort_by(|a, b| b.bytes.cmp(&a.bytes).then_with(|| a.namespace.cmp(&b.namespace)));
-    let mut rest = UnaccountedElsewhere {
+    let mut rest = UnaccountedOther {
         objects: elsewhere.objects,
         bytes: elsewhere.bytes,
     };
@@ -252,7 +248,7 @@ mod tests {
         assert_eq!((listed.len(), listed[0].bytes), (100, 103));
         assert_eq!(
             rest,
-            Some(UnaccountedElsewhere {
+            Some(UnaccountedOther {
                 objects: 8,
                 bytes: 1 + 2 + 3 + 50
             })

@@ -220,7 +220,7 @@ async fn record_success(
         by_namespace: unaccounted
             .map(|(namespace, sum)| (namespace.clone(), sum.bytes))
             .collect(),
-        is_complete: complete.unaccounted_elsewhere.objects == 0,
+        is_complete: complete.unaccounted_other.objects == 0,
     };
     stores.found(ctx, name, reported);
     let now = ctx.clock.now();

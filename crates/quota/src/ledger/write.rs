@@ -69,7 +69,7 @@ async fn report_removal(ctx: &QuotaContext, step: &Step, reason: RemoveReason) {
     let note = "No controller started this BackupJob within a day, so it does not count against the backup quota \
      until it starts. Check that the controller for its strategy is running, or delete the BackupJob";
     // The job and its record are reconciled concurrently; a fixed name deduplicates the event.
-    let event = format!("{}.never-taken-up", job.uid);
+    let event = format!("{}.not-started", job.uid);
     let _ = ctx
         .events
         .publish_once(&event, &regarding, reason.reason(), note, "Account")

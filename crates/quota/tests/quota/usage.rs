@@ -343,7 +343,7 @@ async fn denied_status_write_emits_event_backs_off_and_recovers() {
     let policy = format!("forbid-{}", tenant.namespace());
     forbid(&tenant, &policy).await;
     let rejected = format!(
-        "cozystack_backup_quota_write_refused{{namespace=\"{}\",quota=\"cap\"}}",
+        "cozystack_backup_quota_write_denied{{namespace=\"{}\",quota=\"cap\"}}",
         tenant.namespace()
     );
     tenant.etcd("two", 1).await;

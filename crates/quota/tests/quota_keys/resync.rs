@@ -126,7 +126,7 @@ async fn removed_key_loses_usage_until_published_again() {
     fixture.end().await;
 }
 
-/// This behaviour is why the ledger cannot be stored in the quota.
+/// A ResourceQuota that is deleted and created again has no `status.used`, so a ResourceQuota cannot store the ledger.
 #[tokio::test]
 async fn recreated_quota_loses_usage() {
     let Some(fixture) = Fixture::new("anew").await else {

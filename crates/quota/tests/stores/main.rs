@@ -11,7 +11,7 @@ use holdfast_quota_core::References;
 use holdfast_quota_core::capability::{CONSERVATIVE, DeclaredBy, EffectiveCapabilities};
 use holdfast_quota_core::inventory::{HeldReason, Outcome, evaluate, pending_release};
 use holdfast_quota_core::record::{Application, BackupEntry, Reason, Record, Size, Subject, Times};
-use holdfast_quota_core::scope::{place, scope};
+use holdfast_quota_core::scope::{base_uri, scope};
 use holdfast_quota_core::{ArtifactId, Change, Identity, Ledger, Location, State, StrategyKind};
 use jiff::Timestamp;
 use scripted::{PAGE, Scripted};
@@ -113,7 +113,7 @@ fn record(name: &str, key: &str) -> Record {
                 kind: "MongoDB".to_owned(),
             },
             artifact_id: ArtifactId::At(Location {
-                place: place(BUCKET),
+                base_uri: base_uri(BUCKET),
                 key: key.to_owned(),
             }),
         }),

@@ -25,7 +25,7 @@ fn record(fixture: &Fixture, name: &str) -> Value {
 }
 
 fn status(state: &str, reason: &str) -> Value {
-    json!({ "state": state, "reason": reason, "sizeBytes": 1000, "size": "1k", "sizeSource": "claim",
+    json!({ "state": state, "reason": reason, "sizeBytes": 1000, "size": "1k", "sizeSource": "reported",
         "times": { "recordedAt": THEN } })
 }
 

@@ -80,7 +80,7 @@ pub fn key(namespace: &str, kind: &str, key: usize) -> String {
 pub fn scope() -> Scope {
     Scope {
         store: "s".into(),
-        place: "s3://b".into(),
+        base_uri: "s3://b".into(),
         prefix: String::new(),
         layout: Layout::parse("{namespace}/{application}/{artifact...}", None).unwrap(),
         strategy_kinds: BTreeSet::new(),
