@@ -117,10 +117,10 @@ async fn capabilities_show_origin_and_note_missing_permissions() {
         return;
     };
     let declared = fixture
-        .strategy("declared", Some(r#"{"deletion":"confirmed"}"#))
+        .strategy("declared", Some(r#"{"deletesData":true}"#))
         .await;
     let plain = fixture.strategy("plain", None).await;
-    let wrong = fixture.strategy("wrong", Some(r#"{"deletoin":"none"}"#)).await;
+    let wrong = fixture.strategy("wrong", Some(r#"{"deletoin":true}"#)).await;
     let found = fixture
         .user(Access::Accountant)
         .await
@@ -135,17 +135,16 @@ async fn capabilities_show_origin_and_note_missing_permissions() {
             .unwrap_or_else(|| panic!("{name} is not in {found:#}"))
     };
     for (name, deletion, from) in [
-        (&declared, "confirmed", "annotation"),
-        (&plain, "none", "builtIn"),
-        (&wrong, "none", "builtIn"),
+        (&declared, true, "annotation"),
+        (&plain, false, "builtIn"),
+        (&wrong, false, "builtIn"),
     ] {
         let report = find(name);
         assert_eq!(
-            (&report["deletion"], &report["source"]),
+            (&report["deletesData"], &report["source"]),
             (&json!(deletion), &json!(from)),
             "{report:#}"
         );
-        assert_eq!(report["size"], "driver", "{report:#}");
     }
     let error = find(&wrong)["error"].as_str().unwrap_or_default().to_owned();
     assert!(error.contains("deletoin"), "{error}");

@@ -4,19 +4,11 @@
 //! status never frees quota.
 
 use crate::amount;
-use crate::capability::{
-    CONSERVATIVE, Capabilities, DeclaredBy, Deletion, EffectiveCapabilities, Enumerable, IdentityKind,
-    Pruning, SizeReport,
-};
-use crate::record::{
-    Application, BackupEntry, JobEntry, ListingEntry, Reason, Record, Size, SizeSource as Source, State,
-    Subject, Times,
-};
+use crate::record::{Application, BackupEntry, Reason, Record, Size, State, Subject};
 use crate::{ArtifactId, Identity, Location, StrategyKind};
 use holdfast_api::backups::TypedRef;
 use holdfast_api::ledger::{
-    Artifact, ArtifactCapabilities, ArtifactJob, ArtifactListing, ArtifactSpec, ArtifactState,
-    ArtifactStatus, ArtifactStrategy, ArtifactTimes, CapabilitiesFrom, RecordedBackup, SizeSource,
+    Artifact, ArtifactSpec, ArtifactState, ArtifactStatus, ArtifactStrategy, ArtifactTimes, RecordedBackup,
 };
 use holdfast_api::names;
 use jiff::Timestamp;
@@ -69,11 +61,7 @@ pub fn artifact(record: &Record) -> Artifact {
             }),
             storage: record.storage.clone(),
             recorded_for: newest.map(recorded),
-            job: record.job.as_ref().map(|job| ArtifactJob {
-                uid: job.uid.clone(),
-                name: job.name.clone(),
-                created_at: job.created_at,
-            }),
+            job: record.job.as_deref().cloned(),
             application_ref: TypedRef {
                 api_group: Some(record.application.group.clone()),
                 kind: record.application.kind.clone(),
@@ -89,14 +77,6 @@ pub fn artifact(record: &Record) -> Artifact {
 pub fn status(record: &Record) -> ArtifactStatus {
     let mut backups: Vec<(&String, &BackupEntry)> = record.backups.iter().collect();
     backups.sort_by_key(|(_, entry)| std::cmp::Reverse(entry.created_at));
-    let Capabilities {
-        deletion,
-        size,
-        pruning,
-        identity,
-        grows_after_ready,
-        enumerable,
-    } = record.effective.capabilities;
     ArtifactStatus {
         state: match record.state {
             State::InFlight => ArtifactState::InFlight,
@@ -117,25 +97,8 @@ pub fn status(record: &Record) -> ArtifactStatus {
                 .map_or_else(|| "unknown".to_owned(), amount::bytes),
         ),
         size_bytes: record.size.bytes,
-        size_source: match record.size.source {
-            Source::Reported => SizeSource::Reported,
-            Source::Measured => SizeSource::Measured,
-            Source::Prefix => SizeSource::Prefix,
-            Source::Unknown => SizeSource::Unknown,
-        },
-        capabilities: Some(ArtifactCapabilities {
-            deletion: deletion.as_str().to_owned(),
-            size: size.as_str().to_owned(),
-            pruning: pruning.as_str().to_owned(),
-            identity: identity.as_str().to_owned(),
-            grows_after_ready,
-            enumerable: enumerable.as_str().to_owned(),
-        }),
-        capabilities_from: match record.effective.from {
-            DeclaredBy::BuiltIn => CapabilitiesFrom::BuiltIn,
-            DeclaredBy::Annotation => CapabilitiesFrom::Annotation,
-            DeclaredBy::Unknown | DeclaredBy::Unwritten => CapabilitiesFrom::Unknown,
-        },
+        size_source: record.size.source,
+        capabilities: record.capabilities,
         backup_count: u32::try_from(backups.len()).unwrap_or(u32::MAX),
         backups: backups
             .into_iter()
@@ -144,34 +107,8 @@ pub fn status(record: &Record) -> ArtifactStatus {
             .collect(),
         shared_across_namespaces: record.shared_across_namespaces,
         written_off_by: record.written_off_by.clone(),
-        times: {
-            let Times {
-                recorded_at,
-                admitted_at,
-                started_at,
-                attributed_at,
-                last_backup_at,
-                deleted_at,
-                released_at,
-                last_seen_in_listing,
-            } = record.times;
-            ArtifactTimes {
-                recorded_at,
-                admitted_at,
-                started_at,
-                attributed_at,
-                last_backup_at,
-                deleted_at,
-                released_at,
-                last_seen_in_listing,
-            }
-        },
-        listing: record.listing.as_ref().map(|entry| ArtifactListing {
-            store: entry.store.clone(),
-            last_started_at: entry.last_started_at,
-            consecutive_misses: entry.consecutive_misses,
-            found: entry.found,
-        }),
+        times: record.times,
+        listing: record.listing.as_deref().cloned(),
     }
 }
 
@@ -190,7 +127,6 @@ pub fn record(artifact: &Artifact) -> Record {
     let spec = &artifact.spec;
     let created = artifact.metadata.creation_timestamp.as_ref().map(|time| time.0);
     let subject = subject(spec);
-    let has_status = artifact.status.is_some();
     let status = artifact
         .status
         .clone()
@@ -202,22 +138,9 @@ pub fn record(artifact: &Artifact) -> Record {
         reason,
         size: Size {
             bytes: status.size_bytes.map(|bytes| bytes.max(0)),
-            source: match status.size_source {
-                SizeSource::Reported => Source::Reported,
-                SizeSource::Measured => Source::Measured,
-                SizeSource::Prefix => Source::Prefix,
-                SizeSource::Unknown => Source::Unknown,
-            },
+            source: status.size_source,
         },
-        effective: EffectiveCapabilities {
-            capabilities: capabilities(status.capabilities.as_ref()),
-            from: match status.capabilities_from {
-                CapabilitiesFrom::BuiltIn => DeclaredBy::BuiltIn,
-                CapabilitiesFrom::Annotation => DeclaredBy::Annotation,
-                CapabilitiesFrom::Unknown if has_status => DeclaredBy::Unknown,
-                CapabilitiesFrom::Unknown => DeclaredBy::Unwritten,
-            },
-        },
+        capabilities: status.capabilities,
         backups: status
             .backups
             .into_iter()
@@ -231,47 +154,16 @@ pub fn record(artifact: &Artifact) -> Record {
             })
             .collect(),
         application: Application::from(&spec.application_ref).into(),
-        job: spec.job.as_ref().map(|job| {
-            Box::new(JobEntry {
-                uid: job.uid.clone(),
-                name: job.name.clone(),
-                created_at: job.created_at,
-            })
-        }),
+        job: spec.job.clone().map(Box::new),
         storage: spec.storage.clone(),
         namespace_uid: status.namespace_uid,
         shared_across_namespaces: status.shared_across_namespaces,
         written_off_by: status.written_off_by,
-        times: {
-            let ArtifactTimes {
-                recorded_at,
-                admitted_at,
-                started_at,
-                attributed_at,
-                last_backup_at,
-                deleted_at,
-                released_at,
-                last_seen_in_listing,
-            } = status.times;
-            Times {
-                recorded_at: recorded_at.or(created),
-                admitted_at,
-                started_at,
-                attributed_at,
-                last_backup_at,
-                deleted_at,
-                released_at,
-                last_seen_in_listing,
-            }
+        times: ArtifactTimes {
+            recorded_at: status.times.recorded_at.or(created),
+            ..status.times
         },
-        listing: status.listing.map(|entry| {
-            Box::new(ListingEntry {
-                store: entry.store,
-                last_started_at: entry.last_started_at,
-                consecutive_misses: entry.consecutive_misses,
-                found: entry.found,
-            })
-        }),
+        listing: status.listing.map(Box::new),
         subject,
     }
 }
@@ -364,19 +256,5 @@ fn state(status: &ArtifactStatus) -> (State, Reason) {
     match (state, status.reason.as_deref().and_then(Reason::parse)) {
         (State::Unknown, _) | (_, None) => (State::Unknown, Reason::WrittenByNewerVersion),
         (state, Some(reason)) => (state, reason),
-    }
-}
-
-fn capabilities(stored: Option<&ArtifactCapabilities>) -> Capabilities {
-    let Some(stored) = stored else {
-        return CONSERVATIVE;
-    };
-    Capabilities {
-        deletion: Deletion::parse(&stored.deletion).unwrap_or(CONSERVATIVE.deletion),
-        size: SizeReport::parse(&stored.size).unwrap_or(CONSERVATIVE.size),
-        pruning: Pruning::parse(&stored.pruning).unwrap_or(CONSERVATIVE.pruning),
-        identity: IdentityKind::parse(&stored.identity).unwrap_or(CONSERVATIVE.identity),
-        grows_after_ready: stored.grows_after_ready,
-        enumerable: Enumerable::parse(&stored.enumerable).unwrap_or(CONSERVATIVE.enumerable),
     }
 }

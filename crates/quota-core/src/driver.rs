@@ -1,5 +1,5 @@
 //! Decides from a backup driver's Kubernetes objects, such as Velero's Backup and DeleteBackupRequest,
-//! whether backup data was deleted and whether a run has finished (`docs/quota.md#freeing-quota`).
+//! whether backup data was deleted and whether a run has finished (`docs/quota-accounting.md#freeing-quota`).
 //!
 //! Data counts as deleted only if the driver reports success, or if its previously observed backup object
 //! disappears after a deletion was requested. The absence of an object that was never observed, or whose CRD
@@ -10,7 +10,7 @@
 
 use super::ledger::Change;
 use super::record::{Reason, Record, State};
-use super::transitions::{Evidence, released};
+use super::transitions::released;
 use jiff::Timestamp;
 
 /// The combined outcome of all observed deletion requests for one artifact.
@@ -48,8 +48,8 @@ pub enum DriverObject {
     NeverSeen,
     /// The object exists.
     Exists,
-    /// The object was observed, then deleted at this time.
-    Gone(Timestamp),
+    /// The object was observed, then deleted.
+    Gone,
 }
 
 /// Observations of the driver's objects for one artifact.
@@ -61,40 +61,27 @@ pub struct DriverFacts {
     pub driver_object: DriverObject,
 }
 
-/// The outcome of a requested deletion, or `None` while it is undetermined.
+/// Applies the driver's report of a deletion, whether a Backup's deletion or the driver's retention caused it. Data that a
+/// BackupStore covers is released by listings only.
 #[must_use]
-pub fn evidence(record: &Record, facts: DriverFacts) -> Option<Evidence> {
-    match record.state {
-        State::PendingPurge | State::Retained => {}
-        State::InFlight | State::Attributed | State::Released | State::WrittenOff | State::Unknown => {
-            return None;
-        }
-    }
-    match (facts.request, facts.driver_object) {
-        // The driver deletes its object last. While the object exists, the success may belong to an earlier
-        // backup.
-        (Request::Succeeded, DriverObject::Exists) => None,
-        (Request::Succeeded, DriverObject::NeverSeen | DriverObject::Gone(_)) => Some(Evidence::Succeeded),
-        // If the object disappeared despite the failure, a user removed it, which does not delete the data.
-        (Request::Failed, DriverObject::NeverSeen | DriverObject::Exists | DriverObject::Gone(_)) => {
-            Some(Evidence::Failed)
-        }
-        (Request::Pending, DriverObject::Gone(_)) => Some(Evidence::DriverRecordGone),
-        // Without a request, a user may have deleted the object or its namespace, which keeps the data.
-        (Request::None, _) | (Request::Pending, DriverObject::NeverSeen | DriverObject::Exists) => None,
-    }
-}
-
-/// Releases a backup that its driver pruned while the Backup object remains, or that never had a Backup object.
-/// This takes a successful deletion request, not just a missing driver object. For data that a listing has found,
-/// the listing decides instead.
-#[must_use]
-pub fn pruned(record: &Record, facts: DriverFacts, now: Timestamp) -> Option<Change> {
-    let deleted = facts.request == Request::Succeeded && matches!(facts.driver_object, DriverObject::Gone(_));
-    let prunable = record.state == State::Attributed
-        || matches!(record.reason, Reason::NoBackupRecorded | Reason::FailedRun);
-    (deleted && prunable && record.listing.is_none())
-        .then(|| Change::Write(Box::new(released(record, Reason::PurgeConfirmed, now))))
+pub fn deletion_reported(record: &Record, facts: DriverFacts, now: Timestamp) -> Option<Change> {
+    let requested = record.is_deletion_requested();
+    let deleted = match (facts.request, facts.driver_object) {
+        (Request::Succeeded, DriverObject::Gone) => true,
+        (Request::Succeeded, DriverObject::NeverSeen) | (Request::Pending, DriverObject::Gone) => requested,
+        // The driver deletes its object last, so a success while it exists may belong to an earlier backup. An object
+        // that disappears without a successful request was removed by a user, which keeps the data.
+        (Request::Succeeded | Request::Pending | Request::Failed | Request::None, _) => false,
+    };
+    let next = if deleted && record.listing.is_none() {
+        released(record, Reason::PurgeConfirmed, now)
+    } else if requested && facts.request == Request::Failed {
+        record.moved(State::Retained, Reason::PurgeFailed)
+    } else {
+        return None;
+    };
+    (record.state.is_charged() && record.state != State::Unknown && next != *record)
+        .then(|| Change::Write(Box::new(next)))
 }
 
 /// The state of a run according to the driver's objects.
@@ -125,88 +112,7 @@ impl RunState {
 
 #[cfg(test)]
 mod tests {
-    use super::super::capability::{CONSERVATIVE, DeclaredBy, EffectiveCapabilities};
-    use super::super::identity::StrategyKind;
-    use super::super::record::{Application, Reason, Size, Subject, Times};
     use super::*;
-    use crate::References;
-
-    const EPOCH: Timestamp = Timestamp::UNIX_EPOCH;
-
-    fn record(state: State) -> Record {
-        Record {
-            name: "r".to_owned(),
-            subject: Subject::Run {
-                namespace: "a".to_owned(),
-                strategy: None::<StrategyKind>,
-            },
-            state,
-            reason: Reason::DeletionRequested,
-            size: Size::UNKNOWN,
-            effective: EffectiveCapabilities {
-                capabilities: CONSERVATIVE,
-                from: DeclaredBy::Unknown,
-            },
-            backups: References::default(),
-            application: Application::default().into(),
-            job: None,
-            namespace_uid: None,
-            storage: None,
-            shared_across_namespaces: false,
-            written_off_by: None,
-            times: Times::default(),
-            listing: None,
-        }
-    }
-
-    fn proves(request: Request, driver_object: DriverObject) -> Option<Evidence> {
-        let facts = DriverFacts {
-            request,
-            driver_object,
-        };
-        evidence(&record(State::PendingPurge), facts)
-    }
-
-    #[test]
-    fn missing_driver_object_proves_deletion_only_after_request() {
-        let gone = DriverObject::Gone(EPOCH);
-        for never in [DriverObject::NeverSeen, DriverObject::Exists] {
-            assert_eq!(proves(Request::None, never), None);
-            assert_eq!(proves(Request::Pending, never), None);
-        }
-        assert_eq!(proves(Request::Pending, gone), Some(Evidence::DriverRecordGone));
-        assert_eq!(
-            proves(Request::None, gone),
-            None,
-            "a user may have deleted the object"
-        );
-    }
-
-    #[test]
-    fn success_requires_deleted_driver_object_but_failure_does_not() {
-        let gone = DriverObject::Gone(EPOCH);
-        assert_eq!(proves(Request::Succeeded, DriverObject::Exists), None);
-        assert_eq!(proves(Request::Succeeded, gone), Some(Evidence::Succeeded));
-        assert_eq!(
-            proves(Request::Succeeded, DriverObject::NeverSeen),
-            Some(Evidence::Succeeded)
-        );
-        for own in [DriverObject::NeverSeen, DriverObject::Exists, gone] {
-            assert_eq!(proves(Request::Failed, own), Some(Evidence::Failed));
-        }
-    }
-
-    #[test]
-    fn evidence_applies_only_to_pending_or_retained_records() {
-        let facts = DriverFacts {
-            request: Request::Succeeded,
-            driver_object: DriverObject::Gone(EPOCH),
-        };
-        for state in State::ALL {
-            let eligible = matches!(state, State::PendingPurge | State::Retained);
-            assert_eq!(evidence(&record(*state), facts).is_some(), eligible, "{state:?}");
-        }
-    }
 
     #[test]
     fn request_success_is_final_but_failure_is_not() {

@@ -4,7 +4,6 @@
 //! such an application could never get back under its limit.
 
 use super::admission::{AdmitReason, Decision, InFlight, Operation, RejectReason, Request};
-use super::capability::Pruning;
 use super::identity::StrategyKind;
 use super::ledger::Ledger;
 use jiff::{SignedDuration, Timestamp};
@@ -27,11 +26,7 @@ pub fn is_due(
     let needs_run = records().any(|record| {
         record.state.is_charged()
             && record.subject.strategy() == Some(strategy)
-            && record.times.attributed_at.is_some()
-            && matches!(
-                record.effective.capabilities.pruning,
-                Pruning::Driver | Pruning::DriverOnNextRun
-            )
+            && record.capabilities.unwrap_or_default().prunes_after_backup
     });
     let last_run = records()
         .filter_map(|record| record.times.admitted_at.or(record.backup_time()))

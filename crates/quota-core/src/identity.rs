@@ -5,7 +5,7 @@
 //! Backups (`docs/design/quota.md#artifact-identity`).
 
 use holdfast_core::deletion::names::label_part;
-use sha2::{Digest, Sha256};
+use holdfast_core::hash::hex_digest_of;
 use std::collections::BTreeMap;
 
 /// A kind of strategy.
@@ -55,26 +55,9 @@ impl Identity {
             ArtifactId::At(location) => ("at", location.base_uri.as_str(), location.key.as_str()),
             ArtifactId::BackupUid(uid) => ("backup", "", uid.as_str()),
         };
-        let mut hasher = Sha256::new();
-        for part in [
-            self.namespace.as_str(),
-            self.strategy.group.as_str(),
-            self.strategy.kind.as_str(),
-            tag,
-            base_uri,
-            key,
-        ] {
-            // Terminate each part so that different splits hash differently.
-            hasher.update(part.as_bytes());
-            hasher.update([0]);
-        }
-        let hash: String = hasher
-            .finalize()
-            .iter()
-            .take(8)
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
-        format!("{}-{hash}", label_part(&self.strategy.kind, 40))
+        let StrategyKind { group, kind } = &self.strategy;
+        let hash = hex_digest_of([self.namespace.as_str(), group, kind, tag, base_uri, key], 8);
+        format!("{}-{hash}", label_part(kind, 40))
     }
 
     /// The storage location, if known.
@@ -118,6 +101,19 @@ pub fn locate(uri: Option<&str>, driver_metadata: &BTreeMap<String, String>) -> 
     ]
     .into_iter()
     .find_map(|key| metadata(key).and_then(parse_uri))
+}
+
+/// The directory that holds a backup whose URI names no bucket, with a trailing slash. Only CNPG records one.
+#[must_use]
+pub fn storage(driver_metadata: &BTreeMap<String, String>) -> Option<String> {
+    let destination = parse_uri(&format!(
+        "{}/{}",
+        driver_metadata
+            .get("cnpg.io/destination-path")?
+            .trim_end_matches('/'),
+        driver_metadata.get("cnpg.io/server-name")?
+    ))?;
+    Some(format!("{}/{}/", destination.base_uri, destination.key)).filter(|uri| uri.len() <= 2048)
 }
 
 /// Parses `scheme://authority/key`. Any other non-empty string is a key at an unknown location.

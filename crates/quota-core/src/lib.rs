@@ -38,7 +38,7 @@ pub mod unaccounted;
 pub mod usage;
 pub mod watch_health;
 
-pub use capability::{Capabilities, DeclaredBy, Deletion, EffectiveCapabilities};
+pub use capability::Capabilities;
 pub use identity::{ArtifactId, Identity, Location, StrategyKind};
 pub use ledger::{Change, Ledger};
 pub use record::{

@@ -5,10 +5,13 @@
 //! measurement of the storage can lower a size.
 
 use super::amount::MAX_QUANTITY;
-use super::capability::{CONSERVATIVE, DeclaredBy, EffectiveCapabilities};
+use super::capability::Capabilities;
 use super::identity::{ArtifactId, Identity, Location, StrategyKind};
 use super::references::References;
 use super::string_enum;
+pub use holdfast_api::ledger::{
+    ArtifactJob as JobEntry, ArtifactListing as ListingEntry, ArtifactTimes as Times, SizeSource,
+};
 use jiff::Timestamp;
 use std::sync::Arc;
 
@@ -63,16 +66,8 @@ string_enum! {
         ChargedToOtherArtifact => "ChargedToOtherArtifact",
         /// PendingPurge: the driver was asked to delete the data.
         DeletionRequested => "DeletionRequested",
-        /// PendingPurge: the deletion awaits verification.
-        DeletionVerificationPending => "DeletionVerificationPending",
-        /// Retained: the driver keeps data when a Backup is deleted.
+        /// Retained: the driver is not known to delete data when a Backup is deleted.
         RetainedByDriver => "RetainedByDriver",
-        /// Retained: the driver deletes only its own Kubernetes object.
-        OnlyDriverObjectDeleted => "OnlyDriverObjectDeleted",
-        /// Retained: the driver's deletion behaviour is unknown.
-        CapabilityUnknown => "CapabilityUnknown",
-        /// Retained: the Backup was removed and the data kept deliberately.
-        RetainedIntentionally => "RetainedIntentionally",
         /// Retained: the driver failed to delete the data.
         PurgeFailed => "PurgeFailed",
         /// Retained: the driver reported no deletion result within 24 hours.
@@ -85,13 +80,13 @@ string_enum! {
         FailedRun => "FailedRun",
         /// Retained: the bytes in a tenant's directory that no backup names.
         UnreferencedBucketData => "UnreferencedBucketData",
-        /// Released: other records account for the data of a failed or timed-out run.
+        /// Released: a run that had timed out produced a Backup.
         Superseded => "Superseded",
         /// Attributed or Retained: a listing found previously released data.
         Reappeared => "Reappeared",
         /// Released: the driver confirmed the deletion.
         PurgeConfirmed => "PurgeConfirmed",
-        /// Released: reading the storage confirmed that the data is absent.
+        /// Released: a delete Job or a scan confirmed that a snapshot is absent.
         DeletionVerified => "DeletionVerified",
         /// Released: the data was missing from two consecutive complete listings.
         NoLongerListed => "NoLongerListed",
@@ -120,58 +115,40 @@ impl Reason {
                  pinning changed its ID"
             }
             Self::DeletionRequested => {
-                "the last Backup was deleted; the data counts against the quota until the backup \
-                 driver confirms its deletion"
-            }
-            Self::DeletionVerificationPending => {
-                "the last Backup was deleted; the data counts against the quota until it is verified \
-                 to be absent from storage"
+                "the last Backup was deleted; the data counts against the quota until the backup driver or \
+                 two bucket listings confirm its deletion"
             }
             Self::RetainedByDriver => {
-                "the last Backup was deleted, but this backup driver keeps the data, so it still counts \
-             against the quota"
-            }
-            Self::OnlyDriverObjectDeleted => {
-                "the last Backup was deleted, but this backup driver deletes only its own Kubernetes \
-                 object, so the data still counts against the quota"
-            }
-            Self::CapabilityUnknown => {
-                "the last Backup was deleted, but the data still counts against the quota because it \
-                 is unknown whether this backup driver deletes data; set the capabilities annotation \
-                 on the strategy"
-            }
-            Self::RetainedIntentionally => {
-                "the last Backup was removed and its data was kept deliberately, so it still counts \
-             against the quota"
+                "the last Backup was deleted, but this backup driver is not known to delete the data, so it \
+                 still counts against the quota"
             }
             Self::PurgeFailed => {
                 "the backup driver failed to delete the data; check the driver, delete the data, then \
                  free the quota with `kubectl holdfast quota write-off`"
             }
             Self::PurgeUnconfirmed => {
-                "the backup driver did not confirm the deletion within 24 hours; verify that the data \
-                 is deleted, then free the quota with `kubectl holdfast quota write-off`"
+                "the deletion was not confirmed within 24 hours; if no BackupStore covers the data, verify \
+                 that it is deleted, then free the quota with `kubectl holdfast quota write-off`"
             }
             Self::BackupMoved => {
                 "the last Backup now references another location; the data at this location still counts \
              against the quota"
             }
             Self::NoBackupRecorded => {
-                "a BackupJob may have written data, but no Backup references it; delete any leftover \
-                 data, then free the quota with `kubectl holdfast quota write-off`"
+                "a BackupJob may have written data, but no Backup references it; delete any leftover data, \
+                 and if no BackupStore covers it, free the quota with `kubectl holdfast quota write-off`"
             }
             Self::FailedRun => {
                 "the BackupJob failed or timed out after it started and may have left data; it counts as \
-                 one backup against the namespace's backup quota until a BackupStore lists the bucket; \
-                 then only the bytes found count"
+                 one backup until a BackupStore that covers it has been listed twice; then only the bytes \
+                 found count"
             }
             Self::UnreferencedBucketData => {
                 "this bucket directory holds data that no Backup names by key, such as WAL; it counts \
                  against the quota's size limit and may be needed by current backups"
             }
             Self::Superseded => {
-                "any data of this BackupJob is now counted against the quota by other quota records \
-                 (Artifacts)"
+                "the BackupJob produced a Backup after its deadline, and that Backup has its own Artifact"
             }
             Self::Reappeared => {
                 "a bucket listing found data that was considered deleted, so it counts against the quota \
@@ -211,20 +188,6 @@ holdfast_core::causes! {
         Replaced => Succeeded,
         /// The record was released a week ago and no Backup references it.
         Expired => Expired,
-    }
-}
-
-string_enum! {
-    /// The origin of a recorded size.
-    SizeSource {
-        /// A Backup's status.
-        Reported => "reported",
-        /// A listing.
-        Measured => "measured",
-        /// The bytes are charged through the prefix record of their directory.
-        Prefix => "prefix",
-        /// No size is reported.
-        Unknown => "unknown",
     }
 }
 
@@ -357,51 +320,6 @@ pub struct BackupEntry {
     pub reported: Option<i64>,
 }
 
-/// The BackupJob of a run.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct JobEntry {
-    /// UID, which is also the name of the run's record.
-    pub uid: String,
-    /// Name, shared with the resulting Backup.
-    pub name: String,
-    /// `metadata.creationTimestamp`.
-    pub created_at: Option<Timestamp>,
-}
-
-/// Lifecycle timestamps, from the operator's clock unless noted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Times {
-    /// The record was first written.
-    pub recorded_at: Option<Timestamp>,
-    /// The run was admitted.
-    pub admitted_at: Option<Timestamp>,
-    /// The BackupJob's `status.startedAt`.
-    pub started_at: Option<Timestamp>,
-    /// The first Backup was seen.
-    pub attributed_at: Option<Timestamp>,
-    /// The newest Backup was seen. For unmeasured data without Backups, the last Backup was created.
-    pub last_backup_at: Option<Timestamp>,
-    /// The last Backup, or the run's BackupJob, was deleted.
-    pub deleted_at: Option<Timestamp>,
-    /// The record was released or written off.
-    pub released_at: Option<Timestamp>,
-    /// A complete listing last found the data.
-    pub last_seen_in_listing: Option<Timestamp>,
-}
-
-/// The listing history of an artifact in one BackupStore.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ListingEntry {
-    /// Name of the BackupStore.
-    pub store: String,
-    /// Start time of the last evaluated listing, so that no listing counts twice.
-    pub last_started_at: Timestamp,
-    /// Number of consecutive complete listings that missed the artifact.
-    pub consecutive_misses: u32,
-    /// Whether any complete listing found the artifact.
-    pub found: bool,
-}
-
 /// A record of the ledger. The operator holds one per Backup, so optional parts are boxed and the application is shared.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
@@ -415,8 +333,8 @@ pub struct Record {
     pub reason: Reason,
     /// The charged size.
     pub size: Size,
-    /// The driver's capabilities when the record was created.
-    pub effective: EffectiveCapabilities,
+    /// The driver's capabilities when the newest Backup was observed.
+    pub capabilities: Option<Capabilities>,
     /// The Backups that reference the artifact, by UID.
     pub backups: References,
     /// The application that was backed up.
@@ -425,7 +343,7 @@ pub struct Record {
     pub job: Option<Box<JobEntry>>,
     /// UID of the namespace when it was last seen.
     pub namespace_uid: Option<String>,
-    /// For a Holdfast snapshot, the repository's storage, such as `s3://BUCKET/PREFIX`.
+    /// The directory that holds the data if the location is not an object key, such as `s3://BUCKET/PREFIX`.
     pub storage: Option<String>,
     /// Whether another namespace has a record for the same location.
     pub shared_across_namespaces: bool,
@@ -438,33 +356,24 @@ pub struct Record {
 }
 
 impl Record {
-    /// A new prefix record, which charges the bytes in a directory that no backup names.
-    pub(super) fn prefix(namespace: &str, at: Location, application: &str, now: Timestamp) -> Self {
-        let (group, kind) = (PREFIX_STRATEGY.0.to_owned(), PREFIX_STRATEGY.1.to_owned());
-        let identity = Identity {
-            namespace: namespace.to_owned(),
-            strategy: StrategyKind {
-                group: group.clone(),
-                kind: kind.clone(),
-            },
-            artifact_id: ArtifactId::At(at),
-        };
+    /// A record of unknown size without Backups. `name` is the identity's record name, or the UID of a run's BackupJob.
+    #[must_use]
+    pub fn new(
+        name: String,
+        subject: Subject,
+        application: Application,
+        (state, reason): (State, Reason),
+        now: Timestamp,
+    ) -> Self {
         Self {
-            name: identity.record_name(),
-            subject: Subject::Artifact(identity),
-            state: State::Retained,
-            reason: Reason::UnreferencedBucketData,
+            name,
+            subject,
+            state,
+            reason,
             size: Size::UNKNOWN,
-            effective: EffectiveCapabilities {
-                capabilities: CONSERVATIVE,
-                from: DeclaredBy::Unknown,
-            },
+            capabilities: None,
             backups: References::default(),
-            application: Arc::new(Application {
-                group,
-                kind,
-                name: application.to_owned(),
-            }),
+            application: Arc::new(application),
             job: None,
             namespace_uid: None,
             storage: None,
@@ -476,6 +385,41 @@ impl Record {
             },
             listing: None,
         }
+    }
+
+    /// A new prefix record, which charges the bytes in a directory that no backup names.
+    pub(super) fn prefix(namespace: &str, at: Location, application: &str, now: Timestamp) -> Self {
+        let (group, kind) = (PREFIX_STRATEGY.0.to_owned(), PREFIX_STRATEGY.1.to_owned());
+        let identity = Identity {
+            namespace: namespace.to_owned(),
+            strategy: StrategyKind {
+                group: group.clone(),
+                kind: kind.clone(),
+            },
+            artifact_id: ArtifactId::At(at),
+        };
+        let application = Application {
+            group,
+            kind,
+            name: application.to_owned(),
+        };
+        let state = (State::Retained, Reason::UnreferencedBucketData);
+        Self::new(
+            identity.record_name(),
+            Subject::Artifact(identity),
+            application,
+            state,
+            now,
+        )
+    }
+
+    /// Whether the driver was asked to delete the data, and the deletion is not confirmed.
+    #[must_use]
+    pub fn is_deletion_requested(&self) -> bool {
+        matches!(
+            self.reason,
+            Reason::DeletionRequested | Reason::PurgeFailed | Reason::PurgeUnconfirmed
+        )
     }
 
     /// Whether the record charges a directory rather than a backup. Such a record adds to size only.

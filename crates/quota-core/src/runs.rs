@@ -9,19 +9,16 @@
 //! A Backup has its BackupJob's name and is created before the job succeeds, but the two watches may deliver
 //! them in either order (`docs/design/quota.md#running-backups`).
 
-use super::capability::{EffectiveCapabilities, IdentityKind, built_in};
+use super::capability::{JOBS, known};
+use super::driver::RunState;
 use super::identity::{ArtifactId, Identity, Location, StrategyKind};
 use super::ledger::{Change, Ledger};
 use super::record::{Application, JobEntry, Reason, Record, RemoveReason, Size, State, Subject, Times};
-use super::references::References;
 use super::transitions::{BackupFact, RELEASED_TTL, released};
 use jiff::{SignedDuration, Timestamp};
 
 /// The deadline of a run whose driver has none.
 pub const DEFAULT_DEADLINE: SignedDuration = SignedDuration::from_hours(24);
-
-/// The drivers that find their object by the BackupJob's name, so that a recreated job resumes the earlier run.
-const RESUMING_DRIVERS: [&str; 6] = ["CNPG", "Etcd", "FoundationDB", "MariaDB", "MongoDB", "Velero"];
 
 /// Phase of a BackupJob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -38,19 +35,6 @@ pub enum Phase {
     Failed,
     /// An unrecognized phase, treated as running.
     Unknown,
-}
-
-/// The state of a run according to the driver's object.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum DriverRun {
-    /// No driver object was observed.
-    Unobserved,
-    /// The driver is still running.
-    Running,
-    /// The driver finished and wrote data.
-    Completed,
-    /// The driver failed.
-    Failed,
 }
 
 /// The result of looking up the unrecorded Backup of a succeeded job.
@@ -76,8 +60,6 @@ pub struct RunFact {
     pub namespace_uid: Option<String>,
     /// The strategy that its BackupClass names, if that could be resolved.
     pub strategy: Option<StrategyKind>,
-    /// The driver's capabilities.
-    pub effective: EffectiveCapabilities,
     /// The application being backed up.
     pub application: Application,
     /// `status.phase`.
@@ -85,18 +67,14 @@ pub struct RunFact {
     /// `status.startedAt`.
     pub started_at: Option<Timestamp>,
     /// The state of the driver's object.
-    pub driver: DriverRun,
+    pub driver: RunState,
     /// The result of the Backup lookup.
     pub result: ResultLookup,
 }
 
-/// Cozystack's strategy API group, to which the built-in driver table applies.
-#[derive(Debug, Clone, Copy)]
-pub struct StrategyGroup<'a>(pub &'a str);
-
 /// Computes the ledger changes for an observed BackupJob. Idempotent.
 #[must_use]
-pub fn run_seen(group: StrategyGroup<'_>, ledger: &Ledger, fact: &RunFact, now: Timestamp) -> Vec<Change> {
+pub fn run_seen(ledger: &Ledger, fact: &RunFact, now: Timestamp) -> Vec<Change> {
     let recorded = ledger
         .get(&fact.job.uid)
         .filter(|record| record.state == State::InFlight);
@@ -118,10 +96,10 @@ pub fn run_seen(group: StrategyGroup<'_>, ledger: &Ledger, fact: &RunFact, now: 
             // The Backup watch may lag behind the BackupJob watch.
             (_, ResultLookup::NotChecked) => Vec::new(),
             (Some(run), ResultLookup::Absent | ResultLookup::AbsentForNewJob) => {
-                charge_without_backup(ledger, run, Some(run), RunData::MayOverwrite, now)
+                end_without_backup(ledger, run, now)
             }
             (None, ResultLookup::AbsentForNewJob) => {
-                charge_without_backup(ledger, &seen, None, RunData::MayOverwrite, now)
+                Vec::from_iter(charge(ledger, &seen, Reason::NoBackupRecorded, now))
             }
             // The Backup was deleted before tracking began.
             (None, ResultLookup::Absent) => Vec::new(),
@@ -131,14 +109,14 @@ pub fn run_seen(group: StrategyGroup<'_>, ledger: &Ledger, fact: &RunFact, now: 
         return charge_failed(ledger, &seen, now).into_iter().collect();
     }
     let ended = match (fact.phase, fact.driver) {
-        (_, DriverRun::Completed) => {
+        (_, RunState::Completed) => {
             return recorded
-                .map(|run| charge_without_backup(ledger, run, Some(run), RunData::Separate, now))
+                .map(|run| end_without_backup(ledger, run, now))
                 .unwrap_or_default();
         }
-        (_, DriverRun::Failed) => Some(RemoveReason::DriverReportedFailure),
-        (Phase::Failed, DriverRun::Unobserved) => Some(RemoveReason::RunFailed),
-        (_, DriverRun::Unobserved | DriverRun::Running) => deadline_passed(group, &seen, now),
+        (_, RunState::Failed) => Some(RemoveReason::DriverReportedFailure),
+        (Phase::Failed, RunState::Unobserved) => Some(RemoveReason::RunFailed),
+        (_, RunState::Unobserved | RunState::Running) => deadline_passed(&seen, now),
     };
     match (recorded, ended) {
         (Some(_), Some(reason)) => end_failed(ledger, &seen, reason, now),
@@ -160,20 +138,13 @@ pub(super) fn settle(ledger: &Ledger, backup: &BackupFact, now: Timestamp) -> (V
     let (mut charges, mut covered) = (Vec::new(), Vec::new());
     covered.extend(runs.pop().map(|run| remove(run, RemoveReason::Recorded)));
     for run in runs {
-        let overwritten = run.effective.capabilities.identity == IdentityKind::Shared
-            && *run.application == backup.application;
+        // A driver finds its object by the BackupJob's name, so a recreated job resumes the run. A Job is deleted instead.
         let same_data = run.subject.strategy() == Some(&backup.strategy)
-            && (overwritten || RESUMING_DRIVERS.contains(&backup.strategy.kind.as_str()));
+            && known(&backup.strategy).is_some_and(|driver| driver.resource != JOBS);
         if same_data || run.times.started_at.is_none() {
             covered.push(remove(run, RemoveReason::Recorded));
         } else {
-            charges.extend(charge_without_backup(
-                ledger,
-                run,
-                Some(run),
-                RunData::MayOverwrite,
-                now,
-            ));
+            charges.extend(end_without_backup(ledger, run, now));
         }
     }
     (charges, covered)
@@ -181,89 +152,38 @@ pub(super) fn settle(ledger: &Ledger, backup: &BackupFact, now: Timestamp) -> (V
 
 /// The run's record, updated from the observation.
 fn seen(recorded: Option<&Record>, fact: &RunFact, now: Timestamp) -> Record {
-    let times = recorded.map(|run| run.times).unwrap_or_else(|| Times {
-        recorded_at: Some(now),
-        admitted_at: Some(fact.job.created_at.unwrap_or(now)),
-        ..Times::default()
-    });
+    let subject = Subject::Run {
+        namespace: fact.namespace.clone(),
+        strategy: fact
+            .strategy
+            .clone()
+            .or_else(|| recorded.and_then(|run| run.subject.strategy().cloned())),
+    };
+    let state = (State::InFlight, Reason::Admitted);
+    let mut run = Record::new(
+        fact.job.uid.clone(),
+        subject,
+        fact.application.clone(),
+        state,
+        now,
+    );
+    run.times.admitted_at = Some(fact.job.created_at.unwrap_or(now));
+    let times = recorded.map_or(run.times, |run| run.times);
     Record {
-        name: fact.job.uid.clone(),
-        subject: Subject::Run {
-            namespace: fact.namespace.clone(),
-            strategy: fact
-                .strategy
-                .clone()
-                .or_else(|| recorded.and_then(|run| run.subject.strategy().cloned())),
-        },
-        state: State::InFlight,
-        reason: Reason::Admitted,
-        size: Size::UNKNOWN,
-        effective: fact.effective,
-        backups: References::default(),
-        application: fact.application.clone().into(),
         job: Some(Box::new(fact.job.clone())),
         namespace_uid: fact.namespace_uid.clone(),
-        storage: None,
-        shared_across_namespaces: false,
-        written_off_by: None,
         times: Times {
             started_at: fact.started_at.or(times.started_at),
             ..times
         },
-        listing: None,
+        ..run
     }
 }
 
-/// Whether a run without a Backup is known to have written separate data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum RunData {
-    /// The driver has an object for this run's data.
-    Separate,
-    /// Unknown: a driver that reuses one key may have overwritten data that is already charged.
-    MayOverwrite,
-}
-
-/// Charges a run that may have written data but has no Backup, and removes its in-flight record `recorded`.
-fn charge_without_backup(
-    ledger: &Ledger,
-    run: &Record,
-    recorded: Option<&Record>,
-    data: RunData,
-    now: Timestamp,
-) -> Vec<Change> {
-    let Some(retained) = retained_record(ledger, run, data, now) else {
-        let reason = match run.subject.strategy() {
-            Some(_) => RemoveReason::Replaced,
-            None => RemoveReason::DriverReportedFailure,
-        };
-        return recorded.map(|run| remove(run, reason)).into_iter().collect();
-    };
-    let mut changes = Vec::new();
-    if ledger.get(&retained.name).is_none() {
-        changes.push(Change::Write(Box::new(retained)));
-    }
-    changes.extend(recorded.map(|run| remove(run, RemoveReason::Replaced)));
-    changes
-}
-
-/// The retained record for such a run; `None` if its driver is unknown or it overwrote charged data.
-fn retained_record(ledger: &Ledger, run: &Record, data: RunData, now: Timestamp) -> Option<Record> {
-    let strategy = run.subject.strategy().cloned()?;
-    let overwrote_charged = match (run.effective.capabilities.identity, data) {
-        (IdentityKind::Shared, RunData::MayOverwrite) => ledger.of_namespace(run.namespace()).any(|other| {
-            other.state.is_charged()
-                && other.application == run.application
-                && other.subject.strategy() == Some(&strategy)
-        }),
-        (IdentityKind::Shared, RunData::Separate) | (IdentityKind::Unique | IdentityKind::Unknown, _) => {
-            false
-        }
-    };
-    if overwrote_charged {
-        return None;
-    }
+/// Charges a run that may have written data but has no Backup; `None` if it is charged already or has no strategy.
+fn charge(ledger: &Ledger, run: &Record, reason: Reason, now: Timestamp) -> Option<Change> {
     let identity = artifact_of(run)?;
-    Some(Record {
+    let record = Record {
         name: identity.record_name(),
         subject: Subject::Artifact(identity),
         times: Times {
@@ -271,8 +191,21 @@ fn retained_record(ledger: &Ledger, run: &Record, data: RunData, now: Timestamp)
             deleted_at: Some(now),
             ..run.times
         },
-        ..run.moved(State::Retained, Reason::NoBackupRecorded)
-    })
+        ..run.moved(State::Retained, reason)
+    };
+    ledger
+        .get(&record.name)
+        .is_none()
+        .then(|| Change::Write(Box::new(record)))
+}
+
+/// Ends a run that wrote data but has no Backup.
+fn end_without_backup(ledger: &Ledger, run: &Record, now: Timestamp) -> Vec<Change> {
+    let charged = charge(ledger, run, Reason::NoBackupRecorded, now);
+    charged
+        .into_iter()
+        .chain([remove(run, RemoveReason::Replaced)])
+        .collect()
 }
 
 fn artifact_of(run: &Record) -> Option<Identity> {
@@ -293,7 +226,7 @@ fn is_missed_failure(ledger: &Ledger, fact: &RunFact, now: Timestamp) -> bool {
             .is_some_and(|at| Some(at) < fact.job.created_at)
     };
     fact.phase == Phase::Failed
-        && fact.driver != DriverRun::Running
+        && fact.driver != RunState::Running
         && fact
             .started_at
             .is_some_and(|at| now.duration_since(at) < RELEASED_TTL)
@@ -302,9 +235,9 @@ fn is_missed_failure(ledger: &Ledger, fact: &RunFact, now: Timestamp) -> bool {
 
 /// Charges a failed or timed-out run that had started, because it may have left data.
 fn charge_failed(ledger: &Ledger, run: &Record, now: Timestamp) -> Option<Change> {
-    retained_record(ledger, run, RunData::MayOverwrite, now)
-        .filter(|record| run.times.started_at.is_some() && ledger.get(&record.name).is_none())
-        .map(|record| Change::Write(Box::new(record.moved(State::Retained, Reason::FailedRun))))
+    run.times
+        .started_at
+        .and_then(|_| charge(ledger, run, Reason::FailedRun, now))
 }
 
 fn end_failed(ledger: &Ledger, run: &Record, reason: RemoveReason, now: Timestamp) -> Vec<Change> {
@@ -328,13 +261,7 @@ pub enum JobStart {
 /// Handles a deleted BackupJob. A run that may have started keeps counting, even if it is a pod: the pod may
 /// have been orphaned, finished its upload, or delegated the upload to a sidecar.
 #[must_use]
-pub fn job_deleted(
-    group: StrategyGroup<'_>,
-    ledger: &Ledger,
-    job_uid: &str,
-    start: JobStart,
-    now: Timestamp,
-) -> Option<Change> {
+pub fn job_deleted(ledger: &Ledger, job_uid: &str, start: JobStart, now: Timestamp) -> Option<Change> {
     let run = ledger
         .get(job_uid)
         .filter(|record| record.state == State::InFlight)?;
@@ -343,10 +270,7 @@ pub fn job_deleted(
         JobStart::Never | JobStart::Unknown => None,
     });
     // Cozystack's drivers set `startedAt` before they write. A third-party driver may not.
-    let reports_start = run
-        .subject
-        .strategy()
-        .is_none_or(|kind| built_in(group.0, &kind.group, &kind.kind).is_some());
+    let reports_start = run.subject.strategy().is_none_or(|kind| known(kind).is_some());
     if start == JobStart::Never && started_at.is_none() && reports_start {
         return Some(remove(run, RemoveReason::NeverStarted));
     }
@@ -384,7 +308,7 @@ pub fn run_finished(ledger: &Ledger, job_uid: &str, end: RunEnd, now: Timestamp)
         .is_some_and(|job| ledger.has_backup_for(run.namespace(), &job.name, job.created_at));
     match end {
         RunEnd::Completed if has_result => vec![remove(run, RemoveReason::Recorded)],
-        RunEnd::Completed => charge_without_backup(ledger, run, Some(run), RunData::Separate, now),
+        RunEnd::Completed => end_without_backup(ledger, run, now),
         RunEnd::Failed => end_failed(ledger, run, RemoveReason::DriverReportedFailure, now),
     }
 }
@@ -436,29 +360,27 @@ pub fn missing_jobs(ledger: &Ledger, exists: impl Fn(&str) -> bool) -> Vec<Strin
 /// Ends a run that is past its deadline. A run deleted midway may have succeeded unobserved, so it is
 /// charged.
 #[must_use]
-pub fn overdue(group: StrategyGroup<'_>, ledger: &Ledger, run: &Record, now: Timestamp) -> Vec<Change> {
-    let Some(reason) = deadline_passed(group, run, now) else {
+pub fn overdue(ledger: &Ledger, run: &Record, now: Timestamp) -> Vec<Change> {
+    let Some(reason) = deadline_passed(run, now) else {
         return Vec::new();
     };
     let unseen = run.reason == Reason::JobDeleted && run.times.started_at.is_some();
-    match retained_record(ledger, run, RunData::MayOverwrite, now).filter(|_| unseen) {
-        Some(retained) => vec![
-            Change::Write(Box::new(retained)),
-            remove(run, RemoveReason::DeadlinePassed),
-        ],
-        None => end_failed(ledger, run, reason, now),
+    if unseen {
+        let charged = charge(ledger, run, Reason::NoBackupRecorded, now);
+        charged.into_iter().chain([remove(run, reason)]).collect()
+    } else {
+        end_failed(ledger, run, reason, now)
     }
 }
 
 /// The time at which a run stops counting, and the reason.
 #[must_use]
-pub fn limit(group: StrategyGroup<'_>, run: &Record) -> Option<(Timestamp, RemoveReason)> {
+pub fn limit(run: &Record) -> Option<(Timestamp, RemoveReason)> {
     let driver = run
         .subject
         .strategy()
-        .and_then(|kind| built_in(group.0, &kind.group, &kind.kind))
-        .and_then(|row| row.deadline_seconds)
-        .map_or(DEFAULT_DEADLINE, SignedDuration::from_secs);
+        .and_then(|kind| known(kind)?.deadline_minutes)
+        .map_or(DEFAULT_DEADLINE, SignedDuration::from_mins);
     let since = |at: Timestamp, limit: SignedDuration| at.checked_add(limit).unwrap_or(Timestamp::MAX);
     match (run.times.started_at, run.reason, run.times.deleted_at) {
         (Some(started), _, _) => Some((since(started, driver), RemoveReason::DeadlinePassed)),
@@ -476,10 +398,8 @@ pub fn limit(group: StrategyGroup<'_>, run: &Record) -> Option<(Timestamp, Remov
     }
 }
 
-fn deadline_passed(group: StrategyGroup<'_>, run: &Record, now: Timestamp) -> Option<RemoveReason> {
-    limit(group, run)
-        .filter(|(at, _)| *at <= now)
-        .map(|(_, reason)| reason)
+fn deadline_passed(run: &Record, now: Timestamp) -> Option<RemoveReason> {
+    limit(run).filter(|(at, _)| *at <= now).map(|(_, reason)| reason)
 }
 
 fn remove(run: &Record, reason: RemoveReason) -> Change {

@@ -10,7 +10,7 @@ pub fn base_uri(bucket: &str) -> String {
     format!("s3://{bucket}")
 }
 
-/// Returns the scope of the store's listings. The caller fills in the chargeable namespaces.
+/// Returns the scope of the store's listings. The caller fills in the chargeable namespaces and the other stores.
 ///
 /// # Errors
 /// If `spec.layout` is invalid.
@@ -28,6 +28,7 @@ pub fn scope(store: &BackupStore) -> Result<Scope, LayoutError> {
             None => parsed,
         },
         namespaces: BTreeSet::new(),
+        all_stores: BTreeSet::new(),
         threshold: ReleaseThreshold {
             records: threshold.artifacts.unwrap_or(default.records),
             percent: threshold.percent.unwrap_or(default.percent),

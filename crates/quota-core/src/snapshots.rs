@@ -6,14 +6,11 @@
 //! Every function is idempotent.
 
 use super::admission::{self, Decision, InFlight, LedgerState, NameExists, Operation, Quota, Request};
-use super::capability::{Enumerable, IdentityKind, Pruning, SizeReport};
-use super::references::References;
 use super::reservations::Reservations;
 use super::transitions::released;
 use super::{
-    Application, ArtifactId, BackupEntry, Capabilities, Change, DeclaredBy, Deletion, Dimensions,
-    EffectiveCapabilities, Identity, Ledger, Location, Reason, Record, Size, SizeSource, State, StrategyKind,
-    Subject, Times,
+    Application, ArtifactId, BackupEntry, Change, Dimensions, Identity, Ledger, Location, Reason, Record,
+    Size, SizeSource, State, StrategyKind, Subject,
 };
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,18 +19,6 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) const STRATEGY: (&str, &str) = ("kopiur.home-operations.com", "Snapshot");
 /// A listing frees only records that are this much older, to allow for clock skew and slow storage.
 pub const MIN_AGE: SignedDuration = SignedDuration::from_mins(5);
-
-const CAPABILITIES: EffectiveCapabilities = EffectiveCapabilities {
-    capabilities: Capabilities {
-        deletion: Deletion::Confirmed,
-        size: SizeReport::Driver,
-        pruning: Pruning::None,
-        identity: IdentityKind::Unique,
-        grows_after_ready: false,
-        enumerable: Enumerable::Listing,
-    },
-    from: DeclaredBy::BuiltIn,
-};
 
 /// Identifies a snapshot by its repository's unique ID and its own ID.
 #[must_use]
@@ -152,27 +137,17 @@ fn new_record(namespace: &str, policy: &str, stored: &Stored, now: Timestamp) ->
         strategy: strategy(),
         artifact_id: ArtifactId::At(stored.at.clone()),
     };
-    Record {
-        name: identity.record_name(),
-        subject: Subject::Artifact(identity),
-        state: State::Retained,
-        reason: Reason::SnapshotRetained,
-        size: Size::UNKNOWN,
-        effective: CAPABILITIES,
-        backups: References::default(),
-        application: application(policy).into(),
-        job: None,
-        namespace_uid: None,
-        storage: stored.storage.clone(),
-        shared_across_namespaces: false,
-        written_off_by: None,
-        times: Times {
-            recorded_at: Some(now),
-            last_backup_at: Some(now),
-            ..Times::default()
-        },
-        listing: None,
-    }
+    let state = (State::Retained, Reason::SnapshotRetained);
+    let mut record = Record::new(
+        identity.record_name(),
+        Subject::Artifact(identity),
+        application(policy),
+        state,
+        now,
+    );
+    record.storage = stored.storage.clone();
+    record.times.last_backup_at = Some(now);
+    record
 }
 
 /// The record in the charged state that its references imply.
@@ -182,7 +157,7 @@ fn charged(record: &Record) -> Record {
     } else {
         record.moved(State::Attributed, Reason::ReferencedBySnapshot)
     };
-    (next.effective, next.times.released_at, next.written_off_by) = (CAPABILITIES, None, None);
+    (next.times.released_at, next.written_off_by) = (None, None);
     next
 }
 
@@ -511,6 +486,7 @@ impl RepositoryPrefixes {
     pub fn of(ledger: &Ledger, bucket: &str) -> Self {
         let prefixes = ledger
             .records()
+            .filter(|r| r.is_snapshot())
             .filter_map(|r| r.storage.as_deref()?.strip_prefix(bucket)?.strip_prefix('/'));
         Self(prefixes.map(str::to_owned).collect())
     }

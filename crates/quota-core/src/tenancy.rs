@@ -1,5 +1,5 @@
 //! Charges the backup storage of a deleted tenant namespace to its nearest existing ancestor
-//! (`docs/quota.md#what-is-counted`).
+//! (`docs/quota-accounting.md#what-is-counted`).
 //!
 //! Cozystack encodes the hierarchy in names: `tenant-a-b` is a child of `tenant-a`, which is a child of
 //! `tenant-root`. Usage without an existing ancestor is reported as stranded.

@@ -1,18 +1,17 @@
-//! The state machine of quota ledger records: how Backup events, deletion results, write-offs and timeouts
+//! The state machine of quota ledger records: how Backup events, write-offs and timeouts
 //! change the storage charged to a namespace (`docs/design/quota.md#ledger`).
 //!
 //! Transitions are idempotent and accept events in any order. A new record is written before the one it
 //! replaces is removed, and deleting a Backup never frees quota by itself. [`missing_backups`] finds missed
 //! deletions.
 
-use super::capability::{Capabilities, DeclaredBy, Deletion, EffectiveCapabilities};
+use super::capability::Capabilities;
 use super::identity::{self, Identity, StrategyKind};
 use super::ledger::{Change, Ledger};
 use super::record::{
     Application, BackupEntry, Reason, Record, RemoveReason, Size, SizeSource, State, Subject, Times,
 };
 use super::references::References;
-use super::runs::StrategyGroup;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
@@ -37,7 +36,7 @@ pub struct BackupFact {
     /// The driver that wrote the data.
     pub strategy: StrategyKind,
     /// The driver's current capabilities.
-    pub effective: EffectiveCapabilities,
+    pub capabilities: Capabilities,
     /// The application that was backed up.
     pub application: Application,
     /// `status.artifact.uri`.
@@ -87,7 +86,7 @@ pub fn backup_seen(ledger: &Ledger, fact: &BackupFact, now: Timestamp) -> Vec<Ch
         changes.push(Change::Write(Box::new(without_backup(
             old,
             &fact.uid,
-            BackupRemoval::Moved,
+            (State::Retained, Reason::BackupMoved),
             now,
         ))));
     }
@@ -156,7 +155,7 @@ fn updated_record(
     };
     let mut renewed = Record {
         namespace_uid: fact.namespace_uid.clone().or(renewed.namespace_uid),
-        effective: written(renewed.effective, fact.effective),
+        capabilities: renewed.capabilities.filter(|_| known).or(Some(fact.capabilities)),
         ..renewed
     };
     if !known {
@@ -164,7 +163,6 @@ fn updated_record(
         renewed.listing = None;
         renewed.times.last_backup_at = Some(now);
         renewed.times.admitted_at = None;
-        renewed.effective = more_conservative(renewed.effective, fact.effective);
     }
     renewed.backups.insert(fact.uid.clone(), entry(before, fact));
     Some(renewed)
@@ -194,53 +192,26 @@ fn entry(before: Option<&BackupEntry>, fact: &BackupFact) -> BackupEntry {
 }
 
 fn new_record(fact: &BackupFact, identity: Identity, name: &str, now: Timestamp) -> Record {
+    let state = (State::Attributed, Reason::ReferencedByBackup);
+    let record = Record::new(
+        name.to_owned(),
+        Subject::Artifact(identity),
+        fact.application.clone(),
+        state,
+        now,
+    );
     Record {
-        name: name.to_owned(),
-        subject: Subject::Artifact(identity),
-        state: State::Attributed,
-        reason: Reason::ReferencedByBackup,
         size: with_reported(Size::UNKNOWN, None, fact),
-        effective: fact.effective,
+        capabilities: Some(fact.capabilities),
         backups: References::from_iter([(fact.uid.clone(), entry(None, fact))]),
-        application: fact.application.clone().into(),
-        job: None,
         namespace_uid: fact.namespace_uid.clone(),
-        storage: None,
-        shared_across_namespaces: false,
-        written_off_by: None,
+        storage: identity::storage(&fact.driver_metadata),
         times: Times {
-            recorded_at: Some(now),
             attributed_at: Some(now),
             last_backup_at: Some(now),
-            ..Times::default()
+            ..record.times
         },
-        listing: None,
-    }
-}
-
-/// Replaces the placeholder capabilities of a record whose status was never written.
-fn written(recorded: EffectiveCapabilities, seen: EffectiveCapabilities) -> EffectiveCapabilities {
-    match recorded.from {
-        DeclaredBy::Unwritten => seen,
-        DeclaredBy::BuiltIn | DeclaredBy::Annotation | DeclaredBy::Unknown => recorded,
-    }
-}
-
-/// When Backups share an artifact, the weaker deletion guarantee applies.
-fn more_conservative(current: EffectiveCapabilities, other: EffectiveCapabilities) -> EffectiveCapabilities {
-    fn strength(capabilities: Capabilities) -> u8 {
-        match capabilities.deletion {
-            Deletion::Unknown => 0,
-            Deletion::None => 1,
-            Deletion::RecordOnly => 2,
-            Deletion::Requested => 3,
-            Deletion::Confirmed => 4,
-        }
-    }
-    if strength(other.capabilities) < strength(current.capabilities) {
-        other
-    } else {
-        current
+        ..record
     }
 }
 
@@ -284,28 +255,26 @@ fn flagged(record: &Record) -> Change {
     }))
 }
 
-/// How a Backup stopped referencing an artifact.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BackupRemoval {
-    /// The Backup was deleted.
-    Deleted,
-    /// The Backup was removed and its data kept deliberately.
-    Kept,
-    /// The Backup now references another location.
-    Moved,
-}
-
 /// Computes the ledger changes for a deleted Backup.
 #[must_use]
-pub fn backup_deleted(ledger: &Ledger, uid: &str, removal: BackupRemoval, now: Timestamp) -> Vec<Change> {
+pub fn backup_deleted(ledger: &Ledger, uid: &str, now: Timestamp) -> Vec<Change> {
+    let deleted = |record: &Record| {
+        let next = if record.capabilities.unwrap_or_default().deletes_data {
+            (State::PendingPurge, Reason::DeletionRequested)
+        } else {
+            (State::Retained, Reason::RetainedByDriver)
+        };
+        Change::Write(Box::new(without_backup(record, uid, next, now)))
+    };
     ledger
         .of_backup(uid)
         .filter(|record| record.state != State::Unknown)
-        .map(|record| Change::Write(Box::new(without_backup(record, uid, removal, now))))
+        .map(deleted)
         .collect()
 }
 
-fn without_backup(record: &Record, uid: &str, removal: BackupRemoval, now: Timestamp) -> Record {
+/// Removes a reference. An attributed record that loses its last reference enters the state `next`.
+fn without_backup(record: &Record, uid: &str, next: (State, Reason), now: Timestamp) -> Record {
     let mut rest = record.clone();
     rest.backups.retain(|other, _| other != uid);
     if !rest.backups.is_empty() {
@@ -315,35 +284,11 @@ fn without_backup(record: &Record, uid: &str, removal: BackupRemoval, now: Times
     if record.size.source != SizeSource::Measured {
         rest.times.last_backup_at = record.backup_time();
     }
-    match record.state {
-        State::Attributed => {
-            let (state, reason) = state_after_last_backup(record.effective.capabilities.deletion, removal);
-            rest.times.deleted_at = Some(now);
-            rest.moved(state, reason)
-        }
-        State::InFlight
-        | State::PendingPurge
-        | State::Retained
-        | State::Released
-        | State::WrittenOff
-        | State::Unknown => rest,
+    if record.state == State::Attributed {
+        (rest.state, rest.reason) = next;
+        rest.times.deleted_at = Some(now);
     }
-}
-
-/// The state of an artifact after its last Backup is removed.
-#[must_use]
-pub fn state_after_last_backup(deletion: Deletion, removal: BackupRemoval) -> (State, Reason) {
-    match (removal, deletion) {
-        (BackupRemoval::Kept, _) => (State::Retained, Reason::RetainedIntentionally),
-        (BackupRemoval::Moved, _) => (State::Retained, Reason::BackupMoved),
-        (BackupRemoval::Deleted, Deletion::Confirmed) => {
-            (State::PendingPurge, Reason::DeletionVerificationPending)
-        }
-        (BackupRemoval::Deleted, Deletion::Requested) => (State::PendingPurge, Reason::DeletionRequested),
-        (BackupRemoval::Deleted, Deletion::None) => (State::Retained, Reason::RetainedByDriver),
-        (BackupRemoval::Deleted, Deletion::RecordOnly) => (State::Retained, Reason::OnlyDriverObjectDeleted),
-        (BackupRemoval::Deleted, Deletion::Unknown) => (State::Retained, Reason::CapabilityUnknown),
-    }
+    rest
 }
 
 /// UIDs of recorded Backups that no longer exist. `exists` must reflect a complete list started after the
@@ -358,52 +303,6 @@ pub fn missing_backups(ledger: &Ledger, exists: impl Fn(&str) -> bool) -> Vec<St
     gone.sort_unstable();
     gone.dedup();
     gone
-}
-
-/// Evidence about the outcome of a requested deletion.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Evidence {
-    /// The driver reports that the deletion succeeded.
-    Succeeded,
-    /// The driver's previously observed backup object disappeared after the request.
-    DriverRecordGone,
-    /// Reading the correct repository confirmed that the data is absent.
-    ReadBack,
-    /// The driver reports that the deletion failed.
-    Failed,
-}
-
-/// Applies deletion evidence. Only records whose deletion was requested are affected. A driver's report does not
-/// release data that a listing has found, because later listings decide.
-#[must_use]
-pub fn purge(ledger: &Ledger, name: &str, evidence: Evidence, now: Timestamp) -> Option<Change> {
-    let record = ledger.get(name)?;
-    let requested = match (record.state, record.reason) {
-        (State::PendingPurge, _) | (State::Retained, Reason::PurgeFailed | Reason::PurgeUnconfirmed) => true,
-        (State::Retained | State::InFlight | State::Attributed, _)
-        | (State::Released | State::WrittenOff | State::Unknown, _) => false,
-    };
-    if !requested {
-        return None;
-    }
-    let proven = match (evidence, record.effective.capabilities.deletion) {
-        (Evidence::ReadBack, _) => Some(Reason::DeletionVerified),
-        (Evidence::Succeeded | Evidence::DriverRecordGone, _) if record.listing.is_some() => return None,
-        (Evidence::Succeeded | Evidence::DriverRecordGone, Deletion::Requested) => {
-            Some(Reason::PurgeConfirmed)
-        }
-        // A driver that declares `confirmed` must provide verification.
-        (
-            Evidence::Succeeded | Evidence::DriverRecordGone,
-            Deletion::Confirmed | Deletion::None | Deletion::RecordOnly | Deletion::Unknown,
-        ) => return None,
-        (Evidence::Failed, _) => None,
-    };
-    let next = match proven {
-        Some(reason) => released(record, reason, now),
-        None => record.moved(State::Retained, Reason::PurgeFailed),
-    };
-    (next != *record).then(|| Change::Write(Box::new(next)))
 }
 
 pub(super) fn released(record: &Record, reason: Reason, now: Timestamp) -> Record {
@@ -477,7 +376,7 @@ pub fn namespace_seen(ledger: &Ledger, namespace: &str, uid: &str) -> Vec<Change
 
 /// Applies timeouts to a record from [`Ledger::timed`]. For runs, see [`super::runs::overdue`].
 #[must_use]
-pub fn overdue(group: StrategyGroup<'_>, ledger: &Ledger, record: &Record, now: Timestamp) -> Vec<Change> {
+pub fn overdue(ledger: &Ledger, record: &Record, now: Timestamp) -> Vec<Change> {
     let passed = |since: Option<Timestamp>, limit: SignedDuration| {
         since.is_some_and(|since| now.duration_since(since) >= limit)
     };
@@ -491,7 +390,7 @@ pub fn overdue(group: StrategyGroup<'_>, ledger: &Ledger, record: &Record, now: 
                 reason: RemoveReason::Expired,
             }]
         }
-        State::InFlight => super::runs::overdue(group, ledger, record, now),
+        State::InFlight => super::runs::overdue(ledger, record, now),
         State::PendingPurge
         | State::Released
         | State::Attributed

@@ -453,7 +453,7 @@ mod tests {
     fn rejection_counters_start_at_zero() {
         let metrics = holdfast_runtime::metrics::Metrics::new();
         QuotaMetrics::default().register(&mut metrics.registry());
-        let series = r#"admissions_total{reason="LedgerStale"} 0"#;
+        let series = r#"admissions_total{reason="QuotaUnknown"} 0"#;
         assert!(metrics.text().contains(series));
     }
 }

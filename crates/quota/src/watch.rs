@@ -99,9 +99,9 @@ async fn objects<K: Object<DynamicType: Send> + Send + 'static>(
     let handle = |event| {
         ctx.observe(match event {
             Event::Init => Change::ListBegins(kind.clone()),
-            Event::InitDone => Change::ListEnds(kind.clone(), ctx.clock.now()),
+            Event::InitDone => Change::ListEnds(kind.clone()),
             Event::InitApply(object) | Event::Apply(object) => Change::Set(observe(object)),
-            Event::Delete(object) => Change::Gone(observe(object), ctx.clock.now()),
+            Event::Delete(object) => Change::Gone(observe(object)),
         })
     };
     run(ctx, kind, resource, handle).await;
@@ -136,7 +136,7 @@ async fn artifacts(ctx: &QuotaContext) {
         if undecodable.is_empty() && std::mem::take(&mut listed) {
             ctx.watch_health.list_ends(&Kind::Artifact);
             ctx.records_list_ends();
-            ctx.observe(Change::ListEnds(Kind::Artifact, ctx.clock.now()));
+            ctx.observe(Change::ListEnds(Kind::Artifact));
         }
     };
     run(ctx, &Kind::Artifact, (), handle).await;
@@ -185,7 +185,7 @@ fn forbidden(ctx: &QuotaContext, kind: &Kind) {
              add it to the Helm value quota.strategies"
         );
         ctx.observe(Change::ListBegins(kind.clone()));
-        ctx.observe(Change::ListEnds(kind.clone(), ctx.clock.now()));
+        ctx.observe(Change::ListEnds(kind.clone()));
     }
 }
 

@@ -45,8 +45,8 @@ spec:
     - jsonPath: .status.reason
       name: Reason
       type: string
-    - jsonPath: .spec.place
-      name: Place
+    - jsonPath: .spec.baseUri
+      name: Base URI
       priority: 1
       type: string
     - jsonPath: .spec.key
@@ -87,6 +87,11 @@ spec:
                 minLength: 1
                 nullable: true
                 type: string
+              baseUri:
+                description: Storage location, such as a bucket or server. Set together with `key`.
+                maxLength: 2048
+                nullable: true
+                type: string
               job:
                 description: BackupJob that was admitted.
                 nullable: true
@@ -111,7 +116,7 @@ spec:
                 type: object
               key:
                 description: >-
-                  Identifier of the data within `place`. Backups with the same key share one
+                  Identifier of the data within `baseUri`. Backups with the same key share one
                   Artifact.
                 maxLength: 2048
                 minLength: 1
@@ -124,23 +129,10 @@ spec:
                 maxLength: 63
                 minLength: 1
                 type: string
-              place:
-                description: Storage location, such as a bucket or server. Set together with `key`.
-                maxLength: 2048
-                nullable: true
-                type: string
               recordedFor:
                 description: Backup for which this Artifact was created.
                 nullable: true
                 properties:
-                  reportedBytes:
-                    description: >-
-                      Largest size that the Backup has reported, in bytes. Reporting less does not
-                      lower the charge.
-                    format: int64
-                    minimum: 0.0
-                    nullable: true
-                    type: integer
                   createdAt:
                     description: Creation time of the Backup.
                     format: date-time
@@ -150,6 +142,14 @@ spec:
                     description: Name of the Backup.
                     maxLength: 253
                     type: string
+                  reportedBytes:
+                    description: >-
+                      Largest size that the Backup has reported, in bytes. Reporting less does not
+                      lower the charge.
+                    format: int64
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
                   uid:
                     description: UID of the Backup.
                     maxLength: 128
@@ -160,9 +160,7 @@ spec:
                 - uid
                 type: object
               storage:
-                description: >-
-                  For a Holdfast snapshot, the repository's storage, such as
-                  `s3://BUCKET/PREFIX`. BackupStores do not charge the repository's files again.
+                description: "Directory that holds the data if `key` is not an object key, such as `s3://BUCKET/PREFIX`: the repository of a Holdfast snapshot, or the destination of a CNPG backup."
                 maxLength: 2048
                 nullable: true
                 type: string
@@ -197,8 +195,8 @@ spec:
               rule: self == oldSelf
             - message: spec needs key, backupUid or job, and must not have both key and backupUid
               rule: "(has(self.key) ? 1 : 0) + (has(self.backupUid) ? 1 : 0) <= 1 && (has(self.key) || has(self.backupUid) || has(self.job))"
-            - message: spec.place and spec.key must be set together
-              rule: has(self.place) == has(self.key)
+            - message: spec.baseUri and spec.key must be set together
+              rule: has(self.baseUri) == has(self.key)
             - message: spec.strategy is required with spec.key and spec.backupUid
               rule: has(self.strategy) || !(has(self.key) || has(self.backupUid))
           status:
@@ -215,14 +213,6 @@ spec:
                 items:
                   description: A Backup that refers to an artifact.
                   properties:
-                    reportedBytes:
-                      description: >-
-                        Largest size that the Backup has reported, in bytes. Reporting less does not
-                        lower the charge.
-                      format: int64
-                      minimum: 0.0
-                      nullable: true
-                      type: integer
                     createdAt:
                       description: Creation time of the Backup.
                       format: date-time
@@ -232,6 +222,14 @@ spec:
                       description: Name of the Backup.
                       maxLength: 253
                       type: string
+                    reportedBytes:
+                      description: >-
+                        Largest size that the Backup has reported, in bytes. Reporting less does not
+                        lower the charge.
+                      format: int64
+                      minimum: 0.0
+                      nullable: true
+                      type: integer
                     uid:
                       description: UID of the Backup.
                       maxLength: 128
@@ -244,70 +242,37 @@ spec:
                 maxItems: 100
                 type: array
               capabilities:
-                description: Capabilities of the driver when the Artifact was written.
+                description: Capabilities of the driver when the newest Backup was observed.
                 nullable: true
                 properties:
-                  deletion:
-                    default: ""
-                    description: "Effect of deleting a Backup on its data: `none`, `recordOnly`, `requested` or `confirmed`."
-                    maxLength: 32
-                    type: string
-                  enumerable:
-                    default: ""
-                    description: "How stored data can be listed: `no`, `listing` or `operatorCR`."
-                    maxLength: 32
-                    type: string
-                  growsAfterReady:
+                  deletesData:
                     default: false
-                    description: Whether the data keeps growing after the Backup is ready.
+                    description: Whether the driver tries to delete the data when its Backup is deleted.
                     type: boolean
-                  identity:
-                    default: ""
-                    description: "Whether each Backup has its own data: `unique`, `shared` or `unknown`."
-                    maxLength: 32
-                    type: string
-                  pruning:
-                    default: ""
-                    description: "How old data is pruned: `none`, `driver`, `driverOnNextRun` or `ttl`."
-                    maxLength: 32
-                    type: string
-                  size:
-                    default: ""
-                    description: "How sizes are obtained: `none`, `driver` or `measured`."
-                    maxLength: 32
-                    type: string
+                  prunesAfterBackup:
+                    default: false
+                    description: Whether the driver can prune old data only after a new backup.
+                    type: boolean
                 type: object
-              capabilitiesFrom:
-                default: unknown
-                description: "Source of the capabilities: the built-in table or an annotation on the strategy."
-                enum:
-                - builtIn
-                - annotation
-                - unknown
-                type: string
               listing:
                 description: Result of looking for the data in BackupStore listings.
                 nullable: true
                 properties:
-                  found:
-                    default: false
-                    description: Whether any complete listing has contained the data.
-                    type: boolean
-                  judged:
-                    description: Start time of the last listing applied, which prevents counting a listing twice.
-                    format: date-time
-                    type: string
-                  missed:
+                  consecutiveMisses:
                     default: 0
                     description: Consecutive complete listings that did not contain the data.
                     minimum: 0.0
                     type: integer
+                  lastStartedAt:
+                    description: Start time of the last listing applied, which prevents counting a listing twice.
+                    format: date-time
+                    type: string
                   store:
                     description: Name of the BackupStore.
                     maxLength: 253
                     type: string
                 required:
-                - judged
+                - lastStartedAt
                 - store
                 type: object
               message:
@@ -324,7 +289,7 @@ spec:
                 type: string
               sharedAcrossNamespaces:
                 default: false
-                description: Whether another namespace is also charged for the same place and key.
+                description: Whether another namespace is also charged for the same base URI and key.
                 type: boolean
               size:
                 description: Charged size for display, such as `48Mi`, or `unknown`.
@@ -338,9 +303,9 @@ spec:
                 type: integer
               sizeSource:
                 default: unknown
-                description: "Source of the size: `claim` (the Backup's status), `measured` (a BackupStore listing), `prefix` (included in the Artifact of its directory) or `unknown`."
+                description: "Source of the size: `reported` (the Backup's status), `measured` (a BackupStore listing), `prefix` (included in the Artifact of its directory) or `unknown`."
                 enum:
-                - claim
+                - reported
                 - measured
                 - prefix
                 - unknown
@@ -372,12 +337,14 @@ spec:
                     nullable: true
                     type: string
                   deletedAt:
-                    description: Time the last Backup was deleted.
+                    description: Time the last Backup, or the BackupJob of a running backup, was deleted.
                     format: date-time
                     nullable: true
                     type: string
                   lastBackupAt:
-                    description: Time the newest Backup was observed.
+                    description: >-
+                      Time the newest Backup was observed. For unmeasured data without Backups, the
+                      time the last Backup was created.
                     format: date-time
                     nullable: true
                     type: string

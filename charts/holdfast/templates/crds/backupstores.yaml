@@ -150,8 +150,9 @@ spec:
                     type: string
                   strategyKinds:
                     description: >-
-                      Strategy kinds whose Artifacts are released when missing from listings.
-                      Defaults to all kinds with keys in this bucket.
+                      Strategy kinds that write to this bucket and prefix, in addition to those of
+                      the preset. Listings free their backups even if the Backup's URI names no bucket. A
+                      Backup whose URI lies in the store needs no entry.
                     items:
                       maxLength: 63
                       minLength: 1

@@ -33,12 +33,12 @@ spec:
     # Status fields that a write-off must not change.
     - name: rest
       expression: >-
-        ['namespaceUid', 'size', 'sizeBytes', 'sizeSource', 'capabilities', 'capabilitiesFrom', 'backups',
+        ['namespaceUid', 'size', 'sizeBytes', 'sizeSource', 'capabilities', 'backups',
         'backupCount', 'sharedAcrossNamespaces', 'listing']
         .map(key, variables.status == null ? null : dyn(variables.status)[?key].orValue(null))
     - name: restBefore
       expression: >-
-        ['namespaceUid', 'size', 'sizeBytes', 'sizeSource', 'capabilities', 'capabilitiesFrom', 'backups',
+        ['namespaceUid', 'size', 'sizeBytes', 'sizeSource', 'capabilities', 'backups',
         'backupCount', 'sharedAcrossNamespaces', 'listing']
         .map(key, variables.statusBefore == null ? null : dyn(variables.statusBefore)[?key].orValue(null))
     - name: times

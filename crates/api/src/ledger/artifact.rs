@@ -45,8 +45,8 @@ pub struct ArtifactSpec {
     /// Identifier of the data within `baseUri`. Backups with the same key share one Artifact.
     #[schemars(length(min = 1, max = 2048))]
     pub key: Option<String>,
-    /// For a Holdfast snapshot, the repository's storage, such as `s3://BUCKET/PREFIX`. BackupStores do not charge the
-    /// repository's files again.
+    /// Directory that holds the data if `key` is not an object key, such as `s3://BUCKET/PREFIX`: the repository of a
+    /// Holdfast snapshot, or the destination of a CNPG backup.
     #[schemars(length(max = 2048))]
     pub storage: Option<String>,
     /// UID of the Backup or BackupJob, used if the driver reports no key.
@@ -134,11 +134,8 @@ pub struct ArtifactStatus {
     /// (included in the Artifact of its directory) or `unknown`.
     #[serde(default)]
     pub size_source: SizeSource,
-    /// Capabilities of the driver when the Artifact was written.
-    pub capabilities: Option<ArtifactCapabilities>,
-    /// Source of the capabilities: the built-in table or an annotation on the strategy.
-    #[serde(default)]
-    pub capabilities_from: CapabilitiesFrom,
+    /// Capabilities of the driver when the newest Backup was observed.
+    pub capabilities: Option<Capabilities>,
     /// The newest 100 Backups that refer to the data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 100))]
@@ -196,52 +193,21 @@ pub enum SizeSource {
     Unknown,
 }
 
-/// Source of a driver's capabilities.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
+/// How a backup driver treats stored data. No capability frees quota.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub enum CapabilitiesFrom {
-    /// The built-in table.
-    BuiltIn,
-    /// The annotation on the strategy.
-    Annotation,
-    /// Undeclared; conservative defaults apply.
-    #[default]
-    #[serde(other)]
-    Unknown,
-}
-
-/// Capabilities of a backup driver. Unrecognized values fall back to conservative defaults.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct ArtifactCapabilities {
-    /// Effect of deleting a Backup on its data: `none`, `recordOnly`, `requested` or `confirmed`.
+pub struct Capabilities {
+    /// Whether the driver tries to delete the data when its Backup is deleted.
     #[serde(default)]
-    #[schemars(length(max = 32))]
-    pub deletion: String,
-    /// How sizes are obtained: `none`, `driver` or `measured`.
+    pub deletes_data: bool,
+    /// Whether the driver can prune old data only after a new backup.
     #[serde(default)]
-    #[schemars(length(max = 32))]
-    pub size: String,
-    /// How old data is pruned: `none`, `driver`, `driverOnNextRun` or `ttl`.
-    #[serde(default)]
-    #[schemars(length(max = 32))]
-    pub pruning: String,
-    /// Whether each Backup has its own data: `unique`, `shared` or `unknown`.
-    #[serde(default)]
-    #[schemars(length(max = 32))]
-    pub identity: String,
-    /// Whether the data keeps growing after the Backup is ready.
-    #[serde(default)]
-    pub grows_after_ready: bool,
-    /// How stored data can be listed: `no`, `listing` or `operatorCR`.
-    #[serde(default)]
-    #[schemars(length(max = 32))]
-    pub enumerable: String,
+    pub prunes_after_backup: bool,
 }
 
 /// Times of lifecycle events, by the operator's clock unless noted.
 #[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ArtifactTimes {
     /// Time the Artifact was created.
@@ -252,9 +218,9 @@ pub struct ArtifactTimes {
     pub started_at: Option<Timestamp>,
     /// Time the first Backup was observed.
     pub attributed_at: Option<Timestamp>,
-    /// Time the newest Backup was observed.
+    /// Time the newest Backup was observed. For unmeasured data without Backups, the time the last Backup was created.
     pub last_backup_at: Option<Timestamp>,
-    /// Time the last Backup was deleted.
+    /// Time the last Backup, or the BackupJob of a running backup, was deleted.
     pub deleted_at: Option<Timestamp>,
     /// Time the data was confirmed deleted or written off.
     pub released_at: Option<Timestamp>,
@@ -262,7 +228,7 @@ pub struct ArtifactTimes {
     pub last_seen_in_listing: Option<Timestamp>,
 }
 
-/// Result of looking for an artifact in one BackupStore's listings.
+/// Result of looking for the data in the listings of the BackupStore that covers it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ArtifactListing {
@@ -274,7 +240,4 @@ pub struct ArtifactListing {
     /// Consecutive complete listings that did not contain the data.
     #[serde(default)]
     pub consecutive_misses: u32,
-    /// Whether any complete listing has contained the data.
-    #[serde(default)]
-    pub found: bool,
 }

@@ -114,13 +114,14 @@ pub struct StoreLayout {
     #[serde(default = "default_path")]
     pub path: String,
     /// `Cozystack` also recognizes the Velero and FoundationDB directories of Cozystack's shared bucket, and
-    /// the keys `accessKey` and `secretKey` in the credentials Secret.
+    /// the keys `accessKey` and `secretKey` in the credentials Secret. It declares that Cozystack's default
+    /// strategies write to this bucket.
     pub preset: Option<LayoutPreset>,
     /// Namespace that owns all objects. Required if `path` has no `{namespace}`.
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
-    /// Strategy kinds whose Artifacts are released when missing from listings. Defaults to all kinds with
-    /// keys in this bucket.
+    /// Strategy kinds that write to this bucket and prefix, in addition to those of the preset. Listings free their
+    /// backups even if the Backup's URI names no bucket. A Backup whose URI lies in the store needs no entry.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64), inner(length(min = 1, max = 63)))]
     pub strategy_kinds: Vec<String>,

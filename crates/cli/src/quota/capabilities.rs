@@ -1,10 +1,10 @@
-//! `kubectl holdfast quota capabilities`: shows how each installed backup strategy deletes, sizes and prunes
-//! data.
+//! `kubectl holdfast quota capabilities`: shows how each installed backup strategy deletes and prunes data.
 
 use anyhow::Result;
 use comfy_table::{Table, presets};
 use holdfast_api::names;
-use holdfast_quota_core::capability::{Capabilities, built_in, effective};
+use holdfast_quota_core::StrategyKind;
+use holdfast_quota_core::capability::{Capabilities, effective, known};
 use kube::api::Api;
 use kube::core::{DynamicObject, PartialObjectMeta};
 use kube::discovery::{ApiResource, Scope};
@@ -46,51 +46,35 @@ pub struct Strategy {
     pub kind: String,
     /// Name; absent if the CRD is installed but has no objects.
     pub name: Option<String>,
-    /// The effect of deleting a Backup on the stored data.
-    pub deletion: &'static str,
-    /// The source of artifact sizes.
-    pub size: &'static str,
-    /// Whether the driver deletes artifacts by itself.
-    pub pruning: &'static str,
-    /// Whether each Backup has an artifact of its own.
-    pub identity: &'static str,
-    /// Whether the artifact keeps growing after the Backup is Ready.
-    pub grows_after_ready: bool,
-    /// Whether artifacts can be listed.
-    pub enumerable: &'static str,
+    /// How the driver treats stored data.
+    #[serde(flatten)]
+    pub capabilities: Capabilities,
     /// `builtIn`, `annotation` or `unknown`.
     pub source: &'static str,
     /// Why the capabilities annotation is ignored.
     pub error: Option<String>,
-    /// The driver behaviour that justifies the built-in values.
-    pub evidence: Option<&'static str>,
 }
 
 impl Strategy {
     /// Resolves the capabilities of a strategy with the given annotation.
     pub fn of(group: &str, kind: &str, name: Option<&str>, annotation: Option<&str>) -> Self {
-        let (effective, error) = effective(names::STRATEGY_GROUP, group, kind, annotation);
-        let Capabilities {
-            deletion,
-            size,
-            pruning,
-            identity,
-            grows_after_ready,
-            enumerable,
-        } = effective.capabilities;
-        Self {
+        let strategy = StrategyKind {
             group: group.to_owned(),
             kind: kind.to_owned(),
+        };
+        let (capabilities, error) = effective(&strategy, annotation);
+        let source = if annotation.is_some() && error.is_none() {
+            "annotation"
+        } else {
+            known(&strategy).map_or("unknown", |_| "builtIn")
+        };
+        Self {
+            group: strategy.group,
+            kind: strategy.kind,
             name: name.map(str::to_owned),
-            deletion: deletion.as_str(),
-            size: size.as_str(),
-            pruning: pruning.as_str(),
-            identity: identity.as_str(),
-            grows_after_ready,
-            enumerable: enumerable.as_str(),
-            source: effective.source.as_str(),
-            error: error.map(|error| error.to_string()),
-            evidence: built_in(names::STRATEGY_GROUP, group, kind).map(|row| row.evidence),
+            capabilities,
+            source,
+            error,
         }
     }
 }
@@ -190,10 +174,6 @@ fn strategy(group: &str, kind: &str, object: &PartialObjectMeta<DynamicObject>) 
     )
 }
 
-/// Explains which columns affect usage.
-const LEGEND: &str = "Each row is a Cozystack backup driver. DELETION determines whether deleting a Backup can free quota. \
- IDENTITY determines whether a new backup may overwrite data that is already counted. The other columns do not affect usage.";
-
 /// Renders the report as a table.
 pub fn table(report: &CapabilitiesReport, style: Style) -> String {
     let mut text = String::new();
@@ -202,28 +182,28 @@ pub fn table(report: &CapabilitiesReport, style: Style) -> String {
         table.load_style(presets::NOTHING).set_header([
             "STRATEGY",
             "NAME",
-            "DELETION",
-            "SIZE",
-            "PRUNING",
-            "IDENTITY",
-            "GROWS",
-            "LISTED BY",
-            "FROM",
+            "DELETES DATA",
+            "PRUNES AFTER BACKUP",
+            "SOURCE",
         ]);
         for strategy in &report.strategies {
             table.add_row([
                 strategy.kind.as_str(),
                 strategy.name.as_deref().unwrap_or("-"),
-                strategy.deletion,
-                strategy.size,
-                strategy.pruning,
-                strategy.identity,
-                if strategy.grows_after_ready { "yes" } else { "no" },
-                strategy.enumerable,
+                if strategy.capabilities.deletes_data {
+                    "yes"
+                } else {
+                    "no"
+                },
+                if strategy.capabilities.prunes_after_backup {
+                    "yes"
+                } else {
+                    "no"
+                },
                 strategy.source,
             ]);
         }
-        text.push_str(&format!("{}\n\n{LEGEND}\n", table.trim_fmt()));
+        text.push_str(&format!("{}\n", table.trim_fmt()));
     }
     for strategy in &report.strategies {
         if let Some(error) = &strategy.error {

@@ -43,7 +43,7 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show how each installed backup strategy deletes, sizes and prunes its data.
+    /// Show how each installed backup strategy deletes and prunes its data.
     Capabilities(capabilities::Args),
     /// Stop counting the data of deleted Backups or Snapshots against quota. Deletes no data. Requires the
     /// write-off RBAC verb.

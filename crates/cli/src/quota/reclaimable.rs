@@ -3,7 +3,7 @@
 //! Deleting data frees quota only if Holdfast can observe the deletion. Otherwise the advice includes a write-off.
 
 use holdfast_api::names::STRATEGY_GROUP;
-use holdfast_quota_core::{Deletion, Reason, Record, SizeSource, State};
+use holdfast_quota_core::{Reason, Record, SizeSource, State};
 use serde::Serialize;
 
 /// Maximum number of artifact names per suggestion.
@@ -97,16 +97,14 @@ impl Remedy {
     /// The action that frees this record's quota; `None` if it is uncharged or cannot be freed.
     pub fn of(record: &Record) -> Option<Self> {
         // A backup that is matched by time still counts while WAL or other backups from that time remain.
-        let listed = record.size.source != SizeSource::Prefix
-            && record.listing.as_ref().is_some_and(|listing| listing.found);
-        let deletion = record.effective.capabilities.deletion;
-        let driver_deletes = matches!(deletion, Deletion::Requested | Deletion::Confirmed);
+        let listed = record.size.source != SizeSource::Prefix && record.listing.is_some();
+        let driver_deletes = record.capabilities.unwrap_or_default().deletes_data;
         // Velero is the only driver whose deletion results the operator watches.
         let is_velero = record
             .subject
             .strategy()
             .is_some_and(|strategy| strategy.group == STRATEGY_GROUP && strategy.kind == "Velero");
-        let observable = listed || (is_velero && deletion == Deletion::Requested);
+        let observable = listed || (is_velero && driver_deletes);
         let purge_failed = matches!(record.reason, Reason::PurgeFailed | Reason::PurgeUnconfirmed);
         match record.state {
             State::Attributed if record.is_snapshot() => Some(Self::DeleteSnapshots),

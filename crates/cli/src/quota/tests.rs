@@ -7,8 +7,9 @@ use crate::style::Style;
 use holdfast_api::ledger::{Artifact, BackupStore, PendingRelease};
 use holdfast_api::names;
 use holdfast_quota_core::convert;
+use holdfast_quota_core::driver::{self, DriverFacts, DriverObject, Request};
 use holdfast_quota_core::inventory::{ListingAccumulator, evaluate};
-use holdfast_quota_core::transitions::{self, BackupRemoval, Evidence, WriteOff};
+use holdfast_quota_core::transitions::{self, WriteOff};
 use holdfast_quota_core::{Change, Ledger, Record, Size, State, capability};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
@@ -34,8 +35,8 @@ fn artifact(name: &str, namespace: &str, state: &str, reason: &str, bytes: Optio
         "status": {
             "state": state, "reason": reason,
             "sizeSource": if bytes.is_some() { "measured" } else { "unknown" },
-            "capabilities": { "deletion": "none" },
-            "listing": { "store": "shared", "lastStartedAt": "2026-01-02T00:00:00Z", "consecutiveMisses": 2, "found": true },
+            "capabilities": {},
+            "listing": { "store": "shared", "lastStartedAt": "2026-01-02T00:00:00Z", "consecutiveMisses": 2 },
             "times": { "recordedAt": "2026-01-01T00:00:00Z" },
             "backups": if state == "Attributed" { json!([{ "uid": "u", "name": "b" }]) } else { json!([]) },
         },
@@ -260,18 +261,15 @@ fn misconfigured_keys_produce_warnings() {
 
 #[test]
 fn deleting_backups_is_suggested_only_if_driver_deletes_data() {
-    let of = |state: &str, reason: &str, deletion: &str| {
+    let of = |state: &str, reason: &str, deletion: bool| {
         let mut artifact = artifact("x", "a", state, reason, Some(1));
         let status = artifact.status.as_mut().unwrap();
-        status.capabilities.as_mut().unwrap().deletion = deletion.to_owned();
+        status.capabilities.as_mut().unwrap().deletes_data = deletion;
         Remedy::of(&convert::record(&artifact))
     };
     for (deletion, remedy) in [
-        ("none", Remedy::DeleteBackupsAndBytes),
-        ("recordOnly", Remedy::DeleteBackupsAndBytes),
-        ("unheard of", Remedy::DeleteBackupsAndBytes),
-        ("requested", Remedy::DeleteBackups),
-        ("confirmed", Remedy::DeleteBackups),
+        (false, Remedy::DeleteBackupsAndBytes),
+        (true, Remedy::DeleteBackups),
     ] {
         assert_eq!(
             of("Attributed", "ReferencedByBackup", deletion),
@@ -280,15 +278,15 @@ fn deleting_backups_is_suggested_only_if_driver_deletes_data() {
         );
     }
     assert_eq!(
-        of("PendingPurge", "DeletionRequested", "requested"),
+        of("PendingPurge", "DeletionRequested", true),
         Some(Remedy::WaitForDriver)
     );
     assert_eq!(
-        of("Retained", "PurgeUnconfirmed", "requested"),
+        of("Retained", "PurgeUnconfirmed", true),
         Some(Remedy::CheckDriver)
     );
     assert_eq!(
-        of("Retained", "RetainedByDriver", "none"),
+        of("Retained", "RetainedByDriver", false),
         Some(Remedy::DeleteBytes)
     );
     for (state, reason) in [
@@ -296,7 +294,7 @@ fn deleting_backups_is_suggested_only_if_driver_deletes_data() {
         ("WrittenOff", "WrittenOff"),
         ("InFlight", "Admitted"),
     ] {
-        assert_eq!(of(state, reason, "none"), None, "{state}");
+        assert_eq!(of(state, reason, false), None, "{state}");
     }
 }
 
@@ -407,30 +405,30 @@ fn capabilities_report_shows_origin_and_errors() {
                 names::STRATEGY_GROUP,
                 "Etcd",
                 Some("good"),
-                Some(r#"{"deletion":"confirmed"}"#),
+                Some(r#"{"deletesData":true}"#),
             ),
             Strategy::of(
                 names::STRATEGY_GROUP,
                 "Etcd",
                 Some("bad"),
-                Some(r#"{"deletion":"always"}"#),
+                Some(r#"{"deletesData":"always"}"#),
             ),
             Strategy::of("example.org", "Mine", None, None),
         ],
         notes: Vec::new(),
     };
-    let values: Vec<(&str, &str)> = found
+    let values: Vec<(bool, &str)> = found
         .strategies
         .iter()
-        .map(|entry| (entry.deletion, entry.source))
+        .map(|entry| (entry.capabilities.deletes_data, entry.source))
         .collect();
     assert_eq!(
         values,
         [
-            ("none", "builtIn"),
-            ("confirmed", "annotation"),
-            ("none", "builtIn"),
-            ("unknown", "unknown")
+            (false, "builtIn"),
+            (true, "annotation"),
+            (false, "builtIn"),
+            (false, "unknown")
         ]
     );
     let text = table(&found, Style::PLAIN);
@@ -440,12 +438,8 @@ fn capabilities_report_shows_origin_and_errors() {
         ),
         "{text}"
     );
-    assert!(
-        text.contains("do not affect usage"),
-        "the legend is missing: {text}"
-    );
     let json: Value = serde_json::to_value(&found).unwrap();
-    assert_eq!(json["strategies"][1]["growsAfterReady"], false);
+    assert_eq!(json["strategies"][1]["deletesData"], true);
 }
 
 #[test]
@@ -512,7 +506,13 @@ fn following_advice_frees_quota_with_every_driver() {
             let mut object = artifact("x", "tenant-a", "Attributed", "ReferencedByBackup", None);
             object.spec.strategy.as_mut().unwrap().kind = row.kind.to_owned();
             let mut record = convert::record(&object);
-            record.effective.capabilities = row.capabilities;
+            record.capabilities = Some(row.capabilities);
+            if key == "tenant-a/unmatched" {
+                record.subject = holdfast_quota_core::Subject::Artifact(holdfast_quota_core::Identity {
+                    artifact_id: holdfast_quota_core::ArtifactId::BackupUid("u".to_owned()),
+                    ..record.subject.identity().unwrap().clone()
+                });
+            }
             record.listing = None;
             let other = artifact("other", "tenant-a", "Retained", "RetainedByDriver", Some(MIB));
             let mut ledger = Ledger::of([record, convert::record(&other)]);
@@ -521,7 +521,7 @@ fn following_advice_frees_quota_with_every_driver() {
             let needs_write_off = advice(&ledger) == Some(Remedy::DeleteBackupsAndWriteOff);
 
             apply(&mut ledger, |ledger| {
-                transitions::backup_deleted(ledger, "u", BackupRemoval::Deleted, now(1))
+                transitions::backup_deleted(ledger, "u", now(1))
             });
             assert_eq!(
                 advice(&ledger) == Some(Remedy::DeleteBytesAndWriteOff),
@@ -529,7 +529,11 @@ fn following_advice_frees_quota_with_every_driver() {
             );
             if row.kind == "Velero" {
                 apply(&mut ledger, |ledger| {
-                    Vec::from_iter(transitions::purge(ledger, "x", Evidence::Succeeded, now(2)))
+                    let facts = DriverFacts {
+                        request: Request::Succeeded,
+                        driver_object: DriverObject::Gone,
+                    };
+                    Vec::from_iter(driver::deletion_reported(ledger.get("x").unwrap(), facts, now(2)))
                 });
             }
             for second in [3, 4] {

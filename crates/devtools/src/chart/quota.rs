@@ -82,7 +82,7 @@ pub fn check_halves(chart: &Chart) -> Result<()> {
         (
             "backup.enabled=false,image.mover=",
             LEDGER_GROUP,
-            [GROUP, "holdfast-mover", "\"batch\""],
+            [GROUP, "holdfast-mover", "persistentvolumeclaims"],
             "HOLDFAST_BACKUP_ENABLED",
         ),
         (

@@ -4,35 +4,31 @@ use std::path::PathBuf;
 
 use holdfast_quota_core::capability::KNOWN_DRIVERS;
 
-use super::{Generated, MARKDOWN_HEAD, cell};
+use super::{Generated, MARKDOWN_HEAD};
 
 /// `docs/reference/quota-drivers.md`.
 pub fn page() -> Generated {
     let mut text = format!(
         "{MARKDOWN_HEAD}# Known backup drivers
 
-The [quota](../quota.md) knows these kinds in `strategy.backups.cozystack.io`. Other kinds get conservative defaults unless
-they declare their capabilities.
+The [quota](../quota-accounting.md) knows these kinds in `strategy.backups.cozystack.io`. Other kinds have neither
+[capability](../quota-accounting.md#driver-capabilities) unless they declare it, and a deadline of 24 hours.
 
-| Kind | Deletion | Size | Pruning | Identity | Grows after Ready | Enumerable | Run deadline | Evidence |
-|---|---|---|---|---|---|---|---|---|
+| Kind | Deletes data | Prunes after a backup | Run deadline | Driver object |
+|---|---|---|---|---|
 ",
     );
+    let word = |value| if value { "yes" } else { "no" };
     for row in KNOWN_DRIVERS {
-        let c = row.capabilities;
         let limit = row
-            .deadline_seconds
-            .map_or_else(|| "24 h".to_owned(), |seconds| format!("{} min", seconds / 60));
+            .deadline_minutes
+            .map_or_else(|| "24 h".to_owned(), |minutes| format!("{minutes} min"));
+        let (group, _, plural) = row.resource;
         text.push_str(&format!(
-            "| {} | {} | {} | {} | {} | {} | {} | {limit} | {} |\n",
+            "| {} | {} | {} | {limit} | `{plural}.{group}` |\n",
             row.kind,
-            c.deletion.as_str(),
-            c.size.as_str(),
-            c.pruning.as_str(),
-            c.identity.as_str(),
-            if c.grows_after_ready { "yes" } else { "no" },
-            c.enumerable.as_str(),
-            cell(row.evidence),
+            word(row.capabilities.deletes_data),
+            word(row.capabilities.prunes_after_backup),
         ));
     }
     Generated {

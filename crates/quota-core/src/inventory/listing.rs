@@ -3,11 +3,10 @@
 //! Memory use grows with the number of backups and directories, not with the number of objects.
 
 use super::scope::{Owner, Scope};
-use crate::capability::SizeReport;
 use crate::snapshots::RepositoryPrefixes;
 use crate::{Ledger, Record, SizeSource, State};
 use jiff::{SignedDuration, Timestamp};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 /// Bounds the unknown namespaces tracked per listing, because any bucket writer can invent keys.
 const MAX_NAMESPACES: usize = 10_000;
@@ -60,8 +59,8 @@ struct KeyOwner {
 struct Tenant {
     /// Directories by path, with a trailing slash.
     directories: BTreeMap<String, Directory>,
-    /// Records without a known key, by application directory and backup time.
-    keyless: HashMap<String, BTreeMap<Timestamp, Vec<String>>>,
+    /// The backup times and names of the records without a known key that no object has matched yet, by application.
+    keyless: HashMap<String, BTreeSet<(Timestamp, String)>>,
     /// Objects written from this time on count as recent.
     recent_from: Timestamp,
 }
@@ -80,16 +79,36 @@ impl ListingAccumulator {
     #[must_use]
     pub fn begin(ledger: &Ledger, scope: Scope, started_at: Timestamp) -> Self {
         let mut keys: HashMap<String, Vec<KeyOwner>> = HashMap::new();
-        // Include all strategy kinds: data of an out-of-scope record is not unaccounted.
-        for record in ledger.records().filter(|record| !record.is_prefix()) {
-            for key in scope.keys(record) {
-                keys.entry(key).or_default().push(KeyOwner {
-                    record: record.name.clone(),
-                    namespace: record.namespace().to_owned(),
-                    released: record.state == State::Released,
-                    derived: record.location().is_none_or(|at| !scope.contains(at)),
-                    from_backup: record.location().is_some(),
-                });
+        let mut tenants: HashMap<String, Tenant> = scope
+            .namespaces
+            .iter()
+            .map(|name| (name.clone(), Tenant::new(ledger, &scope, name, started_at)))
+            .collect();
+        let mut covered = HashSet::new();
+        for namespace in ledger.namespaces() {
+            let stored_here: BTreeSet<_> = ledger
+                .of_namespace(namespace)
+                .filter(|record| scope.holds(record))
+                .map(|record| (&record.application, record.subject.strategy()))
+                .collect();
+            for record in ledger.of_namespace(namespace) {
+                let beside_backups = stored_here.contains(&(&record.application, record.subject.strategy()));
+                let Some(search) = scope.search(record, beside_backups) else {
+                    continue;
+                };
+                covered.insert(record.name.clone());
+                for key in search.keys {
+                    keys.entry(key).or_default().push(KeyOwner {
+                        record: record.name.clone(),
+                        namespace: namespace.to_owned(),
+                        released: record.state == State::Released,
+                        derived: record.location().is_none_or(|at| !scope.contains(at)),
+                        from_backup: record.location().is_some(),
+                    });
+                }
+                if let Some(tenant) = tenants.get_mut(namespace) {
+                    tenant.expect_backup(record, search.applications, &scope);
+                }
             }
         }
         // A released backup has no claim on a name that another backup has since reused.
@@ -99,18 +118,14 @@ impl ListingAccumulator {
             }
             owners.sort_by_key(|owner| (!owner.from_backup, owner.released));
         }
-        let tenants = scope
-            .namespaces
-            .iter()
-            .map(|name| (name.clone(), Tenant::new(ledger, &scope, name, started_at)))
-            .collect();
         let result = CompletedListing {
             scope,
             started_at,
             completed_at: started_at,
             recent_from: BTreeMap::new(),
             found: BTreeMap::new(),
-            found_by_time: BTreeMap::new(),
+            found_by_time: BTreeSet::new(),
+            covered,
             directories: BTreeMap::new(),
             unaccounted: BTreeMap::new(),
             unaccounted_other: Sum::default(),
@@ -136,9 +151,9 @@ impl ListingAccumulator {
             && tenant.add(key, owner, if charged { 0 } else { bytes }, modified)
         {
             if !charged {
-                for name in tenant.backups_around(owner.application, modified) {
-                    result.found_by_time.entry(name.clone()).or_default().add(bytes);
-                }
+                while let Some(name) = tenant.take_backup(owner.application, modified)
+                    && !result.found_by_time.insert(name)
+                {}
             }
         } else if !charged {
             let namespace = owner.map_or("", |owner| owner.namespace);
@@ -227,29 +242,42 @@ impl Tenant {
                 if let Some(at) = record.location().filter(|at| at.base_uri == scope.base_uri) {
                     tenant.directories.insert(at.key.clone(), Directory::default());
                 }
-            } else if record.state == State::InFlight {
-                if record.effective.capabilities.size == SizeReport::Driver {
-                    tenant.recent_from = tenant
-                        .recent_from
-                        .min(record.times.admitted_at.unwrap_or(started_at));
-                }
-            } else if let Some(time) = record.backup_time().filter(|_| may_match_by_time(record, scope)) {
-                // A run without a Backup can be recorded a day after it started, so it also matches the window
-                // that opens at its start.
-                let first_window = record
-                    .times
-                    .started_at
-                    .and_then(|at| at.checked_add(UPLOAD_WINDOW - CLOCK_SKEW).ok())
-                    .filter(|at| *at < time);
-                for name in record.application.directory_names() {
-                    let backups = tenant.keyless.entry(name).or_default();
-                    for at in std::iter::once(time).chain(first_window) {
-                        backups.entry(at).or_default().push(record.name.clone());
-                    }
-                }
+            } else if record.state == State::InFlight && record.times.started_at.is_some() {
+                // The run's Backup may report the size of the objects that it is writing.
+                tenant.recent_from = tenant
+                    .recent_from
+                    .min(record.times.admitted_at.unwrap_or(started_at));
             }
         }
         tenant
+    }
+
+    /// Prepares to match a backup by time in these application directories.
+    fn expect_backup(&mut self, record: &Record, applications: Vec<String>, scope: &Scope) {
+        // A backup that this store has released must not take the objects of a later one.
+        let released_here = record.state == State::Released
+            && record
+                .listing
+                .as_ref()
+                .is_none_or(|entry| entry.store == scope.store);
+        let is_keyless = record.size.source != SizeSource::Measured && !released_here;
+        let Some(time) = record.backup_time().filter(|_| is_keyless) else {
+            return;
+        };
+        // A run without a Backup can be recorded a day after it started, so it also matches the window that opens at
+        // its start.
+        let first_window = record
+            .times
+            .started_at
+            .and_then(|at| at.checked_add(UPLOAD_WINDOW - CLOCK_SKEW).ok())
+            .filter(|at| *at < time);
+        for application in applications {
+            let times = std::iter::once(time).chain(first_window);
+            self.keyless
+                .entry(application)
+                .or_default()
+                .extend(times.map(|at| (at, record.name.clone())));
+        }
     }
 
     /// Adds an object to its directory. Returns `false` if the namespace has too many directories.
@@ -278,25 +306,25 @@ impl Tenant {
         true
     }
 
-    /// The backups of an application that could have written an object at this time.
-    fn backups_around(&self, application: &str, modified: Timestamp) -> impl Iterator<Item = &String> {
-        let from = modified.checked_sub(CLOCK_SKEW).unwrap_or(modified);
-        let to = modified.checked_add(UPLOAD_WINDOW).unwrap_or(modified);
-        self.keyless
-            .get(application)
-            .into_iter()
-            .flat_map(move |backups| backups.range(from..=to))
-            .flat_map(|(_, names)| names)
+    /// Removes and returns the backup that most likely wrote an object: the first one after it, or else the last one
+    /// before it. One object thus keeps at most one backup counted.
+    fn take_backup(&mut self, application: &str, modified: Timestamp) -> Option<String> {
+        let backups = self.keyless.get_mut(application)?;
+        let split = (modified, String::new());
+        let after = backups
+            .range(&split..)
+            .next()
+            .filter(|(at, _)| at.duration_since(modified) <= UPLOAD_WINDOW);
+        let before = || {
+            backups
+                .range(..&split)
+                .next_back()
+                .filter(|(at, _)| modified.duration_since(*at) <= CLOCK_SKEW)
+        };
+        let backup = after.or_else(before)?.clone();
+        backups.remove(&backup);
+        Some(backup.1)
     }
-}
-
-/// Whether a backup's data may be in its application's directory under a key that the backup does not name.
-fn may_match_by_time(record: &Record, scope: &Scope) -> bool {
-    record.size.source != SizeSource::Measured
-        && scope.includes_kind(record)
-        && record
-            .location()
-            .is_none_or(|at| scope.contains(at) || at.base_uri.starts_with("cnpg://"))
 }
 
 /// The result of a complete listing.
@@ -312,8 +340,10 @@ pub struct CompletedListing {
     pub recent_from: BTreeMap<String, Timestamp>,
     /// Totals of the objects that each record names.
     pub found: BTreeMap<String, Sum>,
-    /// Totals of the unnamed objects written to each record's application directory around its backup time.
-    pub found_by_time: BTreeMap<String, Sum>,
+    /// The records whose application directory has an unnamed object from the time of their backup.
+    pub found_by_time: BTreeSet<String>,
+    /// The backups and runs that the store covered when the listing started.
+    pub covered: HashSet<String>,
     /// Tenant directories by namespace and path. The bucket's root is `/`.
     pub directories: BTreeMap<String, BTreeMap<String, Directory>>,
     /// Objects without an owner, by namespace. Keys that do not match the layout are under the empty string.

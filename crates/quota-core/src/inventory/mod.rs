@@ -3,13 +3,11 @@
 //! (`docs/design/quota.md#inventory`).
 //!
 //! - Bytes that no backup names, such as WAL, are charged through one prefix record per directory.
-//! - A backup without a usable key exists as long as its application's directory holds objects from its time.
-//! - A record is released (no longer charged) only if a listing found its data or that of its successors, two
-//!   consecutive listings missed it, and no new Backup has referenced it since. Large releases need approval.
+//! - A record that the store covers is released (no longer charged) when two consecutive listings that began after its
+//!   backup ended show none of its data. Large releases need approval. Other records never change.
 //! - Evaluating a listing twice is harmless.
 
 mod listing;
-mod pruned;
 mod release;
 mod scope;
 
@@ -20,7 +18,6 @@ pub use scope::{Layout, LayoutError, Scope};
 use super::identity::Location;
 use super::ledger::{Change, Ledger};
 use super::record::{ListingEntry, Reason, Record, Size, State, Times};
-use super::transitions::released;
 use jiff::{SignedDuration, Timestamp};
 
 /// Maximum age of `lastSeenInListing` before an otherwise unchanged record is updated.
@@ -51,15 +48,6 @@ pub fn evaluate(ledger: &Ledger, complete: &CompletedListing, now: Timestamp) ->
             scope,
             complete.all.objects == 0,
             now,
-        ));
-        let measured = ledger
-            .of_namespace(namespace)
-            .filter(|record| is_measured_failure(record, &updated, complete));
-        records.extend(measured.map(|record| released(record, Reason::Superseded, now)));
-        records.extend(pruned::before_first_listing(
-            ledger.of_namespace(namespace),
-            &updated,
-            complete,
         ));
         records.append(&mut updated);
     }
@@ -96,18 +84,14 @@ fn new_prefixes(ledger: &Ledger, complete: &CompletedListing, now: Timestamp) ->
 
 /// The record after this listing, or `None` if the listing says nothing about it.
 fn observe(record: &Record, complete: &CompletedListing) -> Option<Record> {
-    if record.reason == Reason::FailedRun && !is_matched(record, complete) {
-        return None;
-    }
-    let size = listed_size(record, complete);
-    if size.is_none() && record.state == State::Released {
-        return None;
-    }
-    if size != Some(Size::IN_PREFIX) && !complete.scope.covers(record) {
-        return None;
-    }
-    let next = match size {
+    let covered = if record.is_prefix() {
+        complete.scope.covers(record)
+    } else {
+        complete.covered.contains(&record.name)
+    };
+    let next = match covered.then(|| listed_size(record, complete))? {
         Some(size) => found(record, size, complete),
+        None if record.state == State::Released => return None,
         None => missed(record, complete),
     };
     Some(next.unwrap_or_else(|| record.clone()))
@@ -135,40 +119,10 @@ fn listed_size(record: &Record, complete: &CompletedListing) -> Option<Size> {
     if let Some(sum) = complete.found.get(&record.name) {
         return Some(Size::measured(sum.bytes));
     }
-    // The directory's charge replaces a reported size only if the listed objects can account for it.
-    let sum = complete.found_by_time.get(&record.name)?;
-    (sum.bytes >= before).then_some(Size::IN_PREFIX)
-}
-
-/// Whether this listing found the record's own keys, or an earlier listing found its data.
-fn is_matched(record: &Record, complete: &CompletedListing) -> bool {
-    record.listing.is_some() || complete.found.contains_key(&record.name)
-}
-
-/// Whether directories now account for any leftovers of a run without a Backup, so that its record can go.
-fn is_measured_failure(record: &Record, observed: &[Record], complete: &CompletedListing) -> bool {
-    let is_listed_sibling = |other: &Record| {
-        other.application == record.application
-            && other.subject.strategy() == record.subject.strategy()
-            && other
-                .listing
-                .as_ref()
-                .is_some_and(|entry| entry.store == complete.scope.store)
-    };
-    // A run with an unknown outcome has failed if the bucket holds nothing from its time.
-    let left_nothing = record.reason == Reason::NoBackupRecorded
-        && record.job.is_some()
-        && !complete.found_by_time.contains_key(&record.name);
-    (record.reason == Reason::FailedRun || left_nothing)
-        && !is_matched(record, complete)
-        && complete.scope.namespaces.contains(record.namespace())
-        && record
-            .times
-            .recorded_at
-            .is_some_and(|at| at < complete.started_at)
-        && (complete.scope.declares_driver(record)
-            || complete.found_by_time.contains_key(&record.name)
-            || observed.iter().any(is_listed_sibling))
+    complete
+        .found_by_time
+        .contains(&record.name)
+        .then_some(Size::IN_PREFIX)
 }
 
 /// The updated record when the listing contains its data; `None` if unchanged.
@@ -194,11 +148,11 @@ fn found(record: &Record, measured: Size, complete: &CompletedListing) -> Option
         store: complete.scope.store.clone(),
         last_started_at: started,
         consecutive_misses: 0,
-        found: true,
     };
-    let known = record.listing.as_ref().is_some_and(|existing| {
-        existing.store == entry.store && existing.found && existing.consecutive_misses == 0
-    });
+    let known = record
+        .listing
+        .as_ref()
+        .is_some_and(|existing| existing.store == entry.store && existing.consecutive_misses == 0);
     let fresh = record
         .times
         .last_seen_in_listing
@@ -227,27 +181,24 @@ fn found(record: &Record, measured: Size, complete: &CompletedListing) -> Option
 
 /// The updated record when the listing lacks its data; `None` if the miss does not count.
 fn missed(record: &Record, complete: &CompletedListing) -> Option<Record> {
-    let entry = record.listing.as_deref()?;
-    let started = complete.started_at;
+    let (scope, started) = (&complete.scope, complete.started_at);
+    let before = match record.listing.as_deref() {
+        Some(entry) if entry.last_started_at >= started => return None,
+        Some(entry) if entry.store == scope.store => entry.consecutive_misses,
+        // Several stores can cover a record. The one that last found the data, or else the first one, decides.
+        Some(entry) if scope.all_stores.contains(&entry.store) => return None,
+        Some(_) | None => 0,
+    };
     let predates_listing = record.times.recorded_at.is_some_and(|at| at < started)
         && record.times.last_backup_at.is_none_or(|at| at < started);
-    let counts = match record.state {
-        State::Attributed | State::PendingPurge | State::Retained | State::WrittenOff => true,
-        State::InFlight | State::Released | State::Unknown => false,
-    };
-    (counts
-        && predates_listing
-        && entry.found
-        && entry.store == complete.scope.store
-        && entry.last_started_at < started)
-        .then(|| Record {
-            listing: Some(Box::new(ListingEntry {
-                last_started_at: started,
-                consecutive_misses: entry.consecutive_misses.saturating_add(1),
-                ..entry.clone()
-            })),
-            ..record.clone()
-        })
+    (predates_listing && record.state != State::Unknown).then(|| Record {
+        listing: Some(Box::new(ListingEntry {
+            store: scope.store.clone(),
+            last_started_at: started,
+            consecutive_misses: before.saturating_add(1),
+        })),
+        ..record.clone()
+    })
 }
 
 fn recharged(record: &Record) -> Record {

@@ -1,13 +1,14 @@
 //! Decides whether the quota of backups missing from a bucket is freed automatically or needs approval.
 //!
 //! Thresholds apply per namespace. Retention is exempt: a backup may disappear while a newer backup of the
-//! same application is still listed. An empty listing always needs approval.
+//! same application is still listed. So are failed runs and requested deletions whose data no listing
+//! ever found. Otherwise, an empty listing always needs approval.
 
 use super::Scope;
 use crate::transitions::released;
 use crate::{Application, Change, Ledger, Reason, Record, State};
+use holdfast_core::hash::hex_digest_of;
 use jiff::Timestamp;
-use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
 /// Consecutive complete listings that must miss a record before it is released.
@@ -77,14 +78,18 @@ pub(super) fn release_missing(
                 .get(&*record.application)
                 .is_some_and(|newest| *newest > record.backup_time())
     };
+    let is_expected = |record: &Record| {
+        let never_found = record.times.last_seen_in_listing.is_none();
+        is_retention(record) || (never_found && (record.job.is_some() || record.is_deletion_requested()))
+    };
     let unexpected: Vec<&Record> = records
         .iter()
-        .filter(|record| is_releasable(record, scope) && !is_retention(record))
+        .filter(|record| is_releasable(record, scope) && !is_expected(record))
         .collect();
     let reason = exceeded(&unexpected, charged_bytes(records.iter()), scope.threshold)
         .or((empty && !unexpected.is_empty()).then_some(HeldReason::EmptyListing));
     for record in records {
-        if is_releasable(record, scope) && (reason.is_none() || is_retention(record)) {
+        if is_releasable(record, scope) && (reason.is_none() || is_expected(record)) {
             *record = released(record, Reason::NoLongerListed, now);
         }
     }
@@ -115,11 +120,11 @@ pub fn approve(ledger: &Ledger, scope: &Scope, token: &str, now: Timestamp) -> O
     )
 }
 
-/// The consecutive misses of an unreleased record that this store has found before.
+/// The consecutive misses of an unreleased record in this store.
 fn misses(record: &Record, scope: &Scope) -> Option<u32> {
     let entry = record.listing.as_ref()?;
     let is_stored = !matches!(record.state, State::InFlight | State::Released | State::Unknown);
-    (is_stored && entry.found && entry.store == scope.store).then_some(entry.consecutive_misses)
+    (is_stored && entry.store == scope.store).then_some(entry.consecutive_misses)
 }
 
 pub(super) fn is_releasable(record: &Record, scope: &Scope) -> bool {
@@ -149,17 +154,7 @@ fn exceeded(missing: &[&Record], total_bytes: i64, threshold: ReleaseThreshold) 
 pub(super) fn hold(missing: &[&Record], reason: HeldReason) -> HeldRelease {
     let mut names: Vec<String> = missing.iter().map(|record| record.name.clone()).collect();
     names.sort_unstable();
-    let mut hasher = Sha256::new();
-    for name in &names {
-        hasher.update(name.as_bytes());
-        hasher.update([0]);
-    }
-    let token = hasher
-        .finalize()
-        .iter()
-        .take(8)
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let token = hex_digest_of(&names, 8);
     HeldRelease {
         reason,
         token,

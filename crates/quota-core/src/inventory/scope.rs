@@ -1,7 +1,7 @@
 //! Describes the part of an S3 bucket that a BackupStore lists, and maps object keys to their owners.
 
 use super::ReleaseThreshold;
-use crate::{Location, Record, SizeSource, State};
+use crate::{Location, Reason, Record, State};
 use std::collections::BTreeSet;
 
 /// Holds the metadata of each Velero backup in Cozystack's shared bucket.
@@ -130,7 +130,7 @@ impl Layout {
             }
             owner.rest = after;
         }
-        (!owner.rest.is_empty()).then_some(owner)
+        Some(owner)
     }
 }
 
@@ -154,54 +154,132 @@ pub struct Scope {
     pub prefix: String,
     /// How keys map to namespaces.
     pub layout: Layout,
-    /// Strategy kinds in scope; empty means all.
+    /// The strategy kinds that an administrator declared to write here, besides those of the preset.
     pub strategy_kinds: BTreeSet<String>,
     /// The namespaces that can be charged for their directories. Data under other names is unaccounted.
     pub namespaces: BTreeSet<String>,
+    /// Names of all BackupStores. This store takes over the records of stores that no longer exist.
+    pub all_stores: BTreeSet<String>,
     /// The largest release per namespace that needs no approval.
     pub threshold: ReleaseThreshold,
 }
 
+/// How to recognize a backup's data in a listing.
+#[derive(Debug, Default)]
+pub(super) struct Search {
+    /// The objects or directories that belong to the backup.
+    pub keys: Vec<String>,
+    /// For a backup that does not name its objects, the `{application}` directories that may hold them.
+    pub applications: Vec<String>,
+}
+
 impl Scope {
-    /// Whether this record's data, if it exists, appears in the listing.
+    /// Whether this record's data, if it exists, appears in the listing: its URI lies in the store, or an administrator
+    /// declared that its strategy writes there.
     #[must_use]
     pub fn covers(&self, record: &Record) -> bool {
         if record.is_prefix() {
             return record.location().is_some_and(|at| self.contains(at));
         }
-        let matched_by_time = record.size.source == SizeSource::Prefix
-            && record
-                .listing
-                .as_ref()
-                .is_some_and(|entry| entry.store == self.store);
-        self.includes_kind(record) && (matched_by_time || !self.keys(record).is_empty())
+        self.search(record, false).is_some()
     }
 
-    pub(super) fn includes_kind(&self, record: &Record) -> bool {
-        let kinds = &self.strategy_kinds;
-        record
-            .subject
-            .strategy()
-            .is_some_and(|strategy| kinds.is_empty() || kinds.contains(&strategy.kind))
-    }
-
-    /// Whether the store's spec states that the record's driver writes to this bucket.
-    pub(super) fn declares_driver(&self, record: &Record) -> bool {
-        let is_declared = |kind: &str| {
-            if self.strategy_kinds.is_empty() {
-                self.layout.cozystack && COZYSTACK_DRIVERS.contains(&kind)
-            } else {
-                self.strategy_kinds.contains(kind)
-            }
+    /// How to find the record's data, or `None` if the store does not cover it. A run without a Backup has no URI, so
+    /// it is also covered if `beside_backups`: the store holds other backups of its application and strategy.
+    pub(super) fn search(&self, record: &Record, beside_backups: bool) -> Option<Search> {
+        let kind = &record.subject.identity()?.strategy.kind;
+        if record.is_prefix() || record.is_snapshot() {
+            return None;
+        }
+        let by_key = |keys| {
+            Some(Search {
+                keys,
+                ..Search::default()
+            })
         };
+        let (preset, declared) = (self.layout.cozystack, self.declares(record.namespace(), kind));
+        if let Some(at) = record.location() {
+            match at.base_uri.split_once("://") {
+                // MariaDB's URI has the right directory, but not the name of the file.
+                _ if self.contains(at) && kind == "MariaDB" => {
+                    let search = self.search_directory(record, &at.key)?;
+                    return Some(Search {
+                        keys: vec![at.key.clone()],
+                        ..search
+                    });
+                }
+                _ if self.contains(at) => return by_key(vec![at.key.clone()]),
+                Some(("velero", _)) if preset && declared => {
+                    return by_key(vec![format!("{}{VELERO_BACKUPS}{}", self.prefix, at.key)]);
+                }
+                Some(("velero", _)) if declared && self.charges_velero_repository(record.namespace()) => {
+                    return by_key(vec![format!("{VELERO_BACKUPS}{}", at.key)]);
+                }
+                // FoundationDB: `blobstore://BUCKET/NAME` or `blobstore://HOST/NAME?bucket=BUCKET`.
+                Some(("blobstore", host)) if preset => {
+                    let (name, query) = at.key.split_once('?').unwrap_or((&at.key, ""));
+                    let bucket = query.split('&').find_map(|pair| pair.strip_prefix("bucket="));
+                    let is_here = self.base_uri.strip_prefix("s3://") == Some(bucket.unwrap_or(host));
+                    return by_key(self.foundationdb_keys(name)).filter(|_| is_here);
+                }
+                // The data is in another bucket or cannot be recognized, whatever is declared.
+                Some(("s3" | "gs" | "velero" | "blobstore", _)) => return None,
+                Some(_) | None => {}
+            }
+        }
+        if record.storage.is_some() {
+            return self.search_directory(record, self.storage_key(record)?);
+        }
+        let was_covered = record
+            .listing
+            .as_ref()
+            .is_some_and(|entry| entry.store == self.store);
+        if !(declared || (record.job.is_some() && (beside_backups || was_covered))) {
+            return None;
+        }
+        Some(Search {
+            keys: self.run_keys(record).unwrap_or_default(),
+            // The leftovers of a failed run are not a backup. They are charged through their directory.
+            applications: if record.reason == Reason::FailedRun {
+                Vec::new()
+            } else if self.layout.segments.contains(&Segment::Application) {
+                record.application.directory_names().into()
+            } else {
+                vec![String::new()]
+            },
+        })
+    }
+
+    /// Searches the directory of `key`, provided that the layout assigns it to the record's namespace.
+    fn search_directory(&self, record: &Record, key: &str) -> Option<Search> {
+        let owner = self.layout.owner(key.strip_prefix(&self.prefix)?)?;
+        (owner.namespace == record.namespace()).then(|| Search {
+            applications: vec![owner.application.to_owned()],
+            ..Search::default()
+        })
+    }
+
+    fn storage_key<'a>(&self, record: &'a Record) -> Option<&'a str> {
+        let key = record
+            .storage
+            .as_deref()?
+            .strip_prefix(&self.base_uri)?
+            .strip_prefix('/')?;
+        key.starts_with(&self.prefix).then_some(key)
+    }
+
+    /// Whether the record itself names a location in the store.
+    pub(super) fn holds(&self, record: &Record) -> bool {
+        record.location().is_some_and(|at| self.contains(at)) || self.storage_key(record).is_some()
+    }
+
+    fn declares(&self, namespace: &str, kind: &str) -> bool {
         self.layout
             .namespace
             .as_deref()
-            .is_none_or(|only| only == record.namespace())
-            && record
-                .subject
-                .strategy()
-                .is_some_and(|strategy| is_declared(&strategy.kind))
+            .is_none_or(|only| only == namespace)
+            && (self.strategy_kinds.contains(kind)
+                || (self.layout.cozystack && COZYSTACK_DRIVERS.contains(&kind)))
     }
 
     pub(super) fn contains(&self, at: &Location) -> bool {
@@ -249,32 +327,5 @@ impl Scope {
         owner == Some(namespace)
             && self.layout.namespace.is_none()
             && VELERO_BACKUPS.starts_with(&self.prefix)
-    }
-
-    /// The objects or directories in this scope that belong to a backup or run.
-    pub(super) fn keys(&self, record: &Record) -> Vec<String> {
-        let Some(at) = record.location() else {
-            return self.run_keys(record).unwrap_or_default();
-        };
-        if self.contains(at) {
-            return vec![at.key.clone()];
-        }
-        let (prefix, preset) = (&self.prefix, self.layout.cozystack);
-        match at.base_uri.split_once("://") {
-            Some(("velero", _)) if preset => vec![format!("{prefix}{VELERO_BACKUPS}{}", at.key)],
-            Some(("velero", _)) if self.charges_velero_repository(record.namespace()) => {
-                vec![format!("{VELERO_BACKUPS}{}", at.key)]
-            }
-            // FoundationDB: `blobstore://BUCKET/NAME` or `blobstore://HOST/NAME?bucket=BUCKET`.
-            Some(("blobstore", host)) if preset => {
-                let (name, query) = at.key.split_once('?').unwrap_or((&at.key, ""));
-                let bucket = query.split('&').find_map(|pair| pair.strip_prefix("bucket="));
-                if self.base_uri.strip_prefix("s3://") != Some(bucket.unwrap_or(host)) {
-                    return Vec::new();
-                }
-                self.foundationdb_keys(name)
-            }
-            Some(_) | None => Vec::new(),
-        }
     }
 }

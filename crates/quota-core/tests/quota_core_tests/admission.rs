@@ -417,10 +417,7 @@ fn run_is_counted_once_from_reservation_to_backup() {
         application: fact.application.clone(),
         at: Duration::ZERO,
     });
-    apply(
-        &mut ledger,
-        run_seen(COZYSTACK_GROUP, &Ledger::default(), &fact, t(0)),
-    );
+    apply(&mut ledger, run_seen(&Ledger::default(), &fact, t(0)));
     assert_eq!(in_flight(&ledger, &reservations, NS).len(), 1);
     assert!(reservations.settle(&fact.job.uid) && !reservations.settle(&fact.job.uid));
     assert_eq!(in_flight(&ledger, &reservations, NS).len(), 1);

@@ -3,12 +3,11 @@
 
 use holdfast_api::ledger::{Artifact, ArtifactState, ArtifactStatus, BackupStoreSpec};
 use holdfast_quota_core::References;
-use holdfast_quota_core::capability::{CONSERVATIVE, effective};
 use holdfast_quota_core::convert::{artifact, record};
 use holdfast_quota_core::record::{
     Application, BackupEntry, JobEntry, ListingEntry, Reason, Record, Size, SizeSource, State, Subject, Times,
 };
-use holdfast_quota_core::{ArtifactId, DeclaredBy, Identity, Location, StrategyKind};
+use holdfast_quota_core::{ArtifactId, Identity, Location, StrategyKind};
 use jiff::Timestamp;
 
 const GROUP: &str = "strategy.backups.cozystack.io";
@@ -49,7 +48,7 @@ fn full(subject: Subject, state: State, reason: Reason) -> Record {
             bytes: Some(48 << 20),
             source: SizeSource::Measured,
         },
-        effective: effective(GROUP, GROUP, "Etcd", Some(r#"{"deletion":"confirmed"}"#)).0,
+        capabilities: Some(crate::support::capabilities("Velero")),
         backups: References::from_iter([(
             "uid-a".into(),
             BackupEntry {
@@ -87,7 +86,6 @@ fn full(subject: Subject, state: State, reason: Reason) -> Record {
             store: "s".into(),
             last_started_at: t(9),
             consecutive_misses: 1,
-            found: true,
         })),
     }
 }
@@ -127,7 +125,7 @@ fn status_has_human_readable_size_and_message() {
     let status = object.status.unwrap();
     assert_eq!(status.size.as_deref(), Some("48Mi"));
     assert_eq!(status.reason.as_deref(), Some("RetainedByDriver"));
-    assert!(status.message.unwrap().contains("keeps the data"));
+    assert!(status.message.unwrap().contains("not known to delete the data"));
     let mut unknown = full(
         Subject::Artifact(keyed()),
         State::Attributed,
@@ -177,8 +175,7 @@ fn artifact_without_status_is_charged_or_in_flight() {
         object.status = None;
         let read = record(&round_trip(&object));
         assert_eq!(read.size, Size::UNKNOWN, "never zero");
-        assert_eq!(read.effective.capabilities, CONSERVATIVE);
-        assert_eq!(read.effective.from, DeclaredBy::Unwritten);
+        assert_eq!(read.capabilities, None);
         assert_eq!(read.backups.len(), usize::from(backups));
         read.state
     };
@@ -209,15 +206,6 @@ fn unknown_status_values_stay_charged() {
         );
         assert!(read.state.is_charged());
     }
-    let mut value = serde_json::to_value(&object).unwrap();
-    for field in ["deletion", "size", "pruning", "identity", "enumerable"] {
-        value["status"]["capabilities"][field] = "telepathy".into();
-    }
-    let read = record(&serde_json::from_value(value).unwrap())
-        .effective
-        .capabilities;
-    assert_eq!(read.deletion, CONSERVATIVE.deletion);
-    assert_eq!(read.enumerable, CONSERVATIVE.enumerable);
 }
 
 #[test]

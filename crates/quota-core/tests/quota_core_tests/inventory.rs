@@ -16,6 +16,7 @@ fn scope() -> Scope {
         strategy_kinds: BTreeSet::new(),
         // Charging directories is tested in `prefixes`.
         namespaces: BTreeSet::new(),
+        all_stores: BTreeSet::new(),
         threshold: ReleaseThreshold::default(),
     }
 }
@@ -170,13 +171,30 @@ fn evaluating_listing_twice_is_idempotent() {
 }
 
 #[test]
-fn artifact_never_found_by_listing_is_not_released() {
+fn covered_artifact_is_released_even_if_no_listing_found_it() {
     let (mut ledger, keys) = listed(5, GI);
-    observe(&mut ledger, &backup("elsewhere", GI), 110);
-    for at in [200, 300, 400] {
+    observe(&mut ledger, &backup("pruned", GI), 250);
+    for (at, count) in [(200, 6), (300, 6), (400, 5)] {
         list_without(&mut ledger, &keys, 0, GI, at);
+        assert_eq!(
+            usage(&ledger),
+            (count * GI, 0, count),
+            "only listings that began after the backup count"
+        );
     }
-    assert_eq!(usage(&ledger), (6 * GI, 0, 6));
+}
+
+#[test]
+fn store_takes_over_the_records_of_a_deleted_store() {
+    let (mut ledger, keys) = listed(2, GI);
+    let renamed = Scope {
+        store: "renamed".into(),
+        ..scope()
+    };
+    for at in [200, 300] {
+        listing_of(&mut ledger, renamed.clone(), &[(&key(&keys[0]), GI)], at);
+    }
+    assert_eq!(usage(&ledger), (GI, 0, 1));
 }
 
 #[test]
@@ -196,11 +214,10 @@ fn backup_recorded_during_listing_is_not_missed() {
     let outcome = evaluate(&ledger, &fold.finish(t(303)), t(304));
     assert_eq!(outcome, Outcome::default());
     list_without(&mut ledger, &keys, 1, GI, 400);
-    list_without(&mut ledger, &keys, 1, GI, 500);
     assert_eq!(
         usage(&ledger),
         (5 * GI, 0, 5),
-        "no listing has found the new bytes yet"
+        "the earlier miss does not count for the new data"
     );
 }
 
@@ -364,13 +381,13 @@ fn listing_releases_only_records_in_scope() {
     let (mut ledger, keys) = listed(6, GI);
     let mut narrow = scope();
     narrow.prefix = "tenant-beta/".into();
-    let mut kinds = scope();
-    kinds.strategy_kinds = BTreeSet::from(["MariaDB".to_owned()]);
     let mut elsewhere = scope();
     elsewhere.base_uri = "s3://another".into();
+    elsewhere.strategy_kinds = BTreeSet::from(["Etcd".to_owned()]);
     let mut other_store = scope();
     other_store.store = "second".into();
-    for scope in [narrow, kinds, elsewhere, other_store] {
+    other_store.all_stores = BTreeSet::from(["shared".to_owned()]);
+    for scope in [narrow, elsewhere, other_store] {
         for at in [200, 300, 400] {
             let outcome = listing_of(&mut ledger, scope.clone(), &[("x/y/z", 1)], at).1;
             assert_eq!(outcome, Outcome::default(), "{scope:?}");
@@ -415,7 +432,7 @@ fn layout_requires_one_namespace_and_trailing_artifact() {
     assert_eq!(layout.namespace_of("v/x/ns/a/b"), Some("ns"));
     assert_eq!(layout.namespace_of("w/x/ns/a"), None);
     assert_eq!(layout.namespace_of("v/x/ns"), None);
-    assert_eq!(layout.namespace_of("v/x/ns/"), None);
+    assert_eq!(layout.namespace_of("v/x/ns/"), Some("ns"));
     assert_eq!(
         Layout::parse("{artifact...}", Some("n"))
             .unwrap()
@@ -438,7 +455,7 @@ fn backup_observed_after_release_is_not_charged() {
     delete(&mut ledger, &backup(&keys[0], 0), 410);
     let record = record_of(&ledger, &late);
     assert_eq!(
-        holdfast_quota_core::transitions::overdue(COZYSTACK_GROUP, &ledger, &record, t(400 * 86_400)),
+        holdfast_quota_core::transitions::overdue(&ledger, &record, t(400 * 86_400)),
         [],
         "the record must outlive the Backup, which would otherwise be charged again"
     );

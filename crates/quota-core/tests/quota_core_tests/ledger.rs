@@ -1,11 +1,11 @@
 //! Tests how Backup events, deletion results and write-offs change a namespace's quota usage.
 
 use crate::support::*;
-use holdfast_quota_core::capability::CONSERVATIVE;
+use holdfast_quota_core::Ledger;
+use holdfast_quota_core::driver::{DriverFacts, DriverObject, Request};
 use holdfast_quota_core::ledger::{Change, Start, start};
 use holdfast_quota_core::record::{Reason, SizeSource, State};
 use holdfast_quota_core::transitions::*;
-use holdfast_quota_core::{DeclaredBy, Deletion, EffectiveCapabilities, Ledger};
 
 #[test]
 fn new_backup_is_attributed() {
@@ -66,7 +66,7 @@ fn write_off_frees_quota_and_is_idempotent() {
 fn write_off_rejects_referenced_running_and_missing_artifacts() {
     let mut ledger = Ledger::default();
     let name = observe(&mut ledger, &backup("a", 1), 0).name;
-    let changes = holdfast_quota_core::runs::run_seen(COZYSTACK_GROUP, &ledger, &run("r", "Etcd"), t(0));
+    let changes = holdfast_quota_core::runs::run_seen(&ledger, &run("r", "Etcd"), t(0));
     apply(&mut ledger, changes);
     for (name, expected) in [
         (name.as_str(), "delete the Backup first"),
@@ -116,17 +116,20 @@ fn recreated_backup_with_same_key_is_charged_larger_size() {
 #[test]
 fn requested_deletion_is_pending_until_driver_reports() {
     for (evidence, state, reason) in [
-        (Evidence::Succeeded, State::Released, Reason::PurgeConfirmed),
+        (DELETED, State::Released, Reason::PurgeConfirmed),
         (
-            Evidence::DriverRecordGone,
+            DriverFacts {
+                request: Request::Pending,
+                driver_object: DriverObject::Gone,
+            },
             State::Released,
             Reason::PurgeConfirmed,
         ),
-        (Evidence::Failed, State::Retained, Reason::PurgeFailed),
+        (NOT_DELETED, State::Retained, Reason::PurgeFailed),
     ] {
         let mut ledger = Ledger::default();
         let mut fact = backup("vm", 5 * GI);
-        fact.effective = deleting(Deletion::Requested);
+        fact.capabilities = capabilities("Velero");
         observe(&mut ledger, &fact, 0);
         let record = delete(&mut ledger, &fact, 1);
         assert_eq!(
@@ -135,12 +138,12 @@ fn requested_deletion_is_pending_until_driver_reports() {
         );
         assert_eq!(usage(&ledger), (0, 5 * GI, 1));
         assert_eq!(ledger.usage(NS).pending_purge(), 5 * GI);
-        let change = purge(&ledger, &record.name, evidence, t(2)).unwrap();
+        let change = report(&ledger, &record.name, evidence, 2).unwrap();
         ledger.apply(&change);
         let record = record_of(&ledger, &fact);
         assert_eq!((record.state, record.reason), (state, reason));
         assert_eq!(
-            purge(&ledger, &record.name, evidence, t(3)),
+            report(&ledger, &record.name, evidence, 3),
             None,
             "repeating the operation changes nothing"
         );
@@ -148,62 +151,21 @@ fn requested_deletion_is_pending_until_driver_reports() {
 }
 
 #[test]
-fn confirmed_deletion_requires_verification() {
-    let mut ledger = Ledger::default();
-    let mut fact = backup("k", GI);
-    fact.effective = deleting(Deletion::Confirmed);
-    observe(&mut ledger, &fact, 0);
-    let record = delete(&mut ledger, &fact, 1);
-    assert_eq!(
-        (record.state, record.reason),
-        (State::PendingPurge, Reason::DeletionVerificationPending)
-    );
-    assert_eq!(purge(&ledger, &record.name, Evidence::Succeeded, t(2)), None);
-    assert_eq!(
-        purge(&ledger, &record.name, Evidence::DriverRecordGone, t(2)),
-        None
-    );
-    ledger.apply(&purge(&ledger, &record.name, Evidence::ReadBack, t(3)).unwrap());
-    assert_eq!(usage(&ledger), (0, 0, 0));
-    assert_eq!(record_of(&ledger, &fact).reason, Reason::DeletionVerified);
-}
-
-#[test]
-fn deliberately_kept_data_is_retained_with_any_driver() {
-    let mut ledger = Ledger::default();
-    let mut fact = backup("k", GI);
-    fact.effective = deleting(Deletion::Confirmed);
-    observe(&mut ledger, &fact, 0);
-    let changes = backup_deleted(&ledger, &fact.uid, BackupRemoval::Kept, t(1));
-    apply(&mut ledger, changes);
-    assert_eq!(
-        (record_of(&ledger, &fact).state, record_of(&ledger, &fact).reason),
-        (State::Retained, Reason::RetainedIntentionally)
-    );
-    let name = record_of(&ledger, &fact).name;
-    assert_eq!(
-        purge(&ledger, &name, Evidence::ReadBack, t(2)),
-        None,
-        "no deletion was requested"
-    );
-}
-
-#[test]
 fn unconfirmed_deletion_times_out_but_accepts_late_evidence() {
     let mut ledger = Ledger::default();
     let mut fact = backup("vm", GI);
-    fact.effective = deleting(Deletion::Requested);
+    fact.capabilities = capabilities("Velero");
     observe(&mut ledger, &fact, 0);
     let record = delete(&mut ledger, &fact, 1);
-    assert!(overdue(COZYSTACK_GROUP, &ledger, &record, t(86_400)).is_empty());
-    let changes = overdue(COZYSTACK_GROUP, &ledger, &record, t(86_401));
+    assert!(overdue(&ledger, &record, t(86_400)).is_empty());
+    let changes = overdue(&ledger, &record, t(86_401));
     apply(&mut ledger, changes);
     let record = record_of(&ledger, &fact);
     assert_eq!(
         (record.state, record.reason),
         (State::Retained, Reason::PurgeUnconfirmed)
     );
-    ledger.apply(&purge(&ledger, &record.name, Evidence::Succeeded, t(90_000)).unwrap());
+    ledger.apply(&report(&ledger, &record.name, DELETED, 90_000).unwrap());
     assert_eq!(record_of(&ledger, &fact).state, State::Released);
 }
 
@@ -265,12 +227,12 @@ fn unknown_driver_retains_data() {
     let mut ledger = Ledger::default();
     let mut fact = backup("a", GI);
     fact.strategy.kind = "TapeLibrary".into();
-    fact.effective = effective("TapeLibrary");
+    fact.capabilities = capabilities("TapeLibrary");
     observe(&mut ledger, &fact, 0);
     let record = delete(&mut ledger, &fact, 1);
     assert_eq!(
         (record.state, record.reason),
-        (State::Retained, Reason::CapabilityUnknown)
+        (State::Retained, Reason::RetainedByDriver)
     );
 }
 
@@ -281,7 +243,7 @@ fn shared_artifact() -> (Ledger, Vec<BackupFact>) {
         .map(|name| {
             let mut fact = backup(name, GI);
             fact.strategy = strategy("Job");
-            fact.effective = effective("Job");
+            fact.capabilities = capabilities("Job");
             fact.uri = Some("s3://shared-archive/bus/ORDERS.tar".into());
             fact
         })
@@ -309,47 +271,16 @@ fn shared_artifact_is_retained_after_last_backup() {
     assert_eq!(usage(&ledger), (0, GI, 1));
 }
 
-#[test]
-fn shared_artifact_uses_weaker_deletion_capability() {
-    let (mut ledger, facts) = shared_artifact();
-    let mut late = facts[0].clone();
-    late.uid = "uid-late".into();
-    late.effective = deleting(Deletion::Confirmed);
-    observe(&mut ledger, &late, 1);
-    for fact in facts.iter().chain([&late]) {
-        delete(&mut ledger, fact, 2);
-    }
-    assert_eq!(record_of(&ledger, &late).reason, Reason::RetainedByDriver);
-}
-
 /// The operator crashed between creating an Artifact and writing its status.
 #[test]
 fn unwritten_capabilities_come_from_next_observed_backup() {
-    let (mut ledger, facts) = shared_artifact();
-    let mut record = record_of(&ledger, &facts[0]).clone();
-    record.backups.retain(|uid, _| *uid == facts[0].uid);
-    for (from, expected) in [
-        (DeclaredBy::Unwritten, Reason::RetainedByDriver),
-        (DeclaredBy::Unknown, Reason::CapabilityUnknown),
-    ] {
-        for seen in [&facts[0], &facts[1]] {
-            record.effective = EffectiveCapabilities {
-                capabilities: CONSERVATIVE,
-                from,
-            };
-            ledger = Ledger::of([record.clone()]);
-            observe(&mut ledger, seen, 1);
-            for fact in [&facts[0], &facts[1]] {
-                delete(&mut ledger, fact, 2);
-            }
-            assert_eq!(
-                record_of(&ledger, seen).reason,
-                expected,
-                "{from:?} {}",
-                seen.name
-            );
-        }
-    }
+    let mut fact = backup("a", GI);
+    fact.capabilities = capabilities("Velero");
+    let mut record = observe(&mut Ledger::default(), &fact, 0);
+    record.capabilities = None;
+    let mut ledger = Ledger::of([record]);
+    observe(&mut ledger, &fact, 1);
+    assert_eq!(delete(&mut ledger, &fact, 2).state, State::PendingPurge);
 }
 
 /// The result must not depend on event order.
@@ -475,10 +406,10 @@ fn the_same_key_in_two_namespaces_is_charged_in_both_and_flagged() {
 fn new_backup_of_released_artifact_is_charged_its_own_size() {
     let mut ledger = Ledger::default();
     let mut fact = backup("k", GI);
-    fact.effective = deleting(Deletion::Confirmed);
+    fact.capabilities = capabilities("Velero");
     observe(&mut ledger, &fact, 0);
     let name = delete(&mut ledger, &fact, 1).name;
-    ledger.apply(&purge(&ledger, &name, Evidence::ReadBack, t(2)).unwrap());
+    ledger.apply(&report(&ledger, &name, DELETED, 2).unwrap());
     let mut second = fact.clone();
     second.uid = "uid-second".into();
     second.created_at = t(2);
@@ -495,14 +426,14 @@ fn new_backup_of_released_artifact_is_charged_its_own_size() {
 fn released_record_is_kept_for_a_week_and_while_referenced() {
     let mut ledger = Ledger::default();
     let mut fact = backup("k", GI);
-    fact.effective = deleting(Deletion::Confirmed);
+    fact.capabilities = capabilities("Velero");
     observe(&mut ledger, &fact, 0);
     let name = delete(&mut ledger, &fact, 1).name;
-    ledger.apply(&purge(&ledger, &name, Evidence::ReadBack, t(2)).unwrap());
+    ledger.apply(&report(&ledger, &name, DELETED, 2).unwrap());
     let week = 7 * 86_400;
-    assert!(overdue(COZYSTACK_GROUP, &ledger, &record_of(&ledger, &fact), t(1 + week)).is_empty());
+    assert!(overdue(&ledger, &record_of(&ledger, &fact), t(1 + week)).is_empty());
     assert!(matches!(
-        overdue(COZYSTACK_GROUP, &ledger, &record_of(&ledger, &fact), t(2 + week))[..],
+        overdue(&ledger, &record_of(&ledger, &fact), t(2 + week))[..],
         [Change::Remove { .. }]
     ));
     let mut referenced = record_of(&ledger, &fact);
@@ -510,7 +441,7 @@ fn released_record_is_kept_for_a_week_and_while_referenced() {
         ..observe(&mut Ledger::default(), &fact, 0)
     }
     .backups;
-    assert!(overdue(COZYSTACK_GROUP, &ledger, &referenced, t(2 + week)).is_empty());
+    assert!(overdue(&ledger, &referenced, t(2 + week)).is_empty());
 }
 
 #[test]
@@ -530,8 +461,8 @@ fn record_from_newer_version_is_charged_and_not_modified() {
             .iter()
             .all(|change| change.name() != record.name)
     );
-    assert!(backup_deleted(&ledger, &fact.uid, BackupRemoval::Deleted, t(1)).is_empty());
+    assert!(backup_deleted(&ledger, &fact.uid, t(1)).is_empty());
     assert!(namespace_seen(&ledger, NS, "ns-9").is_empty());
-    assert_eq!(purge(&ledger, &record.name, Evidence::ReadBack, t(1)), None);
-    assert!(overdue(COZYSTACK_GROUP, &ledger, &record, t(1 << 30)).is_empty());
+    assert_eq!(report(&ledger, &record.name, DELETED, 1), None);
+    assert!(overdue(&ledger, &record, t(1 << 30)).is_empty());
 }

@@ -2,13 +2,12 @@
 
 use crate::support::*;
 use holdfast_quota_core::admission::{Decision, LedgerState, NameExists, Operation, Quota, Request, decide};
-use holdfast_quota_core::driver::{self, DriverFacts, DriverObject};
 use holdfast_quota_core::inventory::*;
 use holdfast_quota_core::runs::{
     JobStart, Phase, RunEnd, RunFact, job_deleted, locate, overdue, run_finished, run_seen,
 };
-use holdfast_quota_core::transitions::{BackupFact, Evidence, WriteOff, purge, write_off};
-use holdfast_quota_core::{Application, Ledger, floor};
+use holdfast_quota_core::transitions::{BackupFact, WriteOff, write_off};
+use holdfast_quota_core::{Application, Ledger, Reason, floor};
 use jiff::SignedDuration;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,8 +61,9 @@ impl Store {
             base_uri: "s3://b".into(),
             prefix: String::new(),
             layout: layout.with_cozystack_preset(),
-            strategy_kinds: BTreeSet::new(),
+            strategy_kinds: ["Job".to_owned()].into(),
             namespaces: [NS, OTHER, "velero"].map(str::to_owned).into(),
+            all_stores: BTreeSet::new(),
             threshold: ReleaseThreshold::default(),
         };
         Self {
@@ -93,7 +93,7 @@ impl Store {
                     format!("{dir}/server/wals/{name}"),
                 ],
             ),
-            "Etcd" => (s3, vec![format!("{dir}/{name}")]),
+            "Etcd" | "Redis" | "Unknown" => (s3, vec![format!("{dir}/{name}")]),
             "FoundationDB" => (
                 Some(format!("blobstore://key@s3:443/{name}?bucket=b&region=r")),
                 vec![format!("data/{name}/logs/0"), format!("backups/{name}")],
@@ -119,7 +119,7 @@ impl Store {
             namespace: namespace.into(),
             created_at: t(self.now),
             strategy: strategy(kind),
-            effective: effective(kind),
+            capabilities: capabilities(kind),
             application: application(kind),
             uri,
             size_bytes: ["Etcd", "Velero"].contains(&kind).then_some(8 * MI),
@@ -141,7 +141,7 @@ impl Store {
             ..run(name, kind)
         };
         fact.job.created_at = Some(t(self.now));
-        let changes = run_seen(COZYSTACK_GROUP, &self.ledger, &fact, t(self.now));
+        let changes = run_seen(&self.ledger, &fact, t(self.now));
         apply(&mut self.ledger, changes);
     }
 
@@ -319,7 +319,7 @@ fn failed_run_holds_count_only_where_its_storage_is_not_listed() {
     }
     store.upload(NS, "MariaDB");
     assert_eq!(usage(&store.ledger), (0, 0, 2));
-    store.list();
+    store.list_twice();
     assert_eq!(usage(&store.ledger), (0, 8 * MI, 1));
 }
 
@@ -346,44 +346,13 @@ fn release_threshold_is_per_namespace_configurable_and_ignores_retention() {
 }
 
 #[test]
-fn velero_expiry_frees_quota_only_after_successful_deletion_of_unlisted_data() {
-    let mut store = Store::new();
-    let fact = store.back_up(NS, "Velero");
-    let frees = |store: &Store, request, driver_object| {
-        driver::pruned(
-            &record_of(&store.ledger, &fact),
-            DriverFacts {
-                request,
-                driver_object,
-            },
-            t(99 * DAY),
-        )
-        .is_some()
-    };
-    let gone = DriverObject::Gone(t(5));
-    assert!(frees(&store, driver::Request::Succeeded, gone));
-    assert!(!frees(&store, driver::Request::Succeeded, DriverObject::Exists));
-    for request in [
-        driver::Request::None,
-        driver::Request::Pending,
-        driver::Request::Failed,
-    ] {
-        assert!(!frees(&store, request, gone));
-    }
-    store.list();
-    assert!(!frees(&store, driver::Request::Succeeded, gone));
-}
-
-#[test]
 fn confirmed_velero_deletion_of_listed_data_waits_for_listings() {
     let mut store = Store::new();
     let fact = store.back_up(NS, "Velero");
     store.back_up(NS, "Velero");
     store.list();
     let name = delete(&mut store.ledger, &fact, store.now).name;
-    for evidence in [Evidence::Succeeded, Evidence::DriverRecordGone] {
-        assert_eq!(purge(&store.ledger, &name, evidence, t(store.now)), None);
-    }
+    assert_eq!(report(&store.ledger, &name, DELETED, store.now), None);
     store.objects.retain(|key, _| !key.contains(&fact.name));
     assert_eq!(store.list_twice(), None);
     assert_eq!(usage(&store.ledger), (8 * MI, 0, 1));
@@ -409,12 +378,8 @@ fn abandoned_velero_run_is_charged_its_uploads_until_it_expires_or_is_listed() {
             "{end:?}"
         );
 
-        let expired = DriverFacts {
-            request: driver::Request::Succeeded,
-            driver_object: DriverObject::Gone(t(DAY)),
-        };
         let mut unlisted = store.ledger.clone();
-        unlisted.apply(&driver::pruned(&record_of(&store.ledger, &fact), expired, t(DAY)).unwrap());
+        unlisted.apply(&report(&store.ledger, &fact.identity().record_name(), DELETED, DAY).unwrap());
         assert_eq!(usage(&unlisted), (0, 0, 0), "{end:?}");
 
         store.list();
@@ -528,7 +493,11 @@ fn run_without_backup_or_data_stops_counting_once_its_storage_is_listed() {
         store.finish(kind, RunEnd::Completed);
     }
     assert_eq!(usage(&store.ledger), (0, 0, 4));
-    store.list();
+    assert_eq!(
+        store.list_twice(),
+        None,
+        "the bucket is empty, but no data was lost"
+    );
     assert_eq!(usage(&store.ledger), (0, 0, 1));
 }
 
@@ -537,12 +506,12 @@ fn deleted_job_that_uploaded_data_still_counts_after_its_deadline() {
     for kind in ["Altinity", "Job", "MariaDB"] {
         let mut store = Store::new();
         store.see_run("r", kind, Phase::Running);
-        let deleted = job_deleted(COZYSTACK_GROUP, &store.ledger, "job-r", JobStart::At(t(0)), t(0));
+        let deleted = job_deleted(&store.ledger, "job-r", JobStart::At(t(0)), t(0));
         store.ledger.apply(&deleted.unwrap());
         store.upload(NS, kind);
         store.now = DAY;
         let record = store.ledger.get("job-r").unwrap();
-        let changes = overdue(COZYSTACK_GROUP, &store.ledger, record, t(DAY));
+        let changes = overdue(&store.ledger, record, t(DAY));
         apply(&mut store.ledger, changes);
         store.list_twice();
         assert_eq!(usage(&store.ledger), (0, 8 * MI, 1), "{kind}");
@@ -565,32 +534,97 @@ fn failed_job_named_after_a_backup_neither_hides_nor_doubles_its_bytes() {
 }
 
 #[test]
-fn backups_pruned_before_installation_are_released_if_their_successors_are_listed() {
-    for (kind, kept, counted) in [
-        ("CNPG", 3, 3),
-        ("MariaDB", 3, 3),
-        ("Velero", 3, 3),
-        ("CNPG", 0, 20),
-        ("MongoDB", 3, 20),
-    ] {
+fn backups_pruned_before_installation_are_released_whatever_size_they_report() {
+    for (kind, size_bytes) in DRIVERS
+        .into_iter()
+        .flat_map(|kind| [(kind, None), (kind, Some(GI))])
+    {
         let mut store = Store::new();
         for day in 0..20 {
             store.now = day * DAY;
             let fact = BackupFact {
-                size_bytes: None,
+                size_bytes,
                 ..store.upload(NS, kind)
             };
             observe(&mut store.ledger, &fact, 20 * DAY);
         }
         store.now = 20 * DAY;
-        store
-            .objects
-            .retain(|_, (_, modified)| *modified / DAY >= 20 - kept);
+        store.objects.retain(|_, (_, modified)| *modified / DAY >= 17);
         store.list();
         assert_eq!(usage(&store.ledger).2, 20, "{kind}");
         assert_eq!(store.list(), None, "{kind}");
-        assert_eq!(usage(&store.ledger), (kept * 8 * MI, 0, counted), "{kind}");
+        assert_eq!(usage(&store.ledger), (24 * MI, 0, 3), "{kind}");
     }
+}
+
+#[test]
+fn one_object_keeps_only_one_keyless_backup_counted() {
+    let mut store = Store::new();
+    for _ in 0..4 {
+        store.objects.clear();
+        let fact = BackupFact {
+            size_bytes: Some(6 * MI),
+            ..store.upload(NS, "CNPG")
+        };
+        observe(&mut store.ledger, &fact, store.now);
+    }
+    store.objects.retain(|key, _| key.contains("/base/"));
+    assert_eq!(store.list_twice(), None);
+    assert_eq!(usage(&store.ledger), (4 * MI, 0, 1));
+}
+
+#[test]
+fn backups_created_and_deleted_between_two_listings_are_freed_without_approval() {
+    let mut store = Store::new();
+    store.back_up(NS, "Redis");
+    store.list();
+    for _ in 0..2 {
+        let fact = BackupFact {
+            size_bytes: Some(8 * MI),
+            ..store.upload(NS, "Redis")
+        };
+        observe(&mut store.ledger, &fact, store.now);
+        delete(&mut store.ledger, &fact, store.now);
+        store.objects.retain(|key, _| !key.ends_with(&fact.name));
+    }
+    assert_eq!(usage(&store.ledger), (8 * MI, 16 * MI, 3));
+    assert_eq!(store.list_twice(), None);
+    assert_eq!(usage(&store.ledger), (8 * MI, 0, 1));
+}
+
+#[test]
+fn cnpg_destination_decides_coverage_instead_of_the_declaration() {
+    for (bucket, preset, count) in [("b", false, 1), ("other", true, 2)] {
+        let mut store = Store::new();
+        if !preset {
+            store.scope.layout = Layout::parse("{namespace}/{application}/{artifact...}", None).unwrap();
+        }
+        for day in 0..2 {
+            store.now = day * DAY;
+            store.objects.clear();
+            let mut fact = store.upload(NS, "CNPG");
+            fact.driver_metadata = [
+                (
+                    "cnpg.io/destination-path".into(),
+                    format!("s3://{bucket}/{NS}/cnpg/"),
+                ),
+                ("cnpg.io/server-name".into(), "server".into()),
+            ]
+            .into();
+            observe(&mut store.ledger, &fact, store.now);
+        }
+        store.list_twice();
+        assert_eq!(usage(&store.ledger), (8 * MI, 0, count), "{bucket}");
+    }
+}
+
+#[test]
+fn keyless_backup_is_found_in_a_layout_without_applications() {
+    let mut store = Store::new();
+    store.scope.layout = Layout::parse("{artifact...}", Some(NS)).unwrap();
+    store.back_up(NS, "Job");
+    store.list_twice();
+    assert_eq!(usage(&store.ledger), (8 * MI, 0, 1));
 }
 
 #[test]
@@ -605,7 +639,7 @@ fn velero_upload_size_counts_exactly_until_a_listing_charges_the_repository() {
         "a running backup defers the repository"
     );
     store.finish("slow", RunEnd::Failed);
-    store.list();
+    store.list_twice();
     assert_eq!(usage(&store.ledger), (8 * MI, 0, 1));
     observe(
         &mut store.ledger,
@@ -627,6 +661,7 @@ fn velero_upload_size_is_replaced_without_the_preset_only_if_the_repository_is_c
     ] {
         let mut store = Store::new();
         store.scope.prefix = prefix.into();
+        store.scope.strategy_kinds.insert("Velero".into());
         store.scope.layout = Layout::parse(path, None).unwrap();
         let fact = store.back_up(NS, "Velero");
         store.list_twice();
@@ -687,65 +722,151 @@ fn daily_retention_needs_no_administrator_and_rejects_no_run() {
     simulate_retention(tenants, days);
 }
 
+/// A Backup of a random history.
+struct Taken {
+    fact: BackupFact,
+    /// The objects that the Backup's URI names; empty for drivers that name none.
+    named: Vec<String>,
+    covered: bool,
+}
+
+/// Applies random steps. Listings overlap other steps, and the operator can crash while it applies one.
 fn check_history(steps: Vec<(u8, usize)>) {
+    let kinds: Vec<&str> = DRIVERS
+        .into_iter()
+        .chain(["Redis", "Unknown", "Undeclared"])
+        .collect();
     let mut store = Store::new();
-    let mut backups: Vec<BackupFact> = Vec::new();
+    // Otherwise a failed run is covered only once its application has a Backup in the bucket.
+    store.scope.strategy_kinds.insert("MongoDB".into());
+    let mut taken: Vec<Taken> = Vec::new();
+    let mut running: Option<ListingAccumulator> = None;
+    let mut scanned: Option<CompletedListing> = None;
     let size = |store: &Store, namespace| store.ledger.usage(namespace).used_size();
     for (step, n) in steps {
-        let (namespace, kind) = ([NS, OTHER][n % 2], DRIVERS[n / 2 % 8]);
+        let (namespace, kind) = ([NS, OTHER][n % 2], kinds[n / 2 % kinds.len()]);
         let before = size(&store, namespace);
+        store.now += 1;
         match step {
-            0 | 1 => backups.push(store.back_up(namespace, kind)),
-            2 => store.put(&format!("{namespace}/cnpg/wals/{}", n % 3), n as i64),
-            3 if !backups.is_empty() => {
-                let fact = backups.remove(n % backups.len());
-                delete(&mut store.ledger, &fact, store.now);
+            0..=2 => {
+                let old: BTreeSet<String> = store.objects.keys().cloned().collect();
+                let mut fact = store.upload(namespace, kind);
+                let mut named: Vec<String> = store
+                    .objects
+                    .keys()
+                    .filter(|key| !old.contains(*key))
+                    .cloned()
+                    .collect();
+                let covered = kind != "Undeclared" && n % 7 != 0;
+                if !covered && kind != "Undeclared" {
+                    store.objects.retain(|key, _| old.contains(key));
+                    fact.uri = Some(format!("s3://elsewhere/{}", fact.name));
+                }
+                // Only a Backup with a URI can report a size. The report may be wrong.
+                fact.size_bytes =
+                    [None, Some(MI), Some(GI)][usize::from(step)].filter(|_| fact.uri.is_some());
+                named.retain(|key| {
+                    !["Altinity", "CNPG", "Job", "MariaDB"].contains(&kind)
+                        && !key.ends_with(".pbm.json")
+                        && !key.contains("/kopia/")
+                });
+                observe(&mut store.ledger, &fact, store.now);
+                taken.push(Taken { fact, named, covered });
             }
-            // Only data that a listing has seen can be released.
-            4 => {
-                store.list();
-                if let Some(key) = store.objects.keys().nth(n % 8).cloned() {
-                    store.objects.remove(&key);
+            3 => store.put(
+                &format!("{namespace}/{}/extra/{}", kind.to_lowercase(), n % 3),
+                n as i64,
+            ),
+            // A Backup is deleted, and its driver may delete the data.
+            4 if !taken.is_empty() => {
+                let backup = &taken[n % taken.len()];
+                delete(&mut store.ledger, &backup.fact, store.now);
+                if backup.fact.capabilities.deletes_data {
+                    store.objects.retain(|key, _| !backup.named.contains(key));
                 }
             }
-            // The operator crashes partway through the writes, and restarts.
-            5 => {
-                let complete = store.scan();
-                let mut changes = evaluate(&store.ledger, &complete, t(store.now)).changes;
-                changes.truncate(n % 4);
-                apply(&mut store.ledger, changes);
-                assert_eq!(store.ledger, Ledger::of(store.ledger.records().cloned()));
+            5 | 6 if !store.objects.is_empty() => {
+                let key = store.objects.keys().nth(n % store.objects.len()).unwrap().clone();
+                store.objects.remove(&key);
             }
-            6 => {
+            // A listing begins, reads the bucket and is applied in three steps.
+            7..=9 => match (running.take(), scanned.take()) {
+                (Some(mut listing), _) => {
+                    for (key, (bytes, modified)) in &store.objects {
+                        listing.object(key, *bytes, t(*modified));
+                    }
+                    scanned = Some(listing.finish(t(store.now)));
+                }
+                (None, Some(complete)) => {
+                    let mut changes = evaluate(&store.ledger, &complete, t(store.now)).changes;
+                    changes.truncate(if step == 9 { n % 4 } else { usize::MAX });
+                    apply(&mut store.ledger, changes);
+                    assert_eq!(store.ledger, Ledger::of(store.ledger.records().cloned()));
+                }
+                (None, None) => {
+                    running = Some(ListingAccumulator::begin(
+                        &store.ledger,
+                        store.scope.clone(),
+                        t(store.now),
+                    ))
+                }
+            },
+            10 => {
+                (running, scanned) = (None, None);
                 store.list();
                 assert!(size(&store, namespace) >= store.stored(namespace));
             }
-            7 => store.abandon(kind, [RunEnd::Failed, RunEnd::Completed][n % 2]),
+            11 => store.abandon(DRIVERS[n / 2 % 8], [RunEnd::Failed, RunEnd::Completed][n % 2]),
             _ => store.now += DAY,
         }
         assert!(
-            (4..=6).contains(&step) || size(&store, namespace) >= before,
+            (7..=10).contains(&step) || size(&store, namespace) >= before,
             "only a listing lowers usage"
         );
         let usage = store.ledger.usage(namespace);
         assert_eq!(usage, store.ledger.recount(namespace));
         assert_eq!(usage.used_size(), usage.attributed() + usage.retained());
     }
+    store.list();
     if let Some(held) = store.list_twice() {
         let changes = approve(&store.ledger, &store.scope, &held.token, t(store.now)).unwrap();
         apply(&mut store.ledger, changes);
     }
     for namespace in [NS, OTHER] {
-        assert_eq!(size(&store, namespace), store.stored(namespace));
+        let uncovered = taken
+            .iter()
+            .filter(|backup| !backup.covered && backup.fact.namespace == namespace);
+        let reported: i64 = uncovered.filter_map(|backup| backup.fact.size_bytes).sum();
+        assert_eq!(size(&store, namespace), store.stored(namespace) + reported);
     }
+    for backup in taken
+        .iter()
+        .filter(|backup| !backup.covered || !backup.named.is_empty())
+    {
+        let is_stored = backup.named.iter().any(|key| store.objects.contains_key(key));
+        let record = record_of(&store.ledger, &backup.fact);
+        assert_eq!(
+            record.state.is_charged(),
+            is_stored || !backup.covered,
+            "{record:?}"
+        );
+    }
+    let failed = store
+        .ledger
+        .records()
+        .filter(|record| record.reason == Reason::FailedRun);
+    assert!(
+        failed.into_iter().all(|record| record.is_size_only()),
+        "a failed run still counts"
+    );
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 1000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn charged_size_converges_to_stored_bytes_in_random_histories(
-        steps in prop::collection::vec((0_u8..9, 0_usize..64), 1..40)
+    fn usage_converges_to_the_covered_data_in_random_histories(
+        steps in prop::collection::vec((0_u8..13, 0_usize..154), 1..40)
     ) {
         check_history(steps);
     }

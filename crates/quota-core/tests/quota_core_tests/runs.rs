@@ -1,14 +1,15 @@
 //! Tests how running, finished and deleted BackupJobs count against the quota.
 
 use crate::support::*;
-use holdfast_quota_core::capability::{IdentityKind, KNOWN_DRIVERS};
+use holdfast_quota_core::capability::KNOWN_DRIVERS;
+use holdfast_quota_core::driver::RunState;
 use holdfast_quota_core::ledger::{Change, Ledger};
 use holdfast_quota_core::record::{Reason, RemoveReason, State};
 use holdfast_quota_core::runs::*;
-use holdfast_quota_core::transitions::{BackupRemoval, backup_deleted, backup_seen, overdue};
+use holdfast_quota_core::transitions::{backup_deleted, backup_seen, overdue};
 
 fn seen(ledger: &mut Ledger, fact: &RunFact, at: i64) -> Vec<Change> {
-    let changes = run_seen(COZYSTACK_GROUP, ledger, fact, t(at));
+    let changes = run_seen(ledger, fact, t(at));
     apply(ledger, changes)
 }
 
@@ -120,25 +121,6 @@ fn recreated_job_is_counted_despite_older_backup_of_same_name() {
 }
 
 #[test]
-fn runs_without_backup_on_shared_key_are_charged_once() {
-    let mut ledger = Ledger::default();
-    for (uid, charged) in [("job-1", 1), ("job-2", 1)] {
-        let mut fact = run("r", "FoundationDB");
-        fact.effective.capabilities.identity = IdentityKind::Shared;
-        fact.job.uid = uid.into();
-        seen(&mut ledger, &fact, 0);
-        fact.phase = Phase::Succeeded;
-        fact.result = ResultLookup::Absent;
-        seen(&mut ledger, &fact, 1);
-        assert_eq!(
-            (usage(&ledger), in_flight(&ledger)),
-            ((0, 0, charged), 0),
-            "{uid}"
-        );
-    }
-}
-
-#[test]
 fn job_that_predates_ledger_is_ignored() {
     let mut ledger = Ledger::default();
     let mut fact = run("r", "Etcd");
@@ -151,15 +133,15 @@ fn job_that_predates_ledger_is_ignored() {
 fn deleted_job_counts_until_run_ends() {
     let mut ledger = Ledger::default();
     seen(&mut ledger, &run("r", "Velero"), 0);
-    ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", JobStart::Unknown, t(1)).unwrap());
+    ledger.apply(&job_deleted(&ledger, "job-r", JobStart::Unknown, t(1)).unwrap());
     assert_eq!(in_flight(&ledger), 1);
     assert_eq!(ledger.get("job-r").unwrap().reason, Reason::JobDeleted);
     assert_eq!(
-        job_deleted(COZYSTACK_GROUP, &ledger, "job-r", JobStart::Unknown, t(2)),
+        job_deleted(&ledger, "job-r", JobStart::Unknown, t(2)),
         None,
         "reported only once"
     );
-    assert!(overdue(COZYSTACK_GROUP, &ledger, ledger.get("job-r").unwrap(), t(86_399)).is_empty());
+    assert!(overdue(&ledger, ledger.get("job-r").unwrap(), t(86_399)).is_empty());
     let changes = run_finished(&ledger, "job-r", RunEnd::Failed, t(90));
     assert_eq!(removed(&changes), [RemoveReason::DriverReportedFailure]);
     apply(&mut ledger, changes);
@@ -176,7 +158,7 @@ fn remaining(ledger: &Ledger) -> (State, Reason) {
 fn run_completed_after_job_deletion_is_retained() {
     let mut ledger = Ledger::default();
     seen(&mut ledger, &run("r", "Velero"), 0);
-    ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", JobStart::Unknown, t(1)).unwrap());
+    ledger.apply(&job_deleted(&ledger, "job-r", JobStart::Unknown, t(1)).unwrap());
     let changes = run_finished(&ledger, "job-r", RunEnd::Completed, t(90));
     assert!(
         matches!(changes[..], [Change::Write(_), Change::Remove { .. }]),
@@ -195,7 +177,7 @@ fn run_completed_after_job_deletion_is_retained() {
 fn run_completed_after_job_deletion_with_backup_is_charged_once() {
     let mut ledger = Ledger::default();
     seen(&mut ledger, &run("r", "Etcd"), 0);
-    ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", JobStart::Unknown, t(1)).unwrap());
+    ledger.apply(&job_deleted(&ledger, "job-r", JobStart::Unknown, t(1)).unwrap());
     let changes = backup_seen(&ledger, &backup("r", GI), t(2));
     // Simulate a crash between the two writes.
     ledger.apply(&changes[0]);
@@ -211,7 +193,7 @@ fn failed_job_with_completed_driver_run_is_retained() {
     let mut fact = run("r", "Velero");
     seen(&mut ledger, &fact, 0);
     fact.phase = Phase::Failed;
-    fact.driver = DriverRun::Completed;
+    fact.driver = RunState::Completed;
     let changes = seen(&mut ledger, &fact, 1);
     assert_eq!(removed(&changes), [RemoveReason::Replaced]);
     assert_eq!((usage(&ledger), in_flight(&ledger)), ((0, 0, 1), 0));
@@ -233,10 +215,10 @@ fn deleted_job_is_charged_at_deadline_only_if_started() {
         let mut fact = run("r", "Etcd");
         fact.started_at = started;
         seen(&mut ledger, &fact, 5);
-        ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", job_start, t(6)).unwrap());
+        ledger.apply(&job_deleted(&ledger, "job-r", job_start, t(6)).unwrap());
         let record = ledger.get("job-r").unwrap().clone();
-        assert!(overdue(COZYSTACK_GROUP, &ledger, &record, t(5 + 1199)).is_empty());
-        let changes = overdue(COZYSTACK_GROUP, &ledger, &record, t(6 + 1200));
+        assert!(overdue(&ledger, &record, t(5 + 1199)).is_empty());
+        let changes = overdue(&ledger, &record, t(6 + 1200));
         assert_eq!(removed(&changes), [RemoveReason::DeadlinePassed]);
         apply(&mut ledger, changes);
         assert_eq!(
@@ -271,7 +253,7 @@ fn run_is_not_charged_again_after_its_backup_is_deleted() {
         let created = backup("r", GI);
         let changes = backup_seen(&ledger, &created, t(1));
         apply(&mut ledger, changes);
-        let changes = backup_deleted(&ledger, &created.uid, BackupRemoval::Deleted, t(2));
+        let changes = backup_deleted(&ledger, &created.uid, t(2));
         apply(&mut ledger, changes);
         assert_eq!((usage(&ledger), in_flight(&ledger)), ((0, GI, 1), 0));
         let mut fact = run("r", "Etcd");
@@ -286,7 +268,7 @@ fn run_is_not_charged_again_after_its_backup_is_deleted() {
 fn backup_replaces_run_of_deleted_job() {
     let mut ledger = Ledger::default();
     seen(&mut ledger, &run("r", "Etcd"), 0);
-    ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", JobStart::Unknown, t(1)).unwrap());
+    ledger.apply(&job_deleted(&ledger, "job-r", JobStart::Unknown, t(1)).unwrap());
     let changes = backup_seen(&ledger, &backup("r", GI), t(2));
     apply(&mut ledger, changes);
     assert_eq!((usage(&ledger), in_flight(&ledger)), ((GI, 0, 1), 0));
@@ -299,7 +281,7 @@ fn backup_of_recreated_job_does_not_cover_earlier_run_unless_the_driver_resumes_
         for written in 0..=4 {
             let mut ledger = Ledger::default();
             seen(&mut ledger, &run("r", kind), 0);
-            ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", JobStart::At(t(0)), t(1)).unwrap());
+            ledger.apply(&job_deleted(&ledger, "job-r", JobStart::At(t(0)), t(1)).unwrap());
             let mut again = run("r", kind);
             again.job.uid = "job-again".into();
             again.job.created_at = Some(t(2));
@@ -307,7 +289,7 @@ fn backup_of_recreated_job_does_not_cover_earlier_run_unless_the_driver_resumes_
             let mut fact = backup("r", GI);
             fact.created_at = t(3);
             fact.strategy = strategy(kind);
-            fact.effective = effective(kind);
+            fact.capabilities = capabilities(kind);
             let mut changes = backup_seen(&ledger, &fact, t(3));
             changes.truncate(written);
             apply(&mut ledger, changes);
@@ -327,9 +309,9 @@ fn started_run_is_charged_after_job_deletion_with_every_driver() {
     for row in KNOWN_DRIVERS {
         let mut ledger = Ledger::default();
         seen(&mut ledger, &run("r", row.kind), 0);
-        ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", JobStart::At(t(0)), t(1)).unwrap());
+        ledger.apply(&job_deleted(&ledger, "job-r", JobStart::At(t(0)), t(1)).unwrap());
         assert_eq!(in_flight(&ledger), 1, "{}", row.kind);
-        let changes = overdue(COZYSTACK_GROUP, &ledger, ledger.get("job-r").unwrap(), t(86_400));
+        let changes = overdue(&ledger, ledger.get("job-r").unwrap(), t(86_400));
         apply(&mut ledger, changes);
         assert_eq!(usage(&ledger), (0, 0, 1), "{}", row.kind);
     }
@@ -352,7 +334,7 @@ fn deleted_job_is_dropped_only_if_it_provably_never_started() {
             ..run("r", "Etcd")
         };
         seen(&mut ledger, &fact, 0);
-        ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", start, t(1)).unwrap());
+        ledger.apply(&job_deleted(&ledger, "job-r", start, t(1)).unwrap());
         assert_eq!(in_flight(&ledger), counted, "{kind:?} {started_at:?} {start:?}");
     }
 }
@@ -374,8 +356,8 @@ fn unstarted_job_stops_counting_after_a_day() {
     fact.started_at = None;
     seen(&mut ledger, &fact, 0);
     let record = ledger.get("job-r").unwrap().clone();
-    assert!(overdue(COZYSTACK_GROUP, &ledger, &record, t(86_399)).is_empty());
-    let changes = overdue(COZYSTACK_GROUP, &ledger, &record, t(86_400));
+    assert!(overdue(&ledger, &record, t(86_399)).is_empty());
+    let changes = overdue(&ledger, &record, t(86_400));
     assert_eq!(removed(&changes), [RemoveReason::BackupJobNotStarted]);
     apply(&mut ledger, changes);
     assert!(
@@ -406,8 +388,8 @@ fn run_ends_at_driver_deadline_or_after_a_day() {
         fact.started_at = Some(t(10));
         seen(&mut ledger, &fact, 20);
         let record = ledger.get("job-r").unwrap();
-        assert!(overdue(COZYSTACK_GROUP, &ledger, record, t(10 + seconds - 1)).is_empty());
-        let changes = overdue(COZYSTACK_GROUP, &ledger, record, t(10 + seconds));
+        assert!(overdue(&ledger, record, t(10 + seconds - 1)).is_empty());
+        let changes = overdue(&ledger, record, t(10 + seconds));
         assert_eq!(removed(&changes), [RemoveReason::DeadlinePassed], "{kind}");
         apply(&mut ledger, changes);
         assert_eq!(remaining(&ledger), (State::Retained, Reason::FailedRun), "{kind}");
@@ -423,10 +405,10 @@ fn run_ends_at_driver_deadline_or_after_a_day() {
 
 #[test]
 fn all_combinations_of_job_phase_and_driver_state() {
-    use DriverRun::{Completed, Unobserved};
     use Phase::{Failed, None, Pending, Succeeded, Unknown};
+    use RunState::{Completed, Unobserved};
     for phase in [None, Pending, Phase::Running, Succeeded, Failed, Unknown] {
-        for driver in [Unobserved, DriverRun::Running, Completed, DriverRun::Failed] {
+        for driver in [Unobserved, RunState::Running, Completed, RunState::Failed] {
             let mut ledger = Ledger::default();
             let mut fact = run("r", "Velero");
             seen(&mut ledger, &fact, 0);
@@ -436,10 +418,10 @@ fn all_combinations_of_job_phase_and_driver_state() {
             let wanted: &[RemoveReason] = match (phase, driver) {
                 (Succeeded, _) => &[],
                 (_, Completed) => &[RemoveReason::Replaced],
-                (_, DriverRun::Failed) => &[RemoveReason::DriverReportedFailure],
+                (_, RunState::Failed) => &[RemoveReason::DriverReportedFailure],
                 (Failed, Unobserved) => &[RemoveReason::RunFailed],
-                (Failed, DriverRun::Running) => &[],
-                (None | Pending | Phase::Running | Unknown, Unobserved | DriverRun::Running) => &[],
+                (Failed, RunState::Running) => &[],
+                (None | Pending | Phase::Running | Unknown, Unobserved | RunState::Running) => &[],
             };
             assert_eq!(ends, wanted, "{phase:?} {driver:?}");
             let charged = i64::from(!wanted.is_empty());

@@ -13,7 +13,8 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The reasons that only Snapshots produce.
-pub const REASONS: [Reason; 3] = [
+pub const REASONS: [Reason; 4] = [
+    Reason::DeletionVerified,
     Reason::ReferencedBySnapshot,
     Reason::SnapshotRetained,
     Reason::ChargedToOtherArtifact,
@@ -389,10 +390,7 @@ fn charges_follow_the_repository_in_random_histories() {
             Ok(())
         })
         .unwrap();
-    let expected: BTreeSet<Reason> = REASONS
-        .into_iter()
-        .chain([Reason::DeletionVerified, Reason::WrittenOff])
-        .collect();
+    let expected: BTreeSet<Reason> = REASONS.into_iter().chain([Reason::WrittenOff]).collect();
     assert_eq!(reached.into_inner(), expected);
 }
 
@@ -517,6 +515,7 @@ fn bucket_listing_skips_repository_files_but_not_their_neighbours() {
         layout: Layout::parse("{namespace}/{application}/{artifact...}", None).unwrap(),
         strategy_kinds: BTreeSet::new(),
         namespaces: [NS.to_owned()].into(),
+        all_stores: BTreeSet::new(),
         threshold: ReleaseThreshold::default(),
     };
     for now in [t(1_000), t(2_000), t(3_000)] {

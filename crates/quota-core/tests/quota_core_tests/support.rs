@@ -1,18 +1,16 @@
 //! Builders for the Backups, BackupJobs and timestamps used in the quota tests.
 
-use holdfast_quota_core::capability::{self, CONSERVATIVE};
+use holdfast_quota_core::capability;
+use holdfast_quota_core::driver::{DriverFacts, DriverObject, Request, RunState, deletion_reported};
 use holdfast_quota_core::ledger::{Change, Ledger};
 use holdfast_quota_core::record::{Application, JobEntry, Record};
-use holdfast_quota_core::runs::{DriverRun, Phase, ResultLookup, RunFact, StrategyGroup};
-use holdfast_quota_core::transitions::{BackupFact, BackupRemoval, backup_deleted, backup_seen};
-use holdfast_quota_core::{
-    Capabilities, DeclaredBy, Deletion, Dimensions, EffectiveCapabilities, StrategyKind,
-};
+use holdfast_quota_core::runs::{Phase, ResultLookup, RunFact};
+use holdfast_quota_core::transitions::{BackupFact, backup_deleted, backup_seen};
+use holdfast_quota_core::{Capabilities, Dimensions, StrategyKind};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
 pub const GROUP: &str = "strategy.backups.cozystack.io";
-pub const COZYSTACK_GROUP: StrategyGroup<'static> = StrategyGroup(GROUP);
 pub const DIMENSIONS: Dimensions<'static> = Dimensions {
     size: "backups.cozystack.io/size",
     count: "backups.cozystack.io/count",
@@ -33,19 +31,24 @@ pub fn strategy(kind: &str) -> StrategyKind {
     }
 }
 
-pub fn effective(kind: &str) -> EffectiveCapabilities {
-    capability::effective(GROUP, GROUP, kind, None).0
+pub fn capabilities(kind: &str) -> Capabilities {
+    capability::effective(&strategy(kind), None).0
 }
 
-/// A driver with the given deletion capability.
-pub fn deleting(deletion: Deletion) -> EffectiveCapabilities {
-    EffectiveCapabilities {
-        capabilities: Capabilities {
-            deletion,
-            ..CONSERVATIVE
-        },
-        from: DeclaredBy::Annotation,
-    }
+/// The driver's objects after a successful deletion.
+pub const DELETED: DriverFacts = DriverFacts {
+    request: Request::Succeeded,
+    driver_object: DriverObject::Gone,
+};
+/// The driver's objects after a failed deletion.
+pub const NOT_DELETED: DriverFacts = DriverFacts {
+    request: Request::Failed,
+    driver_object: DriverObject::Exists,
+};
+
+/// The change that the driver's report of a deletion causes.
+pub fn report(ledger: &Ledger, name: &str, facts: DriverFacts, at: i64) -> Option<Change> {
+    deletion_reported(ledger.get(name)?, facts, t(at))
 }
 
 pub fn app(name: &str) -> Application {
@@ -65,7 +68,7 @@ pub fn backup(name: &str, size: i64) -> BackupFact {
         namespace_uid: Some("ns-1".into()),
         created_at: t(0),
         strategy: strategy("Etcd"),
-        effective: effective("Etcd"),
+        capabilities: capabilities("Etcd"),
         application: app("control"),
         uri: Some(format!("s3://shared-archive/{NS}/control/{name}.db")),
         driver_metadata: BTreeMap::new(),
@@ -83,11 +86,10 @@ pub fn run(name: &str, kind: &str) -> RunFact {
         namespace: NS.into(),
         namespace_uid: Some("ns-1".into()),
         strategy: Some(strategy(kind)),
-        effective: effective(kind),
         application: app("control"),
         phase: Phase::Running,
         started_at: Some(t(0)),
-        driver: DriverRun::Unobserved,
+        driver: RunState::Unobserved,
         result: ResultLookup::NotChecked,
     }
 }
@@ -107,7 +109,7 @@ pub fn observe(ledger: &mut Ledger, fact: &BackupFact, at: i64) -> Record {
 }
 
 pub fn delete(ledger: &mut Ledger, fact: &BackupFact, at: i64) -> Record {
-    let changes = backup_deleted(ledger, &fact.uid, BackupRemoval::Deleted, t(at));
+    let changes = backup_deleted(ledger, &fact.uid, t(at));
     apply(ledger, changes);
     record_of(ledger, fact)
 }

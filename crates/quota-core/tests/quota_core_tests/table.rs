@@ -3,16 +3,17 @@
 
 use crate::support::*;
 use holdfast_quota_core::Ledger;
+use holdfast_quota_core::driver::{DriverFacts, DriverObject, Request};
 use holdfast_quota_core::record::{Reason, Record, State};
 use holdfast_quota_core::transitions::*;
-use holdfast_quota_core::{DeclaredBy, Deletion, EffectiveCapabilities};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Event {
     ReferencedByBackup,
     AnotherBackupSeen,
-    LastBackupGone(BackupRemoval),
-    Evidence(Evidence),
+    LastBackupDeleted,
+    LastBackupMoved,
+    Evidence(Request, DriverObject),
     WriteOff,
     NamespaceRecreated,
     WeekPassed,
@@ -21,25 +22,29 @@ enum Event {
 const EVENTS: &[Event] = &[
     Event::ReferencedByBackup,
     Event::AnotherBackupSeen,
-    Event::LastBackupGone(BackupRemoval::Deleted),
-    Event::LastBackupGone(BackupRemoval::Kept),
-    Event::LastBackupGone(BackupRemoval::Moved),
-    Event::Evidence(Evidence::Succeeded),
-    Event::Evidence(Evidence::DriverRecordGone),
-    Event::Evidence(Evidence::ReadBack),
-    Event::Evidence(Evidence::Failed),
+    Event::LastBackupDeleted,
+    Event::LastBackupMoved,
+    Event::Evidence(Request::None, DriverObject::NeverSeen),
+    Event::Evidence(Request::None, DriverObject::Exists),
+    Event::Evidence(Request::None, DriverObject::Gone),
+    Event::Evidence(Request::Pending, DriverObject::NeverSeen),
+    Event::Evidence(Request::Pending, DriverObject::Exists),
+    Event::Evidence(Request::Pending, DriverObject::Gone),
+    Event::Evidence(Request::Failed, DriverObject::NeverSeen),
+    Event::Evidence(Request::Failed, DriverObject::Exists),
+    Event::Evidence(Request::Failed, DriverObject::Gone),
+    Event::Evidence(Request::Succeeded, DriverObject::NeverSeen),
+    Event::Evidence(Request::Succeeded, DriverObject::Exists),
+    Event::Evidence(Request::Succeeded, DriverObject::Gone),
     Event::WriteOff,
     Event::NamespaceRecreated,
     Event::WeekPassed,
 ];
 
 /// A record in the given state, optionally referenced by a Backup.
-fn record(state: State, reason: Reason, deletion: Deletion, referred: bool) -> (Record, BackupFact) {
+fn record(state: State, reason: Reason, deletion: bool, referred: bool) -> (Record, BackupFact) {
     let mut fact = backup("a", GI);
-    fact.effective = EffectiveCapabilities {
-        capabilities: deleting(deletion).capabilities,
-        from: DeclaredBy::BuiltIn,
-    };
+    fact.capabilities.deletes_data = deletion;
     let mut record = observe(&mut Ledger::default(), &fact, 0);
     record.state = state;
     record.reason = reason;
@@ -61,7 +66,7 @@ fn after(record: &Record, fact: &BackupFact, event: Event) -> Option<Record> {
             other.created_at = t(9);
             backup_seen(&ledger, &other, t(10))
         }
-        Event::LastBackupGone(BackupRemoval::Moved) => {
+        Event::LastBackupMoved => {
             let mut moved = fact.clone();
             moved.uri = Some("s3://elsewhere/x".into());
             let changes = backup_seen(&ledger, &moved, t(10));
@@ -70,16 +75,22 @@ fn after(record: &Record, fact: &BackupFact, event: Event) -> Option<Record> {
                 .filter(|change| change.name() == record.name)
                 .collect()
         }
-        Event::LastBackupGone(removal) => backup_deleted(&ledger, &fact.uid, removal, t(10)),
-        Event::Evidence(evidence) => purge(&ledger, &record.name, evidence, t(10))
-            .into_iter()
-            .collect(),
+        Event::LastBackupDeleted => backup_deleted(&ledger, &fact.uid, t(10)),
+        Event::Evidence(request, driver_object) => Vec::from_iter(report(
+            &ledger,
+            &record.name,
+            DriverFacts {
+                request,
+                driver_object,
+            },
+            10,
+        )),
         Event::WriteOff => match write_off(&ledger, &record.name, "jane", t(10)) {
             WriteOff::Done(change) => vec![change],
             WriteOff::Already(_) | WriteOff::Rejected(_) => Vec::new(),
         },
         Event::NamespaceRecreated => namespace_seen(&ledger, NS, "ns-2"),
-        Event::WeekPassed => overdue(COZYSTACK_GROUP, &ledger, record, t(8 * 86_400)),
+        Event::WeekPassed => overdue(&ledger, record, t(8 * 86_400)),
     };
     for change in &changes {
         ledger.apply(change);
@@ -88,7 +99,7 @@ fn after(record: &Record, fact: &BackupFact, event: Event) -> Option<Record> {
 }
 
 /// An independent specification of the expected state.
-fn expected(state: State, reason: Reason, deletion: Deletion, referred: bool, event: Event) -> Option<State> {
+fn expected(state: State, reason: Reason, deletion: bool, referred: bool, event: Event) -> Option<State> {
     use State::*;
     let requested = state == PendingPurge
         || (state == Retained && [Reason::PurgeFailed, Reason::PurgeUnconfirmed].contains(&reason));
@@ -96,22 +107,22 @@ fn expected(state: State, reason: Reason, deletion: Deletion, referred: bool, ev
         _ if state == Unknown => Unknown,
         Event::ReferencedByBackup if [Released, WrittenOff].contains(&state) && referred => state,
         Event::ReferencedByBackup | Event::AnotherBackupSeen => Attributed,
-        Event::LastBackupGone(removal) if state == Attributed && referred => match (removal, deletion) {
-            (BackupRemoval::Deleted, Deletion::Confirmed | Deletion::Requested) => PendingPurge,
-            _ => Retained,
-        },
-        Event::Evidence(Evidence::ReadBack) if requested => Released,
-        Event::Evidence(Evidence::Succeeded | Evidence::DriverRecordGone)
-            if requested && deletion == Deletion::Requested =>
+        Event::LastBackupDeleted if state == Attributed && referred && deletion => PendingPurge,
+        Event::LastBackupDeleted | Event::LastBackupMoved if state == Attributed && referred => Retained,
+        Event::Evidence(Request::Succeeded, DriverObject::Gone) if state.is_charged() => Released,
+        Event::Evidence(Request::Succeeded, DriverObject::NeverSeen)
+        | Event::Evidence(Request::Pending, DriverObject::Gone)
+            if requested =>
         {
             Released
         }
-        Event::Evidence(Evidence::Failed) if requested => Retained,
+        Event::Evidence(Request::Failed, _) if requested => Retained,
         Event::WriteOff if [PendingPurge, Retained].contains(&state) => WrittenOff,
         Event::WeekPassed if state == PendingPurge => Retained,
         Event::WeekPassed if state == Released && !referred => return None,
-        Event::LastBackupGone(_)
-        | Event::Evidence(_)
+        Event::LastBackupDeleted
+        | Event::LastBackupMoved
+        | Event::Evidence(..)
         | Event::WriteOff
         | Event::NamespaceRecreated
         | Event::WeekPassed => state,
@@ -123,11 +134,9 @@ fn all_transitions_match_design_and_lower_usage_only_with_evidence() {
     let states = [
         (State::Attributed, Reason::ReferencedByBackup),
         (State::PendingPurge, Reason::DeletionRequested),
-        (State::PendingPurge, Reason::DeletionVerificationPending),
         (State::Retained, Reason::RetainedByDriver),
         (State::Retained, Reason::PurgeFailed),
         (State::Retained, Reason::PurgeUnconfirmed),
-        (State::Retained, Reason::RetainedIntentionally),
         (State::Released, Reason::DeletionVerified),
         (State::Released, Reason::NoLongerListed),
         (State::WrittenOff, Reason::WrittenOff),
@@ -135,7 +144,7 @@ fn all_transitions_match_design_and_lower_usage_only_with_evidence() {
     ];
     let mut rows = 0;
     for (state, reason) in states {
-        for deletion in Deletion::ALL {
+        for deletion in &[true, false] {
             for referred in [true, false] {
                 for event in EVENTS {
                     let (before, fact) = record(state, reason, *deletion, referred);
@@ -149,7 +158,7 @@ fn all_transitions_match_design_and_lower_usage_only_with_evidence() {
                             .map_or(0, |record| record.size.bytes.unwrap())
                     };
                     if charged(now.as_ref()) < charged(Some(&before)) {
-                        let proof = matches!(event, Event::Evidence(_) | Event::WriteOff);
+                        let proof = matches!(event, Event::Evidence(..) | Event::WriteOff);
                         assert!(proof, "{row}: lowered without proof");
                     }
                     if let Some(now) = now {
@@ -164,7 +173,7 @@ fn all_transitions_match_design_and_lower_usage_only_with_evidence() {
             }
         }
     }
-    assert_eq!(rows, states.len() * Deletion::ALL.len() * 2 * EVENTS.len());
+    assert_eq!(rows, states.len() * 2 * 2 * EVENTS.len());
 }
 
 #[test]

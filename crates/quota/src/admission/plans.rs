@@ -20,7 +20,6 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::Patch;
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -187,16 +186,7 @@ fn scheduled_time(plan: &str, job: &str) -> Option<Timestamp> {
 
 /// The deterministic event name for one run of a Plan.
 fn event_name(plan: &str, uid: &str, job: &str) -> String {
-    let mut digest = Sha256::new();
-    for part in [uid, "/", job] {
-        digest.update(part);
-    }
-    let tag: String = digest
-        .finalize()
-        .iter()
-        .take(8)
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let tag = holdfast_core::hash::hex_digest_of([uid, job], 8);
     let plan: String = plan.chars().take(200).collect();
     format!("{}.{tag}", plan.trim_end_matches(['-', '.']))
 }

@@ -14,7 +14,7 @@ pub mod wire;
 use holdfast_quota_core::driver::{self, DriverFacts};
 use holdfast_quota_core::runs::JobStart;
 use holdfast_quota_core::tenancy::{TENANT_QUOTA, ancestors};
-use holdfast_quota_core::{Application, EffectiveCapabilities, Location, StrategyKind, capability};
+use holdfast_quota_core::{Application, Capabilities, Location, StrategyKind, capability};
 use parking_lot::{RwLock, RwLockReadGuard};
 pub(super) use state::is_older;
 pub use state::{Change, Dirty, Kind, Observed};
@@ -160,19 +160,11 @@ impl Cache {
 
     /// A strategy's effective capabilities, and the error if its annotation is invalid.
     #[must_use]
-    pub fn effective(
-        &self,
-        strategy: &StrategyRef,
-    ) -> (EffectiveCapabilities, Option<capability::DeclarationError>) {
+    pub fn effective(&self, strategy: &StrategyRef) -> (Capabilities, Option<String>) {
         let state = self.read();
         let view = state.strategies.get(strategy);
         let declared = view.and_then(|view| view.capabilities.as_deref());
-        capability::effective(
-            holdfast_api::names::STRATEGY_GROUP,
-            &strategy.kind.group,
-            &strategy.kind.kind,
-            declared,
-        )
+        capability::effective(&strategy.kind, declared)
     }
 
     /// Strategies with an invalid capabilities annotation.
@@ -234,7 +226,7 @@ impl Cache {
         self.read().quotas.keys().cloned().collect()
     }
 
-    /// Observations of the driver's objects for a location, for [`driver::evidence`].
+    /// Observations of the driver's objects for a location, for [`driver::deletion_reported`].
     #[must_use]
     pub fn driver_facts(&self, location: &Location) -> Option<DriverFacts> {
         self.read().driver_facts(location)

@@ -1,8 +1,8 @@
 //! The maps and indexes inside the quota watch cache, and how each watch event updates them.
 
 use super::views::{
-    BackupView, ClassView, DriverPhase, DriverView, JobView, NamespaceView, QuotaView, RequestView,
-    StrategyRef, StrategyView, UploadView,
+    BackupView, ClassView, DriverView, JobView, NamespaceView, QuotaView, RequestView, StrategyRef,
+    StrategyView, UploadView,
 };
 use crate::crds::Installed;
 use holdfast_api::backups::TypedRef;
@@ -11,7 +11,6 @@ use holdfast_quota_core::record::Application;
 use holdfast_quota_core::runs::{JobStart, Phase};
 use holdfast_quota_core::tenancy::{self, TENANT_QUOTA};
 use holdfast_quota_core::{Location, StrategyKind};
-use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::Hash;
 use std::sync::Arc;
@@ -120,12 +119,12 @@ pub enum Observed {
 pub enum Change {
     /// An object was added or modified.
     Set(Observed),
-    /// An object was deleted, observed at the given time.
-    Gone(Observed, Timestamp),
+    /// An object was deleted.
+    Gone(Observed),
     /// A relist started. Objects that it omits are treated as deleted when it ends.
     ListBegins(Kind),
     /// The list ended.
-    ListEnds(Kind, Timestamp),
+    ListEnds(Kind),
     /// The set of installed CRDs changed.
     Installed(Installed),
 }
@@ -183,9 +182,9 @@ pub(super) struct State {
     cnpg_backups: HashMap<Key, DriverView>,
     /// Outcomes of deletion requests, kept after Velero removes the requests.
     requests: HashMap<Location, Request>,
-    /// When each previously observed driver object was deleted.
-    gone: HashMap<Location, Timestamp>,
-    runs: HashMap<(String, String), BTreeMap<String, DriverPhase>>,
+    /// The driver objects that were observed and then deleted.
+    gone: HashSet<Location>,
+    runs: HashMap<(String, String), BTreeMap<String, RunState>>,
     interner: Interner,
 }
 
@@ -282,7 +281,7 @@ impl State {
                 }
                 self.set(observed, key, &mut dirty);
             }
-            Change::Gone(observed, now) => {
+            Change::Gone(observed) => {
                 let (kind, key) = key_of(&observed);
                 if let Observed::Job(last) = &observed {
                     // Only a delete event carries the final state. A job missing from a relist may have started.
@@ -292,7 +291,7 @@ impl State {
                     }
                     self.remember_start(last);
                 }
-                self.gone(&kind, &key, now, &mut dirty);
+                self.gone(&kind, &key, &mut dirty);
             }
             Change::ListBegins(kind) => {
                 let sync_state = self.sync_states.entry(kind.clone()).or_default();
@@ -302,11 +301,11 @@ impl State {
                 }
                 self.listing.insert(kind, HashSet::new());
             }
-            Change::ListEnds(kind, now) => {
+            Change::ListEnds(kind) => {
                 let seen = self.listing.remove(&kind).unwrap_or_default();
                 for key in self.known(&kind) {
                     if !seen.contains(&key) {
-                        self.gone(&kind, &key, now, &mut dirty);
+                        self.gone(&kind, &key, &mut dirty);
                     }
                 }
                 self.sync_states.insert(kind, SyncState::Synced);
@@ -436,7 +435,7 @@ impl State {
             Observed::VeleroBackup(view) => {
                 let at = location(VELERO, &view.namespace, &view.name);
                 self.velero_backups.insert(key, *view.clone());
-                if self.gone.remove(&at).is_some() {
+                if self.gone.remove(&at) {
                     // The object was recreated, so earlier deletion requests do not apply.
                     self.requests.remove(&at);
                 }
@@ -580,7 +579,7 @@ impl State {
         }
     }
 
-    fn gone(&mut self, kind: &Kind, key: &Key, now: Timestamp, dirty: &mut BTreeSet<Dirty>) {
+    fn gone(&mut self, kind: &Kind, key: &Key, dirty: &mut BTreeSet<Dirty>) {
         match (kind, key) {
             (Kind::Backup, Key::Uid(uid)) => {
                 let unreadable = self.unreadable.get_mut(kind).is_some_and(|all| all.remove(uid));
@@ -620,7 +619,7 @@ impl State {
             (Kind::VeleroBackup, key) => {
                 if let Some(view) = self.velero_backups.remove(key) {
                     let at = location(VELERO, &view.namespace, &view.name);
-                    self.gone.insert(at.clone(), now);
+                    self.gone.insert(at.clone());
                     self.run_changed(&view, None, dirty);
                     dirty.insert(Dirty::Location(at));
                 }
@@ -646,7 +645,7 @@ impl State {
         }
     }
 
-    fn run_changed(&mut self, view: &DriverView, phase: Option<DriverPhase>, dirty: &mut BTreeSet<Dirty>) {
+    fn run_changed(&mut self, view: &DriverView, phase: Option<RunState>, dirty: &mut BTreeSet<Dirty>) {
         let Some(job) = &view.job else { return };
         let known = self.runs.entry(job.clone()).or_default();
         let before = match phase {
@@ -687,10 +686,10 @@ impl State {
         let key = Key::Named(namespace.to_owned(), at.key.clone());
         let driver_object = if self.velero_backups.contains_key(&key) {
             DriverObject::Exists
+        } else if self.gone.contains(at) {
+            DriverObject::Gone
         } else {
-            self.gone
-                .get(at)
-                .map_or(DriverObject::NeverSeen, |since| DriverObject::Gone(*since))
+            DriverObject::NeverSeen
         };
         Some(DriverFacts {
             request: self.requests.get(at).copied().unwrap_or_default(),
@@ -719,13 +718,7 @@ impl State {
         known
             .into_iter()
             .flat_map(BTreeMap::values)
-            .fold(RunState::Unobserved, |state, phase| {
-                state.with(match phase {
-                    DriverPhase::Running => RunState::Running,
-                    DriverPhase::Completed => RunState::Completed,
-                    DriverPhase::Failed => RunState::Failed,
-                })
-            })
+            .fold(RunState::Unobserved, |state, phase| state.with(*phase))
     }
 }
 

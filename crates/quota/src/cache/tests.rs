@@ -5,7 +5,7 @@ use super::views::*;
 use super::wire::{self, WireBackup, WireQuota};
 use super::*;
 use crate::crds::Installed;
-use holdfast_quota_core::driver::{DriverFacts, DriverObject, Request};
+use holdfast_quota_core::driver::{DriverFacts, DriverObject, Request, RunState};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -49,7 +49,7 @@ fn list(cache: &Cache, kind: Kind, objects: Vec<Observed>) -> BTreeSet<Dirty> {
     for object in objects {
         dirty.extend(cache.apply(Change::Set(object)));
     }
-    dirty.extend(cache.apply(Change::ListEnds(kind, NOW)));
+    dirty.extend(cache.apply(Change::ListEnds(kind)));
     dirty
 }
 
@@ -113,7 +113,7 @@ fn undecodable_object_is_not_treated_as_deleted() {
     let unreadable = || Observed::Unreadable(Kind::Backup, "u".to_owned());
     assert_eq!(list(&cache, Kind::Backup, vec![unreadable()]), BTreeSet::new());
     assert!(cache.has_backup("u") && cache.backup("u").is_some());
-    let dirty = cache.apply(Change::Gone(unreadable(), NOW));
+    let dirty = cache.apply(Change::Gone(unreadable()));
     assert_eq!(dirty, BTreeSet::from([Dirty::Backup("u".into())]));
     assert!(!cache.has_backup("u"));
 }
@@ -174,7 +174,7 @@ fn velero(name: &str, uid: &str) -> Observed {
         namespace: "velero".to_owned(),
         name: name.to_owned(),
         uid: uid.to_owned(),
-        phase: DriverPhase::Completed,
+        phase: RunState::Completed,
         job: None,
     }))
 }
@@ -205,11 +205,11 @@ fn request_outcome_is_kept_until_backup_is_recreated() {
         (Request::Pending, DriverObject::Exists)
     );
     cache.apply(Change::Set(request("v", Some(0))));
-    cache.apply(Change::Gone(request("v", Some(0)), NOW));
-    cache.apply(Change::Gone(velero("v", "1"), NOW));
+    cache.apply(Change::Gone(request("v", Some(0))));
+    cache.apply(Change::Gone(velero("v", "1")));
     assert_eq!(
         (facts().request, facts().driver_object),
-        (Request::Succeeded, DriverObject::Gone(NOW))
+        (Request::Succeeded, DriverObject::Gone)
     );
     cache.apply(Change::Set(velero("v", "2")));
     assert_eq!(
@@ -255,17 +255,17 @@ fn run_finishes_when_all_driver_objects_finish() {
     };
     let run = || cache.driver_run("a", "j");
     assert_eq!(run(), driver::RunState::Unobserved);
-    let dirty = cache.apply(Change::Set(of_run("1", DriverPhase::Failed)));
+    let dirty = cache.apply(Change::Set(of_run("1", RunState::Failed)));
     assert_eq!(
         dirty,
         BTreeSet::from([Dirty::Run("a".to_owned(), "j".to_owned())])
     );
-    cache.apply(Change::Set(of_run("2", DriverPhase::Running)));
+    cache.apply(Change::Set(of_run("2", RunState::Running)));
     assert_eq!(run(), driver::RunState::Running);
-    cache.apply(Change::Set(of_run("2", DriverPhase::Completed)));
+    cache.apply(Change::Set(of_run("2", RunState::Completed)));
     assert_eq!(run(), driver::RunState::Completed, "one object completed");
-    cache.apply(Change::Gone(of_run("2", DriverPhase::Completed), NOW));
-    cache.apply(Change::Gone(of_run("1", DriverPhase::Failed), NOW));
+    cache.apply(Change::Gone(of_run("2", RunState::Completed)));
+    cache.apply(Change::Gone(of_run("1", RunState::Failed)));
     assert_eq!(run(), driver::RunState::Unobserved);
 }
 
@@ -347,7 +347,7 @@ fn child_tenants_are_requeued_only_when_parent_quota_keys_change() {
     assert_eq!(cache.apply(Change::Set(parent("1"))), both);
     assert_eq!(cache.parent_quota("tenant-a-b").unwrap().namespace, "tenant-a");
     assert_eq!(cache.apply(Change::Set(parent("2"))).len(), 1);
-    assert_eq!(cache.apply(Change::Gone(parent("2"), NOW)), both);
+    assert_eq!(cache.apply(Change::Gone(parent("2"))), both);
     assert_eq!(cache.parent_quota("tenant-a-b"), None);
 }
 
@@ -361,8 +361,8 @@ fn only_delete_event_proves_that_job_never_started() {
     for uid in ["unstarted", "started", "missed"] {
         cache.apply(Change::Set(job(uid, json!({}))));
     }
-    cache.apply(Change::Gone(job("unstarted", json!({})), NOW));
-    cache.apply(Change::Gone(job("started", json!({ "startedAt": NOW })), NOW));
+    cache.apply(Change::Gone(job("unstarted", json!({}))));
+    cache.apply(Change::Gone(job("started", json!({ "startedAt": NOW }))));
     list(&cache, Kind::Job, Vec::new());
     assert_eq!(cache.job_start("unstarted"), JobStart::Never);
     assert_eq!(cache.job_start("started"), JobStart::At(NOW));

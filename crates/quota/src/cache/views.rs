@@ -6,14 +6,16 @@
 use holdfast_api::backups::{BackupClassSpec, JobPhase};
 use holdfast_quota_core::StrategyKind;
 use holdfast_quota_core::admission::Quota;
+use holdfast_quota_core::driver::RunState;
 use holdfast_quota_core::record::Application;
 use holdfast_quota_core::runs::Phase;
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The `spec.driverMetadata` keys that [`holdfast_quota_core::identity::locate`] reads.
-pub const LOCATION_KEYS: [&str; 7] = [
+/// The `spec.driverMetadata` keys that [`holdfast_quota_core::identity`] reads.
+pub const LOCATION_KEYS: [&str; 8] = [
+    "cnpg.io/destination-path",
     "cnpg.io/server-name",
     "cnpg.io/backup-name",
     "velero.io/backup-namespace",
@@ -157,17 +159,6 @@ pub struct QuotaView {
     pub quota: Quota,
 }
 
-/// The phase of a driver's backup object.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DriverPhase {
-    /// In progress, or an unrecognized phase.
-    Running,
-    /// Succeeded fully or partially.
-    Completed,
-    /// The driver failed.
-    Failed,
-}
-
 /// A driver's own backup object: a Velero Backup or a CNPG Backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DriverView {
@@ -178,7 +169,7 @@ pub struct DriverView {
     /// `metadata.uid`.
     pub uid: String,
     /// The normalized `status.phase`.
-    pub phase: DriverPhase,
+    pub phase: RunState,
     /// Namespace and name of the owning BackupJob.
     pub job: Option<(String, String)>,
 }

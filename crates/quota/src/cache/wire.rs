@@ -5,13 +5,14 @@
 
 use super::Observed;
 use super::views::{
-    BackupView, ClassView, DriverPhase, DriverView, JobView, NamespaceView, QuotaView, RequestView,
-    StrategyRef, StrategyView, UploadView, phase,
+    BackupView, ClassView, DriverView, JobView, NamespaceView, QuotaView, RequestView, StrategyRef,
+    StrategyView, UploadView, phase,
 };
 use holdfast_api::backups::{BackupClass, BackupJobStatus, NameRef, TypedRef};
 use holdfast_api::{Backup, BackupJob, names};
 use holdfast_quota_core::StrategyKind;
 use holdfast_quota_core::admission::Quota;
+use holdfast_quota_core::driver::RunState;
 use holdfast_quota_core::record::Application;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, ResourceQuota, ScopeSelector};
@@ -248,23 +249,23 @@ pub struct IgnoredSpec {}
 pub type WireDriver = Object<IgnoredSpec, WirePhase>;
 
 /// Maps Velero's phases. A partially failed backup has data in the bucket.
-fn velero_phase(raw_phase: &str) -> DriverPhase {
+fn velero_phase(raw_phase: &str) -> RunState {
     match raw_phase {
-        "Completed" | "PartiallyFailed" => DriverPhase::Completed,
-        "Failed" | "FailedValidation" => DriverPhase::Failed,
-        _ => DriverPhase::Running,
+        "Completed" | "PartiallyFailed" => RunState::Completed,
+        "Failed" | "FailedValidation" => RunState::Failed,
+        _ => RunState::Running,
     }
 }
 
-fn cnpg_phase(raw_phase: &str) -> DriverPhase {
+fn cnpg_phase(raw_phase: &str) -> RunState {
     match raw_phase {
-        "completed" => DriverPhase::Completed,
-        "failed" => DriverPhase::Failed,
-        _ => DriverPhase::Running,
+        "completed" => RunState::Completed,
+        "failed" => RunState::Failed,
+        _ => RunState::Running,
     }
 }
 
-fn driver(wire: WireDriver, parse_phase: fn(&str) -> DriverPhase) -> DriverView {
+fn driver(wire: WireDriver, parse_phase: fn(&str) -> RunState) -> DriverView {
     let phase = wire
         .status
         .as_ref()
@@ -381,20 +382,20 @@ mod tests {
     fn cnpg_phases_map_to_driver_phases() {
         let cnpg = |status| seen(cnpg_backup, "postgresql.cnpg.io/v1", status);
         for (raw_phase, phase) in [
-            ("completed", DriverPhase::Completed),
-            ("failed", DriverPhase::Failed),
-            ("pending", DriverPhase::Running),
-            ("started", DriverPhase::Running),
-            ("running", DriverPhase::Running),
-            ("finalizing", DriverPhase::Running),
-            ("walArchivingFailing", DriverPhase::Running),
-            ("futurePhase", DriverPhase::Running),
+            ("completed", RunState::Completed),
+            ("failed", RunState::Failed),
+            ("pending", RunState::Running),
+            ("started", RunState::Running),
+            ("running", RunState::Running),
+            ("finalizing", RunState::Running),
+            ("walArchivingFailing", RunState::Running),
+            ("futurePhase", RunState::Running),
         ] {
             let status = json!({ "phase": raw_phase, "backupName": "b", "destinationPath": "s3://b", "stoppedAt": null });
             assert_eq!(cnpg(status).phase, phase, "{raw_phase}");
         }
         let view = cnpg(Value::Null);
-        assert_eq!(view.phase, DriverPhase::Running, "no status yet");
+        assert_eq!(view.phase, RunState::Running, "no status yet");
         let owner = ("tenant-acme".to_owned(), "db-29790000".to_owned());
         assert_eq!((view.job, view.uid.as_str()), (Some(owner), "u-1"));
     }
@@ -402,15 +403,15 @@ mod tests {
     #[test]
     fn velero_phases_map_to_driver_phases() {
         for (raw_phase, phase) in [
-            ("Completed", DriverPhase::Completed),
-            ("PartiallyFailed", DriverPhase::Completed),
-            ("Failed", DriverPhase::Failed),
-            ("FailedValidation", DriverPhase::Failed),
-            ("New", DriverPhase::Running),
-            ("InProgress", DriverPhase::Running),
-            ("WaitingForPluginOperationsPartiallyFailed", DriverPhase::Running),
-            ("FinalizingPartiallyFailed", DriverPhase::Running),
-            ("Deleting", DriverPhase::Running),
+            ("Completed", RunState::Completed),
+            ("PartiallyFailed", RunState::Completed),
+            ("Failed", RunState::Failed),
+            ("FailedValidation", RunState::Failed),
+            ("New", RunState::Running),
+            ("InProgress", RunState::Running),
+            ("WaitingForPluginOperationsPartiallyFailed", RunState::Running),
+            ("FinalizingPartiallyFailed", RunState::Running),
+            ("Deleting", RunState::Running),
         ] {
             let view = seen(
                 velero_backup,

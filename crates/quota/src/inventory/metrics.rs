@@ -153,7 +153,7 @@ mod tests {
         let (metrics, stores) = (holdfast_runtime::metrics::Metrics::new(), StoreMetrics::default());
         stores.register(&mut metrics.registry());
         stores.set_from_status("a", &BackupStoreStatus::default());
-        let series = r#"listings_total{store="a",reason="ListingFailed"} 0"#;
+        let series = r#"listings_total{store="a",reason="OperationFailed"} 0"#;
         assert!(metrics.text().contains(series));
         stores.forget("a");
         assert!(!metrics.text().contains(r#"store="a""#));

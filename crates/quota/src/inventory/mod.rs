@@ -20,14 +20,16 @@ use holdfast_quota_core::unaccounted::{StoreReport, Unaccounted};
 use holdfast_runtime::supervisor::{Cause, Exit, Tasks};
 use kube::runtime::watcher;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Stored bytes that match no ledger record, by store and namespace.
+/// The state that the tasks of all BackupStores share.
 #[derive(Debug, Default)]
 pub struct Stores {
+    names: Mutex<BTreeSet<String>>,
+    /// Stored bytes that match no ledger record, by store and namespace.
     unaccounted: Mutex<BTreeMap<String, StoreReport>>,
 }
 
@@ -51,6 +53,7 @@ impl Stores {
     }
 
     fn forget(&self, ctx: &QuotaContext, store: &str) {
+        self.names.lock().remove(store);
         ctx.metrics.stores.forget(store);
         let mut all = self.unaccounted.lock();
         if all.remove(store).is_some() {
@@ -138,6 +141,7 @@ pub async fn run(ctx: Arc<QuotaContext>, end: CancellationToken) -> Result<(), E
             continue;
         };
         listed.insert(name.clone());
+        stores.names.lock().insert(name.clone());
         let Ok(object) = object.0 else {
             continue;
         };

@@ -143,7 +143,10 @@ async fn reconcile(
     }
 
     let scope = match scope(store) {
-        Ok(scope) => scope,
+        Ok(scope) => Scope {
+            all_stores: stores.names.lock().clone(),
+            ..scope
+        },
         Err(error) if reported.observed_generation == store.metadata.generation && reported.failures > 0 => {
             tracing::debug!(store = name, %error, "spec.layout of the BackupStore is still invalid");
             return Ok((None, MAX_SLEEP));

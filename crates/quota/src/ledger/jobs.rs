@@ -3,19 +3,21 @@
 //! A succeeded job stays pending until its Backup is recorded or an uncached read finds none. Until then, its
 //! admission reservation may be the only thing that counts it.
 
-use super::{COZYSTACK_GROUP, SYNC_REQUEUE, write};
+use super::cache::Step;
+use super::{SYNC_REQUEUE, write};
 use crate::QuotaContext;
 use crate::cache::Kind;
-use crate::cache::views::{JobView, StrategyRef};
-use holdfast_api::Backup;
+use crate::cache::views::JobView;
+use holdfast_api::{Backup, names};
+use holdfast_quota_core::capability::{self, JOBS, VELERO_BACKUPS};
 use holdfast_quota_core::driver::RunState;
-use holdfast_quota_core::runs::{self, DriverRun, JobStart, Phase, ResultLookup, RunEnd, RunFact};
-use holdfast_quota_core::{EffectiveCapabilities, JobEntry, State};
+use holdfast_quota_core::runs::{self, JobStart, Phase, ResultLookup, RunEnd, RunFact};
+use holdfast_quota_core::{Change, JobEntry, Record, State};
 use holdfast_runtime::Error;
 use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
-use kube::api::Api;
-use kube::core::PartialObjectMeta;
+use kube::api::{Api, ListParams};
+use kube::core::{ApiResource, DynamicObject, GroupVersionKind, PartialObjectMeta};
 use std::time::Duration;
 
 /// The requeue delay while an existing Backup has not reached the cache.
@@ -26,24 +28,10 @@ const RECENT: SignedDuration = SignedDuration::from_mins(10);
 /// The observed state of a BackupJob and its run.
 pub(super) fn run_fact(ctx: &QuotaContext, view: &JobView, result: ResultLookup) -> RunFact {
     let strategy = ctx.cache.strategy_of(&view.class, &view.application);
-    let unresolved = StrategyRef {
-        kind: holdfast_quota_core::StrategyKind {
-            group: String::new(),
-            kind: String::new(),
-        },
-        name: String::new(),
-    };
-    let effective: EffectiveCapabilities = ctx.cache.effective(strategy.as_ref().unwrap_or(&unresolved)).0;
-    let driver = match (ctx.cache.driver_run(&view.namespace, &view.name), view.phase) {
-        (RunState::Unobserved, _) => DriverRun::Unobserved,
-        (RunState::Completed, Phase::Failed) => DriverRun::Completed,
-        (RunState::Failed, Phase::Failed) => DriverRun::Failed,
+    let driver = match ctx.cache.driver_run(&view.namespace, &view.name) {
         // Keep counting after the driver finishes, because Cozystack may still create the Backup.
-        (
-            RunState::Completed | RunState::Failed,
-            Phase::None | Phase::Pending | Phase::Running | Phase::Succeeded | Phase::Unknown,
-        )
-        | (RunState::Running, _) => DriverRun::Running,
+        RunState::Completed | RunState::Failed if view.phase != Phase::Failed => RunState::Running,
+        state @ (RunState::Unobserved | RunState::Running | RunState::Completed | RunState::Failed) => state,
     };
     RunFact {
         job: JobEntry {
@@ -57,7 +45,6 @@ pub(super) fn run_fact(ctx: &QuotaContext, view: &JobView, result: ResultLookup)
             .namespace(&view.namespace)
             .map(|namespace| namespace.uid),
         strategy: strategy.map(|strategy| strategy.kind),
-        effective,
         application: (*view.application).clone(),
         phase: view.phase,
         started_at: view.started_at,
@@ -79,12 +66,10 @@ pub(super) async fn job(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
         return deleted_job(ctx, uid, now).await;
     };
     let fact = run_fact(ctx, &view, ResultLookup::NotChecked);
-    let steps = ctx
-        .ledger
-        .decide(|ledger| runs::run_seen(COZYSTACK_GROUP, ledger, &fact, now));
+    let steps = ctx.ledger.decide(|ledger| runs::run_seen(ledger, &fact, now));
     let awaits_backup = is_in_flight(ctx, uid) || is_untracked(ctx, &view, now);
     if !steps.is_empty() || fact.phase != Phase::Succeeded || !awaits_backup {
-        write::persist(ctx, steps).await?;
+        persist_run(ctx, steps).await?;
         return Ok(Next::Settled);
     }
     // The job succeeded but its Backup is not recorded; the watch may be lagging.
@@ -98,11 +83,44 @@ pub(super) async fn job(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
         ResultLookup::Absent
     };
     let fact = run_fact(ctx, &view, lookup);
-    let steps = ctx
-        .ledger
-        .decide(|ledger| runs::run_seen(COZYSTACK_GROUP, ledger, &fact, now));
+    let steps = ctx.ledger.decide(|ledger| runs::run_seen(ledger, &fact, now));
     write::persist(ctx, steps).await?;
     Ok(Next::Settled)
+}
+
+/// Persists the changes of a run that did not succeed. A run for which Cozystack created no driver object wrote nothing,
+/// so it is not charged. `status.startedAt` cannot show this, because it is set before the application is looked up.
+pub(super) async fn persist_run(ctx: &QuotaContext, mut steps: Vec<Step>) -> Result<(), Error> {
+    if let Some(Change::Write(record)) = steps.first().map(|step| &step.change)
+        && record.state == State::Retained
+        && has_no_driver_object(ctx, record).await?
+    {
+        steps.remove(0);
+    }
+    write::persist(ctx, steps).await
+}
+
+/// Checks with an uncached read. `false` also means unknown.
+async fn has_no_driver_object(ctx: &QuotaContext, run: &Record) -> Result<bool, Error> {
+    let (Some(job), Some(driver)) = (&run.job, run.subject.strategy().and_then(capability::known)) else {
+        return Ok(false);
+    };
+    let (group, version, plural) = driver.resource;
+    let resource = ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, ""), plural);
+    let mut selector = format!("{}={}", names::OWNED_BY_JOB, job.name);
+    let api: Api<DynamicObject> = if driver.resource == VELERO_BACKUPS {
+        selector = format!("{selector},{}={}", names::OWNED_BY_JOB_NAMESPACE, run.namespace());
+        Api::all_with(ctx.client.clone(), &resource)
+    } else {
+        Api::namespaced_with(ctx.client.clone(), run.namespace(), &resource)
+    };
+    match api.list_metadata(&ListParams::default().labels(&selector)).await {
+        // A Job is deleted with its BackupJob.
+        Ok(list) => Ok(list.items.is_empty() && (driver.resource != JOBS || ctx.cache.has_job(&job.uid))),
+        // A missing CRD or permission proves nothing.
+        Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 404) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Handles a deleted BackupJob, whose run counts until the driver reports an outcome.
@@ -143,7 +161,7 @@ async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Ne
         }
         (RunState::Failed, _) => finish(RunEnd::Failed),
         (RunState::Completed | RunState::Unobserved | RunState::Running, _) => ctx.ledger.decide(|ledger| {
-            let change = runs::job_deleted(COZYSTACK_GROUP, ledger, uid, job_start, now);
+            let change = runs::job_deleted(ledger, uid, job_start, now);
             change.into_iter().collect()
         }),
     };

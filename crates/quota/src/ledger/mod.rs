@@ -16,9 +16,8 @@ use super::cache::Kind;
 use super::cache::views::{BackupView, StrategyRef};
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
-use holdfast_quota_core::runs::StrategyGroup;
-use holdfast_quota_core::transitions::{self, BackupFact, BackupRemoval};
-use holdfast_quota_core::{Change, Ledger, Location, Record};
+use holdfast_quota_core::transitions::{self, BackupFact};
+use holdfast_quota_core::{Change, Ledger, Location, Record, State};
 use holdfast_quota_core::{driver, identity};
 use holdfast_runtime::Error;
 use holdfast_runtime::queue::Next;
@@ -29,9 +28,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 pub(super) use write::persist;
-
-/// The API group to which the built-in driver table applies.
-const COZYSTACK_GROUP: StrategyGroup<'static> = StrategyGroup(names::STRATEGY_GROUP);
 
 /// The requeue delay while the cache is syncing.
 const SYNC_REQUEUE: Duration = Duration::from_secs(1);
@@ -106,7 +102,7 @@ fn backup_fact(ctx: &QuotaContext, view: &BackupView) -> BackupFact {
             .map(|namespace| namespace.uid),
         created_at: view.created_at,
         strategy: view.strategy.kind.clone(),
-        effective: ctx.cache.effective(&view.strategy).0,
+        capabilities: ctx.cache.effective(&view.strategy).0,
         application: (*view.application).clone(),
         uri: view.uri.as_deref().map(str::to_owned),
         driver_metadata,
@@ -132,7 +128,7 @@ async fn backup(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
         None if !ctx.cache.is_synced(&Kind::Backup) => return Ok(Next::After(SYNC_REQUEUE)),
         None => ctx
             .ledger
-            .decide(|ledger| transitions::backup_deleted(ledger, uid, BackupRemoval::Deleted, now)),
+            .decide(|ledger| transitions::backup_deleted(ledger, uid, now)),
     };
     let changed: Vec<String> = steps.iter().map(|step| step.change.name().to_owned()).collect();
     write::persist(ctx, steps).await?;
@@ -159,39 +155,37 @@ async fn record(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
             ctx.items.add(Item::Backup(uid.as_str().into()));
         }
     }
-    let deletion_evidence = deletion_evidence(ctx, &record);
-    let facts = record.location().and_then(|at| ctx.cache.driver_facts(at));
     let steps = ctx.ledger.decide(|ledger| {
-        let proven = deletion_evidence.and_then(|evidence| transitions::purge(ledger, name, evidence, now));
-        let proven = proven.or_else(|| driver::pruned(ledger.get(name)?, facts?, now));
-        match (proven, ledger.get(name)) {
-            (Some(change), _) => vec![change],
-            (None, Some(record)) => transitions::overdue(COZYSTACK_GROUP, ledger, record, now),
-            (None, None) => Vec::new(),
-        }
+        ledger
+            .get(name)
+            .map_or_else(Vec::new, |record| due_changes(ctx, ledger, record, now))
     });
-    write::persist(ctx, steps).await?;
+    if record.state == State::InFlight {
+        jobs::persist_run(ctx, steps).await?;
+    } else {
+        write::persist(ctx, steps).await?;
+    }
     Ok(Next::Settled)
 }
 
-/// Names of records that have timed out or have deletion evidence.
+/// Names of records that have timed out or whose deletion the driver has reported.
 #[must_use]
 pub fn due(ctx: &QuotaContext) -> Vec<Arc<str>> {
     let now = ctx.clock.now();
     ctx.ledger.read(|ledger| {
-        let due = ledger.timed().filter(|record| {
-            !transitions::overdue(COZYSTACK_GROUP, ledger, record, now).is_empty()
-                || deletion_evidence(ctx, record).is_some()
-        });
+        let due = ledger
+            .timed()
+            .filter(|record| !due_changes(ctx, ledger, record, now).is_empty());
         due.map(|record| record.name.as_str().into()).collect()
     })
 }
 
-/// The deletion evidence for a record from the driver's objects.
-fn deletion_evidence(ctx: &QuotaContext, record: &Record) -> Option<transitions::Evidence> {
-    let location = record.subject.identity()?.location()?;
-    let facts = ctx.cache.driver_facts(location)?;
-    driver::evidence(record, facts)
+fn due_changes(ctx: &QuotaContext, ledger: &Ledger, record: &Record, now: jiff::Timestamp) -> Vec<Change> {
+    let facts = record.location().and_then(|at| ctx.cache.driver_facts(at));
+    match facts.and_then(|facts| driver::deletion_reported(record, facts, now)) {
+        Some(change) => vec![change],
+        None => transitions::overdue(ledger, record, now),
+    }
 }
 
 /// Names of the Velero records at a location.

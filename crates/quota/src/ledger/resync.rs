@@ -4,7 +4,7 @@
 //! cause no API request. Existing objects are queued before deletions.
 
 use super::jobs::{is_untracked, run_fact};
-use super::{COZYSTACK_GROUP, Item, backup_fact, due};
+use super::{Item, backup_fact, due};
 use crate::QuotaContext;
 use crate::cache::Kind;
 use crate::cache::views::JobView;
@@ -67,9 +67,7 @@ pub fn resync(ctx: &QuotaContext, first_start: bool) -> usize {
     if ctx.cache.is_synced(&Kind::Job) {
         for uid in ctx.ledger.read(|ledger| {
             let mut gone = runs::missing_jobs(ledger, |uid| ctx.cache.has_job(uid));
-            gone.retain(|uid| {
-                runs::job_deleted(COZYSTACK_GROUP, ledger, uid, JobStart::Unknown, now).is_some()
-            });
+            gone.retain(|uid| runs::job_deleted(ledger, uid, JobStart::Unknown, now).is_some());
             gone
         }) {
             track(Item::Job(uid.into()));
@@ -104,10 +102,7 @@ fn is_out_of_date(ctx: &QuotaContext, view: &JobView, now: Timestamp) -> bool {
         let recorded = ledger
             .get(&view.uid)
             .is_some_and(|run| run.state == State::InFlight);
-        (
-            !runs::run_seen(COZYSTACK_GROUP, ledger, &fact, now).is_empty(),
-            recorded,
-        )
+        (!runs::run_seen(ledger, &fact, now).is_empty(), recorded)
     });
     let unexplained = fact.phase == Phase::Succeeded && is_untracked(ctx, view, now);
     changes || (in_flight && fact.phase == Phase::Succeeded) || unexplained

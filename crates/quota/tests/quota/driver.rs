@@ -236,7 +236,7 @@ async fn strategy_crd_can_be_installed_and_removed_at_run_time() {
     let tapes: Api<DynamicObject> = Api::all_with(tenant.fixture.client.clone(), &resource);
     let tape = json!({
         "apiVersion": format!("{}/v1alpha1", names::STRATEGY_GROUP), "kind": kind,
-        "metadata": { "name": "vault", "annotations": { names::CAPABILITIES: r#"{"deletion":"recordOnly","size":"driver"}"# } },
+        "metadata": { "name": "vault", "annotations": { names::CAPABILITIES: r#"{"deletesData":true}"# } },
     });
     let tape: DynamicObject = serde_json::from_value(tape).expect("a strategy");
     tapes
@@ -284,7 +284,7 @@ async fn strategy_crd_can_be_installed_and_removed_at_run_time() {
         .await;
     tenant.delete_backup("one").await;
     tenant
-        .until_states(&[("Retained OnlyDriverObjectDeleted", 1)])
+        .until_states(&[("PendingPurge DeletionRequested", 1)])
         .await;
     tenant.etcd("two", 1).await;
     tenant.until_used("4Mi", "2").await;

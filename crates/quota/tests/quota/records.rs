@@ -102,7 +102,7 @@ async fn unknown_driver_retains_and_annotation_affects_only_new_records() {
         .await;
     tenant.until_states(&[("Attributed ReferencedByBackup", 1)]).await;
     tenant.delete_backup("tape").await;
-    tenant.until_states(&[("Retained CapabilityUnknown", 1)]).await;
+    tenant.until_states(&[("Retained RetainedByDriver", 1)]).await;
 
     let strategy = format!("declared-{}", tenant.namespace());
     let resource = ApiResource::from_gvk_with_plural(
@@ -139,7 +139,7 @@ async fn unknown_driver_retains_and_annotation_affects_only_new_records() {
             .await
             .expect("patched");
     };
-    declare(r#"{"deletion":"requested"}"#).await;
+    declare(r#"{"deletesData":true}"#).await;
     let ctx = tenant.operator.ctx();
     let known = holdfast_quota::cache::views::StrategyRef {
         kind: holdfast_quota_core::StrategyKind {
@@ -151,7 +151,7 @@ async fn unknown_driver_retains_and_annotation_affects_only_new_records() {
     tenant
         .fixture
         .until("the annotation to take effect", async || {
-            ctx.cache.effective(&known).0.from == holdfast_quota_core::DeclaredBy::Annotation
+            ctx.cache.effective(&known).0.deletes_data
         })
         .await;
     let (name, spec, status) = of_strategy("after");
@@ -161,23 +161,19 @@ async fn unknown_driver_retains_and_annotation_affects_only_new_records() {
     tenant.delete_backup("after").await;
     tenant
         .until_states(&[
-            ("Retained CapabilityUnknown", 1),
-            ("Retained RetainedByDriver", 1),
+            ("Retained RetainedByDriver", 2),
             ("PendingPurge DeletionRequested", 1),
         ])
         .await;
     // An invalid annotation is ignored.
-    declare(r#"{"deletoin":"none"}"#).await;
+    declare(r#"{"deletoin":true}"#).await;
     tenant
         .fixture
         .until("the annotation to be rejected", async || {
             ctx.cache.effective(&known).1.is_some()
         })
         .await;
-    assert_eq!(
-        ctx.cache.effective(&known).0.from,
-        holdfast_quota_core::DeclaredBy::BuiltIn
-    );
+    assert!(!ctx.cache.effective(&known).0.deletes_data);
     strategies
         .delete(&strategy, &DeleteParams::default())
         .await

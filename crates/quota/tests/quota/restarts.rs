@@ -2,7 +2,6 @@
 
 use super::fixture::SIZE;
 use super::operator::Tenant;
-use holdfast_api::ledger::CapabilitiesFrom;
 use holdfast_api::{Artifact, names};
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -76,10 +75,10 @@ async fn missing_artifact_status_is_rebuilt_from_backup() {
         .fixture
         .until("its status to be written", async || {
             tenant.records().await.iter().any(|record| {
-                record.status.as_ref().is_some_and(|status| {
-                    status.capabilities_from == CapabilitiesFrom::BuiltIn
-                        && status.size_bytes == Some(3 << 20)
-                })
+                record
+                    .status
+                    .as_ref()
+                    .is_some_and(|status| status.capabilities.is_some() && status.size_bytes == Some(3 << 20))
             })
         })
         .await;

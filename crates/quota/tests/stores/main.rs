@@ -8,7 +8,6 @@ use holdfast_quota::inventory::bucket::{Bucket, Credentials, Page, Pages};
 use holdfast_quota::inventory::listing::{Listing, Step};
 use holdfast_quota::inventory::reason::ListingError;
 use holdfast_quota_core::References;
-use holdfast_quota_core::capability::{CONSERVATIVE, DeclaredBy, EffectiveCapabilities};
 use holdfast_quota_core::inventory::{HeldReason, Outcome, evaluate, pending_release};
 use holdfast_quota_core::record::{Application, BackupEntry, Reason, Record, Size, Subject, Times};
 use holdfast_quota_core::scope::{base_uri, scope};
@@ -120,10 +119,7 @@ fn record(name: &str, key: &str) -> Record {
         state: State::Attributed,
         reason: Reason::ReferencedByBackup,
         size: Size::UNKNOWN,
-        effective: EffectiveCapabilities {
-            capabilities: CONSERVATIVE,
-            from: DeclaredBy::Unknown,
-        },
+        capabilities: None,
         backups: References::from_iter([(
             format!("uid-{name}"),
             BackupEntry {

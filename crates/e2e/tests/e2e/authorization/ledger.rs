@@ -124,7 +124,7 @@ async fn only_the_operator_writes_artifacts() -> Result<()> {
                 json!({ "state": "Released", "reason": "PurgeConfirmed" }),
                 json!({ "state": "InFlight" }),
                 json!({ "state": null }),
-                json!({ "capabilities": { "deletion": "confirmed" } }),
+                json!({ "capabilities": { "deletesData": true } }),
                 json!({ "times": { "recordedAt": null } }),
             ] {
                 let response = user.patch_status("Artifact", &name, smaller.clone()).await;

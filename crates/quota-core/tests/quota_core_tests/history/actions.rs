@@ -1,26 +1,26 @@
 //! Executes the steps of the quota simulation, and checks on each admission that no limit is exceeded.
 
-use super::simulation::{HARD_COUNT, HARD_SIZE, NAMESPACES, Run, Simulation, charged, driver, key, scope};
+use super::simulation::{DRIVERS, HARD_COUNT, HARD_SIZE, NAMESPACES, Run, Simulation, charged, key, scope};
 use super::steps::Step;
-use crate::support::{COZYSTACK_GROUP, DIMENSIONS, app, strategy, t};
-use holdfast_quota_core::Deletion;
+use crate::support::{DELETED, DIMENSIONS, NOT_DELETED, app, capabilities, report, strategy, t};
 use holdfast_quota_core::admission::{
     Decision, LedgerState, NameExists, Operation, Quota, Request, decide, in_flight,
 };
+use holdfast_quota_core::driver::{DriverFacts, DriverObject, RunState};
 use holdfast_quota_core::inventory::{ListingAccumulator, approve, evaluate, pending_release};
 use holdfast_quota_core::ledger::Change;
 use holdfast_quota_core::record::{JobEntry, State};
 use holdfast_quota_core::reservations::Reservation;
-use holdfast_quota_core::runs::{DriverRun, Phase, ResultLookup, RunFact};
+use holdfast_quota_core::runs::{Phase, ResultLookup, RunFact};
 use holdfast_quota_core::transitions::{
-    BackupFact, BackupRemoval, Evidence, WriteOff, backup_deleted, namespace_seen, overdue, purge, write_off,
+    BackupFact, WriteOff, backup_deleted, namespace_seen, overdue, write_off,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 impl Simulation {
     fn create(&mut self, namespace: usize, kind: usize, application: usize, dry_run: bool) {
-        let (kind, effective) = driver(kind);
+        let kind = DRIVERS[kind];
         let namespace_name = NAMESPACES[namespace];
         let uid = format!("j{:04}", self.created);
         self.created += 1;
@@ -77,11 +77,10 @@ impl Simulation {
             namespace: namespace_name.into(),
             namespace_uid: Some(format!("n{}", self.namespace_uid[namespace])),
             strategy: Some(strategy(kind)),
-            effective,
             application: request.application,
             phase: Phase::None,
             started_at: None,
-            driver: DriverRun::Unobserved,
+            driver: RunState::Unobserved,
             result: ResultLookup::NotChecked,
         };
         self.runs.insert(
@@ -113,7 +112,7 @@ impl Simulation {
             namespace_uid: fact.namespace_uid.clone(),
             created_at: t(self.now),
             strategy: fact.strategy.clone().unwrap(),
-            effective: fact.effective,
+            capabilities: capabilities(&kind),
             application: fact.application.clone(),
             uri: (kind != "Tape").then(|| format!("s3://b/{key}")),
             driver_metadata: BTreeMap::new(),
@@ -147,27 +146,26 @@ impl Simulation {
     /// The driver reports a deletion result, after deleting the data on success.
     fn evidence(&mut self, name: &str) {
         let record = self.written[name].clone();
-        let evidence = match (record.state, record.effective.capabilities.deletion) {
-            (State::PendingPurge, Deletion::Confirmed) => Evidence::ReadBack,
-            (State::PendingPurge, _) if self.now % 3 == 0 => Evidence::Failed,
+        let evidence = if record.state == State::PendingPurge && self.now % 3 == 0 {
+            NOT_DELETED
+        } else if record.is_deletion_requested() {
+            DELETED
+        } else {
             // A result for a deletion that was never requested must change nothing.
-            _ => Evidence::Succeeded,
+            DriverFacts {
+                driver_object: DriverObject::NeverSeen,
+                ..DELETED
+            }
         };
-        if record.state == State::PendingPurge && evidence != Evidence::Failed {
-            if let Some(at) = record.subject.identity().and_then(|identity| identity.location()) {
+        if evidence == DELETED {
+            if let Some(at) = record.location() {
                 self.store.remove(&at.key);
             }
             self.proofs += 1;
         }
-        let change = purge(&self.ledger, name, evidence, t(self.now));
-        if evidence == Evidence::Succeeded && record.listing.is_some() {
+        let change = report(&self.ledger, name, evidence, self.now);
+        if evidence != NOT_DELETED && record.listing.is_some() {
             assert_eq!(change, None, "listings decide for listed data");
-        }
-        if record.state != State::PendingPurge && record.reason.as_str().starts_with("Purge") {
-            // A late success also deletes the data.
-            if let (Some(_), Some(at)) = (&change, record.subject.identity().and_then(|i| i.location())) {
-                self.store.remove(&at.key);
-            }
         }
         self.write(change.into_iter().collect());
     }
@@ -184,7 +182,7 @@ impl Simulation {
         let due: Vec<Change> = self
             .ledger
             .timed()
-            .flat_map(|record| overdue(COZYSTACK_GROUP, &self.ledger, record, t(self.now)))
+            .flat_map(|record| overdue(&self.ledger, record, t(self.now)))
             .collect();
         self.write(due);
     }
@@ -265,20 +263,11 @@ impl Simulation {
                     self.see_backup(&uid);
                 }
             }
-            Step::DeleteBackup {
-                backup,
-                delivered,
-                kept,
-            } => {
+            Step::DeleteBackup { backup, delivered } => {
                 if let Some(uid) = self.nth_backup(backup) {
                     self.backups.remove(&uid);
                     if delivered {
-                        let left = if kept {
-                            BackupRemoval::Kept
-                        } else {
-                            BackupRemoval::Deleted
-                        };
-                        self.write(backup_deleted(&self.ledger, &uid, left, t(self.now)));
+                        self.write(backup_deleted(&self.ledger, &uid, t(self.now)));
                     }
                 }
             }

@@ -1,9 +1,7 @@
 //! The simulated cluster for the quota property tests: the bucket, the backup runs and an operator that can
 //! crash.
 
-use crate::support::{COZYSTACK_GROUP, GROUP, deleting, t};
-use holdfast_quota_core::Deletion;
-use holdfast_quota_core::capability::{self, EffectiveCapabilities, IdentityKind};
+use crate::support::t;
 use holdfast_quota_core::inventory::{Layout, Scope};
 use holdfast_quota_core::ledger::{Change, Ledger};
 use holdfast_quota_core::record::{Reason, Record, RemoveReason, State};
@@ -11,9 +9,7 @@ use holdfast_quota_core::reservations::Reservations;
 use holdfast_quota_core::runs::{
     JobStart, Phase, ResultLookup, RunFact, job_deleted, missing_jobs, run_seen,
 };
-use holdfast_quota_core::transitions::{
-    BackupFact, BackupRemoval, backup_deleted, backup_seen, missing_backups,
-};
+use holdfast_quota_core::transitions::{BackupFact, backup_deleted, backup_seen, missing_backups};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const NAMESPACES: [&str; 2] = ["tenant-acme", "tenant-beta"];
@@ -61,16 +57,7 @@ pub struct Simulation {
     pub reasons: BTreeSet<Reason>,
 }
 
-pub fn driver(kind: usize) -> (&'static str, EffectiveCapabilities) {
-    match kind {
-        0 => ("Etcd", capability::effective(GROUP, GROUP, "Etcd", None).0),
-        1 => ("Velero", capability::effective(GROUP, GROUP, "Velero", None).0),
-        2 => ("Job", capability::effective(GROUP, GROUP, "Job", None).0),
-        3 => ("CNPG", capability::effective(GROUP, GROUP, "CNPG", None).0),
-        4 => ("Ours", deleting(Deletion::Confirmed)),
-        _ => ("Tape", capability::effective(GROUP, GROUP, "Tape", None).0),
-    }
-}
+pub const DRIVERS: [&str; 6] = ["Etcd", "Velero", "Job", "CNPG", "Redis", "Tape"];
 
 /// An object key under a namespace's prefix.
 pub fn key(namespace: &str, kind: &str, key: usize) -> String {
@@ -86,6 +73,7 @@ pub fn scope() -> Scope {
         strategy_kinds: BTreeSet::new(),
         // `prefixes` has its own random histories for directory charges.
         namespaces: BTreeSet::new(),
+        all_stores: BTreeSet::new(),
         threshold: Default::default(),
     }
 }
@@ -152,8 +140,7 @@ impl Simulation {
                 }
                 Change::Remove { name, reason } => {
                     self.assert_decrease_justified(old.as_ref(), None);
-                    let ended_unseen = *reason == RemoveReason::DeadlinePassed && self.is_covered(name);
-                    if *reason == RemoveReason::Replaced || ended_unseen {
+                    if *reason == RemoveReason::Replaced {
                         self.runs.get_mut(name).unwrap().unrecorded = false;
                     }
                     self.written.remove(name);
@@ -210,18 +197,6 @@ impl Simulation {
         }
     }
 
-    /// Whether an existing record of the application covers a run that reuses its key.
-    fn is_covered(&self, uid: &str) -> bool {
-        let fact = &self.runs[uid].fact;
-        fact.effective.capabilities.identity == IdentityKind::Shared
-            && self.written.values().any(|record| {
-                record.state.is_charged()
-                    && record.namespace() == fact.namespace
-                    && *record.application == fact.application
-                    && record.subject.strategy() == fact.strategy.as_ref()
-            })
-    }
-
     fn has_backup(&self, run: &Run) -> bool {
         self.backups
             .values()
@@ -257,12 +232,7 @@ impl Simulation {
                 ResultLookup::Absent
             };
         }
-        self.write(run_seen(COZYSTACK_GROUP, &self.ledger, &fact, t(self.now)));
-        // With a shared key, the application's existing record covers the run.
-        let one_key = fact.effective.capabilities.identity == IdentityKind::Shared;
-        if self.alive() && fact.result != ResultLookup::NotChecked && one_key {
-            self.runs.get_mut(uid).unwrap().unrecorded = false;
-        }
+        self.write(run_seen(&self.ledger, &fact, t(self.now)));
         if self.alive() && !self.waits_for_its_backup(uid) {
             self.reservations.settle(uid);
         }
@@ -272,7 +242,6 @@ impl Simulation {
         let run = &self.runs[uid];
         if !run.job {
             let change = job_deleted(
-                COZYSTACK_GROUP,
                 &self.ledger,
                 uid,
                 run.fact.started_at.map_or(JobStart::Never, JobStart::At),
@@ -343,12 +312,7 @@ impl Simulation {
             self.see_backup(uid);
         }
         for uid in missing_backups(&self.ledger, |uid| backups.contains(uid)) {
-            self.write(backup_deleted(
-                &self.ledger,
-                &uid,
-                BackupRemoval::Deleted,
-                t(self.now),
-            ));
+            self.write(backup_deleted(&self.ledger, &uid, t(self.now)));
         }
         let jobs: BTreeSet<String> = self
             .runs
@@ -360,13 +324,7 @@ impl Simulation {
             self.see_job(uid);
         }
         for uid in missing_jobs(&self.ledger, |uid| jobs.contains(uid)) {
-            let change = job_deleted(
-                COZYSTACK_GROUP,
-                &self.ledger,
-                &uid,
-                JobStart::Unknown,
-                t(self.now),
-            );
+            let change = job_deleted(&self.ledger, &uid, JobStart::Unknown, t(self.now));
             self.write(change.into_iter().collect());
         }
     }

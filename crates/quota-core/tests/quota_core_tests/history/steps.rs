@@ -31,11 +31,7 @@ pub enum Step {
     /// A Backup's location changes.
     Move { backup: usize, key: usize },
     /// A Backup is deleted; the watch may miss it.
-    DeleteBackup {
-        backup: usize,
-        delivered: bool,
-        kept: bool,
-    },
+    DeleteBackup { backup: usize, delivered: bool },
     /// A driver truthfully reports a deletion result.
     Evidence(usize),
     /// Data is deleted directly from the bucket.
@@ -94,7 +90,6 @@ pub fn step() -> impl Strategy<Value = Step> {
             28..=31 => Step::DeleteBackup {
                 backup: take(12),
                 delivered: take(2) == 1,
-                kept: take(10) == 9,
             },
             32..=34 => Step::Evidence(take(12)),
             35..=36 => Step::Prune(take(12)),

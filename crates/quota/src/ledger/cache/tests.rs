@@ -1,6 +1,6 @@
 use super::*;
 use holdfast_quota_core::transitions::{self, BackupFact};
-use holdfast_quota_core::{Application, RemoveReason, State, StrategyKind, capability};
+use holdfast_quota_core::{Application, RemoveReason, State, StrategyKind};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ fn fact(uid: &str, size: i64) -> BackupFact {
             group: group.to_owned(),
             kind: "Etcd".to_owned(),
         },
-        effective: capability::effective(group, group, "Etcd", None).0,
+        capabilities: Default::default(),
         application: Application::default(),
         uri: Some(format!("s3://bucket/{uid}")),
         driver_metadata: BTreeMap::new(),

@@ -1,8 +1,8 @@
-//! Tests quota accounting for BackupJobs that have already succeeded when first observed.
+//! Tests quota accounting for BackupJobs that end without a recorded Backup.
 
 use super::*;
 use crate::admission::{JobSeen, QuotaSource as _};
-use crate::cache::views::BackupView;
+use crate::cache::views::{BackupView, StrategyRef};
 use crate::cache::{Change, Observed};
 use crate::crds::Installed;
 use crate::ledger::{Item, backup_fact, reconcile, resync};
@@ -29,6 +29,8 @@ const UID: &str = "job-uid";
 #[derive(Default)]
 struct Server {
     has_backup: AtomicBool,
+    /// The number of EtcdSnapshots with the BackupJob's label; `None` if their CRD is missing.
+    driver_objects: Option<usize>,
     written: Mutex<Vec<Value>>,
 }
 
@@ -47,6 +49,13 @@ impl Server {
                 ),
                 false => missing,
             };
+        }
+        if let Some(count) = self
+            .driver_objects
+            .filter(|_| path.ends_with("/tenant-acme/etcdsnapshots"))
+        {
+            let items = vec![json!({ "metadata": { "name": "db" } }); count];
+            return (200, json!({ "metadata": {}, "items": items }));
         }
         if !path.contains("/artifacts") || *method == Method::GET {
             return missing;
@@ -107,7 +116,7 @@ fn fixture(server: &Arc<Server>) -> Arc<QuotaContext> {
     }));
     for kind in kinds.into_iter().chain([Kind::Quota, Kind::Namespace]) {
         ctx.observe(Change::ListBegins(kind.clone()));
-        ctx.observe(Change::ListEnds(kind, Timestamp::now()));
+        ctx.observe(Change::ListEnds(kind));
     }
     resync(&ctx, false);
     ctx
@@ -133,6 +142,10 @@ fn etcd() -> StrategyRef {
 
 /// A succeeded BackupJob of the given age.
 fn succeeded(ago: SignedDuration) -> Change {
+    job_in(Phase::Succeeded, ago)
+}
+
+fn job_in(phase: Phase, ago: SignedDuration) -> Change {
     Change::Set(Observed::Job(Box::new(JobView {
         uid: UID.into(),
         namespace: NAMESPACE.into(),
@@ -141,7 +154,7 @@ fn succeeded(ago: SignedDuration) -> Change {
         application: application(),
         class: "etcd".into(),
         plan: None,
-        phase: Phase::Succeeded,
+        phase,
         started_at: Some(Timestamp::now() - ago),
         backup: Some("db".into()),
     })))
@@ -221,5 +234,29 @@ async fn succeeded_job_without_backup_is_charged_unless_it_predates_ledger() {
         let wanted: &[Reason] = if written { &[Reason::NoBackupRecorded] } else { &[] };
         assert_eq!(reasons, wanted, "created {ago:?} ago");
         assert_eq!(!server.written.lock().expect("no panic").is_empty(), written);
+    }
+}
+
+#[tokio::test]
+async fn failed_run_is_dropped_only_if_it_provably_created_no_driver_object() {
+    for (driver_objects, charged) in [(Some(0), 0), (Some(1), 1), (None, 1)] {
+        // The second job waits for a missing application until the driver's deadline.
+        for (phase, ago) in [(Phase::Failed, 1), (Phase::Pending, 21)] {
+            let ctx = fixture(&Arc::new(Server {
+                driver_objects,
+                ..Server::default()
+            }));
+            ctx.observe(class());
+            for (phase, ago) in [(Phase::None, 0), (phase, ago)] {
+                ctx.observe(job_in(phase, SignedDuration::from_mins(ago)));
+                reconcile(&ctx, &Item::Job(UID.into())).await.expect("reconciled");
+            }
+            let usage = ctx.usage(NAMESPACE);
+            assert_eq!(
+                (usage.used_count(), usage.in_flight()),
+                (charged, 0),
+                "{driver_objects:?} {phase:?}"
+            );
+        }
     }
 }
