@@ -12,6 +12,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 const MAX_NAMESPACES: usize = 10_000;
 /// Bounds the charged directories of a namespace, for the same reason.
 const MAX_DIRECTORIES: usize = 1_000;
+/// Bounds the path of a charged directory, in characters, so that the API server accepts its Artifact.
+const MAX_PATH: usize = 2_048;
+/// Bounds an application's or an unknown namespace's name in the same way.
+const MAX_NAME: usize = 253;
 /// How long before its Backup was created an object may have been written.
 const UPLOAD_WINDOW: SignedDuration = SignedDuration::from_hours(12);
 /// How far the S3 server's clock may be ahead of the API server's.
@@ -63,6 +67,8 @@ struct Tenant {
     keyless: HashMap<String, BTreeSet<(Timestamp, String)>>,
     /// Objects written from this time on count as recent.
     recent_from: Timestamp,
+    /// Objects with a later timestamp are not recent, or they would never be charged.
+    recent_until: Timestamp,
 }
 
 /// A listing in progress.
@@ -139,8 +145,11 @@ impl ListingAccumulator {
         }
     }
 
-    /// Adds one object, given its full key, size in bytes and modification time.
+    /// Adds one object, given its full key, size in bytes and modification time. Folder markers are ignored.
     pub fn object(&mut self, key: &str, bytes: i64, modified: Timestamp) {
+        if bytes == 0 && key.ends_with('/') {
+            return;
+        }
         let charged = self.add_to_backups(key, bytes) || self.repositories.contains(key);
         let result = &mut self.result;
         result.all.add(bytes);
@@ -156,7 +165,7 @@ impl ListingAccumulator {
                 {}
             }
         } else if !charged {
-            let namespace = owner.map_or("", |owner| owner.namespace);
+            let namespace = owner.map_or("", |owner| truncated(owner.namespace, MAX_NAME));
             if result.unaccounted.len() < MAX_NAMESPACES || result.unaccounted.contains_key(namespace) {
                 result
                     .unaccounted
@@ -233,6 +242,7 @@ impl Tenant {
             directories: BTreeMap::new(),
             keyless: HashMap::new(),
             recent_from: started_at,
+            recent_until: started_at.checked_add(UPLOAD_WINDOW).unwrap_or(started_at),
         };
         for record in ledger
             .of_namespace(namespace)
@@ -291,16 +301,16 @@ impl Tenant {
             return false;
         }
         let own = key.strip_suffix(owner.rest).filter(|path| !path.is_empty());
-        let path = known.or(own).unwrap_or("/");
+        let path = truncated(known.or(own).unwrap_or("/"), MAX_PATH);
         let directory = self
             .directories
             .entry(path.to_owned())
             .or_insert_with(|| Directory {
-                application: owner.application.to_owned(),
+                application: truncated(owner.application, MAX_NAME).to_owned(),
                 ..Directory::default()
             });
         directory.sum.add(bytes);
-        if modified >= self.recent_from {
+        if (self.recent_from..self.recent_until).contains(&modified) {
             directory.recent_bytes = directory.recent_bytes.saturating_add(bytes.max(0));
         }
         true
@@ -325,6 +335,12 @@ impl Tenant {
         backups.remove(&backup);
         Some(backup.1)
     }
+}
+
+fn truncated(text: &str, characters: usize) -> &str {
+    text.char_indices()
+        .nth(characters)
+        .map_or(text, |(end, _)| &text[..end])
 }
 
 /// The result of a complete listing.

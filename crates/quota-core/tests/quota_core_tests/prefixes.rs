@@ -674,6 +674,44 @@ fn velero_upload_size_is_replaced_without_the_preset_only_if_the_repository_is_c
     }
 }
 
+#[test]
+fn folder_marker_keeps_no_backup_counted() {
+    let mut store = Store::new();
+    let fact = store.back_up(NS, "MongoDB");
+    store.back_up(NS, "MongoDB");
+    store.list();
+    store.objects.retain(|key, _| !key.contains(&fact.name));
+    store.put(&format!("{NS}/mongodb/{}/", fact.name), 0);
+    assert_eq!(store.list_twice(), None);
+    assert_eq!(usage(&store.ledger), (8 * MI, 0, 1));
+}
+
+#[test]
+fn hostile_objects_are_charged_to_their_tenant_only() {
+    let mut store = Store::new();
+    store.back_up(OTHER, "Etcd");
+    for key in [
+        "app/Icon\r",
+        "\t/\0",
+        "//",
+        "app/data/",
+        &format!("{}/x", "é".repeat(3_000)),
+    ] {
+        store.put(&format!("{NS}/{key}"), 1);
+    }
+    store.objects.insert(format!("{NS}/future/x"), (1, 9_000 * DAY));
+    store.list();
+    assert_eq!(usage(&store.ledger), (0, 6, 0));
+    for name in ["a", "b"] {
+        store.put(&format!("{NS}/huge/{name}"), i64::MAX);
+    }
+    store.list_twice();
+    assert_eq!(store.ledger.usage(OTHER).used_size(), 8 * MI);
+    for record in store.ledger.records() {
+        assert!(record.location().unwrap().key.chars().count() <= 2_048);
+    }
+}
+
 /// Daily backups with 30-day driver retention under a count limit of 60. No Backup object is ever deleted.
 fn simulate_retention(tenants: usize, days: i64) {
     let quotas = [Quota {

@@ -1,21 +1,31 @@
 //! An S3 client that lists a bucket page by page and checks whether versioning is enabled.
 //!
-//! Credentials never appear in errors, logs or `Debug` output. Path-style addressing is the default, as
+//! Keys are opaque bytes, so the client sends ListObjectsV2 itself: `object_store` rejects a whole page if one key is
+//! not a valid path. Credentials never appear in errors, logs or `Debug` output. Path-style addressing is the default, as
 //! self-hosted S3 servers expect.
 
 use super::reason::ListingError;
 use holdfast_api::ledger::BackupStoreSpec;
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AwsAuthorizer, AwsCredential};
-use object_store::client::{HttpConnector, HttpRequest, HttpRequestBody, ReqwestConnector};
-use object_store::list::{PaginatedListOptions, PaginatedListStore};
-use object_store::{Certificate, ClientOptions, RetryConfig};
+use object_store::aws::{AwsAuthorizer, AwsCredential};
+use object_store::client::{HttpClient, HttpConnector, HttpRequest, HttpRequestBody, ReqwestConnector};
+use object_store::{Certificate, ClientOptions};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use serde::Deserialize;
 use std::time::Duration;
 
 /// Timeout of one request, including its body.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const REGION: &str = "us-east-1";
+/// Attempts per request if the connection fails or the server is overloaded.
+const ATTEMPTS: u32 = 3;
+/// The characters that Signature Version 4 requires to be escaped in a query.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 
 /// S3 credentials.
 pub struct Credentials {
@@ -28,7 +38,7 @@ pub struct Credentials {
 /// One page of a listing.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Page {
-    /// Full object keys with sizes in bytes and modification times.
+    /// Full object keys with sizes in bytes and modification times. Bytes that are not UTF-8 become U+FFFD.
     pub objects: Vec<(String, i64, Timestamp)>,
     /// The continuation token; `None` on the last page.
     pub next: Option<String>,
@@ -42,8 +52,7 @@ pub trait Pages: Send + Sync {
 
 /// A bucket of an S3 server.
 pub struct Bucket {
-    store: AmazonS3,
-    options: ClientOptions,
+    client: HttpClient,
     credential: AwsCredential,
     region: String,
     /// URL of the bucket itself.
@@ -90,28 +99,13 @@ impl Bucket {
             }
         }
         let region = spec.region.clone().unwrap_or_else(|| REGION.to_owned());
-        let store = AmazonS3Builder::new()
-            .with_endpoint(if spec.force_path_style { endpoint } else { &url })
-            .with_virtual_hosted_style_request(!spec.force_path_style)
-            .with_bucket_name(bucket)
-            .with_region(&region)
-            .with_access_key_id(&keys.id)
-            .with_secret_access_key(&keys.secret)
-            .with_client_options(options.clone())
-            .with_retry(RetryConfig {
-                max_retries: 3,
-                retry_timeout: Duration::from_secs(60),
-                ..RetryConfig::default()
-            })
-            .build()
-            .map_err(|error| {
-                bad_spec(format!(
-                    "cannot create an S3 client from the BackupStore spec: {error}"
-                ))
-            })?;
+        let client = ReqwestConnector::default().connect(&options).map_err(|error| {
+            bad_spec(format!(
+                "cannot create an S3 client from the BackupStore spec: {error}"
+            ))
+        })?;
         Ok(Self {
-            store,
-            options,
+            client,
             credential: AwsCredential {
                 key_id: keys.id,
                 secret_key: keys.secret,
@@ -124,24 +118,118 @@ impl Bucket {
 
     /// Whether versioning is enabled or suspended; `None` if the request is unsupported, forbidden or fails.
     pub async fn is_versioned(&self) -> Option<bool> {
-        let client = ReqwestConnector::default().connect(&self.options).ok()?;
-        let mut request: HttpRequest = object_store_request(&format!("{}?versioning=", self.url))?;
-        AwsAuthorizer::new(&self.credential, "s3", &self.region)
-            .try_authorize(&mut request, None)
-            .ok()?;
-        let response = client.execute(request).await.ok()?;
-        if !response.status().is_success() {
-            return None;
+        versioning(&self.get("versioning=").await.ok()?)
+    }
+
+    /// Returns the body of a successful response to a signed request for the bucket.
+    async fn get(&self, query: &str) -> Result<String, String> {
+        let mut attempt = 1;
+        loop {
+            let mut request = HttpRequest::new(HttpRequestBody::empty());
+            *request.uri_mut() = format!("{}?{query}", self.url)
+                .parse()
+                .map_err(|error| format!("spec.endpoint and spec.bucket do not form a valid URL: {error}"))?;
+            AwsAuthorizer::new(&self.credential, "s3", &self.region)
+                .try_authorize(&mut request, None)
+                .map_err(|error| format!("cannot sign the request: {error}"))?;
+            let response = async {
+                let response = self.client.execute(request).await?;
+                let status = response.status();
+                response.into_body().bytes().await.map(|body| (status, body))
+            };
+            let (error, is_transient) = match response.await {
+                Ok((status, body)) => {
+                    let body = String::from_utf8_lossy(&body).into_owned();
+                    if status.is_success() {
+                        return Ok(body);
+                    }
+                    let ErrorResponse { code, message } = quick_xml::de::from_str(&body).unwrap_or_default();
+                    let error = format!("the S3 server responded with {status} {code} {message}");
+                    (
+                        error.trim_end().to_owned(),
+                        status.is_server_error() || status.as_u16() == 429,
+                    )
+                }
+                Err(error) => (with_causes(&error), true),
+            };
+            if !is_transient || attempt == ATTEMPTS {
+                return Err(error);
+            }
+            tokio::time::sleep(Duration::from_millis(100) * attempt).await;
+            attempt += 1;
         }
-        let body = response.into_body().bytes().await.ok()?;
-        versioning(&String::from_utf8_lossy(&body))
     }
 }
 
-fn object_store_request(url: &str) -> Option<HttpRequest> {
-    let mut request = HttpRequest::new(HttpRequestBody::empty());
-    *request.uri_mut() = url.parse().ok()?;
-    Some(request)
+/// The message of a transport error, followed by those of its sources.
+fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |cause| cause.source()).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    if text.contains("certificate") {
+        text.push_str("; if a private CA signed the endpoint's certificate, set spec.caBundle");
+    }
+    text
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct ErrorResponse {
+    code: String,
+    message: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ListResponse {
+    /// Required, so that another server's response does not pass as an empty bucket.
+    is_truncated: bool,
+    next_continuation_token: Option<String>,
+    encoding_type: Option<String>,
+    #[serde(default)]
+    contents: Vec<ListedObject>,
+}
+
+/// The fields are text, so that one object with an implausible value cannot fail the page.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct ListedObject {
+    key: String,
+    size: String,
+    last_modified: String,
+}
+
+/// Parses a `ListBucketResult`.
+fn parse_page(text: &str) -> Result<Page, String> {
+    let response: ListResponse = quick_xml::de::from_str(text)
+        .map_err(|error| format!("the response is not an S3 object listing; check spec.endpoint: {error}"))?;
+    let next = response
+        .next_continuation_token
+        .filter(|token| response.is_truncated && !token.is_empty());
+    if response.is_truncated && next.is_none() {
+        return Err("the S3 server truncated the listing without a continuation token".to_owned());
+    }
+    // Some servers ignore `encoding-type`.
+    let is_encoded = response.encoding_type.as_deref() == Some("url");
+    let objects = response.contents.into_iter().map(|object| {
+        let key = if is_encoded {
+            percent_decode_str(&object.key.replace('+', " "))
+                .decode_utf8_lossy()
+                .into_owned()
+        } else {
+            object.key
+        };
+        let bytes = object.size.trim().parse::<u128>().unwrap_or(0);
+        let modified = object.last_modified.trim().parse().unwrap_or_default();
+        (key, i64::try_from(bytes).unwrap_or(i64::MAX), modified)
+    });
+    Ok(Page {
+        objects: objects.collect(),
+        next,
+    })
 }
 
 /// Parses a `VersioningConfiguration`. A missing status means that versioning was never enabled.
@@ -162,31 +250,55 @@ fn versioning(text: &str) -> Option<bool> {
 
 impl Pages for Bucket {
     async fn page(&self, prefix: &str, token: Option<String>) -> Result<Page, String> {
-        let options = PaginatedListOptions {
-            page_token: token,
-            ..PaginatedListOptions::default()
-        };
-        let prefix = (!prefix.is_empty()).then_some(prefix);
-        let response = self
-            .store
-            .list_paginated(prefix, options)
-            .await
-            .map_err(|error| error.to_string())?;
-        let objects = response.result.objects.into_iter().map(|object| {
-            let bytes = i64::try_from(object.size).unwrap_or(i64::MAX);
-            let modified = Timestamp::from_millisecond(object.last_modified.timestamp_millis());
-            (object.location.to_string(), bytes, modified.unwrap_or_default())
-        });
-        Ok(Page {
-            objects: objects.collect(),
-            next: response.page_token,
-        })
+        let mut query = "encoding-type=url&list-type=2".to_owned();
+        for (name, value) in [
+            ("continuation-token", token.as_deref().unwrap_or_default()),
+            ("prefix", prefix),
+        ] {
+            if !value.is_empty() {
+                query = format!("{query}&{name}={}", utf8_percent_encode(value, RESERVED));
+            }
+        }
+        parse_page(&self.get(&query).await?)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn page(head: &str, key: &str, size: &str, modified: &str) -> Result<Page, String> {
+        parse_page(&format!(
+            "<ListBucketResult>{head}<Contents><Key>{key}</Key><Size>{size}</Size>\
+             <LastModified>{modified}</LastModified></Contents></ListBucketResult>"
+        ))
+    }
+
+    #[test]
+    fn any_key_size_or_timestamp_is_listed() {
+        let plain = "<IsTruncated>false</IsTruncated>";
+        let encoded = &format!("{plain}<EncodingType>url</EncodingType>");
+        for (head, sent, key) in [
+            (&**encoded, "a/Icon%0D", "a/Icon\r"),
+            (encoded, "a//../%09%00+%2B%FF/", "a//../\t\0 +\u{fffd}/"),
+            (plain, "a/%41+&amp;&#xD;&#x1; ", "a/%41+&\r\u{1} "),
+        ] {
+            let objects = page(head, sent, "7", "1970-01-01T00:00:09.000Z").unwrap().objects;
+            assert_eq!(objects, [(key.to_owned(), 7, Timestamp::from_second(9).unwrap())]);
+        }
+        for (size, bytes) in [("-1", 0), ("", 0), ("18446744073709551616", i64::MAX)] {
+            let objects = page(plain, "k", size, "292277026596-12-04T15:30:07Z")
+                .unwrap()
+                .objects;
+            assert_eq!(objects, [("k".to_owned(), bytes, Timestamp::UNIX_EPOCH)]);
+        }
+    }
+
+    #[test]
+    fn incomplete_response_is_not_a_last_page() {
+        assert!(page("<IsTruncated>true</IsTruncated>", "k", "1", "").is_err());
+        assert!(parse_page("<html>Welcome</html>").is_err());
+    }
 
     #[test]
     fn versioning_response_distinguishes_disabled_from_unknown() {

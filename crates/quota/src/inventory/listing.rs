@@ -57,7 +57,7 @@ impl Listing {
                 "cannot list the bucket: the S3 server repeated a continuation token".to_owned(),
             ));
         }
-        // The directory marker of the prefix is returned without its trailing slash.
+        // Some servers return the directory marker of the prefix without its trailing slash.
         let directory = self.prefix.trim_end_matches('/');
         let outside_prefix = |key: &str| !key.starts_with(&self.prefix) && key != directory;
         if let Some((key, ..)) = page.objects.iter().find(|(key, ..)| outside_prefix(key)) {

@@ -417,18 +417,17 @@ async fn persist_with_retry(
     Err(Error::Conflict)
 }
 
-/// Persists independent changes concurrently. A conflict is returned only after all were attempted.
+/// Persists independent changes concurrently. An error is returned only after all were attempted, so
+/// that one tenant's Artifact cannot hold up the others.
 async fn write_all(ctx: &QuotaContext, steps: Vec<crate::ledger::cache::Step>) -> Result<(), Error> {
     let mut done = futures::stream::iter(steps)
         .map(|step| persist(ctx, vec![step]))
         .buffer_unordered(WRITE_CONCURRENCY);
-    let mut conflict = false;
+    let mut outcome = Ok(());
     while let Some(result) = done.next().await {
-        match result {
-            Ok(()) => {}
-            Err(Error::Conflict) => conflict = true,
-            Err(error) => return Err(error),
+        if result.is_err() && matches!(outcome, Ok(()) | Err(Error::Conflict)) {
+            outcome = result;
         }
     }
-    if conflict { Err(Error::Conflict) } else { Ok(()) }
+    outcome
 }

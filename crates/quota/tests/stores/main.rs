@@ -318,6 +318,50 @@ async fn wrong_credentials_are_an_error_not_an_empty_bucket() {
 }
 
 #[tokio::test]
+async fn keys_with_control_characters_are_listed_under_an_escaped_prefix() {
+    let server = Server::start().await;
+    for key in ["a b+&/Icon\r", "a b+&/tab\there", "other/x"] {
+        server.put(key, 10);
+    }
+    let page = server.bucket().page("a b+&/", None).await.expect("a page");
+    assert_eq!(page.objects.iter().map(|(_, bytes, _)| bytes).sum::<i64>(), 20);
+}
+
+#[tokio::test]
+async fn transport_errors_name_their_cause() {
+    use holdfast_runtime::{certs::Certs, leader::Leadership, server, tls};
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let (material, _) = tls::renew(None, &["127.0.0.1".to_owned()], Timestamp::now()).expect("certificates");
+    let certs = Certs::default();
+    certs.load(&material.expect("new")).expect("loaded");
+    let listener = server::bind(([127, 0, 0, 1], 0).into()).expect("a port");
+    let store = store_at(&format!("https://{}", listener.local_addr().expect("an address")));
+    let end = tokio_util::sync::CancellationToken::new();
+    let served = server::serve_https(
+        listener,
+        certs.ready().await,
+        axum::Router::new(),
+        Leadership::always(),
+        end,
+    );
+    let task = tokio::spawn(served);
+    let bucket = bucket_with_secret(&store, "secret");
+    let error = bucket.page("", None).await.expect_err("an untrusted certificate");
+    assert!(
+        error.contains("UnknownIssuer") && error.contains("spec.caBundle"),
+        "{error}"
+    );
+    task.abort();
+
+    let closed = bucket_with_secret(&store_at("https://127.0.0.1:1"), "secret");
+    let error = closed.page("", None).await.expect_err("a closed port");
+    assert!(
+        error.contains("refused") && !error.contains("caBundle"),
+        "{error}"
+    );
+}
+
+#[tokio::test]
 async fn missing_bucket_is_an_error() {
     let server = Server::start().await;
     std::fs::remove_dir_all(server.directory.join(BUCKET)).expect("removed");
