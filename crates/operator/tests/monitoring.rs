@@ -70,9 +70,8 @@ fn scrape() -> String {
     metrics.runtime.foreign(true);
     let quota = &exported.quota;
     let published = Published {
-        own: Default::default(),
-        stranded: Default::default(),
         unaccounted: Some(1),
+        ..Published::default()
     };
     let limits = Limits {
         size: Some(1),

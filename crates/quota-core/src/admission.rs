@@ -132,10 +132,33 @@ pub enum LedgerState {
 pub struct InFlight {
     /// UID of its BackupJob.
     pub uid: String,
+    /// Namespace of its BackupJob.
+    pub namespace: String,
     /// The application being backed up.
     pub application: Application,
     /// The run's expected size.
     pub estimate: Estimate,
+}
+
+impl InFlight {
+    /// Whether the run backs up the same application as the request.
+    #[must_use]
+    pub fn has_application_of(&self, request: &Request) -> bool {
+        self.namespace == request.namespace && self.application == request.application
+    }
+}
+
+/// A consistent view of a namespace's limits, and of the usage that counts against them.
+#[derive(Debug, Clone)]
+pub struct NamespaceState {
+    /// Name of the namespace.
+    pub namespace: String,
+    /// The namespace's ResourceQuotas.
+    pub quotas: Vec<Quota>,
+    /// The usage, if it is current. Includes the child tenants that share the limits.
+    pub ledger_state: LedgerState,
+    /// The runs in progress in the same namespaces.
+    pub in_flight: Vec<InFlight>,
 }
 
 /// The recorded and newly admitted runs of a namespace, except those whose Backup is already recorded.
@@ -156,6 +179,7 @@ pub fn in_flight(ledger: &Ledger, reservations: &Reservations, namespace: &str) 
         if seen.insert(uid) {
             runs.push(InFlight {
                 uid: uid.to_owned(),
+                namespace: namespace.to_owned(),
                 application: application.clone(),
                 estimate: ledger.estimate(namespace, application),
             });
@@ -250,6 +274,37 @@ pub fn decide(
         return Decision::AlreadyExists;
     }
     check_quotas(dimensions, request, quotas, ledger_state, in_flight)
+}
+
+/// Applies [`decide`] to the request's namespace and to each ancestor whose limits it shares. The first rejection wins.
+#[must_use]
+pub fn decide_all(dimensions: Dimensions<'_>, request: &Request, states: &[NamespaceState]) -> Decision {
+    let mut admitted = AdmitReason::NoLimit;
+    for state in states {
+        let mut decision = decide(
+            dimensions,
+            request,
+            &state.quotas,
+            &state.ledger_state,
+            &state.in_flight,
+        );
+        match &mut decision {
+            Decision::Admit(AdmitReason::NoLimit) => continue,
+            Decision::Admit(reason) => {
+                admitted = *reason;
+                continue;
+            }
+            Decision::Reject { message, .. } if state.namespace != request.namespace => {
+                message.push_str(&format!(
+                    "; this namespace shares the backup quota of {}",
+                    state.namespace
+                ));
+            }
+            Decision::Reject { .. } | Decision::AlreadyExists => {}
+        }
+        return decision;
+    }
+    Decision::Admit(admitted)
 }
 
 fn check_quotas(
@@ -362,7 +417,7 @@ fn check_limits(
     });
     let unestimated = others
         .iter()
-        .any(|run| run.application == request.application && run.estimate == Estimate::None);
+        .any(|run| run.has_application_of(request) && run.estimate == Estimate::None);
     if let (Some(quota), true) = (sized, unestimated) {
         let Application { kind, name, .. } = &request.application;
         return Decision::Reject {

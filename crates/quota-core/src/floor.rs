@@ -48,7 +48,7 @@ pub fn apply(
             ..
         }
     );
-    let idle = in_flight.iter().all(|run| run.application != request.application);
+    let idle = in_flight.iter().all(|run| !run.has_application_of(request));
     if exceeded && idle && request.operation == Operation::Create && is_due() {
         Decision::Admit(AdmitReason::AllowedForPruning)
     } else {

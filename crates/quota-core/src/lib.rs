@@ -58,7 +58,7 @@ pub struct Dimensions<'a> {
 }
 
 /// The quantity that a backup limit restricts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Dimension {
     /// Number of artifacts.
     Count,

@@ -6,7 +6,6 @@
 
 use super::admission::Quota;
 use super::amount::{MAX_QUANTITY, bytes, clamp, count_text, same};
-use super::tenancy::TENANT_QUOTA;
 use super::usage::Usage;
 use super::{Dimension, Dimensions, string_enum};
 use serde_json::json;
@@ -19,6 +18,8 @@ pub struct Published {
     pub own: Usage,
     /// Usage inherited from deleted child namespaces.
     pub stranded: Usage,
+    /// Usage of the child tenants that share this namespace's limits.
+    pub children: Usage,
     /// Stored bytes that match no record; reported but not charged. `None` if unknown.
     pub unaccounted: Option<i64>,
 }
@@ -27,7 +28,7 @@ impl Published {
     /// The usage that counts against limits.
     #[must_use]
     pub fn charged(&self) -> Usage {
-        self.own.plus(self.stranded)
+        self.own.plus(self.stranded).plus(self.children)
     }
 
     /// The usage breakdown as JSON. Contains no timestamps, so unchanged usage causes no write.
@@ -42,6 +43,7 @@ impl Published {
             "unaccounted": self.unaccounted.map(|bytes| bytes.max(0)),
             "inFlight": all.in_flight(),
             "stranded": self.stranded.used_size(),
+            "children": self.children.used_size(),
             "writtenOff": all.written_off(),
             "shared": all.shared(),
             "clamped": all.used_size() > MAX_QUANTITY,
@@ -168,8 +170,6 @@ holdfast_core::causes! {
     WarningReason {
         /// With the `requests.` prefix, Kubernetes treats the key as a Pod resource.
         RequestsPrefix => InvalidQuota,
-        /// A child tenant has its own quota without a backup limit of its parent.
-        NotInherited => InvalidQuota,
         /// The native object count rejects a Backup after its data has been written.
         NativeBackupCount => InvalidQuota,
         /// The key has the backup prefix but is not a known limit.
@@ -240,36 +240,4 @@ pub fn warnings(dimensions: Dimensions<'_>, quota: &Quota) -> Vec<Warning> {
         });
     }
     all
-}
-
-/// Finds the backup limits that a child tenant escapes. `parent` is the namespace and `tenant-quota` of its
-/// nearest ancestor that has one.
-///
-/// Cozystack gives a tenant with any quota of its own a separate pool, and matches keys by exact spelling.
-#[must_use]
-pub fn uninherited_limits(
-    dimensions: Dimensions<'_>,
-    quota: &Quota,
-    parent: Option<(&str, &Quota)>,
-) -> Vec<Warning> {
-    let Some((namespace, parent)) = parent.filter(|_| quota.name == TENANT_QUOTA) else {
-        return Vec::new();
-    };
-    let missing = parent
-        .limits(dimensions)
-        .map(|limit| limit.key)
-        .filter(|key| !quota.hard.contains_key(*key));
-    missing
-        .map(|key| Warning {
-            quota: quota.name.clone(),
-            key: key.to_owned(),
-            reason: WarningReason::NotInherited,
-            message: format!(
-                "quota {TENANT_QUOTA}: backups in this tenant do not count against the limit {key} of \
-                 {namespace}, because a tenant with its own quota does not share its parent's; add {} to \
-                 this Tenant's spec.resourceQuotas",
-                key.trim_start_matches("limits.")
-            ),
-        })
-        .collect()
 }

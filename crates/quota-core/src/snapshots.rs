@@ -5,12 +5,13 @@
 //! objects refer to that snapshot. Only a confirmed deletion or a complete repository listing frees a record.
 //! Every function is idempotent.
 
-use super::admission::{self, Decision, InFlight, LedgerState, NameExists, Operation, Quota, Request};
-use super::reservations::Reservations;
+use super::admission::{
+    self, Decision, InFlight, LedgerState, NameExists, NamespaceState, Operation, Request,
+};
 use super::transitions::released;
 use super::{
     Application, ArtifactId, BackupEntry, Change, Dimensions, Identity, Ledger, Location, Reason, Record,
-    Size, SizeSource, State, StrategyKind, Subject,
+    Size, SizeSource, State, StrategyKind, Subject, Usage,
 };
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -407,46 +408,50 @@ impl Runs {
             .collect()
     }
 
-    /// Decides whether `run` may start, and counts it from now on if so. The rules of [`admission::decide`] apply to the
-    /// usage in `state`, plus Snapshots that are not recorded yet, minus the snapshots that the run replaces.
+    /// Decides whether `run` may start, and counts it from now on if so. The rules of [`admission::decide_all`] apply to
+    /// the usage in `states`, plus Snapshots that are not recorded yet, minus the snapshots that the run replaces.
+    /// `states` must not include these runs.
     pub fn admit(
         &mut self,
         ledger: &Ledger,
         tenant: Tenant<'_>,
-        (dimensions, quotas): (Dimensions<'_>, &[Quota]),
-        mut state: LedgerState,
+        dimensions: Dimensions<'_>,
+        mut states: Vec<NamespaceState>,
         run: Run,
         now: Timestamp,
     ) -> Decision {
         self.refresh(tenant.snapshots);
         self.0.remove(&run.snapshot.uid);
-        let mut others = admission::in_flight(ledger, &Reservations::default(), tenant.namespace);
-        if let LedgerState::Current(usage) = &mut state {
-            let records = desired_records(ledger, tenant, now);
-            for record in records.values() {
-                if let Some(before) = ledger.get(&record.name) {
-                    usage.remove(before);
-                }
-                usage.add(record);
+        let records = desired_records(ledger, tenant, now);
+        let mut unrecorded = Usage::default();
+        for record in records.values() {
+            if let Some(before) = ledger.get(&record.name) {
+                unrecorded.remove(before);
             }
-            // A snapshot makes room for only one run, and stays in the repository if a second object owns it.
-            let mut taken = BTreeSet::new();
-            let mut take = |at: &Location| {
-                let record = records
-                    .get(at)
-                    .or_else(|| record_at(ledger, tenant.namespace, at));
-                record.filter(|r| r.state.is_charged() && r.backups.len() == 1 && taken.insert(at.clone()))
-            };
-            run.replaces
-                .iter()
-                .filter_map(&mut take)
-                .for_each(|record| usage.remove(record));
-            // Another run that replaces a snapshot is expected to leave usage unchanged.
-            let growing = self
-                .0
-                .values()
-                .filter(|other| other.replaces.iter().filter_map(&mut take).count() == 0);
-            others.extend(growing.map(|other| other.in_flight(ledger, tenant.namespace)));
+            unrecorded.add(record);
+        }
+        // A snapshot makes room for only one run, and stays in the repository if a second object owns it.
+        let mut taken = BTreeSet::new();
+        let mut take = |at: &Location| {
+            let record = records
+                .get(at)
+                .or_else(|| record_at(ledger, tenant.namespace, at));
+            record.filter(|r| r.state.is_charged() && r.backups.len() == 1 && taken.insert(at.clone()))
+        };
+        let replaced: Vec<&Record> = run.replaces.iter().filter_map(&mut take).collect();
+        // Another run that replaces a snapshot is expected to leave usage unchanged.
+        let growing: Vec<InFlight> = self
+            .0
+            .values()
+            .filter(|other| other.replaces.iter().filter_map(&mut take).count() == 0)
+            .map(|other| other.in_flight(ledger, tenant.namespace))
+            .collect();
+        for state in &mut states {
+            state.in_flight.extend(growing.iter().cloned());
+            if let LedgerState::Current(usage) = &mut state.ledger_state {
+                *usage = usage.plus(unrecorded);
+                replaced.iter().for_each(|record| usage.remove(record));
+            }
         }
         let request = Request {
             namespace: tenant.namespace.to_owned(),
@@ -457,7 +462,7 @@ impl Runs {
             operation: Operation::Create,
             dry_run: false,
         };
-        let decision = admission::decide(dimensions, &request, quotas, &state, &others);
+        let decision = admission::decide_all(dimensions, &request, &states);
         if decision.reserves(&request) {
             self.0.insert(request.uid, run);
         }
@@ -470,6 +475,7 @@ impl Run {
         let application = application(&self.snapshot.policy);
         InFlight {
             uid: self.snapshot.uid.clone(),
+            namespace: namespace.to_owned(),
             estimate: ledger.estimate(namespace, &application),
             application,
         }

@@ -1,18 +1,17 @@
-//! Charges the backup storage of a deleted tenant namespace to its nearest existing ancestor
-//! (`docs/quota-accounting.md#what-is-counted`).
+//! Decides whose limits apply to the backups of a child tenant or of a deleted tenant namespace
+//! (`docs/design/quota.md#tenant-hierarchy`).
 //!
 //! Cozystack encodes the hierarchy in names: `tenant-a-b` is a child of `tenant-a`, which is a child of
 //! `tenant-root`. Usage without an existing ancestor is reported as stranded.
 
+use super::Dimension;
 use super::ledger::Ledger;
 use super::usage::Usage;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 const PREFIX: &str = "tenant-";
 const ROOT: &str = "tenant-root";
-
-/// The ResourceQuota that Cozystack renders from a Tenant's `spec.resourceQuotas`.
-pub const TENANT_QUOTA: &str = "tenant-quota";
 
 /// The ancestors of a tenant namespace, nearest first.
 pub fn ancestors(namespace: &str) -> impl Iterator<Item = &str> {
@@ -68,37 +67,63 @@ pub fn inherited(ledger: &Ledger, live: &BTreeSet<String>, ancestor: &str) -> Us
         })
 }
 
-/// The usage that counts against a namespace's quota: the namespace's own backup usage plus the usage of each
-/// deleted Cozystack Tenant whose nearest existing ancestor is this namespace.
-#[must_use]
-pub fn charged(ledger: &Ledger, live: &BTreeSet<String>, namespace: &str) -> Usage {
-    ledger.usage(namespace).plus(inherited(ledger, live, namespace))
+/// The namespaces of a cluster and their backup limits. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct Tenants {
+    /// The existing namespaces.
+    pub live: Arc<BTreeSet<String>>,
+    /// The dimensions that each namespace's own ResourceQuotas limit. Has no empty entries.
+    pub limits: Arc<BTreeMap<String, BTreeSet<Dimension>>>,
 }
 
-/// The usage of deleted namespaces.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Stranded {
-    /// Inherited usage, by the ancestor that is charged.
-    pub inherited: BTreeMap<String, Usage>,
-    /// Usage that no namespace inherits, by deleted namespace.
-    pub uninherited: BTreeMap<String, Usage>,
-}
-
-/// Assigns the usage of namespaces that are not in `live` to their ancestors.
-#[must_use]
-pub fn stranded(ledger: &Ledger, live: &BTreeSet<String>) -> Stranded {
-    let mut all = Stranded::default();
-    for namespace in ledger.namespaces().filter(|namespace| !live.contains(*namespace)) {
-        let usage = ledger.usage(namespace);
-        match nearest_existing_ancestor(namespace, live) {
-            Some(ancestor) => {
-                let sum = all.inherited.entry(ancestor.to_owned()).or_default();
-                *sum = sum.plus(usage);
-            }
-            None => {
-                all.uninherited.insert(namespace.to_owned(), usage);
-            }
-        }
+impl Tenants {
+    /// The ancestors whose limits also apply to a namespace, nearest first: those that limit a dimension which neither
+    /// the namespace nor a nearer ancestor limits. A child therefore cannot escape a size limit with a count limit.
+    #[must_use]
+    pub fn shared_limits<'a>(&self, namespace: &'a str) -> Vec<&'a str> {
+        let mut limited = self.limits.get(namespace).cloned().unwrap_or_default();
+        let adds_dimension = |ancestor: &&str| {
+            let before = limited.len();
+            limited.extend(self.limits.get(*ancestor).into_iter().flatten());
+            limited.len() > before
+        };
+        ancestors(namespace).filter(adds_dimension).collect()
     }
-    all
+
+    /// The existing descendants that share the limits of `ancestor`.
+    pub fn members<'a>(&'a self, ancestor: &'a str) -> impl Iterator<Item = &'a str> {
+        let all = self
+            .limits
+            .contains_key(ancestor)
+            .then(|| descendants(ancestor, &self.live));
+        all.into_iter()
+            .flatten()
+            .map(String::as_str)
+            .filter(move |namespace| self.shared_limits(namespace).contains(&ancestor))
+    }
+
+    /// Whether a backup limit applies to the namespace: its own or an ancestor's.
+    #[must_use]
+    pub fn is_limited(&self, namespace: &str) -> bool {
+        self.limits.contains_key(namespace)
+            || ancestors(namespace).any(|ancestor| self.limits.contains_key(ancestor))
+    }
+
+    /// The usage of the [members](Self::members) of `ancestor`, including what they inherit.
+    #[must_use]
+    pub fn usage_of_members(&self, ledger: &Ledger, ancestor: &str) -> Usage {
+        self.members(ancestor).fold(Usage::default(), |sum, member| {
+            sum.plus(ledger.usage(member))
+                .plus(inherited(ledger, &self.live, member))
+        })
+    }
+
+    /// The usage that counts against a namespace's own limits.
+    #[must_use]
+    pub fn charged(&self, ledger: &Ledger, namespace: &str) -> Usage {
+        let own = ledger
+            .usage(namespace)
+            .plus(inherited(ledger, &self.live, namespace));
+        own.plus(self.usage_of_members(ledger, namespace))
+    }
 }

@@ -63,18 +63,13 @@ impl QuotaContext {
     /// The usage reported for a namespace.
     #[must_use]
     pub fn published(&self, namespace: &str) -> Published {
-        let live = self.cache.namespaces();
-        let (own, stranded) = self.ledger.read(|ledger| {
-            (
-                ledger.usage(namespace),
-                tenancy::inherited(ledger, &live, namespace),
-            )
-        });
-        Published {
-            own,
-            stranded,
-            unaccounted: self.unaccounted(namespace),
-        }
+        let (tenants, unaccounted) = (self.cache.tenants(), self.unaccounted(namespace));
+        self.ledger.read(|ledger| Published {
+            own: ledger.usage(namespace),
+            stranded: tenancy::inherited(ledger, &tenants.live, namespace),
+            children: tenants.usage_of_members(ledger, namespace),
+            unaccounted,
+        })
     }
 
     /// Queues a namespace that has finished syncing. The first update in a leadership term is not debounced.
@@ -95,8 +90,13 @@ impl QuotaContext {
 
 /// Reconciles the ResourceQuotas of a namespace.
 pub async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Error> {
-    if !ctx.cache.is_complete() || !ctx.backlog.is_synced(namespace) {
-        // The namespace is requeued when its initial sync completes.
+    let tenants = ctx.cache.tenants();
+    for ancestor in tenants.shared_limits(namespace) {
+        ctx.queue_publish(ancestor.to_owned());
+    }
+    let is_synced = |namespace| ctx.backlog.is_synced(namespace);
+    if !ctx.cache.is_complete() || !is_synced(namespace) || !tenants.members(namespace).all(is_synced) {
+        // Each namespace is requeued when its initial sync completes.
         return Ok(Next::Settled);
     }
     let Some(view) = ctx.cache.namespace(namespace) else {
@@ -294,11 +294,8 @@ async fn emit_event(
 
 /// Emits one Warning event per misconfigured key.
 async fn warn(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>]) {
-    let parent = ctx.cache.parent_quota(namespace);
-    let parent = parent.as_ref().map(|view| (view.namespace.as_str(), &view.quota));
     for view in views {
-        let mut warnings = publish::warnings(DIMENSIONS, &view.quota);
-        warnings.extend(publish::uninherited_limits(DIMENSIONS, &view.quota, parent));
+        let warnings = publish::warnings(DIMENSIONS, &view.quota);
         let now: BTreeSet<(WarningReason, String)> =
             warnings.iter().map(|w| (w.reason, w.key.clone())).collect();
         let before = {

@@ -30,7 +30,7 @@ pub trait SnapshotQuota: Send + Sync {
     /// Applies a complete repository listing. After an error, the scan should be repeated.
     fn listed(&self, listing: Listing) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// Whether a ResourceQuota in the namespace limits backup size or count; `None` until the cache has synced.
+    /// Whether the namespace has a backup limit or shares an ancestor's; `None` until the cache has synced.
     fn is_limited(&self, namespace: &str) -> Option<bool>;
 
     /// Decides whether a backup fits, and reserves quota if so.

@@ -9,12 +9,13 @@ use super::ledger::{Item, persist};
 use super::{DIMENSIONS, QuotaContext};
 use crate::snapshot_quota::{SnapshotQuota, SnapshotSource};
 use futures::future::BoxFuture;
-use holdfast_quota_core::admission::{Decision, LedgerState, Quota};
+use holdfast_quota_core::Location;
+use holdfast_quota_core::admission::{Decision, LedgerState};
+use holdfast_quota_core::reservations::Reservations;
 use holdfast_quota_core::snapshots::{self, Listing, Run, Runs, SnapshotFact, Stage, Tenant};
-use holdfast_quota_core::{Location, Usage, tenancy};
 use holdfast_runtime::Error;
 use holdfast_runtime::queue::Next;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
@@ -30,12 +31,15 @@ const MAX_CHANGED: usize = 1_000;
 pub(crate) struct Snapshots {
     source: OnceLock<SnapshotSource>,
     /// Taken before the cache and ledger locks.
-    namespaces: Mutex<HashMap<String, Pending>>,
+    namespaces: Mutex<AllPending>,
 }
 
+/// The state of each namespace that has any.
+pub(crate) type AllPending = HashMap<String, Pending>;
+
 #[derive(Default, PartialEq)]
-struct Pending {
-    runs: Runs,
+pub(crate) struct Pending {
+    pub runs: Runs,
     /// Confirmed deletions that are not written yet.
     deleted: BTreeSet<Location>,
     /// `None` without a backup quota, or after too many changes.
@@ -108,9 +112,9 @@ impl Snapshots {
         result
     }
 
-    /// The namespace's running backups.
-    pub fn runs(&self, namespace: &str) -> Runs {
-        self.with(namespace, |pending| pending.runs.clone())
+    /// Locks the state of all namespaces.
+    pub fn lock(&self) -> MutexGuard<'_, AllPending> {
+        self.namespaces.lock()
     }
 }
 
@@ -118,7 +122,14 @@ impl Snapshots {
 pub(crate) fn namespaces(ctx: &QuotaContext) -> BTreeSet<String> {
     let mut all = BTreeSet::new();
     if ctx.snapshots.source.get().is_some() {
-        all.extend(ctx.cache.namespaces_with_quotas());
+        let tenants = ctx.cache.tenants();
+        all.extend(
+            tenants
+                .live
+                .iter()
+                .filter(|name| tenants.is_limited(name))
+                .cloned(),
+        );
         ctx.ledger
             .read(|ledger| all.extend(ledger.namespaces().map(str::to_owned)));
     }
@@ -238,52 +249,40 @@ impl SnapshotQuota for QuotaContext {
     }
 
     fn is_limited(&self, namespace: &str) -> Option<bool> {
-        self.cache.is_synced(&Kind::Quota).then(|| {
-            self.cache
-                .quotas(namespace)
-                .iter()
-                .any(|view| view.quota.limits(DIMENSIONS).next().is_some())
-        })
+        self.cache
+            .is_synced(&Kind::Quota)
+            .then(|| self.cache.tenants().is_limited(namespace))
     }
 
     fn admit(&self, namespace: &str, run: Run) -> Decision {
         let started = Instant::now();
-        let quotas: Vec<Quota> = self
-            .cache
-            .quotas(namespace)
-            .iter()
-            .map(|view| view.quota.clone())
-            .collect();
-        let (live, mut state) = (
-            self.cache.namespaces(),
-            self.ledger_state(namespace, Usage::default()),
-        );
-        let decision = self.snapshots.with(namespace, |pending| {
-            let only = pending.names_to_check();
-            let facts = self.snapshots.facts(namespace, only.as_ref()).unwrap_or_else(|| {
-                state = LedgerState::LedgerNotSynced;
-                Vec::new()
-            });
-            let tenant = Tenant {
-                namespace,
-                limited: true,
-                snapshots: &facts,
-                only: only.as_ref(),
-            };
-            self.ledger.read(|ledger| {
-                if let LedgerState::Current(usage) = &mut state {
-                    *usage = tenancy::charged(ledger, &live, namespace);
+        let shared = self.cache.tenants().shared_limits(namespace);
+        // One lock covers all namespaces, so that tenants that share a limit cannot take the same room.
+        let mut all = self.snapshots.lock();
+        let mut pending = all.remove(namespace).unwrap_or_default();
+        let only = pending.names_to_check();
+        let facts = self.snapshots.facts(namespace, only.as_ref());
+        let tenant = Tenant {
+            namespace,
+            limited: true,
+            snapshots: facts.as_deref().unwrap_or_default(),
+            only: only.as_ref(),
+        };
+        let decision = self.ledger.read(|ledger| {
+            let state = |holder| {
+                let mut state = self.shared_state(ledger, holder, &Reservations::default(), &all);
+                if facts.is_none() {
+                    state.ledger_state = LedgerState::LedgerNotSynced;
                 }
-                pending.runs.admit(
-                    ledger,
-                    tenant,
-                    (DIMENSIONS, &quotas),
-                    state,
-                    run,
-                    self.clock.now(),
-                )
-            })
+                state
+            };
+            let states = std::iter::once(namespace).chain(shared).map(state).collect();
+            pending
+                .runs
+                .admit(ledger, tenant, DIMENSIONS, states, run, self.clock.now())
         });
+        all.insert(namespace.to_owned(), pending);
+        drop(all);
         self.metrics
             .quota
             .record_decision(decision.reason(), started.elapsed());

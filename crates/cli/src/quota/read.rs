@@ -9,7 +9,7 @@ use holdfast_api::ledger::{Artifact, BackupStore};
 use holdfast_api::names;
 use holdfast_quota_core::admission::Quota;
 use holdfast_quota_core::convert;
-use holdfast_quota_core::tenancy::TENANT_QUOTA;
+use holdfast_quota_core::tenancy::ancestors;
 use holdfast_quota_core::{Dimensions, Ledger};
 use k8s_openapi::api::core::v1::{Namespace, ResourceQuota};
 use kube::Api;
@@ -41,16 +41,11 @@ pub struct Cluster {
 /// Fetches the state for one namespace, or for all if `namespace` is `None`.
 pub async fn read(connection: &Connection, namespace: Option<&str>) -> Result<Cluster> {
     let mut cluster = Cluster::default();
-    let request = RequestInfo {
-        verb: "list",
-        plural: "resourcequotas",
-        name: None,
-        namespace,
-    };
-    let quotas: Vec<ResourceQuota> = list(&scoped(connection, namespace))
-        .await
-        .map_err(|error| request.failed(error))?;
-    cluster.quotas = quotas.iter().filter_map(quota).collect();
+    cluster.quotas = quotas(connection, namespace)
+        .await?
+        .iter()
+        .filter_map(quota)
+        .collect();
     // List all records, because a namespace is also charged for its deleted children.
     cluster.ledger = cluster
         .records(connection)
@@ -72,6 +67,27 @@ pub async fn read(connection: &Connection, namespace: Option<&str>) -> Result<Cl
             .collect()
     });
     Ok(cluster)
+}
+
+/// The readable ResourceQuotas. Those of related tenants decide which limits a namespace shares.
+async fn quotas(connection: &Connection, namespace: Option<&str>) -> Result<Vec<ResourceQuota>> {
+    let request = RequestInfo {
+        namespace,
+        ..list_request("resourcequotas")
+    };
+    let own = match (list(&scoped(connection, None)).await, namespace) {
+        (Err(error), Some(own)) if RequestInfo::forbidden(&error) => own,
+        (all, _) => return all.map_err(|error| request.failed(error)),
+    };
+    let mut all = Vec::new();
+    for name in std::iter::once(own).chain(ancestors(own)) {
+        match list(&scoped::<ResourceQuota>(connection, Some(name))).await {
+            Ok(quotas) => all.extend(quotas),
+            Err(error) if name != own && RequestInfo::forbidden(&error) => {}
+            Err(error) => return Err(request.failed(error)),
+        }
+    }
+    Ok(all)
 }
 
 impl Cluster {
@@ -141,8 +157,7 @@ pub fn quota(object: &ResourceQuota) -> Option<(String, Quota)> {
             .collect::<std::collections::BTreeMap<String, String>>()
     };
     let hard = strings(&spec.hard);
-    let is_tenant_quota = object.metadata.name.as_deref() == Some(TENANT_QUOTA);
-    if !is_tenant_quota && !hard.keys().any(|key| key.contains(names::BACKUPS_GROUP)) {
+    if !hard.keys().any(|key| key.contains(names::BACKUPS_GROUP)) {
         return None;
     }
     let scoped =

@@ -20,7 +20,7 @@ pub fn text(report: &Report, only: Option<&str>, now: Timestamp, style: Style) -
         text.push_str(&overview(&report.namespaces));
     }
     for namespace in &report.namespaces {
-        if only.is_some() {
+        if only == Some(namespace.namespace.as_str()) {
             text.push_str(&details(namespace, style));
         }
         for warning in &namespace.warnings {
@@ -119,7 +119,12 @@ fn details(namespace: &Namespace, style: Style) -> String {
             )
         ));
     }
-    if size.is_none() && count.is_none() {
+    for ancestor in &namespace.shares_limits_of {
+        text.push_str(&format!(
+            "\nThis namespace shares the backup limit of {ancestor}.\n"
+        ));
+    }
+    if size.is_none() && count.is_none() && namespace.shares_limits_of.is_empty() {
         // Otherwise a namespace with many Snapshots appears to store nothing.
         text.push_str(&format!(
             "\nThis namespace has no backup limit. Snapshots are counted only after you add {} or {} to a \
@@ -151,6 +156,10 @@ fn details(namespace: &Namespace, style: Style) -> String {
         (
             "inherited from deleted namespaces (included above)",
             bytes(parts.stranded),
+        ),
+        (
+            "child tenants that share the limit (included above)",
+            bytes(parts.children),
         ),
         ("backups of unknown size", parts.unreported.to_string()),
         (

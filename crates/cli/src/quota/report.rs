@@ -2,16 +2,16 @@
 //!
 //! Totals use the same code as the operator (`holdfast_quota_core`), so the two always agree.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::ledger::BackupStore;
 use holdfast_quota_core::admission::{Quota, lowest_limit};
 use holdfast_quota_core::inventory::pending_release;
-use holdfast_quota_core::publish::{Published, uninherited_limits, warnings};
+use holdfast_quota_core::publish::{Published, warnings};
 use holdfast_quota_core::scope::scope;
-use holdfast_quota_core::tenancy::{self, nearest_existing_ancestor};
+use holdfast_quota_core::tenancy::{self, Tenants, nearest_existing_ancestor};
 use holdfast_quota_core::unaccounted::{StoreReport, Unaccounted};
-use holdfast_quota_core::{Dimension, Ledger, Record, Usage, amount};
+use holdfast_quota_core::{Dimension, Ledger, Record, amount};
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::Value;
@@ -66,6 +66,8 @@ pub struct Namespace {
     pub hard_bytes: Option<i64>,
     /// The lowest count limit.
     pub hard_count: Option<i64>,
+    /// The ancestor tenants whose limits also apply.
+    pub shares_limits_of: Vec<String>,
     /// The usage breakdown.
     #[serde(flatten)]
     pub parts: Components,
@@ -95,6 +97,8 @@ pub struct Components {
     pub unaccounted: Option<i64>,
     /// Bytes inherited from deleted namespaces, included in `attributed` and `retained`.
     pub stranded: i64,
+    /// Bytes of the child tenants that share the limits, included in `attributed` and `retained`.
+    pub children: i64,
     /// Number of running backups.
     pub in_flight: i64,
     /// Bytes written off; not charged.
@@ -168,24 +172,32 @@ pub fn report(cluster: &Cluster, only: Option<&str>) -> Report {
     let unaccounted = unaccounted(cluster.stores.iter().flatten());
     let empty = Ledger::default();
     let ledger = cluster.ledger.as_ref().unwrap_or(&empty);
-    // Without the namespace list, assume that none was deleted.
-    let stranded = cluster
-        .live
-        .as_ref()
-        .map(|live| tenancy::stranded(ledger, live))
-        .unwrap_or_default();
-    let names: BTreeSet<&str> = ledger
+    let mut names: BTreeSet<&str> = ledger
         .namespaces()
         .chain(cluster.quotas.iter().map(|(namespace, _)| namespace.as_str()))
         .chain(unaccounted.namespaces())
-        .chain(only)
-        .filter(|name| only.is_none_or(|only| only == *name))
         .collect();
-    let namespaces = names.into_iter().map(|name| {
-        let inherited = stranded.inherited.get(name).copied().unwrap_or_default();
-        let unaccounted = unaccounted.of_namespace(name);
-        namespace(cluster, name, inherited, unaccounted)
-    });
+    let mut limits: BTreeMap<String, BTreeSet<Dimension>> = BTreeMap::new();
+    for (namespace, quota) in &cluster.quotas {
+        for limit in quota.limits(DIMENSIONS) {
+            limits
+                .entry(namespace.clone())
+                .or_default()
+                .insert(limit.dimension);
+        }
+    }
+    // Without the namespace list, assume that none was deleted.
+    let assumed = || names.iter().map(|name| (*name).to_owned()).collect();
+    let tenants = Tenants {
+        live: cluster.live.clone().unwrap_or_else(assumed).into(),
+        limits: limits.into(),
+    };
+    if let Some(only) = only {
+        names = tenants.shared_limits(only).into_iter().chain([only]).collect();
+    }
+    let namespaces = names
+        .into_iter()
+        .map(|name| namespace(cluster, &tenants, name, unaccounted.of_namespace(name)));
     Report {
         namespaces: namespaces.collect(),
         stores: cluster
@@ -198,7 +210,7 @@ pub fn report(cluster: &Cluster, only: Option<&str>) -> Report {
     }
 }
 
-fn namespace(cluster: &Cluster, name: &str, stranded: Usage, unaccounted: Option<i64>) -> Namespace {
+fn namespace(cluster: &Cluster, tenants: &Tenants, name: &str, unaccounted: Option<i64>) -> Namespace {
     let quotas: Vec<&Quota> = cluster
         .quotas
         .iter()
@@ -206,13 +218,6 @@ fn namespace(cluster: &Cluster, name: &str, stranded: Usage, unaccounted: Option
         .map(|(_, quota)| quota)
         .collect();
     let hard = |dimension| lowest_limit(DIMENSIONS, quotas.iter().copied(), dimension);
-    let parent = tenancy::ancestors(name).find_map(|ancestor| {
-        let (_, quota) = cluster
-            .quotas
-            .iter()
-            .find(|(namespace, quota)| namespace == ancestor && quota.name == tenancy::TENANT_QUOTA)?;
-        Some((ancestor, quota))
-    });
     let mut report = Namespace {
         namespace: name.to_owned(),
         exists: cluster.live.as_ref().map(|live| live.contains(name)),
@@ -221,25 +226,24 @@ fn namespace(cluster: &Cluster, name: &str, stranded: Usage, unaccounted: Option
         used_count: 0,
         hard_bytes: hard(Dimension::Size),
         hard_count: hard(Dimension::Count),
+        shares_limits_of: tenants
+            .shared_limits(name)
+            .into_iter()
+            .map(str::to_owned)
+            .collect(),
         parts: Components::default(),
         quotas: quotas.iter().map(|quota| limit(quota)).collect(),
         largest: Vec::new(),
         suggestions: Vec::new(),
         warnings: quotas
             .iter()
-            .flat_map(|quota| {
-                [
-                    warnings(DIMENSIONS, quota),
-                    uninherited_limits(DIMENSIONS, quota, parent),
-                ]
-                .concat()
-            })
+            .flat_map(|quota| warnings(DIMENSIONS, quota))
             .map(|warning| warning.message)
             .collect(),
     };
     match &cluster.ledger {
         Some(ledger) => {
-            report.count(ledger, stranded, unaccounted);
+            report.count(ledger, tenants, unaccounted);
             report.fill_details(ledger, cluster.live.as_ref());
         }
         None => report.fill_from_quotas(&quotas),
@@ -248,10 +252,11 @@ fn namespace(cluster: &Cluster, name: &str, stranded: Usage, unaccounted: Option
 }
 
 impl Namespace {
-    fn count(&mut self, ledger: &Ledger, stranded: Usage, unaccounted: Option<i64>) {
+    fn count(&mut self, ledger: &Ledger, tenants: &Tenants, unaccounted: Option<i64>) {
         let published = Published {
             own: ledger.usage(&self.namespace),
-            stranded,
+            stranded: tenancy::inherited(ledger, &tenants.live, &self.namespace),
+            children: tenants.usage_of_members(ledger, &self.namespace),
             unaccounted,
         };
         let all = published.charged();
@@ -264,7 +269,8 @@ impl Namespace {
             pending_purge: all.pending_purge(),
             unreported: all.unreported(),
             unaccounted,
-            stranded: stranded.used_size(),
+            stranded: published.stranded.used_size(),
+            children: published.children.used_size(),
             in_flight: all.in_flight(),
             written_off: all.written_off(),
         };
@@ -325,6 +331,7 @@ impl Namespace {
             unreported: of("unreported"),
             unaccounted: breakdown["unaccounted"].as_i64(),
             stranded: of("stranded"),
+            children: of("children"),
             in_flight: of("inFlight"),
             written_off: of("writtenOff"),
         };

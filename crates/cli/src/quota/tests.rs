@@ -443,7 +443,7 @@ fn capabilities_report_shows_origin_and_errors() {
 }
 
 #[test]
-fn report_reads_limits_aliases_and_warns_about_escaping_child_tenant() {
+fn report_of_child_tenant_shows_the_limit_that_it_shares() {
     let key = "limits.backups.cozystack.io/size";
     let mut parent = resource_quota(json!({ key: "40" }), json!({ key: "30" }), Some("{}"));
     let mut child = resource_quota(json!({ "pods": "3" }), json!({}), None);
@@ -454,13 +454,10 @@ fn report_reads_limits_aliases_and_warns_about_escaping_child_tenant() {
         quotas: [parent, child].iter().filter_map(quota).collect(),
         ..Cluster::default()
     };
-    let all = report(&cluster, None).namespaces;
+    let all = report(&cluster, Some("tenant-a-dev")).namespaces;
     assert_eq!((all[0].used_bytes, all[0].hard_bytes), (30, Some(40)));
     assert!(all[0].warnings.is_empty());
-    assert!(
-        all[1].warnings[0].contains("add backups.cozystack.io/size"),
-        "{all:?}"
-    );
+    assert_eq!(all[1].shares_limits_of, ["tenant-a"]);
 }
 
 #[test]

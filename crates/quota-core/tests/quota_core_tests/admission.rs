@@ -48,6 +48,7 @@ fn used(size: i64, count: i64) -> Usage {
 fn running(count: usize, estimate: Estimate) -> Vec<InFlight> {
     (0..count)
         .map(|n| InFlight {
+            namespace: NS.into(),
             uid: format!("run-{n}"),
             application: app(&format!("other-{n}")),
             estimate,

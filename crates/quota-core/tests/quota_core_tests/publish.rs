@@ -1,9 +1,9 @@
 //! Tests the backup usage written to ResourceQuota status and the warnings about misconfigured keys.
 
 use crate::support::*;
+use holdfast_quota_core::Ledger;
 use holdfast_quota_core::admission::Quota;
 use holdfast_quota_core::publish::*;
-use holdfast_quota_core::{Ledger, Usage};
 use std::collections::BTreeMap;
 
 fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
@@ -28,8 +28,8 @@ fn published(size: i64) -> Published {
     observe(&mut ledger, &backup("a", size), 0);
     Published {
         own: ledger.usage(NS),
-        stranded: Usage::default(),
         unaccounted: Some(0),
+        ..Published::default()
     }
 }
 
@@ -141,6 +141,7 @@ fn breakdown_lists_usage_components() {
         own: ledger.usage(NS),
         stranded: elsewhere.usage(NS),
         unaccounted: Some(7),
+        ..Published::default()
     };
     let read: serde_json::Value = serde_json::from_str(&all.breakdown()).unwrap();
     for (field, value) in [
@@ -239,22 +240,4 @@ fn limits_aliases_get_usage_and_their_requests_twins_are_ignored() {
     assert_eq!(all[0].used, map(&[(RENDERED[0].0, "1"), (RENDERED[2].0, "1Gi")]));
     let unpaired = warnings(DIMENSIONS, &quota(&RENDERED[1..], &[]));
     assert_eq!((unpaired.len(), unpaired[0].key.as_str()), (1, RENDERED[1].0));
-}
-
-#[test]
-fn child_tenant_quota_is_warned_about_each_missing_parent_limit() {
-    let parent = quota(RENDERED, &[]);
-    let missing = |child: &Quota| -> Vec<String> {
-        uninherited_limits(DIMENSIONS, child, Some((NS, &parent)))
-            .into_iter()
-            .map(|warning| warning.key)
-            .collect()
-    };
-    let mut cpu_only = quota(&[("limits.cpu", "4")], &[]);
-    assert_eq!(missing(&cpu_only), [RENDERED[0].0, RENDERED[2].0]);
-    assert_eq!(missing(&quota(&RENDERED[..2], &[])), [RENDERED[2].0]);
-    assert!(missing(&quota(RENDERED, &[])).is_empty());
-    assert_eq!(uninherited_limits(DIMENSIONS, &cpu_only, None), []);
-    cpu_only.name = "other".into();
-    assert!(missing(&cpu_only).is_empty(), "only tenant-quota creates a pool");
 }

@@ -2,7 +2,7 @@
 //! The simulation tracks the repository's contents independently of the ledger.
 
 use super::support::{DIMENSIONS, NS, apply, t};
-use holdfast_quota_core::admission::{Decision, LedgerState, Quota};
+use holdfast_quota_core::admission::{Decision, LedgerState, NamespaceState, Quota};
 use holdfast_quota_core::inventory::{self, Layout, ListingAccumulator, ReleaseThreshold, Scope};
 use holdfast_quota_core::snapshots::{
     self, Listed, Listing, Run, Runs, SnapshotFact, Stage, Stored, Tenant, location,
@@ -117,7 +117,7 @@ impl World {
             hard: [(DIMENSIONS.count.into(), LIMIT.to_string())].into(),
             ..Quota::default()
         }];
-        let (uid, state) = (snapshot.uid.clone(), LedgerState::Current(self.ledger.usage(NS)));
+        let (uid, states) = (snapshot.uid.clone(), self.states(&quotas));
         let run = Run {
             snapshot,
             replaces: replaces.iter().cloned().collect(),
@@ -126,8 +126,8 @@ impl World {
         let decision = self.runs.admit(
             &self.ledger,
             tenant(&self.objects),
-            (DIMENSIONS, &quotas),
-            state,
+            DIMENSIONS,
+            states,
             run,
             t(self.now),
         );
@@ -142,6 +142,15 @@ impl World {
             self.objects.pop();
         }
         admitted
+    }
+
+    fn states(&self, quotas: &[Quota]) -> Vec<NamespaceState> {
+        vec![NamespaceState {
+            namespace: NS.into(),
+            quotas: quotas.to_vec(),
+            ledger_state: LedgerState::Current(self.ledger.usage(NS)),
+            in_flight: Vec::new(),
+        }]
     }
 
     /// Decides from only the Snapshots that are running or have changed since the last sync.
@@ -162,12 +171,11 @@ impl World {
             only: Some(&names),
             ..tenant(&objects)
         };
-        let state = LedgerState::Current(self.ledger.usage(NS));
         Some(self.runs.clone().admit(
             &self.ledger,
             tenant,
-            (DIMENSIONS, quotas),
-            state,
+            DIMENSIONS,
+            self.states(quotas),
             run,
             t(self.now),
         ))

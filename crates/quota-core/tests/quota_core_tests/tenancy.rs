@@ -1,8 +1,9 @@
-//! Tests that the backups of a deleted tenant namespace are charged to its parent.
+//! Tests that the backups of child tenants and deleted tenant namespaces count against their ancestor's limits.
 
 use crate::support::*;
+use holdfast_quota_core::Dimension::{Count, Size};
 use holdfast_quota_core::Ledger;
-use holdfast_quota_core::tenancy::{inherited, nearest_existing_ancestor, stranded};
+use holdfast_quota_core::tenancy::{Tenants, inherited, nearest_existing_ancestor};
 use std::collections::BTreeSet;
 
 fn live(names: &[&str]) -> BTreeSet<String> {
@@ -46,49 +47,47 @@ fn deleted_namespace_is_charged_to_ancestor_or_stranded() {
             delete(&mut ledger, &fact, 1);
         }
     }
-    let result = stranded(&ledger, &live(&["tenant-acme"]));
+    let usage = inherited(&ledger, &live(&["tenant-acme"]), "tenant-acme");
     assert_eq!(
-        result.inherited["tenant-acme"].used_size(),
-        7,
+        (usage.used_size(), usage.used_count()),
+        (7, 2),
         "3 + 4 from the deleted children"
-    );
-    assert_eq!(result.inherited["tenant-acme"].used_count(), 2);
-    assert_eq!(result.uninherited["apart"].used_size(), 5);
-    assert_eq!(
-        result.inherited.len() + result.uninherited.len(),
-        2,
-        "an existing namespace is not stranded"
     );
 }
 
 #[test]
-fn inherited_usage_of_one_namespace_matches_the_scan_of_all_namespaces() {
-    let names = [
-        "apart",
-        "apart-a",
-        "tenant-a",
-        "tenant-a-b",
-        "tenant-a-b-c",
-        "tenant-ab",
-        "tenant-root",
-        "tenant-root-a",
+fn child_tenant_shares_each_ancestor_that_limits_a_dimension_that_it_lacks() {
+    // Name, own limits, and the namespaces that are charged, as bits by row. `tenant-a-b-gone` does not exist.
+    let rows = [
+        ("tenant-a", vec![Count, Size], 0b0_0110_1111),
+        ("tenant-a-b", vec![], 0b0_0000_1010),
+        ("tenant-a-b-c", vec![], 0b0_0000_0100),
+        ("tenant-a-b-gone", vec![], 0b0_0000_1000),
+        ("tenant-a-both", vec![Count, Size], 0b1_0001_0000),
+        ("tenant-a-count", vec![Count], 0b0_0010_0000),
+        ("tenant-a-count-count", vec![Count], 0b0_0100_0000),
+        ("tenant-ab", vec![], 0b0_1000_0000),
+        ("tenant-a-both-x", vec![], 0b1_0000_0000),
     ];
     let mut ledger = Ledger::default();
-    for (index, name) in names.into_iter().enumerate() {
+    for (index, (name, ..)) in rows.iter().enumerate() {
         let mut fact = backup(name, 1 << index);
-        fact.namespace = name.into();
+        fact.namespace = (*name).into();
         observe(&mut ledger, &fact, 0);
     }
-    for subset in 0..1 << names.len() {
-        let existing = names
-            .iter()
-            .enumerate()
-            .filter(|(index, _)| subset & (1 << index) != 0);
-        let live = existing.map(|(_, name)| (*name).to_owned()).collect();
-        let all = stranded(&ledger, &live);
-        for name in names {
-            let expected = all.inherited.get(name).copied().unwrap_or_default();
-            assert_eq!(inherited(&ledger, &live, name), expected, "{name} in {live:?}");
-        }
+    let names: Vec<&str> = rows
+        .iter()
+        .map(|row| row.0)
+        .filter(|name| !name.ends_with("gone"))
+        .collect();
+    let limited = rows.iter().filter(|row| !row.1.is_empty());
+    let limits = limited.map(|(name, limits, _)| ((*name).to_owned(), limits.iter().copied().collect()));
+    let tenants = Tenants {
+        live: live(&names).into(),
+        limits: std::sync::Arc::new(limits.collect()),
+    };
+    for (name, _, charged) in rows {
+        assert_eq!(tenants.charged(&ledger, name).used_size(), charged, "{name}");
+        assert_eq!(tenants.is_limited(name), name != "tenant-ab", "{name}");
     }
 }

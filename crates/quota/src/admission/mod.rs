@@ -23,11 +23,10 @@ pub use plans::{PlanNotifier, RejectedJob, run as notify_plans};
 pub use takeover::{ListedJob, run as take_over};
 
 use super::DIMENSIONS;
-use holdfast_quota_core::admission::{
-    Decision, InFlight, LedgerState, NameExists, Operation, Quota, Request, decide,
-};
+use holdfast_quota_core::admission::{Decision, NameExists, NamespaceState, Operation, Request, decide_all};
 use holdfast_quota_core::floor;
 use holdfast_quota_core::reservations::{Reservation, Reservations};
+use holdfast_quota_core::tenancy::Tenants;
 use holdfast_runtime::leader::Leadership;
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
@@ -35,22 +34,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A consistent view of a namespace's limits and usage.
-#[derive(Debug, Clone)]
-pub struct NamespaceState {
-    /// The namespace's ResourceQuotas.
-    pub quotas: Vec<Quota>,
-    /// The usage, if it is current.
-    pub ledger_state: LedgerState,
-    /// Recorded and reserved runs in progress.
-    pub in_flight: Vec<InFlight>,
-}
-
 /// The webhook's access to the ledger and the cache.
 pub trait QuotaSource: Send + Sync + 'static {
     /// Reads usage and running backups atomically. With separate reads, a run that finishes in between would
     /// be counted in neither.
     fn namespace_state(&self, namespace: &str, reservations: &Reservations) -> NamespaceState;
+
+    /// All namespaces, and the dimensions that they limit.
+    fn tenants(&self) -> Tenants;
 
     /// Whether the application may run once above its quota; see [`floor`].
     fn is_floor_due(&self, request: &Request) -> bool;
@@ -183,24 +174,31 @@ impl AdmissionWebhook {
     }
 
     fn settle_namespace(&self, reservations: &mut Reservations, namespace: &str) {
-        let uids = reservations
-            .of_namespace(namespace)
+        let tenants = self.source.tenants();
+        let holders = std::iter::once(namespace).chain(tenants.shared_limits(namespace));
+        let uids = holders
+            .flat_map(|holder| std::iter::once(holder).chain(tenants.members(holder)))
+            .flat_map(|member| reservations.of_namespace(member))
             .map(|reservation| reservation.uid.clone())
             .collect();
         self.settle(reservations, uids);
     }
 
     fn decision(&self, request: &Request, reservations: &Reservations) -> Decision {
-        let namespace_state = self.source.namespace_state(&request.namespace, reservations);
-        let ledger_state = self.effective_state(namespace_state.ledger_state);
-        let decision = decide(
-            DIMENSIONS,
-            request,
-            &namespace_state.quotas,
-            &ledger_state,
-            &namespace_state.in_flight,
-        );
-        floor::apply(decision, request, &namespace_state.in_flight, || {
+        let state = |namespace| {
+            let state = self.source.namespace_state(namespace, reservations);
+            NamespaceState {
+                ledger_state: self.effective_state(state.ledger_state),
+                ..state
+            }
+        };
+        let shared = self.source.tenants().shared_limits(&request.namespace);
+        let states: Vec<_> = std::iter::once(request.namespace.as_str())
+            .chain(shared)
+            .map(state)
+            .collect();
+        let decision = decide_all(DIMENSIONS, request, &states);
+        floor::apply(decision, request, &states[0].in_flight, || {
             self.source.is_floor_due(request)
         })
     }

@@ -3,30 +3,65 @@
 //! Usage and running backups are read under one lock. A BackupJob counts as recorded only once it has an
 //! Artifact object or has been fully reconciled.
 
-use super::{JobSeen, NamespaceState, QuotaSource};
+use super::{JobSeen, QuotaSource};
 use crate::QuotaContext;
 use crate::cache::Kind;
 use crate::ledger::Item;
-use holdfast_quota_core::admission::{Request, in_flight};
+use crate::snapshots::AllPending;
+use holdfast_quota_core::admission::{LedgerState, NamespaceState, Request, in_flight};
 use holdfast_quota_core::reservations::Reservations;
-use holdfast_quota_core::{floor, tenancy};
+use holdfast_quota_core::tenancy::Tenants;
+use holdfast_quota_core::{Ledger, Usage, floor};
+
+impl QuotaContext {
+    /// The state of a namespace together with the child tenants that share its limits. `snapshots` has the running
+    /// Snapshots to include.
+    pub(crate) fn shared_state(
+        &self,
+        ledger: &Ledger,
+        namespace: &str,
+        reservations: &Reservations,
+        snapshots: &AllPending,
+    ) -> NamespaceState {
+        let tenants = self.cache.tenants();
+        let mut state = NamespaceState {
+            namespace: namespace.to_owned(),
+            quotas: self
+                .cache
+                .quotas(namespace)
+                .iter()
+                .map(|view| view.quota.clone())
+                .collect(),
+            ledger_state: self.ledger_state(namespace, tenants.charged(ledger, namespace)),
+            in_flight: Vec::new(),
+        };
+        for member in std::iter::once(namespace).chain(tenants.members(namespace)) {
+            state.in_flight.extend(in_flight(ledger, reservations, member));
+            if let Some(pending) = snapshots.get(member) {
+                state.in_flight.extend(pending.runs.in_flight(ledger, member));
+            }
+            if member != namespace {
+                match self.ledger_state(member, Usage::default()) {
+                    LedgerState::Current(_) => {}
+                    unknown @ (LedgerState::LedgerNotSynced
+                    | LedgerState::Stale
+                    | LedgerState::LeaderChanged) => state.ledger_state = unknown,
+                }
+            }
+        }
+        state
+    }
+}
 
 impl QuotaSource for QuotaContext {
     fn namespace_state(&self, namespace: &str, reservations: &Reservations) -> NamespaceState {
-        let live = self.cache.namespaces();
-        let snapshots = self.snapshots.runs(namespace);
-        let (usage, in_flight) = self.ledger.read(|ledger| {
-            let usage = tenancy::charged(ledger, &live, namespace);
-            let mut runs = in_flight(ledger, reservations, namespace);
-            runs.extend(snapshots.in_flight(ledger, namespace));
-            (usage, runs)
-        });
-        let quotas = self.cache.quotas(namespace);
-        NamespaceState {
-            quotas: quotas.iter().map(|view| view.quota.clone()).collect(),
-            ledger_state: self.ledger_state(namespace, usage),
-            in_flight,
-        }
+        let snapshots = self.snapshots.lock();
+        self.ledger
+            .read(|ledger| self.shared_state(ledger, namespace, reservations, &snapshots))
+    }
+
+    fn tenants(&self) -> Tenants {
+        self.cache.tenants()
     }
 
     fn is_floor_due(&self, request: &Request) -> bool {

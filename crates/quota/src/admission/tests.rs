@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use futures::future::join_all;
 use holdfast_api::names;
-use holdfast_quota_core::admission::{AdmitReason, RejectReason, in_flight};
+use holdfast_quota_core::admission::{AdmitReason, LedgerState, Quota, RejectReason, in_flight};
 use holdfast_quota_core::{Application, Ledger, Usage};
 use holdfast_runtime::leader::Leadership;
 use serde_json::{Value, json};
@@ -26,6 +26,7 @@ struct Fake {
 impl QuotaSource for Fake {
     fn namespace_state(&self, namespace: &str, reservations: &Reservations) -> NamespaceState {
         NamespaceState {
+            namespace: namespace.to_owned(),
             quotas: vec![Quota {
                 name: "cap".into(),
                 hard: self.hard.lock().clone(),
@@ -34,6 +35,10 @@ impl QuotaSource for Fake {
             ledger_state: LedgerState::Current(Usage::default()),
             in_flight: in_flight(&Ledger::default(), reservations, namespace),
         }
+    }
+
+    fn tenants(&self) -> Tenants {
+        Tenants::default()
     }
 
     fn is_floor_due(&self, request: &Request) -> bool {

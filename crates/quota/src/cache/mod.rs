@@ -13,7 +13,7 @@ pub mod wire;
 
 use holdfast_quota_core::driver::{self, DriverFacts};
 use holdfast_quota_core::runs::JobStart;
-use holdfast_quota_core::tenancy::{TENANT_QUOTA, ancestors};
+use holdfast_quota_core::tenancy::Tenants;
 use holdfast_quota_core::{Application, Capabilities, Location, StrategyKind, capability};
 use parking_lot::{RwLock, RwLockReadGuard};
 pub(super) use state::is_older;
@@ -199,7 +199,7 @@ impl Cache {
     /// Names of all namespaces.
     #[must_use]
     pub fn namespaces(&self) -> Arc<BTreeSet<String>> {
-        Arc::clone(&self.read().namespace_names)
+        Arc::clone(&self.read().tenants.live)
     }
 
     /// A namespace's ResourceQuotas with backup-related keys, sorted by name.
@@ -213,11 +213,10 @@ impl Cache {
             .collect()
     }
 
-    /// The `tenant-quota` of the nearest ancestor tenant that has one.
+    /// All namespaces, and the dimensions that they limit.
     #[must_use]
-    pub fn parent_quota(&self, namespace: &str) -> Option<Arc<QuotaView>> {
-        let state = self.read();
-        ancestors(namespace).find_map(|ancestor| state.quotas.get(ancestor)?.get(TENANT_QUOTA).cloned())
+    pub fn tenants(&self) -> Tenants {
+        self.read().tenants.clone()
     }
 
     /// Namespaces that have a ResourceQuota with backup-related keys.

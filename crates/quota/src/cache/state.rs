@@ -4,12 +4,13 @@ use super::views::{
     BackupView, ClassView, DriverView, JobView, NamespaceView, QuotaView, RequestView, StrategyRef,
     StrategyView, UploadView,
 };
+use crate::DIMENSIONS;
 use crate::crds::Installed;
 use holdfast_api::backups::TypedRef;
 use holdfast_quota_core::driver::{DriverFacts, DriverObject, Request, RunState};
 use holdfast_quota_core::record::Application;
 use holdfast_quota_core::runs::{JobStart, Phase};
-use holdfast_quota_core::tenancy::{self, TENANT_QUOTA};
+use holdfast_quota_core::tenancy::{self, Tenants};
 use holdfast_quota_core::{Location, StrategyKind};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::Hash;
@@ -171,8 +172,7 @@ pub(super) struct State {
     classes: HashMap<String, ClassView>,
     pub(super) strategies: HashMap<StrategyRef, StrategyView>,
     pub(super) namespaces: HashMap<String, NamespaceView>,
-    /// A cheaply cloned set of all namespace names.
-    pub(super) namespace_names: Arc<BTreeSet<String>>,
+    pub(super) tenants: Tenants,
     pub(super) quotas: HashMap<String, BTreeMap<String, Arc<QuotaView>>>,
     velero_backups: HashMap<Key, DriverView>,
     velero_requests: HashMap<Key, RequestView>,
@@ -425,7 +425,7 @@ impl State {
             Observed::Namespace(view) => {
                 let name = view.name.clone();
                 if !self.namespaces.contains_key(&name) {
-                    Arc::make_mut(&mut self.namespace_names).insert(name.clone());
+                    Arc::make_mut(&mut self.tenants.live).insert(name.clone());
                 }
                 if self.namespaces.insert(name.clone(), *view.clone()).as_ref() != Some(&view) {
                     dirty.insert(Dirty::Namespace(name));
@@ -532,10 +532,8 @@ impl State {
         {
             return;
         }
-        // A quota without backup keys matters only if it takes a tenant out of its parent's pool.
         let quota = &view.quota;
-        if name != TENANT_QUOTA && quota.hard.is_empty() && quota.used.is_empty() && quota.breakdown.is_none()
-        {
+        if quota.hard.is_empty() && quota.used.is_empty() && quota.breakdown.is_none() {
             self.drop_quota(&namespace, &name, dirty);
             return;
         }
@@ -548,13 +546,8 @@ impl State {
                     ..view.clone()
                 }
         });
-        let same_keys = of_namespace
-            .get(&name)
-            .is_some_and(|known| known.quota.hard.keys().eq(quota.hard.keys()));
-        if !same_keys {
-            dirty.extend(child_tenants(&namespace, &name, &self.namespace_names));
-        }
         of_namespace.insert(name, Arc::new(view));
+        self.update_limits(&namespace, dirty);
         if !same {
             dirty.insert(Dirty::Quotas(namespace));
         }
@@ -565,12 +558,33 @@ impl State {
             return;
         };
         if of_namespace.remove(name).is_some() {
-            dirty.extend(child_tenants(namespace, name, &self.namespace_names));
             dirty.insert(Dirty::Quotas(namespace.to_owned()));
         }
         if of_namespace.is_empty() {
             self.quotas.remove(namespace);
         }
+        self.update_limits(namespace, dirty);
+    }
+
+    /// Records which dimensions a namespace limits. A change moves usage between its ancestors and descendants.
+    fn update_limits(&mut self, namespace: &str, dirty: &mut BTreeSet<Dirty>) {
+        let views = self.quotas.get(namespace).into_iter().flat_map(BTreeMap::values);
+        let limited: BTreeSet<_> = views
+            .flat_map(|view| view.quota.limits(DIMENSIONS))
+            .map(|limit| limit.dimension)
+            .collect();
+        let limited = (!limited.is_empty()).then_some(limited);
+        if self.tenants.limits.get(namespace) == limited.as_ref() {
+            return;
+        }
+        let limits = Arc::make_mut(&mut self.tenants.limits);
+        match limited {
+            Some(limited) => limits.insert(namespace.to_owned(), limited),
+            None => limits.remove(namespace),
+        };
+        let above = tenancy::ancestors(namespace).filter(|ancestor| limits.contains_key(*ancestor));
+        let below = tenancy::descendants(namespace, &self.tenants.live).map(String::as_str);
+        dirty.extend(above.chain(below).map(|name| Dirty::Quotas(name.to_owned())));
     }
 
     fn readable(&mut self, kind: &Kind, uid: &str) {
@@ -602,7 +616,7 @@ impl State {
             (Kind::Quota, Key::Named(namespace, name)) => self.drop_quota(namespace, name, dirty),
             (Kind::Namespace, Key::Named(_, name)) => {
                 if self.namespaces.remove(name).is_some() {
-                    Arc::make_mut(&mut self.namespace_names).remove(name);
+                    Arc::make_mut(&mut self.tenants.live).remove(name);
                     dirty.insert(Dirty::Namespace(name.clone()));
                 }
             }
@@ -720,17 +734,6 @@ impl State {
             .flat_map(BTreeMap::values)
             .fold(RunState::Unobserved, |state, phase| state.with(*phase))
     }
-}
-
-/// The namespaces whose inheritance warnings depend on the keys of this quota.
-fn child_tenants(namespace: &str, quota: &str, live: &BTreeSet<String>) -> Vec<Dirty> {
-    if quota != TENANT_QUOTA {
-        return Vec::new();
-    }
-    tenancy::descendants(namespace, live)
-        .cloned()
-        .map(Dirty::Quotas)
-        .collect()
 }
 
 /// Whether one resourceVersion is known to be older than another.

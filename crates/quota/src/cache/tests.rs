@@ -343,12 +343,11 @@ fn child_tenants_are_requeued_only_when_parent_quota_keys_change() {
         |count: &str| tenant_quota("tenant-a", json!({ "limits.backups.cozystack.io/count": count }));
     let both = BTreeSet::from(["tenant-a", "tenant-a-b"].map(|name| Dirty::Quotas(name.to_owned())));
     cache.apply(Change::Set(tenant_quota("tenant-a-b", json!({ "pods": "1" }))));
-    assert_eq!(cache.quotas("tenant-a-b").len(), 1);
     assert_eq!(cache.apply(Change::Set(parent("1"))), both);
-    assert_eq!(cache.parent_quota("tenant-a-b").unwrap().namespace, "tenant-a");
+    assert_eq!(cache.tenants().shared_limits("tenant-a-b"), ["tenant-a"]);
     assert_eq!(cache.apply(Change::Set(parent("2"))).len(), 1);
     assert_eq!(cache.apply(Change::Gone(parent("2"))), both);
-    assert_eq!(cache.parent_quota("tenant-a-b"), None);
+    assert!(!cache.tenants().is_limited("tenant-a-b"));
 }
 
 #[test]

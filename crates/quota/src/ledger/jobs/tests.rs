@@ -116,6 +116,8 @@ fn fixture(server: &Arc<Server>) -> Arc<QuotaContext> {
     }));
     for kind in kinds.into_iter().chain([Kind::Quota, Kind::Namespace]) {
         ctx.observe(Change::ListBegins(kind.clone()));
+        ctx.watch_health.list_begins(&kind);
+        ctx.watch_health.list_ends(&kind);
         ctx.observe(Change::ListEnds(kind));
     }
     resync(&ctx, false);
@@ -235,6 +237,75 @@ async fn succeeded_job_without_backup_is_charged_unless_it_predates_ledger() {
         assert_eq!(reasons, wanted, "created {ago:?} ago");
         assert_eq!(!server.written.lock().expect("no panic").is_empty(), written);
     }
+}
+
+#[tokio::test]
+async fn child_tenant_without_backup_keys_shares_the_limit_of_its_parent() {
+    use crate::admission::{AdmissionWebhook, KubeJobLookup, PlanNotifier};
+    use crate::cache::views::NamespaceView;
+    use holdfast_quota_core::admission::{Decision, NameExists, Operation, Request};
+    const CHILD: &str = "tenant-acme-dev";
+    let ctx = fixture(&Arc::default());
+    for (name, hard) in [
+        (NAMESPACE, json!({ names::QUOTA_COUNT: "2" })),
+        (CHILD, json!({ "pods": "10" })),
+    ] {
+        let view = NamespaceView {
+            name: name.to_owned(),
+            uid: name.to_owned(),
+            terminating: false,
+        };
+        ctx.observe(Change::Set(Observed::Namespace(Box::new(view))));
+        let quota =
+            json!({ "metadata": { "name": "tenant-quota", "namespace": name }, "spec": { "hard": hard } });
+        ctx.observe(Change::Set(crate::cache::wire::quota(
+            serde_json::from_value(quota).expect("a quota"),
+        )));
+    }
+    let backup = json!({ "metadata": { "name": "b", "namespace": CHILD, "uid": "b" } });
+    ctx.observe(Change::Set(crate::cache::wire::backup(
+        serde_json::from_value(backup).expect("a Backup"),
+    )));
+    reconcile(&ctx, &Item::Backup("b".into()))
+        .await
+        .expect("reconciled");
+    assert_eq!(
+        ctx.usage(NAMESPACE).used_count(),
+        1,
+        "the parent publishes the child's usage"
+    );
+
+    let lookup = Arc::new(KubeJobLookup(ctx.client.clone()));
+    let webhook = AdmissionWebhook::new(
+        ctx.clone(),
+        lookup,
+        Leadership::always(),
+        ctx.metrics.clone(),
+        PlanNotifier::new().0,
+    );
+    webhook.taken_over(1, []);
+    let admit = async |namespace: &str, uid: &str| {
+        let request = Request {
+            namespace: namespace.to_owned(),
+            uid: uid.to_owned(),
+            application: (*application()).clone(),
+            class: String::new(),
+            name_exists: NameExists::Unobserved,
+            operation: Operation::Create,
+            dry_run: false,
+        };
+        match webhook.admit(request, uid).await.expect("decided") {
+            Decision::Reject { message, .. } => message,
+            Decision::Admit(_) | Decision::AlreadyExists => String::new(),
+        }
+    };
+    assert_eq!(admit(CHILD, "first").await, "");
+    assert!(admit(NAMESPACE, "second").await.contains("count=1 (+1 running)"));
+    assert!(
+        admit(CHILD, "third")
+            .await
+            .ends_with("shares the backup quota of tenant-acme")
+    );
 }
 
 #[tokio::test]

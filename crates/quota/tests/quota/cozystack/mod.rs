@@ -275,17 +275,12 @@ async fn child_usage_reduces_parent_allocation_within_a_minute() {
         "{message}"
     );
 
-    // Any quota of its own takes the child out of the pool.
+    // Any quota of its own takes the child out of Cozystack's pool, but its backups still count against the parent.
     cozystack
         .apply_tenant(&parent.namespace, "dev", json!({ "pods": "5" }))
         .await;
-    let events = cozystack.api(("v1", "Event"), &child.namespace).await;
-    let warning = kube::api::ListParams::default().fields("reason=InvalidQuota");
-    child
-        .until("a InvalidQuota event", async || {
-            !events.list(&warning).await.expect("listed").items.is_empty()
-        })
-        .await;
+    until_quota(parent, DECLARED, "/status/used", SIZE, 10 << 30).await;
+    webhook.until(false).await;
     cozystack.delete_backups(&child.namespace).await;
     child.end().await;
     webhook.close().await;
