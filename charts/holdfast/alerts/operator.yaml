@@ -9,7 +9,7 @@
     annotations:
       summary: Holdfast has no leader
       description: No replica is the leader, or none is scraped. Without a leader, backups, deletions and quota
-        accounting stop, and with quota.failurePolicy Fail every BackupJob is rejected.
+        accounting stop, and with quota.failurePolicy Fail BackupJobs under a backup limit are rejected.
       runbook_url: docs/runbooks/no-leader.md
   - alert: HoldfastConflictingOperator
     expr: max(holdfast_foreign_manager) == 1

@@ -1,6 +1,7 @@
 {{- if .Values.quota.enforcement }}
 # Enforces backup quota on new BackupJobs. Restores, Backups and deletions are never checked. The operator fills in
-# caBundle; until then, failurePolicy Fail rejects all BackupJobs.
+# caBundle, and a namespaceSelector that sends namespaces with a backup limit to the first webhook and all others to the
+# second. Until then, failurePolicy Fail rejects all BackupJobs.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingWebhookConfiguration
 metadata:
@@ -8,12 +9,13 @@ metadata:
   labels:
     {{- include "holdfast.labels" . | nindent 4 }}
 webhooks:
-  - name: quota.holdfast.backups.cozystack.io
+  {{- range $prefix, $failurePolicy := dict "" .Values.quota.failurePolicy "unlimited." "Ignore" }}
+  - name: {{ $prefix }}quota.holdfast.backups.cozystack.io
     admissionReviewVersions: [v1]
     clientConfig:
       service:
         name: holdfast
-        namespace: {{ .Release.Namespace }}
+        namespace: {{ $.Release.Namespace }}
         path: /v1/admission/backupjobs
         port: 443
     rules:
@@ -25,10 +27,11 @@ webhooks:
     matchPolicy: Equivalent
     # Admission reserves quota, except in a dry run.
     sideEffects: NoneOnDryRun
-    failurePolicy: {{ .Values.quota.failurePolicy }}
+    failurePolicy: {{ $failurePolicy }}
     timeoutSeconds: 5
     matchConditions:
       # An update starts a backup only if it changes the application.
       - name: starts-a-backup
         expression: request.operation == 'CREATE' || object.spec.applicationRef != oldObject.spec.applicationRef
+  {{- end }}
 {{- end }}

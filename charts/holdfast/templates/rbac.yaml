@@ -196,7 +196,7 @@ rules:
     verbs: [patch]
   {{- end }}
   {{- if .Values.quota.enforcement }}
-  # Keep the quota webhook's caBundle current.
+  # Keep the quota webhooks' caBundle and namespace selectors current.
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingwebhookconfigurations]
     resourceNames: [holdfast-quota]

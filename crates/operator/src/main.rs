@@ -256,11 +256,11 @@ fn serve_https(
     if let Some(admission) = admission {
         router = router.merge(admission.router());
         tasks.service(
-            "webhook CA bundle",
-            admission::publish_bundle(
+            "webhook configuration",
+            admission::configure(
                 ctx.client.clone(),
                 certs.clone(),
-                ctx.leadership.clone(),
+                Arc::clone(admission),
                 end.clone(),
             ),
         );

@@ -125,9 +125,16 @@ fn check_webhook(objects: &[Value], policy: &str) -> Result<()> {
         .as_array()
         .map(Vec::as_slice)
         .unwrap_or_default();
-    let [hook] = hooks else {
-        bail!("{} webhooks instead of one", hooks.len());
+    let [hook, unlimited] = hooks else {
+        bail!("{} webhooks instead of two", hooks.len());
     };
+    let mut expected = hook.clone();
+    expected["name"] = "unlimited.quota.holdfast.backups.cozystack.io".into();
+    expected["failurePolicy"] = "Ignore".into();
+    ensure!(
+        *unlimited == expected,
+        "the webhook for namespaces without a limit differs: {unlimited}"
+    );
     ensure!(
         hook["failurePolicy"] == policy,
         "failurePolicy is {}",

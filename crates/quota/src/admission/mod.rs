@@ -8,7 +8,7 @@
 //! The HTTPS server must close its connections when leadership is lost, so that requests reach the new
 //! leader.
 
-mod ca_bundle;
+mod configuration;
 mod drain;
 mod handler;
 mod lookup;
@@ -16,7 +16,7 @@ mod plans;
 mod source;
 mod takeover;
 
-pub use ca_bundle::publish as publish_bundle;
+pub use configuration::{LIMITED_WEBHOOK, publish as configure};
 pub use handler::PATH;
 pub use lookup::{JobLookup, KubeJobLookup, LookupError};
 pub use plans::{PlanNotifier, RejectedJob, run as notify_plans};
@@ -42,6 +42,9 @@ pub trait QuotaSource: Send + Sync + 'static {
 
     /// All namespaces, and the dimensions that they limit.
     fn tenants(&self) -> Tenants;
+
+    /// Whether the caches behind [`Self::tenants`] have synced.
+    fn is_synced(&self) -> bool;
 
     /// Whether the application may run once above its quota; see [`floor`].
     fn is_floor_due(&self, request: &Request) -> bool;

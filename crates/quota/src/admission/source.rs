@@ -64,6 +64,10 @@ impl QuotaSource for QuotaContext {
         self.cache.tenants()
     }
 
+    fn is_synced(&self) -> bool {
+        self.cache.is_synced(&Kind::Quota) && self.cache.is_synced(&Kind::Namespace)
+    }
+
     fn is_floor_due(&self, request: &Request) -> bool {
         let Some(strategy) = self.cache.strategy_of(&request.class, &request.application) else {
             return false;

@@ -41,6 +41,10 @@ impl QuotaSource for Fake {
         Tenants::default()
     }
 
+    fn is_synced(&self) -> bool {
+        true
+    }
+
     fn is_floor_due(&self, request: &Request) -> bool {
         request.application.name == "floor-due"
     }

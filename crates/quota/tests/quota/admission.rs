@@ -6,8 +6,7 @@ use super::operator::Tenant;
 use super::webhook::{Webhook, job, material, server_names};
 use holdfast_api::backups::{Backup, RestoreJob};
 use holdfast_api::names;
-use holdfast_quota::admission::publish_bundle;
-use holdfast_runtime::leader::Leadership;
+use holdfast_quota::admission::configure;
 use holdfast_runtime::tls::{CA_RENEW_BEFORE, CA_VALIDITY, Material, OVERLAP, renew};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
@@ -379,10 +378,10 @@ async fn certificate_rotation_fails_no_request() {
     )
     .await;
     let end = CancellationToken::new();
-    let publisher = tokio::spawn(publish_bundle(
+    let publisher = tokio::spawn(configure(
         tenant.operator.ctx().client.clone(),
         webhook.certs.clone(),
-        Leadership::always(),
+        webhook.admission.clone(),
         end.clone(),
     ));
     let configurations: Api<ValidatingWebhookConfiguration> = Api::all(tenant.fixture.client.clone());

@@ -1,23 +1,24 @@
-//! Tests that the quota webhook fails closed while the operator is down: new BackupJobs are rejected, but
-//! restores, deletions and finalizer updates succeed.
+//! Tests that the quota webhook fails closed while the operator is down: new BackupJobs under a limit are
+//! rejected, but other BackupJobs, restores, deletions and finalizer updates succeed.
 
 use anyhow::{Result, bail, ensure};
-use holdfast_api::backups::Backup;
+use holdfast_api::backups::{Backup, BackupJob};
 use holdfast_api::names;
 use holdfast_e2e::cozystack::{self, Admission, SIZED, Tenant};
 use holdfast_e2e::lab::DEPLOYMENT;
 use holdfast_e2e::scenario::suffix;
 use holdfast_e2e::testkit::{self, Fakes};
 use holdfast_e2e::{Lab, Poll, TIMEOUT, until};
+use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams};
+use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 
 const MIB: u64 = 1 << 20;
 
 #[tokio::test]
-async fn outage_rejects_only_new_backup_jobs() -> Result<()> {
+async fn outage_rejects_only_new_backup_jobs_under_a_limit() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -28,6 +29,22 @@ async fn outage_rejects_only_new_backup_jobs() -> Result<()> {
     for name in ["kept", "gone"] {
         tenant.back_up(name, SIZED, name, MIB).await?;
     }
+    let configurations: Api<ValidatingWebhookConfiguration> = Api::all(lab.client.clone());
+    until("the webhook to select the namespace", TIMEOUT, || async {
+        let webhooks = json!(
+            configurations
+                .get(names::QUOTA_WEBHOOK_CONFIGURATION)
+                .await?
+                .webhooks
+        );
+        let selector = webhooks[0]["namespaceSelector"].to_string();
+        Ok(if selector.contains(&tenant.namespace) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending(selector)
+        })
+    })
+    .await?;
     let before = replicas(&lab, 0).await?;
     let result = check_during_outage(&lab, &tenant).await;
     // Scale back up even after a failure: later tests need the operator.
@@ -59,6 +76,20 @@ async fn check_during_outage(lab: &Lab, tenant: &Tenant) -> Result<()> {
         !tenant.jobs().await?.contains(&"never".to_owned()),
         "the BackupJob exists"
     );
+    let unlimited: Api<BackupJob> = lab.api("default");
+    let job = serde_json::from_value(json!({
+        "metadata": { "name": "unlimited" },
+        "spec": { "applicationRef": { "kind": "Etcd", "name": "any" }, "backupClassName": "any" },
+    }))?;
+    unlimited
+        .create(
+            &PostParams {
+                dry_run: true,
+                ..PostParams::default()
+            },
+            &job,
+        )
+        .await?;
     lab.create(json!({
         "apiVersion": "backups.cozystack.io/v1alpha1", "kind": "RestoreJob",
         "metadata": { "name": "back", "namespace": tenant.namespace },

@@ -1,0 +1,194 @@
+//! Keeps the `caBundle` and the namespace selectors of the quota's ValidatingWebhookConfiguration current
+//! (`docs/design/quota.md#operator-outages`).
+//!
+//! Only the leader writes, and only when a value differs. A new CA is published well before it signs the
+//! serving certificate (`holdfast_runtime::tls`), so rotation causes no failed requests.
+
+use super::AdmissionWebhook;
+use holdfast_api::names;
+use holdfast_quota_core::tenancy::Tenants;
+use holdfast_runtime::certs::Certs;
+use holdfast_runtime::write::Writer;
+use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
+use kube::api::Patch;
+use kube::{Api, Client};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// The polling interval. A Helm upgrade may clear the bundle at any time.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The webhook for namespaces with a backup limit, which has the configured failure policy.
+pub const LIMITED_WEBHOOK: &str = "quota.holdfast.backups.cozystack.io";
+/// The webhook for all other namespaces, whose failures are ignored.
+const UNLIMITED_WEBHOOK: &str = "unlimited.quota.holdfast.backups.cozystack.io";
+
+/// Keeps the configuration current until `end`.
+pub async fn publish(client: Client, certs: Certs, admission: Arc<AdmissionWebhook>, end: CancellationToken) {
+    let (leadership, source) = (&admission.leadership, &admission.source);
+    let writer = Writer::new(client.clone(), leadership.clone());
+    let configurations: Api<ValidatingWebhookConfiguration> = Api::all(client);
+    let mut last_error = String::new();
+    loop {
+        if let (Some(bundle), true) = (certs.bundle(), leadership.is_leader()) {
+            let tenants = source.is_synced().then(|| source.tenants());
+            let outcome = sync(&configurations, bundle.as_bytes(), tenants.as_ref(), &writer).await;
+            let message = outcome.err().unwrap_or_default();
+            if !message.is_empty() && message != last_error {
+                tracing::warn!(
+                    error = message,
+                    "cannot update the configuration of the quota webhook"
+                );
+            }
+            last_error = message;
+        }
+        tokio::select! {
+            () = end.cancelled() => return,
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+        }
+    }
+}
+
+async fn sync(
+    configurations: &Api<ValidatingWebhookConfiguration>,
+    bundle: &[u8],
+    tenants: Option<&Tenants>,
+    writer: &Writer,
+) -> Result<(), String> {
+    let Some(configuration) = configurations
+        .get_opt(names::QUOTA_WEBHOOK_CONFIGURATION)
+        .await
+        .map_err(|error| error.to_string())?
+    else {
+        return Err(format!(
+            "ValidatingWebhookConfiguration {} not found: install the chart with quota.enforcement=true",
+            names::QUOTA_WEBHOOK_CONFIGURATION
+        ));
+    };
+    let patch = changes(&configuration, bundle, tenants);
+    if patch.is_empty() {
+        return Ok(());
+    }
+    let patch: json_patch::Patch = serde_json::from_value(patch.into()).map_err(|error| error.to_string())?;
+    writer
+        .patch_unversioned(
+            configurations,
+            names::QUOTA_WEBHOOK_CONFIGURATION,
+            &Patch::Json(patch),
+        )
+        .await
+        .map_err(|error| error.to_string())?;
+    tracing::info!("updated the configuration of the quota webhook");
+    Ok(())
+}
+
+/// The JSON patch that brings the configuration up to date. Both selectors change in one request, so that every
+/// namespace always has a webhook.
+fn changes(
+    configuration: &ValidatingWebhookConfiguration,
+    bundle: &[u8],
+    tenants: Option<&Tenants>,
+) -> Vec<Value> {
+    let webhooks = configuration.webhooks.as_deref().unwrap_or_default();
+    let limited: Option<Vec<&String>> = tenants
+        .filter(|_| webhooks.iter().any(|webhook| webhook.name == UNLIMITED_WEBHOOK))
+        .map(|tenants| {
+            tenants
+                .live
+                .iter()
+                .filter(|name| tenants.is_limited(name))
+                .collect()
+        });
+    let mut patch = Vec::new();
+    for (index, webhook) in webhooks.iter().enumerate() {
+        let mut set = |field: &str, current: Value, value: Value| {
+            if current != value {
+                patch.push(
+                    json!({ "op": "test", "path": format!("/webhooks/{index}/name"), "value": webhook.name }),
+                );
+                patch.push(
+                    json!({ "op": "add", "path": format!("/webhooks/{index}/{field}"), "value": value }),
+                );
+            }
+        };
+        let wanted = k8s_openapi::ByteString(bundle.to_vec());
+        set(
+            "clientConfig/caBundle",
+            json!(webhook.client_config.ca_bundle),
+            json!(wanted),
+        );
+        if let Some(limited) = &limited {
+            // The API server sets this label to the namespace's name, so a tenant cannot change it.
+            let key = "kubernetes.io/metadata.name";
+            let expression = match (webhook.name == LIMITED_WEBHOOK, limited.is_empty()) {
+                (true, false) => json!({ "key": key, "operator": "In", "values": limited }),
+                (false, false) => json!({ "key": key, "operator": "NotIn", "values": limited }),
+                // `values` must not be empty.
+                (true, true) => json!({ "key": key, "operator": "DoesNotExist" }),
+                (false, true) => json!({ "key": key, "operator": "Exists" }),
+            };
+            set(
+                "namespaceSelector",
+                json!(webhook.namespace_selector),
+                json!({ "matchExpressions": [expression] }),
+            );
+        }
+    }
+    patch
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_quota_core::Dimension;
+    use kube::core::{Selector, SelectorExt as _};
+    use std::collections::{BTreeMap, BTreeSet};
+
+    #[test]
+    fn each_namespace_has_one_webhook_and_only_limited_ones_fail_closed() {
+        let hook = |name| json!({ "name": name, "clientConfig": {}, "admissionReviewVersions": [], "sideEffects": "None" });
+        let mut value = json!({ "webhooks": [hook(LIMITED_WEBHOOK), hook(UNLIMITED_WEBHOOK)] });
+        let read =
+            |value: &Value| serde_json::from_value::<ValidatingWebhookConfiguration>(value.clone()).unwrap();
+        assert!(
+            !json!(changes(&read(&value), b"ca", None))
+                .to_string()
+                .contains("Selector"),
+            "not synced"
+        );
+        let names = ["other", "tenant-a", "tenant-a-b"];
+        for has_limit in [true, false] {
+            let limit = has_limit.then(|| ("tenant-a".to_owned(), BTreeSet::from([Dimension::Size])));
+            let tenants = Tenants {
+                live: Arc::new(names.map(str::to_owned).into()),
+                limits: Arc::new(limit.into_iter().collect()),
+            };
+            let patch: json_patch::Patch =
+                serde_json::from_value(changes(&read(&value), b"ca", Some(&tenants)).into()).unwrap();
+            json_patch::patch(&mut value, &patch).unwrap();
+            assert!(changes(&read(&value), b"ca", Some(&tenants)).is_empty());
+            for name in names {
+                let labels = BTreeMap::from([("kubernetes.io/metadata.name".to_owned(), name.to_owned())]);
+                let matched: Vec<String> = read(&value)
+                    .webhooks
+                    .unwrap()
+                    .into_iter()
+                    .filter(|hook| {
+                        Selector::try_from(hook.namespace_selector.clone().unwrap())
+                            .unwrap()
+                            .matches(&labels)
+                    })
+                    .map(|hook| hook.name)
+                    .collect();
+                let expected = if has_limit && name != "other" {
+                    LIMITED_WEBHOOK
+                } else {
+                    UNLIMITED_WEBHOOK
+                };
+                assert_eq!(matched, [expected], "{name}");
+            }
+        }
+    }
+}
