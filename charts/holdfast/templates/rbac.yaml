@@ -201,7 +201,10 @@ rules:
     resources: [validatingwebhookconfigurations]
     resourceNames: [holdfast-quota]
     verbs: [get, patch]
-  # Emit events on Plans whose backup was rejected, and annotate them when quota becomes available.
+  # Report rejected backups on their Plans, and annotate them when quota becomes available.
+  - apiGroups: [backups.cozystack.io]
+    resources: [plans/status]
+    verbs: [patch]
   - apiGroups: [backups.cozystack.io]
     resources: [plans]
     verbs: [get]

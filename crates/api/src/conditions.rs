@@ -92,6 +92,7 @@ types! {
     MOVER_PERMITTED: "MoverPermitted", "Snapshot, Restore", None, None, "The namespace allows the requested privileged mover. Absent if no privileges were requested.";
     RESTORE_REFERENT_AVAILABLE: "RestoreReferentAvailable", "Restore", None, None, "The referenced source and target exist.";
     LEASE_OWNED: "LeaseOwned", "Maintenance", None, None, "This Maintenance is the maintenance owner of the kopia repository.";
+    BACKUP_REJECTED: "BackupRejected", "Plan", Some(true), None, "The backup quota rejected the last scheduled BackupJob. Removed when one is admitted.";
     VERSIONED: "Versioned", "BackupStore", None, None, "The bucket keeps old object versions, which listings do not see.";
 }
 

@@ -63,7 +63,9 @@ spec:
             nullable: true
             properties:
               conditions:
-                description: Conditions of the Plan. Cozystack sets only `Error`.
+                description: >-
+                  Conditions of the Plan. Cozystack sets `Error`, and Holdfast sets
+                  `BackupRejected`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API

@@ -46,7 +46,7 @@ pub struct PlanSchedule {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PlanStatus {
-    /// Conditions of the Plan. Cozystack sets only `Error`.
+    /// Conditions of the Plan. Cozystack sets `Error`, and Holdfast sets `BackupRejected`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }

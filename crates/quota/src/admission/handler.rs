@@ -96,6 +96,16 @@ pub(super) async fn handle(
             });
         }
     }
+    if let Some(plan) = job
+        .spec
+        .plan_ref
+        .as_ref()
+        .filter(|_| decision.reserves(&quota_request))
+    {
+        admission
+            .plans
+            .admitted(&quota_request.namespace, &plan.name, &request.name);
+    }
     Json(response(&request, &decision).into_review()).into_response()
 }
 

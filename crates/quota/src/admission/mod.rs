@@ -19,7 +19,7 @@ mod takeover;
 pub use configuration::{LIMITED_WEBHOOK, publish as configure};
 pub use handler::PATH;
 pub use lookup::{JobLookup, KubeJobLookup, LookupError};
-pub use plans::{PlanNotifier, RejectedJob, run as notify_plans};
+pub use plans::{PlanNotice, PlanNotifier, RejectedJob, run as notify_plans};
 pub use takeover::{ListedJob, run as take_over};
 
 use super::DIMENSIONS;

@@ -1,4 +1,4 @@
-//! Emits an event on a Cozystack Plan when the quota rejects its scheduled BackupJob, and triggers a retry
+//! Sets a condition and emits an event on a Cozystack Plan when the quota rejects its scheduled BackupJob, and triggers a retry
 //! once quota is available.
 //!
 //! The Plan controller names jobs `<plan>-<scheduled time in Unix minutes>` and retries each scheduled time
@@ -10,7 +10,7 @@
 
 use super::AdmissionWebhook;
 use holdfast_api::backups::Plan;
-use holdfast_api::names;
+use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::admission::Request;
 use holdfast_runtime::events::{Events, Published};
@@ -36,8 +36,8 @@ const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(2);
 const MAX_TICKS_PER_NAMESPACE: usize = 100;
 /// The polling interval for available quota.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Channel capacity. Excess rejections are only logged.
-const CHANNEL_CAPACITY: usize = 1_024;
+/// Channel capacity. Fits the Plans of a large cluster that share a schedule. Excess rejections are only logged.
+const CHANNEL_CAPACITY: usize = 8_192;
 
 /// A rejected scheduled BackupJob.
 #[derive(Debug, Clone)]
@@ -54,21 +54,45 @@ pub struct RejectedJob {
     pub request: Request,
 }
 
-/// A cheaply cloned handle for reporting rejections.
+/// The decision on a BackupJob of a Plan.
+#[derive(Debug, Clone)]
+pub enum PlanNotice {
+    /// The job was rejected.
+    Rejected(Box<RejectedJob>),
+    /// The job was admitted.
+    Admitted {
+        /// Namespace of the Plan.
+        namespace: String,
+        /// Name of the Plan.
+        plan: String,
+    },
+}
+
+/// A cheaply cloned handle for reporting decisions.
 #[derive(Clone)]
-pub struct PlanNotifier(mpsc::Sender<RejectedJob>);
+pub struct PlanNotifier(mpsc::Sender<PlanNotice>);
 
 impl PlanNotifier {
     /// Creates the handle and its receiver.
     #[must_use]
-    pub fn new() -> (Self, mpsc::Receiver<RejectedJob>) {
+    pub fn new() -> (Self, mpsc::Receiver<PlanNotice>) {
         let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
         (Self(sender), receiver)
     }
 
     /// Queues a rejection without blocking.
     pub fn report(&self, rejected: RejectedJob) {
-        let _ = self.0.try_send(rejected);
+        let _ = self.0.try_send(PlanNotice::Rejected(Box::new(rejected)));
+    }
+
+    /// Queues an admission without blocking. Half of the channel stays free for rejections.
+    pub fn admitted(&self, namespace: &str, plan: &str, job: &str) {
+        if scheduled_time(plan, job).is_some() && self.0.capacity() > CHANNEL_CAPACITY / 2 {
+            let _ = self.0.try_send(PlanNotice::Admitted {
+                namespace: namespace.to_owned(),
+                plan: plan.to_owned(),
+            });
+        }
     }
 }
 
@@ -81,10 +105,10 @@ struct Tick {
     touched: bool,
 }
 
-/// Processes rejections until cancelled. Plans are annotated only if `touch` is set.
+/// Processes decisions until cancelled. Plans are annotated only if `touch` is set.
 pub async fn run(
     admission: Arc<AdmissionWebhook>,
-    mut rejections: mpsc::Receiver<RejectedJob>,
+    mut notices: mpsc::Receiver<PlanNotice>,
     client: Client,
     events: Events,
     touch: bool,
@@ -93,17 +117,18 @@ pub async fn run(
     let mut tracker = TickTracker {
         ticks: BTreeMap::new(),
         client: client.clone(),
+        writer: Writer::new(client.clone(), admission.leadership.clone()),
         events,
         touch,
     };
-    let writer = Writer::new(client.clone(), admission.leadership.clone());
     let mut poll = tokio::time::interval(POLL_INTERVAL);
     poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             () = end.cancelled() => return,
-            rejected = rejections.recv() => match rejected {
-                Some(rejected) => tracker.on_rejection(rejected, Timestamp::now()).await,
+            notice = notices.recv() => match notice {
+                Some(PlanNotice::Rejected(rejected)) => tracker.on_rejection(*rejected, Timestamp::now()).await,
+                Some(PlanNotice::Admitted { namespace, plan }) => tracker.set_condition(&namespace, &plan, None).await,
                 None => return,
             },
             _ = poll.tick() => {
@@ -112,7 +137,7 @@ pub async fn run(
                 if touch && admission.is_open() {
                     for tick in tracker.ticks.values_mut().filter(|tick| wants_touch(tick, now)) {
                         if admission.would_admit(&tick.rejected.request) {
-                            tick.touched = touch_plan(&client, &writer, &tick.rejected, now).await;
+                            tick.touched = touch_plan(&client, &tracker.writer, &tick.rejected, now).await;
                         }
                     }
                 }
@@ -129,6 +154,7 @@ fn wants_touch(tick: &Tick, now: Timestamp) -> bool {
 struct TickTracker {
     ticks: BTreeMap<(String, String), Tick>,
     client: Client,
+    writer: Writer,
     events: Events,
     touch: bool,
 }
@@ -139,7 +165,9 @@ impl TickTracker {
         if let Some(tick) = self.ticks.get_mut(&key) {
             // Another job may have used the freed quota, so allow another retry.
             tick.touched = false;
-            tick.rejected = rejected;
+            if std::mem::replace(&mut tick.rejected, rejected.clone()).reason != rejected.reason {
+                self.set_condition(&key.0, &rejected.plan, Some(&rejected)).await;
+            }
             return;
         }
         let Some(at) = scheduled_time(&rejected.plan, &rejected.job).filter(|at| is_recent(*at, now)) else {
@@ -158,6 +186,7 @@ impl TickTracker {
         if !report(&self.client, &self.events, &rejected, self.touch && now < until).await {
             return;
         }
+        self.set_condition(&key.0, &rejected.plan, Some(&rejected)).await;
         let tick = Tick {
             rejected,
             until,
@@ -165,6 +194,52 @@ impl TickTracker {
             touched: false,
         };
         self.ticks.insert(key, tick);
+    }
+
+    /// Sets or removes the condition `BackupRejected`. Cozystack's controller keeps conditions of other types.
+    async fn set_condition(&self, namespace: &str, name: &str, rejected: Option<&RejectedJob>) {
+        let plans: Api<Plan> = Api::namespaced(self.client.clone(), namespace);
+        let attempt = || async {
+            let Some(plan) = holdfast_runtime::read::find(&plans, name)
+                .await
+                .map_err(WriteError::Api)?
+            else {
+                return Ok(());
+            };
+            let (version, kind) = (
+                plan.resource_version().unwrap_or_default(),
+                conditions::BACKUP_REJECTED,
+            );
+            let mut all = plan.status.unwrap_or_default().conditions;
+            let changed = match rejected {
+                Some(rejected) => {
+                    let message = note(&rejected.job, &rejected.message, false);
+                    conditions::set(
+                        &mut all,
+                        kind,
+                        true,
+                        rejected.reason,
+                        &message,
+                        plan.metadata.generation,
+                        Timestamp::now(),
+                    )
+                }
+                None => conditions::clear(&mut all, kind),
+            };
+            if changed {
+                self.writer
+                    .patch_status(&plans, name, &version, json!({ "conditions": all }))
+                    .await?;
+            }
+            Ok(())
+        };
+        let result = match attempt().await {
+            Err(WriteError::Conflict) => attempt().await,
+            result => result,
+        };
+        if let Err(error) = result {
+            tracing::warn!(%error, namespace, plan = name, "cannot update the BackupRejected condition of the Plan");
+        }
     }
 }
 

@@ -101,7 +101,7 @@ struct Fixture {
     source: Arc<Fake>,
     server: Arc<Server>,
     admission: Arc<AdmissionWebhook>,
-    rejections: tokio::sync::mpsc::Receiver<RejectedJob>,
+    rejections: tokio::sync::mpsc::Receiver<PlanNotice>,
 }
 
 fn fixture(count: &str, server: Server) -> Fixture {
@@ -507,7 +507,9 @@ async fn rejection_matches_native_format_and_notifies_plan_unless_dry_run() {
         "backupjobs.backups.cozystack.io \"db-29790000\" is forbidden: exceeded quota: cap, requested: \
          backups.cozystack.io/count=1, used: backups.cozystack.io/count=0, limited: backups.cozystack.io/count=0"
     );
-    let reported = fixture.rejections.try_recv().expect("reported");
+    let Ok(PlanNotice::Rejected(reported)) = fixture.rejections.try_recv() else {
+        panic!("the rejection was not reported");
+    };
     assert_eq!(
         (reported.plan.as_str(), reported.reason),
         ("db", holdfast_core::reasons::Reason::QuotaExceeded)

@@ -213,6 +213,12 @@ async fn rejected_run_emits_one_event_and_plan_is_annotated_when_quota_frees() {
         "{note}"
     );
     assert_eq!(retry_annotation(&tenant).await, None, "no quota is available");
+    let plan = tenant.fixture.api::<Plan>().get("shop").await.expect("read");
+    let conditions = plan.status.unwrap_or_default().conditions;
+    assert!(
+        holdfast_api::conditions::is_true(&conditions, "BackupRejected"),
+        "{conditions:?}"
+    );
 
     tenant.fixture.merge_hard("cap", json!({ COUNT: "2" })).await;
     tenant

@@ -1,4 +1,4 @@
-//! Tests that a Plan gets exactly one event per rejected scheduled backup.
+//! Tests that a Plan gets a condition, and exactly one event per rejected scheduled backup.
 
 use super::*;
 use axum::body::Body;
@@ -57,6 +57,7 @@ fn tick_is_recent_from_two_minutes_ahead_to_twenty_behind() {
 struct Server {
     events: Mutex<Vec<Value>>,
     plan_requests: AtomicUsize,
+    status: Mutex<Value>,
 }
 
 impl Server {
@@ -69,7 +70,10 @@ impl Server {
         };
         if path.contains("/plans/") {
             self.plan_requests.fetch_add(1, Ordering::SeqCst);
-            if !path.ends_with("/plans/shop") {
+            let mut status = self.status.lock().expect("no panic");
+            if path.ends_with("/plans/shop/status") {
+                *status = serde_json::from_slice::<Value>(body).expect("JSON")["status"].take();
+            } else if !path.ends_with("/plans/shop") {
                 return rejected(404, "NotFound");
             }
             return (
@@ -77,6 +81,7 @@ impl Server {
                 json!({
                     "apiVersion": "backups.cozystack.io/v1alpha1", "kind": "Plan",
                     "metadata": { "name": "shop", "namespace": "tenant-acme", "uid": "plan-uid" },
+                    "status": *status,
                     "spec": {
                         "applicationRef": { "kind": "Etcd", "name": "control" },
                         "backupClassName": "any", "schedule": { "type": "cron", "cron": "0 3 * * *" },
@@ -127,6 +132,7 @@ fn tracker(server: &Arc<Server>) -> TickTracker {
     TickTracker {
         ticks: BTreeMap::new(),
         events: Events::new(client.clone(), "test"),
+        writer: Writer::new(client.clone(), holdfast_runtime::leader::Leadership::always()),
         client,
         touch: true,
     }
@@ -219,4 +225,37 @@ async fn invented_job_names_cannot_flood_events_or_memory() {
         (20, 20),
         "only the ticks of the last twenty minutes"
     );
+}
+
+#[tokio::test]
+async fn plan_has_a_condition_from_a_rejected_run_until_an_admitted_one() {
+    let server = Arc::new(Server::default());
+    let now = Timestamp::now();
+    let own = json!({ "type": "Error", "status": "False", "reason": "Valid", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z" });
+    *server.status.lock().expect("no panic") = json!({ "conditions": [own] });
+    let conditions = || server.status.lock().expect("no panic")["conditions"].clone();
+    let mut tracker = tracker(&server);
+    let run = format!("shop-{}", now.as_second() / 60);
+    for reason in [Reason::LeaderChanged, Reason::QuotaExceeded] {
+        tracker
+            .on_rejection(
+                RejectedJob {
+                    reason,
+                    ..rejected("shop", &run)
+                },
+                now,
+            )
+            .await;
+        let set = &conditions()[1];
+        assert_eq!(
+            [&set["type"], &set["status"], &set["reason"]],
+            ["BackupRejected", "True", reason.as_str()]
+        );
+        assert!(
+            set["message"].to_string().contains("exceeded quota: cap"),
+            "{set}"
+        );
+    }
+    tracker.set_condition("tenant-acme", "shop", None).await;
+    assert_eq!(conditions(), json!([own]), "Cozystack's condition is kept");
 }
