@@ -100,8 +100,23 @@ struct Namespace {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct ApplicationRecords {
     count: usize,
+    /// Bytes charged.
+    bytes: i128,
+    /// Number of artifacts that count against the count limit.
+    artifacts: usize,
     /// The records of known size, by when they were attributed.
     sized: BTreeSet<(Option<Timestamp>, Entry)>,
+}
+
+/// An application, directory or child tenant that uses backup storage.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Consumer {
+    /// `KIND/NAME`.
+    pub name: String,
+    /// Bytes charged.
+    pub bytes: i64,
+    /// Number of charged artifacts.
+    pub count: i64,
 }
 
 /// All quota records, with indexes and per-namespace usage.
@@ -300,6 +315,39 @@ impl Ledger {
         )
     }
 
+    /// The usage of a namespace by application, in no particular order. A directory is added to the application of its name.
+    #[must_use]
+    pub fn consumers(&self, namespace: &str) -> Vec<Consumer> {
+        let Some(known) = self.namespaces.get(namespace) else {
+            return Vec::new();
+        };
+        let mut directories: BTreeMap<&str, i64> = BTreeMap::new();
+        for prefix in resolve(Some(&known.prefixes)) {
+            let sum = directories.entry(&prefix.application.name).or_default();
+            *sum = sum.saturating_add(prefix.size.bytes.unwrap_or(0));
+        }
+        let mut all = Vec::new();
+        for (application, records) in &known.applications {
+            let names = application.directory_names();
+            let unnamed: i128 = names
+                .iter()
+                .filter_map(|name| directories.remove(name.as_str()))
+                .map(i128::from)
+                .sum();
+            all.push(Consumer {
+                name: format!("{}/{}", application.kind, application.name),
+                bytes: i64::try_from(records.bytes + unnamed).unwrap_or(i64::MAX),
+                count: i64::try_from(records.artifacts).unwrap_or(i64::MAX),
+            });
+        }
+        all.extend(directories.into_iter().map(|(name, bytes)| Consumer {
+            name: format!("Directory/{}", if name.is_empty() { namespace } else { name }),
+            bytes,
+            count: 0,
+        }));
+        all
+    }
+
     /// The runs in progress in a namespace.
     pub fn in_flight<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Record> {
         resolve(self.namespaces.get(namespace).map(|known| &known.in_flight))
@@ -440,6 +488,12 @@ impl Namespace {
                 (record.times.attributed_at, entry.clone()),
                 add,
             );
+        }
+        if record.state.is_charged() {
+            application.bytes += i128::from(record.size.bytes.unwrap_or(0)) * if add { 1 } else { -1 };
+            if !record.is_size_only() {
+                update_count(&mut application.artifacts, add);
+            }
         }
         if update_count(&mut application.count, add) == 0 {
             self.applications.remove(&record.application);

@@ -6,13 +6,18 @@
 
 use super::admission::Quota;
 use super::amount::{MAX_QUANTITY, bytes, clamp, count_text, same};
+use super::ledger::{Consumer, Ledger};
+use super::tenancy::{Tenants, inherited};
 use super::usage::Usage;
 use super::{Dimension, Dimensions, string_enum};
 use serde_json::json;
 use std::collections::BTreeMap;
 
+/// Number of consumers in the breakdown.
+const LARGEST_CONSUMERS: usize = 5;
+
 /// The usage reported for a namespace.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Published {
     /// Usage of the namespace's own records.
     pub own: Usage,
@@ -22,9 +27,39 @@ pub struct Published {
     pub children: Usage,
     /// Stored bytes that match no record; reported but not charged. `None` if unknown.
     pub unaccounted: Option<i64>,
+    /// The largest consumers, in descending order. Tenants cannot read Artifacts, so this is all that they can see.
+    pub consumers: Vec<Consumer>,
 }
 
 impl Published {
+    /// Computes the usage of a namespace.
+    #[must_use]
+    pub fn of(ledger: &Ledger, tenants: &Tenants, namespace: &str, unaccounted: Option<i64>) -> Self {
+        let mut consumers = ledger.consumers(namespace);
+        consumers.extend(tenants.members(namespace).map(|member| {
+            let usage = ledger.usage(member);
+            Consumer {
+                name: format!("Namespace/{member}"),
+                bytes: usage.used_size(),
+                count: usage.used_count(),
+            }
+        }));
+        consumers.retain(|consumer| consumer.bytes > 0 || consumer.count > 0);
+        consumers.sort_by_key(|consumer| std::cmp::Reverse((consumer.bytes, consumer.count)));
+        consumers.truncate(LARGEST_CONSUMERS);
+        for consumer in &mut consumers {
+            // Tenants choose these names, and terminals show them.
+            consumer.name = consumer.name.escape_debug().take(75).collect();
+        }
+        Self {
+            own: ledger.usage(namespace),
+            stranded: inherited(ledger, &tenants.live, namespace),
+            children: tenants.usage_of_members(ledger, namespace),
+            unaccounted,
+            consumers,
+        }
+    }
+
     /// The usage that counts against limits.
     #[must_use]
     pub fn charged(&self) -> Usage {
@@ -35,7 +70,9 @@ impl Published {
     #[must_use]
     pub fn breakdown(&self) -> String {
         let all = self.charged();
+        let consumer = |c: &Consumer| json!({ "name": c.name, "bytes": c.bytes, "count": c.count });
         json!({
+            "consumers": self.consumers.iter().map(consumer).collect::<Vec<_>>(),
             "attributed": all.attributed(),
             "retained": all.retained(),
             "pendingPurge": all.pending_purge(),

@@ -312,7 +312,8 @@ impl QuotaContext {
     /// A namespace's charged usage, including inherited usage.
     #[must_use]
     pub fn usage(&self, namespace: &str) -> Usage {
-        self.published(namespace).charged()
+        let tenants = self.cache.tenants();
+        self.ledger.read(|ledger| tenants.charged(ledger, namespace))
     }
 }
 

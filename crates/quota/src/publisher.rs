@@ -64,12 +64,8 @@ impl QuotaContext {
     #[must_use]
     pub fn published(&self, namespace: &str) -> Published {
         let (tenants, unaccounted) = (self.cache.tenants(), self.unaccounted(namespace));
-        self.ledger.read(|ledger| Published {
-            own: ledger.usage(namespace),
-            stranded: tenancy::inherited(ledger, &tenants.live, namespace),
-            children: tenants.usage_of_members(ledger, namespace),
-            unaccounted,
-        })
+        self.ledger
+            .read(|ledger| Published::of(ledger, &tenants, namespace, unaccounted))
     }
 
     /// Queues a namespace that has finished syncing. The first update in a leadership term is not debounced.
@@ -112,7 +108,7 @@ pub async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Erro
     warn(ctx, namespace, &views).await;
     let mut next = Next::Settled;
     for view in &views {
-        let before = ctx.publish_state().published.get(&view.uid).copied();
+        let before = ctx.publish_state().published.get(&view.uid).cloned();
         let writes = publish::writes(
             DIMENSIONS,
             std::slice::from_ref(&view.quota),
@@ -137,7 +133,9 @@ pub async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Erro
             }
         }
         if !ctx.publish_state().denied.contains_key(&view.uid) {
-            ctx.publish_state().published.insert(view.uid.clone(), published);
+            ctx.publish_state()
+                .published
+                .insert(view.uid.clone(), published.clone());
         }
     }
     Ok(next)

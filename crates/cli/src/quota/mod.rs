@@ -36,7 +36,7 @@ pub struct Args {
     /// Show only namespaces with a ResourceQuota that matches this label selector.
     #[arg(short = 'l', long)]
     selector: Option<String>,
-    /// Output format.
+    /// Output format. `wide` adds the breakdown of the usage and the largest quota records.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
 }
@@ -70,7 +70,13 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
                 report.namespaces.retain(|row| selected.contains(&row.namespace));
             }
             match args.output {
-                Output::Table | Output::Wide => Ok(render::text(&report, namespace, Timestamp::now(), style)),
+                Output::Table | Output::Wide => Ok(render::text(
+                    &report,
+                    namespace,
+                    args.output == Output::Wide,
+                    Timestamp::now(),
+                    style,
+                )),
                 Output::Json | Output::Yaml => args.output.serialize(&report),
             }
         }

@@ -6,8 +6,8 @@ use holdfast_api::names::STRATEGY_GROUP;
 use holdfast_quota_core::{Reason, Record, SizeSource, State};
 use serde::Serialize;
 
-/// Maximum number of artifact names per suggestion.
-const MAX_NAMES: usize = 3;
+/// Maximum number of artifact names per suggestion. Two fit on one line with the command.
+const MAX_NAMES: usize = 2;
 
 /// An action that frees quota. Variant names appear in the JSON output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]

@@ -1,6 +1,6 @@
 //! Renders the backup storage report of `kubectl holdfast quota` as text tables.
 
-use comfy_table::{CellAlignment, Table, presets};
+use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use holdfast_api::names;
 use jiff::Timestamp;
 
@@ -9,19 +9,22 @@ use super::reclaimable::{Remedy, Suggestion};
 use super::report::{Item, Namespace, Report, Store, UsageSource};
 use crate::style::{Style, ago, bytes};
 
-/// Renders the overview table, plus a breakdown if a single namespace was requested.
-pub fn text(report: &Report, only: Option<&str>, now: Timestamp, style: Style) -> String {
+/// The width of the default output, in columns.
+const WIDTH: u16 = 100;
+
+/// Renders the overview table, plus details if a single namespace was requested. `wide` adds the breakdown.
+pub fn text(report: &Report, only: Option<&str>, wide: bool, now: Timestamp, style: Style) -> String {
     let mut text = String::new();
     if report.namespaces.is_empty() {
         text.push_str(
             "No namespace has a backup limit or counted backups. Snapshots count only under a limit.\n",
         );
     } else {
-        text.push_str(&overview(&report.namespaces));
+        text.push_str(&overview(&report.namespaces, wide));
     }
     for namespace in &report.namespaces {
         if only == Some(namespace.namespace.as_str()) {
-            text.push_str(&details(namespace, style));
+            text.push_str(&details(namespace, wide, style));
         }
         for warning in &namespace.warnings {
             text.push_str(&format!(
@@ -52,7 +55,36 @@ pub fn text(report: &Report, only: Option<&str>, now: Timestamp, style: Style) -
     for note in &report.notes {
         text.push_str(&format!("\n{} {note}\n", style.waits("note:")));
     }
-    text
+    if wide {
+        text
+    } else {
+        text.lines().map(wrap).collect()
+    }
+}
+
+/// Breaks a long line at spaces and keeps its indentation. Commands stay on one line, so that they can be copied.
+fn wrap(line: &str) -> String {
+    let words = line.trim_start();
+    let indent = &line[..line.len() - words.len()];
+    if line.chars().count() <= WIDTH.into() || indent.len() >= 4 {
+        return format!("{line}\n");
+    }
+    let mut lines: Vec<String> = Vec::new();
+    for word in words.split(' ') {
+        match lines.last_mut() {
+            Some(last) if last.len() + word.len() < WIDTH.into() => *last = format!("{last} {word}"),
+            Some(_) | None => lines.push(format!("{indent}{word}")),
+        }
+    }
+    lines.join("\n") + "\n"
+}
+
+/// Renders a table, wrapping its cells if it would exceed [`WIDTH`].
+fn fitted(mut table: Table) -> String {
+    table
+        .set_content_arrangement(ContentArrangement::Dynamic)
+        .set_width(WIDTH)
+        .trim_fmt()
 }
 
 fn new_table(header: &[&str]) -> Table {
@@ -61,8 +93,8 @@ fn new_table(header: &[&str]) -> Table {
     table
 }
 
-fn overview(namespaces: &[Namespace]) -> String {
-    let mut table = new_table(&[
+fn overview(namespaces: &[Namespace], wide: bool) -> String {
+    let header = [
         "NAMESPACE",
         "SIZE",
         "LIMIT",
@@ -72,7 +104,9 @@ fn overview(namespaces: &[Namespace]) -> String {
         "PENDING PURGE",
         "UNREPORTED",
         "UNACCOUNTED",
-    ]);
+    ];
+    let columns = if wide { header.len() } else { 5 };
+    let mut table = new_table(&header[..columns]);
     for namespace in namespaces {
         let gone = if namespace.exists == Some(false) {
             " (no such namespace)"
@@ -84,7 +118,7 @@ fn overview(namespaces: &[Namespace]) -> String {
             UsageSource::Unknown => "?".to_owned(),
         };
         let parts = &namespace.parts;
-        table.add_row([
+        let row = [
             format!("{}{gone}", namespace.namespace),
             known(bytes(namespace.used_bytes)),
             namespace.hard_bytes.map_or_else(|| "-".to_owned(), bytes),
@@ -96,15 +130,16 @@ fn overview(namespaces: &[Namespace]) -> String {
             known(bytes(parts.pending_purge)),
             known(parts.unreported.to_string()),
             known(parts.unaccounted.map_or_else(|| "?".to_owned(), bytes)),
-        ]);
+        ];
+        table.add_row(&row[..columns]);
     }
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
-    format!("{}\n", table.trim_fmt())
+    format!("{}\n", if wide { table.trim_fmt() } else { fitted(table) })
 }
 
-fn details(namespace: &Namespace, style: Style) -> String {
+fn details(namespace: &Namespace, wide: bool, style: Style) -> String {
     let mut text = String::new();
     let (size, count) = (
         namespace.hard_bytes.map(|hard| namespace.used_bytes >= hard),
@@ -140,8 +175,39 @@ fn details(namespace: &Namespace, style: Style) -> String {
         }
         UsageSource::Ledger | UsageSource::Breakdown => {}
     }
+    if !namespace.consumers.is_empty() {
+        let mut table = new_table(&["CONSUMER", "SIZE", "COUNT"]);
+        for consumer in &namespace.consumers {
+            table.add_row([
+                consumer.name.clone(),
+                bytes(consumer.bytes),
+                consumer.count.to_string(),
+            ]);
+        }
+        for column in table.column_iter_mut().skip(1) {
+            column.set_cell_alignment(CellAlignment::Right);
+        }
+        text.push_str(&format!(
+            "\n{}\n{}\n",
+            style.strong("Largest consumers"),
+            fitted(table)
+        ));
+    }
+    if wide {
+        text.push_str(&breakdown(namespace, style));
+    }
+    if !namespace.suggestions.is_empty() {
+        text.push_str(&format!("\n{}\n", style.strong("How to free quota")));
+        for suggestion in &namespace.suggestions {
+            text.push_str(&render_suggestion(suggestion, style));
+        }
+    }
+    text
+}
+
+fn breakdown(namespace: &Namespace, style: Style) -> String {
     let parts = &namespace.parts;
-    text.push_str(&format!("\n{}\n", style.strong("Usage breakdown")));
+    let mut text = format!("\n{}\n", style.strong("Usage breakdown"));
     let mut table = new_table(&["", ""]);
     for (label, value) in [
         (
@@ -187,12 +253,6 @@ fn details(namespace: &Namespace, style: Style) -> String {
             largest(&namespace.largest)
         ));
     }
-    if !namespace.suggestions.is_empty() {
-        text.push_str(&format!("\n{}\n", style.strong("How to free quota")));
-        for suggestion in &namespace.suggestions {
-            text.push_str(&render_suggestion(suggestion, style));
-        }
-    }
     text
 }
 
@@ -218,8 +278,9 @@ pub fn largest(items: &[Item]) -> String {
             size(item),
             item.state.to_owned(),
             item.reason.to_owned(),
-            item.application.clone(),
-            item.location.clone().unwrap_or_else(|| "-".to_owned()),
+            // Bucket keys can contain control characters.
+            item.application.escape_debug().to_string(),
+            item.location.as_deref().unwrap_or("-").escape_debug().to_string(),
         ]);
     }
     if let Some(column) = table.column_mut(2) {
@@ -281,5 +342,5 @@ fn stores(stores: &[Store], now: Timestamp, style: Style) -> String {
             store.last_error.clone().unwrap_or_else(|| "-".to_owned()),
         ]);
     }
-    format!("\n{}\n{}\n", style.strong("BackupStores"), table.trim_fmt())
+    format!("\n{}\n{}\n", style.strong("BackupStores"), fitted(table))
 }

@@ -9,11 +9,11 @@ use holdfast_quota_core::admission::{Quota, lowest_limit};
 use holdfast_quota_core::inventory::pending_release;
 use holdfast_quota_core::publish::{Published, warnings};
 use holdfast_quota_core::scope::scope;
-use holdfast_quota_core::tenancy::{self, Tenants, nearest_existing_ancestor};
+use holdfast_quota_core::tenancy::{Tenants, nearest_existing_ancestor};
 use holdfast_quota_core::unaccounted::{StoreReport, Unaccounted};
 use holdfast_quota_core::{Dimension, Ledger, Record, amount};
 use jiff::Timestamp;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_with::skip_serializing_none;
 
@@ -73,6 +73,8 @@ pub struct Namespace {
     pub parts: Components,
     /// The backup keys of each ResourceQuota.
     pub quotas: Vec<Limit>,
+    /// The largest applications, directories and child tenants.
+    pub consumers: Vec<Consumer>,
     /// The largest artifacts that are charged.
     pub largest: Vec<Item>,
     /// Suggestions for freeing quota.
@@ -81,9 +83,20 @@ pub struct Namespace {
     pub warnings: Vec<String>,
 }
 
+/// An application, directory or child tenant that uses backup storage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Consumer {
+    /// `KIND/NAME`.
+    pub name: String,
+    /// Bytes charged.
+    pub bytes: i64,
+    /// Number of charged artifacts.
+    pub count: i64,
+}
+
 /// A breakdown of usage.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
 pub struct Components {
     /// Bytes referenced by existing Backups.
     pub attributed: i64,
@@ -233,6 +246,7 @@ fn namespace(cluster: &Cluster, tenants: &Tenants, name: &str, unaccounted: Opti
             .collect(),
         parts: Components::default(),
         quotas: quotas.iter().map(|quota| limit(quota)).collect(),
+        consumers: Vec::new(),
         largest: Vec::new(),
         suggestions: Vec::new(),
         warnings: quotas
@@ -253,27 +267,20 @@ fn namespace(cluster: &Cluster, tenants: &Tenants, name: &str, unaccounted: Opti
 
 impl Namespace {
     fn count(&mut self, ledger: &Ledger, tenants: &Tenants, unaccounted: Option<i64>) {
-        let published = Published {
-            own: ledger.usage(&self.namespace),
-            stranded: tenancy::inherited(ledger, &tenants.live, &self.namespace),
-            children: tenants.usage_of_members(ledger, &self.namespace),
-            unaccounted,
-        };
+        let published = Published::of(ledger, tenants, &self.namespace, unaccounted);
         let all = published.charged();
-        self.source = UsageSource::Ledger;
         self.used_bytes = all.used_size();
         self.used_count = all.used_count();
-        self.parts = Components {
-            attributed: all.attributed(),
-            retained: all.retained(),
-            pending_purge: all.pending_purge(),
-            unreported: all.unreported(),
-            unaccounted,
-            stranded: published.stranded.used_size(),
-            children: published.children.used_size(),
-            in_flight: all.in_flight(),
-            written_off: all.written_off(),
-        };
+        self.read_breakdown(&published.breakdown(), UsageSource::Ledger);
+    }
+
+    /// Takes the components and consumers from a breakdown annotation, unless it is malformed.
+    fn read_breakdown(&mut self, text: &str, source: UsageSource) {
+        let breakdown: Value = serde_json::from_str(text).unwrap_or_default();
+        if let Ok(parts) = Components::deserialize(&breakdown) {
+            (self.source, self.parts) = (source, parts);
+            self.consumers = Vec::deserialize(&breakdown["consumers"]).unwrap_or_default();
+        }
     }
 
     fn fill_details(&mut self, ledger: &Ledger, live: Option<&BTreeSet<String>>) {
@@ -315,26 +322,13 @@ impl Namespace {
         let (size, count) = (used(Dimension::Size), used(Dimension::Count));
         self.used_bytes = size.unwrap_or(0);
         self.used_count = count.unwrap_or(0);
-        let Some(breakdown) = quotas
+        if let Some(text) = quotas
             .iter()
             .filter(known)
-            .find_map(|quota| serde_json::from_str::<Value>(quota.breakdown.as_deref()?).ok())
-        else {
-            return;
-        };
-        let of = |field: &str| breakdown[field].as_i64().unwrap_or(0);
-        self.source = UsageSource::Breakdown;
-        self.parts = Components {
-            attributed: of("attributed"),
-            retained: of("retained"),
-            pending_purge: of("pendingPurge"),
-            unreported: of("unreported"),
-            unaccounted: breakdown["unaccounted"].as_i64(),
-            stranded: of("stranded"),
-            children: of("children"),
-            in_flight: of("inFlight"),
-            written_off: of("writtenOff"),
-        };
+            .find_map(|quota| quota.breakdown.as_deref())
+        {
+            self.read_breakdown(text, UsageSource::Breakdown);
+        }
     }
 }
 

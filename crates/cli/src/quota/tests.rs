@@ -142,17 +142,51 @@ fn namespace_report_has_breakdown_limits_and_inherited_usage() {
     assert_eq!(entry.parts.unaccounted, Some(7));
     let largest: Vec<&str> = entry.largest.iter().map(|item| item.name.as_str()).collect();
     assert_eq!(largest, ["etcd-2", "etcd-1", "etcd-5", "etcd-3"]);
-    let text = render::text(&report, Some("tenant-a"), at(0), Style::PLAIN);
+    let text = render::text(&report, Some("tenant-a"), true, at(0), Style::PLAIN);
     for part in [
         "45.0 MiB",
         "The limit is reached",
-        "kubectl holdfast quota write-off etcd-2 etcd-5 etcd-3\n",
+        "kubectl holdfast quota write-off etcd-2 etcd-5 ...\n",
         "deleting Backups alone frees no quota",
         "kubectl holdfast quota approve shared",
     ] {
         assert!(text.contains(part), "{part} is not in {text}");
     }
     assert!(!text.contains('\u{1b}'), "{text}");
+}
+
+#[test]
+fn default_output_fits_100_columns_and_leaves_the_breakdown_to_wide() {
+    let long = format!("tenant-{}", "x".repeat(56));
+    let mut all = records();
+    for n in 0..3 {
+        all.push(artifact(
+            &format!("foundationdb-{n:016}"),
+            &long,
+            "Retained",
+            "RetainedByDriver",
+            Some(1023 * MIB),
+        ));
+    }
+    let mut cluster = Cluster {
+        ledger: Some(ledger(&all)),
+        notes: vec!["a note ".repeat(30)],
+        ..cluster()
+    };
+    cluster.stores.as_mut().unwrap()[0]
+        .status
+        .as_mut()
+        .unwrap()
+        .last_error = Some("an error ".repeat(30));
+    for only in [None, Some("tenant-a"), Some(&*long)] {
+        let text = render::text(&report(&cluster, only), only, false, at(0), Style::PLAIN);
+        assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
+        assert_eq!(text.contains("Etcd/control"), only.is_some(), "{text}");
+        assert!(
+            text.contains("LIMIT") && !text.contains("RETAINED") && !text.contains("breakdown"),
+            "{text}"
+        );
+    }
 }
 
 #[test]
@@ -182,6 +216,7 @@ fn namespace_omitted_from_store_status_is_unknown_not_zero() {
     let text = render::text(
         &super::report::report(&cluster, Some("elsewhere")),
         Some("elsewhere"),
+        true,
         at(0),
         Style::PLAIN,
     );
@@ -198,7 +233,7 @@ fn all_namespaces_report_includes_stores() {
         .map(|entry| entry.namespace.as_str())
         .collect();
     assert_eq!(names, ["elsewhere", "tenant-a", "tenant-a-gone"]);
-    let text = render::text(&report, None, at(0), Style::PLAIN);
+    let text = render::text(&report, None, true, at(0), Style::PLAIN);
     assert!(text.contains("tenant-a-gone (no such namespace)"), "{text}");
     assert!(text.contains("STORE"), "{text}");
     let json: Value = serde_json::to_value(&report).unwrap();
@@ -209,7 +244,8 @@ fn all_namespaces_report_includes_stores() {
 
 #[test]
 fn user_without_artifact_access_sees_published_usage() {
-    let breakdown = r#"{"attributed":10,"retained":20,"pendingPurge":5,"unreported":2,"unaccounted":1}"#;
+    let breakdown = r#"{"attributed":10,"retained":20,"pendingPurge":5,"unreported":2,"unaccounted":1,
+        "consumers":[{"name":"Postgres/shop","bytes":30,"count":4}]}"#;
     let published = resource_quota(
         json!({ names::QUOTA_SIZE: "40" }),
         json!({ names::QUOTA_SIZE: "30" }),
@@ -224,6 +260,7 @@ fn user_without_artifact_access_sees_published_usage() {
     assert_eq!(entry.source, UsageSource::Breakdown);
     assert_eq!((entry.used_bytes, entry.hard_bytes), (30, Some(40)));
     assert_eq!((entry.parts.retained, entry.parts.unreported), (20, 2));
+    assert!(render::text(&report, Some("tenant-a"), false, at(0), Style::PLAIN).contains("Postgres/shop"));
     assert!(entry.largest.is_empty() && entry.suggestions.is_empty());
 }
 
@@ -236,7 +273,7 @@ fn unpublished_usage_is_unknown_not_zero() {
     };
     let report = report(&cluster, Some("tenant-a"));
     assert_eq!(report.namespaces[0].source, UsageSource::Unknown);
-    let text = render::text(&report, Some("tenant-a"), at(0), Style::PLAIN);
+    let text = render::text(&report, Some("tenant-a"), true, at(0), Style::PLAIN);
     assert!(text.contains("No backup usage has been published"), "{text}");
     assert!(text.contains('?'), "{text}");
 }
@@ -256,7 +293,7 @@ fn misconfigured_keys_produce_warnings() {
     };
     let report = report(&cluster, None);
     assert_eq!(report.namespaces[0].warnings.len(), 1);
-    assert!(render::text(&report, None, at(0), Style::PLAIN).contains("warning: tenant-a:"));
+    assert!(render::text(&report, None, true, at(0), Style::PLAIN).contains("warning: tenant-a:"));
 }
 
 #[test]

@@ -205,6 +205,13 @@ fn every_driver_is_charged_its_stored_bytes_until_they_are_deleted() {
         store.list();
         assert_eq!(usage(&store.ledger), (8 * MI, 0, 1), "{kind}");
         assert_eq!(store.ledger.usage(NS).unreported(), 0, "{kind}");
+        let consumers = store.ledger.consumers(NS);
+        assert_eq!(
+            consumers.iter().map(|consumer| consumer.bytes).sum::<i64>(),
+            8 * MI,
+            "{kind}"
+        );
+        assert_eq!(consumers.len(), if kind == "Velero" { 2 } else { 1 }, "{kind}");
         delete(&mut store.ledger, &fact, store.now);
         store.list_twice();
         assert_eq!(usage(&store.ledger), (0, 8 * MI, 1), "{kind}");

@@ -159,7 +159,7 @@ fn breakdown_lists_usage_components() {
     assert_eq!(read["clamped"], false);
     let unknown = Published {
         unaccounted: None,
-        ..all
+        ..all.clone()
     };
     let read: serde_json::Value = serde_json::from_str(&unknown.breakdown()).unwrap();
     assert!(
@@ -240,4 +240,21 @@ fn limits_aliases_get_usage_and_their_requests_twins_are_ignored() {
     assert_eq!(all[0].used, map(&[(RENDERED[0].0, "1"), (RENDERED[2].0, "1Gi")]));
     let unpaired = warnings(DIMENSIONS, &quota(&RENDERED[1..], &[]));
     assert_eq!((unpaired.len(), unpaired[0].key.as_str()), (1, RENDERED[1].0));
+}
+
+#[test]
+fn breakdown_names_the_largest_consumers() {
+    let mut ledger = Ledger::default();
+    for n in 0..12 {
+        let mut fact = backup(&format!("b{n}"), 1 + n % 6);
+        fact.application = app(&format!("db\n{}", n % 6));
+        observe(&mut ledger, &fact, 0);
+    }
+    let breakdown = Published::of(&ledger, &Default::default(), NS, None).breakdown();
+    let consumers = serde_json::from_str::<serde_json::Value>(&breakdown).unwrap()["consumers"].take();
+    assert_eq!(
+        consumers[0],
+        serde_json::json!({ "name": "Etcd/db\\n5", "bytes": 12, "count": 2 })
+    );
+    assert_eq!(consumers.as_array().unwrap().len(), 5);
 }
