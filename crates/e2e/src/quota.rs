@@ -1,4 +1,4 @@
-//! A tenant that takes real 1Mi backups under a backup quota of 2Mi. The demo and an end-to-end test run these steps in
+//! A tenant that takes real 1Mi backups under a quota of two backups. The demo and an end-to-end test run these steps in
 //! order, and each step checks its own result.
 
 use crate::cozystack::Tenant;
@@ -8,6 +8,7 @@ use crate::{Lab, Poll, Scenario, objects, pods, until};
 use anyhow::{Context, Result, ensure};
 use holdfast_api::ledger::ArtifactState;
 use holdfast_api::{SnapshotSchedule, conditions, names};
+use holdfast_quota_core::amount;
 use kube::ResourceExt;
 use serde_json::json;
 
@@ -27,7 +28,7 @@ impl LimitedTenant {
         let tenant = Tenant::new(
             lab,
             name,
-            json!({ names::QUOTA_SIZE: "2Mi", names::QUOTA_COUNT: "10" }),
+            json!({ names::QUOTA_SIZE: "10Mi", names::QUOTA_COUNT: "2" }),
         )
         .await?;
         let ns = &tenant.namespace;
@@ -47,15 +48,16 @@ impl LimitedTenant {
         pods::run_on_pvc(lab, ns, DATA_PVC, "head -c 1048576 /dev/urandom > file").await?;
         scenario.back_up("first", POLICY).await?;
         scenario.back_up("second", POLICY).await?;
-        tenant.until_used("2Mi", "2", TIMEOUT).await?;
-        Ok(Self { tenant, scenario })
+        let limited = Self { tenant, scenario };
+        limited.until_charged_once().await?;
+        Ok(limited)
     }
 
     /// Takes a third backup at the limit, and waits until the prune of `first` has freed its quota.
     pub async fn rotate(&self) -> Result<()> {
         self.scenario.back_up("third", POLICY).await?;
         self.artifact(ArtifactState::Released).await?;
-        self.tenant.until_used("2Mi", "2", TIMEOUT).await
+        self.until_charged_once().await
     }
 
     /// Deletes the Snapshot `second` but keeps its data. Returns the name of the Artifact, which stays charged.
@@ -63,7 +65,7 @@ impl LimitedTenant {
         self.scenario.skip("second").await?;
         self.scenario.delete("second").await?;
         let artifact = self.artifact(ArtifactState::Retained).await?;
-        self.tenant.until_used("2Mi", "2", TIMEOUT).await?;
+        self.until_charged_once().await?;
         Ok(artifact)
     }
 
@@ -102,7 +104,23 @@ impl LimitedTenant {
         self.scenario
             .succeeded(&scheduled.context("the schedule has no Snapshot")?.name_any())
             .await?;
-        self.tenant.until_used("2Mi", "2", TIMEOUT).await
+        self.until_charged_once().await
+    }
+
+    /// Waits until two snapshots count, and their 1Mi of unchanged data is charged once, within 10 %.
+    async fn until_charged_once(&self) -> Result<()> {
+        until("two snapshots to be charged about 1Mi", TIMEOUT, || async {
+            let used = self.tenant.used().await?;
+            let units = |key: &str| amount::units(used.get(key)?).ok();
+            let size_fits =
+                units(names::QUOTA_SIZE).is_some_and(|bytes| (1 << 20..(11 << 20) / 10).contains(&bytes));
+            Ok(if size_fits && units(names::QUOTA_COUNT) == Some(2) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending(format!("{used:?}"))
+            })
+        })
+        .await
     }
 
     async fn artifact(&self, state: ArtifactState) -> Result<String> {

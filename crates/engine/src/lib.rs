@@ -316,8 +316,27 @@ pub trait Repository: Send {
         Ok(None)
     }
 
+    /// Divides the stored bytes of each source, after deduplication and compression, among its snapshots, by id. A snapshot
+    /// gets the data that no newer snapshot of its source has, so other sources never affect the result. Reads only
+    /// metadata. Omits the sources that are damaged, have changed since `snapshots` was listed, or exceed `timeout`.
+    fn measure(&self, _snapshots: &[SnapshotInfo], _timeout: std::time::Duration) -> BTreeMap<String, u64> {
+        BTreeMap::new()
+    }
+
     /// Bytes that the repository occupies in storage.
     fn stored_bytes(&self) -> Result<u64, EngineError>;
+}
+
+/// The snapshots of each source, newest first.
+fn by_source(snapshots: &[SnapshotInfo]) -> BTreeMap<&Source, Vec<&SnapshotInfo>> {
+    let mut sources: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for snapshot in snapshots {
+        sources.entry(&snapshot.source).or_default().push(snapshot);
+    }
+    for all in sources.values_mut() {
+        all.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.start));
+    }
+    sources
 }
 
 /// Sizes the global thread pool to the cgroup's CPU limit and stops panics in it from aborting the process.

@@ -10,9 +10,14 @@ use holdfast_engine::{Repository, SnapshotInfo};
 use holdfast_protocol::chunks::{self, ListedSnapshot};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::work::ResultsEndpoint;
+use std::time::Duration;
+
+/// A third of the Job's deadline, so that a slow measurement does not fail the scan.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(500);
 
 pub(crate) fn run(
     repository: &dyn Repository,
+    measure: bool,
     endpoint: Option<&ResultsEndpoint>,
     settings: &Settings,
 ) -> Result<OperationResult, Failed> {
@@ -30,6 +35,20 @@ pub(crate) fn run(
         ))
         .into());
     }
+    let stored = measure.then(|| repository.measure(&listing.snapshots, MEASURE_TIMEOUT));
+    if let Some(stored) = &stored {
+        log(&format!(
+            "measured the stored bytes of {} of {} snapshots",
+            stored.len(),
+            listing.snapshots.len()
+        ));
+    }
+    let row = |snapshot: SnapshotInfo| {
+        row(
+            stored.as_ref().and_then(|all| all.get(&snapshot.id).copied()),
+            snapshot,
+        )
+    };
     let rows: Vec<ListedSnapshot> = listing.snapshots.into_iter().map(row).collect();
     let bodies = chunks::split(&rows, chunks::CHUNK_LIMIT)
         .map_err(|e| operation_failed(format!("cannot encode the snapshot list: {e}")))?;
@@ -52,12 +71,13 @@ pub(crate) fn run(
     })
 }
 
-fn row(snapshot: SnapshotInfo) -> ListedSnapshot {
+fn row(stored_bytes: Option<u64>, snapshot: SnapshotInfo) -> ListedSnapshot {
     ListedSnapshot {
         snapshot_id: snapshot.id,
         source: snapshot.source,
         start_time: snapshot.start,
         size_bytes: snapshot.sizes.map(|s| s.size_bytes),
+        stored_bytes,
         cluster: snapshot.cluster,
         snapshot_uid: snapshot.snapshot_uid,
         pinned: snapshot.pinned,

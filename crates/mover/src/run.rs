@@ -212,7 +212,7 @@ fn dispatch(
             read_only,
             login,
         } => serve::run(require_kopia(repository)?, address, *read_only, login.as_deref()),
-        Operation::List {} => list::run(repository, spec.results.as_ref(), settings),
+        Operation::List { measure } => list::run(repository, *measure, spec.results.as_ref(), settings),
         Operation::Resolve { wanted } => resolve::run(repository, &spec.cluster, wanted),
         Operation::Restore { item } => {
             let results = spec.results.as_ref();

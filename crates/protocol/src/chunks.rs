@@ -28,6 +28,9 @@ pub struct ListedSnapshot {
     pub start_time: Timestamp,
     /// Logical size in bytes, when the repository records it.
     pub size_bytes: Option<u64>,
+    /// Stored bytes that no newer snapshot of the source has, if they were measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stored_bytes: Option<u64>,
     /// Tag `holdfast-cluster`.
     pub cluster: Option<String>,
     /// Tag `holdfast-snapshot`: UID of the Snapshot object.
@@ -178,6 +181,7 @@ mod tests {
                 },
                 start_time: Timestamp::UNIX_EPOCH,
                 size_bytes: Some(i as u64),
+                stored_bytes: None,
                 cluster: None,
                 snapshot_uid: None,
                 pinned: false,

@@ -172,7 +172,11 @@ pub enum Operation {
         item: PinItem,
     },
     /// List every snapshot and post it in chunks (`docs/design/backups.md#mover-protocol`).
-    List {},
+    List {
+        /// Also measure the stored bytes of each snapshot, which reads all of their directories.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        measure: bool,
+    },
     /// Find the snapshot to restore. Read-only.
     Resolve {
         /// The selection criteria.

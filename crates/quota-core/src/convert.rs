@@ -98,6 +98,7 @@ pub fn status(record: &Record) -> ArtifactStatus {
         ),
         size_bytes: record.size.bytes,
         size_source: record.size.source,
+        snapshot: record.snapshot.as_deref().cloned(),
         capabilities: record.capabilities,
         backup_count: u32::try_from(backups.len()).unwrap_or(u32::MAX),
         backups: backups
@@ -140,6 +141,7 @@ pub fn record(artifact: &Artifact) -> Record {
             bytes: status.size_bytes.map(|bytes| bytes.max(0)),
             source: status.size_source,
         },
+        snapshot: status.snapshot.map(Box::new),
         capabilities: status.capabilities,
         backups: status
             .backups

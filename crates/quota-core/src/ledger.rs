@@ -434,7 +434,7 @@ impl Ledger {
             .applications
             .get(application)
             .and_then(|records| records.sized.last())
-            .and_then(|(_, entry)| entry.0.size.bytes);
+            .and_then(|(_, entry)| entry.0.expected_bytes());
         match (own, known.sizes.last()) {
             (Some(bytes), _) => Estimate::OfApplication(bytes),
             (None, Some((bytes, _))) => Estimate::OfNamespace(*bytes),
@@ -481,7 +481,7 @@ impl Namespace {
             .applications
             .entry(Arc::clone(&record.application))
             .or_default();
-        if let Some(bytes) = record.size.bytes.filter(|_| !is_partial) {
+        if let Some(bytes) = record.expected_bytes().filter(|_| !is_partial) {
             update_set(&mut self.sizes, (bytes, entry.clone()), add);
             update_set(
                 &mut application.sized,

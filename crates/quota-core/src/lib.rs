@@ -31,6 +31,7 @@ mod references;
 pub mod reservations;
 pub mod runs;
 pub mod scope;
+mod shares;
 pub mod snapshots;
 pub mod tenancy;
 pub mod transitions;

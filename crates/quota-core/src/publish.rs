@@ -81,6 +81,7 @@ impl Published {
             "inFlight": all.in_flight(),
             "stranded": self.stranded.used_size(),
             "children": self.children.used_size(),
+            "logical": all.logical(),
             "writtenOff": all.written_off(),
             "shared": all.shared(),
             "clamped": all.used_size() > MAX_QUANTITY,

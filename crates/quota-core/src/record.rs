@@ -10,7 +10,8 @@ use super::identity::{ArtifactId, Identity, Location, StrategyKind};
 use super::references::References;
 use super::string_enum;
 pub use holdfast_api::ledger::{
-    ArtifactJob as JobEntry, ArtifactListing as ListingEntry, ArtifactTimes as Times, SizeSource,
+    ArtifactJob as JobEntry, ArtifactListing as ListingEntry, ArtifactSnapshot as SnapshotEntry,
+    ArtifactTimes as Times, SizeSource,
 };
 use jiff::Timestamp;
 use std::sync::Arc;
@@ -333,6 +334,8 @@ pub struct Record {
     pub reason: Reason,
     /// The charged size.
     pub size: Size,
+    /// The source and logical size of a Holdfast snapshot.
+    pub snapshot: Option<Box<SnapshotEntry>>,
     /// The driver's capabilities when the newest Backup was observed.
     pub capabilities: Option<Capabilities>,
     /// The Backups that reference the artifact, by UID.
@@ -371,6 +374,7 @@ impl Record {
             state,
             reason,
             size: Size::UNKNOWN,
+            snapshot: None,
             capabilities: None,
             backups: References::default(),
             application: Arc::new(application),
@@ -442,6 +446,15 @@ impl Record {
         self.subject.strategy().is_some_and(|strategy| {
             (strategy.group.as_str(), strategy.kind.as_str()) == super::snapshots::STRATEGY
         })
+    }
+
+    /// The bytes that another backup like this one is expected to add.
+    #[must_use]
+    pub fn expected_bytes(&self) -> Option<i64> {
+        self.snapshot
+            .as_ref()
+            .and_then(|snapshot| snapshot.added_bytes)
+            .or(self.size.bytes)
     }
 
     /// The storage location, if known.

@@ -8,10 +8,11 @@
 use super::admission::{
     self, Decision, InFlight, LedgerState, NameExists, NamespaceState, Operation, Request,
 };
+use super::record::SnapshotEntry;
 use super::transitions::released;
 use super::{
     Application, ArtifactId, BackupEntry, Change, Dimensions, Identity, Ledger, Location, Reason, Record,
-    Size, SizeSource, State, StrategyKind, Subject, Usage,
+    Size, State, StrategyKind, Subject, Usage, floor, shares,
 };
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,23 @@ pub fn location(repository: &str, snapshot: &str) -> Location {
     Location {
         base_uri: format!("repository://{}", bounded(repository, 128)),
         key: bounded(snapshot, 128),
+    }
+}
+
+/// Describes a snapshot from untrusted values.
+#[must_use]
+pub fn entry(
+    source: &str,
+    taken_at: Option<Timestamp>,
+    logical_bytes: Option<i64>,
+    added_bytes: Option<i64>,
+) -> SnapshotEntry {
+    let sane = |bytes: Option<i64>| Size::measured(bytes?).bytes;
+    SnapshotEntry {
+        source: bounded(source, 2_048),
+        taken_at,
+        logical_bytes: sane(logical_bytes),
+        added_bytes: sane(added_bytes),
     }
 }
 
@@ -56,8 +74,8 @@ fn application(policy: &str) -> Application {
 pub struct Stored {
     /// From [`location`].
     pub at: Location,
-    /// Logical size in bytes, if known.
-    pub bytes: Option<i64>,
+    /// The source and the reported sizes.
+    pub snapshot: SnapshotEntry,
     /// The repository's storage, such as `s3://BUCKET/PREFIX`, if known.
     pub storage: Option<String>,
 }
@@ -172,7 +190,12 @@ fn writes(ledger: &Ledger, records: impl IntoIterator<Item = Record>) -> Vec<Cha
         .into_iter()
         .filter(|r| ledger.get(&r.name) != Some(r))
         .collect();
-    changed.sort_by_key(|record| !record.state.is_charged());
+    let shrinks = |record: &Record| {
+        ledger
+            .get(&record.name)
+            .is_some_and(|old| old.size.bytes > record.size.bytes)
+    };
+    changed.sort_by_key(|record| (!record.state.is_charged(), shrinks(record)));
     changed
         .into_iter()
         .map(|record| Change::Write(Box::new(record)))
@@ -201,7 +224,7 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
             }
         }
     }
-    let mut renamed = BTreeSet::new();
+    let (mut renamed, mut new) = (BTreeSet::new(), BTreeSet::new());
     for fact in tenant.snapshots {
         let (Stage::Owns(stored) | Stage::Discovered(stored)) = &fact.stage else {
             continue;
@@ -222,12 +245,11 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
             continue;
         };
         if record.size.bytes.is_none() {
-            let reported = stored.bytes.map(|bytes| Size {
-                source: SizeSource::Reported,
-                ..Size::measured(bytes)
-            });
-            let inherited = previous.iter().map(|r| r.size).find(|size| size.bytes.is_some());
-            record.size = inherited.or(reported).unwrap_or(Size::UNKNOWN);
+            record.snapshot = Some(Box::new(stored.snapshot.clone()));
+            match previous.iter().find(|r| r.size.bytes.is_some()) {
+                Some(inherited) => record.size = inherited.size,
+                None => _ = new.insert(stored.at.clone()),
+            }
         }
         if matches!(fact.stage, Stage::Owns(_)) {
             let entry = BackupEntry {
@@ -242,6 +264,11 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
             }
         }
     }
+    let new = new
+        .into_iter()
+        .filter(|at| records[at].size.bytes.is_none())
+        .collect();
+    shares::estimate(ledger, tenant.namespace, &mut records, new);
     for (at, record) in records.iter_mut().filter(|(_, record)| record.state.is_charged()) {
         // Two namespaces that share a repository can record a snapshot at the same moment.
         let duplicate = ledger
@@ -289,8 +316,10 @@ pub struct Listing {
 /// One snapshot of a [`Listing`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
-    /// Logical size in bytes, if the repository records it.
-    pub bytes: Option<i64>,
+    /// The source and the logical size.
+    pub snapshot: SnapshotEntry,
+    /// The stored bytes that no newer snapshot of the source has, if the scan measured them.
+    pub stored_bytes: Option<i64>,
     /// The namespace to charge if the snapshot has no record yet.
     pub namespace: Option<String>,
     /// See [`SnapshotFact::policy`].
@@ -307,21 +336,48 @@ pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change>
             .as_deref()
             .is_none_or(|only| only == *namespace)
     };
-    let measured = |record: Record, found: &Listed| Record {
-        size: found.bytes.map_or(record.size, Size::measured),
-        ..record
-    };
-    let mut records = Vec::new();
-    for record in ledger
+    let covered: Vec<(&Location, &Record)> = ledger
         .namespaces()
         .filter(in_scope)
         .flat_map(|name| ledger.of_namespace(name))
-    {
-        let covered = record.is_snapshot() && (record.storage.is_none() || record.storage == listing.storage);
-        let Some(at) = record.location().filter(|at| covered && at.base_uri == base_uri) else {
-            continue;
+        .filter(|record| {
+            record.is_snapshot() && (record.storage.is_none() || record.storage == listing.storage)
+        })
+        .filter_map(|record| Some((record.location().filter(|at| at.base_uri == base_uri)?, record)))
+        .collect();
+    let age = |at: Option<Timestamp>| at.map(|at| listing.started_at.duration_since(at));
+    // A snapshot that is newer than the scan has taken over most of the bytes that the scan gives to its predecessor.
+    let changed_sources: BTreeSet<_> = covered
+        .iter()
+        .filter(|(at, record)| record.state.is_charged() && !listing.snapshots.contains_key(at))
+        .filter(|(_, record)| age(record.times.last_backup_at) <= Some(MIN_AGE))
+        .filter_map(|(_, record)| shares::source(record))
+        .collect();
+    let measured = |record: Record, found: &Listed| {
+        let before = record.snapshot.as_deref().cloned().unwrap_or_default();
+        let snapshot = SnapshotEntry {
+            added_bytes: before.added_bytes,
+            ..found.snapshot.clone()
         };
-        let age = |at: Option<Timestamp>| at.map(|at| listing.started_at.duration_since(at));
+        let size = match found.stored_bytes {
+            _ if shares::source(&record).is_some_and(|source| changed_sources.contains(&source)) => {
+                return record;
+            }
+            Some(bytes) => Size::measured(bytes),
+            // Without a measurement, the estimate stands unless it rests on a false report.
+            None if snapshot.logical_bytes.is_none() || snapshot.logical_bytes == before.logical_bytes => {
+                record.size
+            }
+            None => shares::reported(snapshot.logical_bytes),
+        };
+        Record {
+            size,
+            snapshot: Some(Box::new(snapshot)),
+            ..record
+        }
+    };
+    let mut records = Vec::new();
+    for (at, record) in covered {
         match listing.snapshots.get(at) {
             Some(found) if is_releasable(record) => records.push(measured(record.clone(), found)),
             Some(found)
@@ -346,7 +402,7 @@ pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change>
         {
             let stored = Stored {
                 at: at.clone(),
-                bytes: found.bytes,
+                snapshot: found.snapshot.clone(),
                 storage: listing.storage.clone(),
             };
             records.push(measured(
@@ -365,6 +421,8 @@ pub struct Run {
     pub snapshot: SnapshotFact,
     /// The snapshots that retention deletes once this backup succeeds.
     pub replaces: BTreeSet<Location>,
+    /// The newest snapshot of the same source.
+    pub previous: Option<Location>,
 }
 
 /// The running backups of one namespace. Kept in memory; [`Runs::refresh`] recovers them after a restart.
@@ -388,6 +446,7 @@ impl Runs {
                 let run = known.unwrap_or_else(|| Run {
                     snapshot: fact.clone(),
                     replaces: BTreeSet::new(),
+                    previous: None,
                 });
                 self.0.insert(fact.uid.clone(), run);
             }
@@ -410,13 +469,14 @@ impl Runs {
 
     /// Decides whether `run` may start, and counts it from now on if so. The rules of [`admission::decide_all`] apply to
     /// the usage in `states`, plus Snapshots that are not recorded yet, minus the snapshots that the run replaces.
-    /// `states` must not include these runs.
+    /// `states` must not include these runs. A run that replaces a snapshot may start above the limit once its source has
+    /// had no backup for `floor`, unless that is zero.
     pub fn admit(
         &mut self,
         ledger: &Ledger,
         tenant: Tenant<'_>,
-        dimensions: Dimensions<'_>,
-        mut states: Vec<NamespaceState>,
+        (dimensions, mut states): (Dimensions<'_>, Vec<NamespaceState>),
+        floor: SignedDuration,
         run: Run,
         now: Timestamp,
     ) -> Decision {
@@ -462,7 +522,35 @@ impl Runs {
             operation: Operation::Create,
             dry_run: false,
         };
-        let decision = admission::decide_all(dimensions, &request, &states);
+        // The new snapshot is expected to be as large as the one that it replaces, unless the source has shrunk since.
+        let previous = run.previous.as_ref().and_then(|at| {
+            records
+                .get(at)
+                .or_else(|| record_at(ledger, tenant.namespace, at))
+        });
+        let largest = replaced.iter().map(|record| record.size.bytes.unwrap_or(0)).max();
+        let expected =
+            largest.map(|bytes| bytes.min(previous.and_then(|record| record.size.bytes).unwrap_or(0)));
+        let decide = |bytes: i64| {
+            let mut states = states.clone();
+            for state in &mut states {
+                if let LedgerState::Current(usage) = &mut state.ledger_state {
+                    usage.expect(bytes);
+                }
+            }
+            admission::decide_all(dimensions, &request, &states)
+        };
+        // With its size accounted for, a run may fill the limit exactly. A rejection shows the real figure.
+        let decision = match decide(expected.map_or(0, |bytes| bytes - 1)) {
+            Decision::Reject { .. } => decide(expected.unwrap_or(0)),
+            decision @ (Decision::Admit(_) | Decision::AlreadyExists) => decision,
+        };
+        let decision = floor::apply(decision, &request, &growing, || {
+            let last = previous.and_then(shares::taken_at);
+            floor.is_positive()
+                && !replaced.is_empty()
+                && last.is_some_and(|at| now.duration_since(at) >= floor)
+        });
         if decision.reserves(&request) {
             self.0.insert(request.uid, run);
         }

@@ -14,6 +14,7 @@ pub struct Usage {
     retained: i128,
     pending_purge: i128,
     written_off: i128,
+    logical: i128,
     count: i64,
     in_flight: i64,
     unreported: i64,
@@ -47,6 +48,11 @@ impl Usage {
         self.attributed += bytes;
     }
 
+    /// Adds the bytes that a backup is expected to store.
+    pub(super) fn expect(&mut self, bytes: i64) {
+        self.attributed += i128::from(bytes);
+    }
+
     fn change(&mut self, record: &Record, sign: i64) {
         let bytes = i128::from(record.size.bytes.unwrap_or(0).max(0)) * i128::from(sign);
         match record.state {
@@ -61,6 +67,11 @@ impl Usage {
             State::WrittenOff => self.written_off += bytes,
         }
         if record.state.is_charged() && !record.is_size_only() {
+            let logical = record
+                .snapshot
+                .as_ref()
+                .and_then(|snapshot| snapshot.logical_bytes);
+            self.logical += i128::from(logical.unwrap_or(0)) * i128::from(sign);
             self.count += sign;
             self.unreported += if record.size.bytes.is_none() && record.size.source != SizeSource::Prefix {
                 sign
@@ -113,6 +124,12 @@ impl Usage {
         saturate(self.written_off)
     }
 
+    /// The size of the files in the charged Holdfast snapshots, before deduplication and compression.
+    #[must_use]
+    pub fn logical(&self) -> i64 {
+        saturate(self.logical)
+    }
+
     /// Number of charged artifacts of unknown size.
     #[must_use]
     pub fn unreported(&self) -> i64 {
@@ -139,6 +156,7 @@ impl Usage {
             retained: self.retained + other.retained,
             pending_purge: self.pending_purge + other.pending_purge,
             written_off: self.written_off + other.written_off,
+            logical: self.logical + other.logical,
             count: self.count + other.count,
             in_flight: self.in_flight + other.in_flight,
             unreported: self.unreported + other.unreported,

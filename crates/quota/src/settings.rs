@@ -18,8 +18,8 @@ pub struct QuotaArgs {
     /// Annotate a Plan to retry its rejected backup if quota is freed shortly after the scheduled time.
     #[arg(long = "quota-touch-plans", env = "HOLDFAST_QUOTA_TOUCH_PLANS", default_value_t = true, action = clap::ArgAction::Set)]
     pub touch_plans: bool,
-    /// Admit one backup above the quota every this many days for applications whose driver prunes only after
-    /// a new backup. 0 disables this.
+    /// Admit one backup above the quota every this many days for applications whose driver or retention
+    /// prunes only after a new backup. 0 disables this.
     #[arg(
         long = "quota-floor-days",
         env = "HOLDFAST_QUOTA_FLOOR_DAYS",

@@ -33,6 +33,9 @@ pub trait SnapshotQuota: Send + Sync {
     /// Whether the namespace has a backup limit or shares an ancestor's; `None` until the cache has synced.
     fn is_limited(&self, namespace: &str) -> Option<bool>;
 
+    /// Whether any namespace has a backup limit.
+    fn has_limits(&self) -> bool;
+
     /// Decides whether a backup fits, and reserves quota if so.
     fn admit(&self, namespace: &str, run: Run) -> Decision;
 }

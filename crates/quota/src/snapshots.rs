@@ -254,6 +254,10 @@ impl SnapshotQuota for QuotaContext {
             .then(|| self.cache.tenants().is_limited(namespace))
     }
 
+    fn has_limits(&self) -> bool {
+        !self.cache.tenants().limits.is_empty()
+    }
+
     fn admit(&self, namespace: &str, run: Run) -> Decision {
         let started = Instant::now();
         let shared = self.cache.tenants().shared_limits(namespace);
@@ -277,9 +281,14 @@ impl SnapshotQuota for QuotaContext {
                 state
             };
             let states = std::iter::once(namespace).chain(shared).map(state).collect();
-            pending
-                .runs
-                .admit(ledger, tenant, DIMENSIONS, states, run, self.clock.now())
+            pending.runs.admit(
+                ledger,
+                tenant,
+                (DIMENSIONS, states),
+                self.settings.floor,
+                run,
+                self.clock.now(),
+            )
         });
         all.insert(namespace.to_owned(), pending);
         drop(all);

@@ -106,6 +106,7 @@ fn listing(n: usize) -> Vec<ListedSnapshot> {
             },
             start_time: jiff::Timestamp::UNIX_EPOCH,
             size_bytes: Some(i as u64),
+            stored_bytes: None,
             cluster: None,
             snapshot_uid: None,
             pinned: false,

@@ -34,12 +34,12 @@ spec:
     - name: rest
       expression: >-
         ['namespaceUid', 'size', 'sizeBytes', 'sizeSource', 'capabilities', 'backups',
-        'backupCount', 'sharedAcrossNamespaces', 'listing']
+        'backupCount', 'sharedAcrossNamespaces', 'listing', 'snapshot']
         .map(key, variables.status == null ? null : dyn(variables.status)[?key].orValue(null))
     - name: restBefore
       expression: >-
         ['namespaceUid', 'size', 'sizeBytes', 'sizeSource', 'capabilities', 'backups',
-        'backupCount', 'sharedAcrossNamespaces', 'listing']
+        'backupCount', 'sharedAcrossNamespaces', 'listing', 'snapshot']
         .map(key, variables.statusBefore == null ? null : dyn(variables.statusBefore)[?key].orValue(null))
     - name: times
       expression: >-

@@ -26,6 +26,7 @@ use serde_with::skip_serializing_none;
     printcolumn = r#"{"name":"Strategy","type":"string","priority":1,"jsonPath":".spec.strategy.kind"}"#,
     printcolumn = r#"{"name":"State","type":"string","jsonPath":".status.state"}"#,
     printcolumn = r#"{"name":"Size","type":"string","jsonPath":".status.size"}"#,
+    printcolumn = r#"{"name":"Logical Bytes","type":"integer","priority":1,"jsonPath":".status.snapshot.logicalBytes"}"#,
     printcolumn = r#"{"name":"Source","type":"string","jsonPath":".status.sizeSource"}"#,
     printcolumn = r#"{"name":"Reason","type":"string","jsonPath":".status.reason"}"#,
     printcolumn = r#"{"name":"Base URI","type":"string","priority":1,"jsonPath":".spec.baseUri"}"#,
@@ -130,10 +131,12 @@ pub struct ArtifactStatus {
     /// Charged size in bytes. Unset if unknown.
     #[schemars(range(min = 0))]
     pub size_bytes: Option<i64>,
-    /// Source of the size: `reported` (the Backup's status), `measured` (a BackupStore listing), `prefix`
+    /// Source of the size: `reported` (by the Backup or Snapshot), `measured` (by a listing or scan), `prefix`
     /// (included in the Artifact of its directory) or `unknown`.
     #[serde(default)]
     pub size_source: SizeSource,
+    /// For a Holdfast snapshot, its source and logical size.
+    pub snapshot: Option<ArtifactSnapshot>,
     /// Capabilities of the driver when the newest Backup was observed.
     pub capabilities: Option<Capabilities>,
     /// The newest 100 Backups that refer to the data.
@@ -154,6 +157,21 @@ pub struct ArtifactStatus {
     pub times: ArtifactTimes,
     /// Result of looking for the data in BackupStore listings.
     pub listing: Option<ArtifactListing>,
+}
+
+/// A Holdfast snapshot. The snapshots of one source share its stored bytes.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ArtifactSnapshot {
+    /// The source, as `username@hostname:path`.
+    pub source: String,
+    /// Start time of the backup.
+    pub taken_at: Option<Timestamp>,
+    /// Size of the files in bytes, before deduplication and compression.
+    pub logical_bytes: Option<i64>,
+    /// Bytes that the backup reported to have added to the repository.
+    pub added_bytes: Option<i64>,
 }
 
 /// Lifecycle state of an Artifact.

@@ -8,8 +8,8 @@ mod artifact;
 mod store;
 
 pub use artifact::{
-    Artifact, ArtifactJob, ArtifactListing, ArtifactSpec, ArtifactState, ArtifactStatus, ArtifactStrategy,
-    ArtifactTimes, Capabilities, RecordedBackup, SizeSource,
+    Artifact, ArtifactJob, ArtifactListing, ArtifactSnapshot, ArtifactSpec, ArtifactState, ArtifactStatus,
+    ArtifactStrategy, ArtifactTimes, Capabilities, RecordedBackup, SizeSource,
 };
 pub use store::{
     ApprovedRelease, BackupStore, BackupStoreSpec, BackupStoreStatus, CompleteListing, LayoutPreset,

@@ -175,6 +175,12 @@ fn details(namespace: &Namespace, wide: bool, style: Style) -> String {
         }
         UsageSource::Ledger | UsageSource::Breakdown => {}
     }
+    if namespace.parts.logical > 0 {
+        text.push_str(&format!(
+            "\nSnapshots are charged their stored size. Their logical size is {}.\n",
+            bytes(namespace.parts.logical)
+        ));
+    }
     if !namespace.consumers.is_empty() {
         let mut table = new_table(&["CONSUMER", "SIZE", "COUNT"]);
         for consumer in &namespace.consumers {

@@ -112,6 +112,8 @@ pub struct Components {
     pub stranded: i64,
     /// Bytes of the child tenants that share the limits, included in `attributed` and `retained`.
     pub children: i64,
+    /// The size of the files in Holdfast snapshots, before deduplication and compression.
+    pub logical: i64,
     /// Number of running backups.
     pub in_flight: i64,
     /// Bytes written off; not charged.

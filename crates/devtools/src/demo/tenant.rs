@@ -30,15 +30,15 @@ pub async fn play(lab: Lab) -> Result<String> {
         .await?;
     Ok(format!(
         "
-Part 2: a tenant has a backup quota of 2Mi, a PVC with 1Mi of data, and keepLatest: 2.
+Part 2: a tenant has a quota of 2 backups and 10Mi, a PVC with 1Mi of data, and keepLatest: 2.
 
-g. After two backups, the ResourceQuota shows 2Mi of 2Mi used.
+g. After two backups, the ResourceQuota shows 2 of 2 backups. The unchanged data is charged once: 1Mi.
 
-h. A third backup still runs, because it replaces the first. Usage returns to 2Mi once the repository \
+h. A third backup still runs, because it replaces the first. The count returns to 2 once the repository \
    confirms the prune.
 
-i. The tenant deletes a Snapshot object but keeps its data. The repository still has 2 snapshots, so usage \
-   stays at 2Mi and the schedule reports QuotaExceeded:
+i. The tenant deletes a Snapshot object but keeps its data. The repository still has 2 snapshots, so the count \
+   stays at 2 and the schedule reports QuotaExceeded:
    {message}
 
 j. An administrator stops charging the tenant for that data:

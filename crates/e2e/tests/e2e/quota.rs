@@ -23,7 +23,7 @@ async fn snapshots_rotate_at_the_limit_and_wait_above_it() -> Result<()> {
     let artifact = limited.orphan().await?;
     let message = limited.exceed().await?;
     ensure!(
-        message.contains("limited: backups.cozystack.io/size=2Mi"),
+        message.contains("limited: backups.cozystack.io/count=2"),
         "{message}"
     );
     let write_off = format!("kubectl-holdfast quota write-off {artifact} --yes");

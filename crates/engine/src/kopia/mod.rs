@@ -17,6 +17,7 @@ mod format;
 mod fuzz_tests;
 mod layout;
 mod maintenance;
+mod measure;
 mod metadata_diff;
 mod output;
 mod policy;
@@ -613,6 +614,14 @@ impl Repository for Connection {
         Ok(Some(
             self.ids("cannot count the index blobs", "index")?.len() as u64
         ))
+    }
+
+    fn measure(
+        &self,
+        snapshots: &[SnapshotInfo],
+        timeout: std::time::Duration,
+    ) -> std::collections::BTreeMap<String, u64> {
+        self.measure_sources(snapshots, std::time::Instant::now() + timeout)
     }
 
     fn stored_bytes(&self) -> Result<u64, EngineError> {

@@ -10,6 +10,7 @@ mod layout;
 mod listing;
 mod local;
 mod maintenance;
+mod measure;
 mod memory_limit;
 mod restore;
 mod root_dir;
@@ -534,6 +535,10 @@ impl Repository for Connection {
 
     fn set_maintainer(&mut self, _name: &str) -> Result<(), EngineError> {
         Ok(())
+    }
+
+    fn measure(&self, snapshots: &[SnapshotInfo], timeout: std::time::Duration) -> BTreeMap<String, u64> {
+        self.measure_sources(snapshots, std::time::Instant::now() + timeout)
     }
 
     fn stored_bytes(&self) -> Result<u64, EngineError> {

@@ -10,5 +10,6 @@ mod kopia;
 mod kopia_fake;
 mod kopia_race;
 mod kopia_transcripts;
+mod measure;
 mod restic;
 mod s3;

@@ -129,7 +129,7 @@ fn posts_complete_listing() {
     let fixture = Fixture::new();
     let taken = fixture.back_up(0..3);
     let server = Server::start(&[]);
-    let run = fixture.run_spec(&fixture.with_results(Operation::List {}, server.endpoint()));
+    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: true }, server.endpoint()));
     assert_eq!(run.code, Some(0), "{}", run.message);
     let mut assembly = Assembly::default();
     let request = server.requests.try_recv().unwrap();
@@ -154,6 +154,7 @@ fn posts_complete_listing() {
         );
         assert_eq!(row.source, source());
         assert_eq!(row.size_bytes, Some(1500));
+        assert!(row.stored_bytes.is_some());
         assert_eq!(row.snapshot_uid.as_ref(), Some(&taken.uid));
         assert_eq!(row.cluster.as_deref(), Some(crate::support::CLUSTER));
     }
@@ -182,7 +183,7 @@ fn posts_large_listing_in_chunks() {
     }
     assert_eq!(taken.len(), 200);
     let server = Server::start(&[]);
-    let run = fixture.run_spec(&fixture.with_results(Operation::List {}, server.endpoint()));
+    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: false }, server.endpoint()));
     assert_eq!(run.code, Some(0), "{}", run.message);
     let OperationResult::Listed {
         snapshots,
@@ -211,7 +212,7 @@ fn posts_large_listing_in_chunks() {
 fn empty_repository_posts_one_empty_chunk() {
     let fixture = Fixture::new();
     let server = Server::start(&[]);
-    let run = fixture.run_spec(&fixture.with_results(Operation::List {}, server.endpoint()));
+    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: false }, server.endpoint()));
     assert!(matches!(
         run.outcome().result,
         OperationResult::Listed {
@@ -227,7 +228,7 @@ fn empty_repository_posts_one_empty_chunk() {
 fn transient_error_is_retried_with_fresh_token() {
     let fixture = Fixture::new();
     let server = Server::start(&[503, 401]);
-    let spec = fixture.with_results(Operation::List {}, server.endpoint());
+    let spec = fixture.with_results(Operation::List { measure: false }, server.endpoint());
     let mut child = fixture.command(&spec).stdout(Stdio::null()).spawn().unwrap();
     let first = server.requests.recv_timeout(Duration::from_secs(30)).unwrap();
     fs::write(fixture.path("token"), "renewed").unwrap();
@@ -242,7 +243,7 @@ fn transient_error_is_retried_with_fresh_token() {
 fn permanent_error_is_not_retried() {
     let fixture = Fixture::new();
     let server = Server::start(&[409]);
-    let run = fixture.run_spec(&fixture.with_results(Operation::List {}, server.endpoint()));
+    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: false }, server.endpoint()));
     assert_eq!(
         (run.code, run.class()),
         (Some(1), Some(FailureClass::OperationFailed))
@@ -256,7 +257,7 @@ fn nothing_is_sent_to_untrusted_endpoint() {
     let fixture = Fixture::new();
     let (server, other) = (Server::start(&[307]), Server::start(&[]));
     let run = |endpoint: ResultsEndpoint| {
-        let run = fixture.run_spec(&fixture.with_results(Operation::List {}, endpoint));
+        let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: false }, endpoint));
         assert_eq!(
             (run.code, run.class()),
             (Some(1), Some(FailureClass::OperationFailed))
@@ -302,7 +303,7 @@ fn nothing_is_sent_to_untrusted_endpoint() {
 fn a_redirect_is_not_followed() {
     let fixture = Fixture::new();
     let server = Server::start(&[307, 307]);
-    let run = fixture.run_spec(&fixture.with_results(Operation::List {}, server.endpoint()));
+    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: false }, server.endpoint()));
     assert_eq!(run.code, Some(0), "retried until accepted: {}", run.message);
     let lines: Vec<_> = server.requests.try_iter().map(|r| r.line).collect();
     assert_eq!(lines.len(), 3);
@@ -323,7 +324,7 @@ fn unreadable_snapshot_fails_listing() {
     )
     .unwrap();
     let server = Server::start(&[]);
-    let run = fixture.run_spec(&fixture.with_results(Operation::List {}, server.endpoint()));
+    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: false }, server.endpoint()));
     assert_eq!(
         (run.code, run.class()),
         (Some(1), Some(FailureClass::OperationFailed))
@@ -340,7 +341,7 @@ fn sigterm_exits_immediately() {
         address: silent.local_addr().unwrap().to_string(),
         ..Server::start(&[]).endpoint()
     };
-    let spec = fixture.with_results(Operation::List {}, endpoint);
+    let spec = fixture.with_results(Operation::List { measure: false }, endpoint);
     let mut child = fixture.command(&spec).stdout(Stdio::null()).spawn().unwrap();
     let (_held, _) = silent.accept().unwrap();
     let started = Instant::now();

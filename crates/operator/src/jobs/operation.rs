@@ -93,7 +93,7 @@ impl Profile {
     pub fn of(operation: &Operation) -> Self {
         match operation {
             Operation::Bootstrap { .. } => BOOTSTRAP,
-            Operation::List {} => LIST,
+            Operation::List { .. } => LIST,
             Operation::Verify { .. } => VERIFY,
             Operation::Pin { .. } => PIN,
             Operation::Backup { .. } => BACKUP,

@@ -11,7 +11,7 @@ use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_quota::snapshot_quota::SnapshotQuota;
-use holdfast_quota_core::snapshots::{Listed, Listing, SnapshotFact, Stage, Stored, location};
+use holdfast_quota_core::snapshots::{Listed, Listing, SnapshotFact, Stage, Stored, entry, location};
 use jiff::Timestamp;
 use kube::ResourceExt;
 use std::sync::Arc;
@@ -70,9 +70,19 @@ pub fn stored(cache: &Cache, view: &SnapshotView) -> Option<Stored> {
     let unique_id = view
         .pinned_unique_id()
         .or(repository.as_deref().and_then(RepositoryView::unique_id))?;
+    let status = view.status.as_ref()?;
+    let stats = status.stats.as_ref();
     Some(Stored {
         at: location(unique_id, id),
-        bytes: view.status.as_ref()?.stats.as_ref().map(|stats| stats.size_bytes),
+        snapshot: entry(
+            &view.source().map(|source| source.to_string()).unwrap_or_default(),
+            status
+                .timing
+                .as_ref()
+                .and_then(|timing| timing.start_time.or(timing.end_time)),
+            stats.map(|stats| stats.size_bytes),
+            stats.and_then(|stats| stats.bytes_new),
+        ),
         storage: repository
             .as_deref()
             .filter(|r| r.unique_id() == Some(unique_id))
@@ -86,6 +96,16 @@ pub fn exceeded_message(view: &SnapshotView) -> Option<&str> {
     let ready = conditions::get(&view.status.as_ref()?.conditions, conditions::READY)?;
     let waiting = ready.reason == Reason::QuotaExceeded && view.metadata.deletion_timestamp.is_none();
     waiting.then_some(ready.message.as_str())
+}
+
+/// Whether a backup limit may apply to the repository's snapshots, so that scans must measure them.
+#[must_use]
+pub fn is_charged(ctx: &Context, repository: &RepositoryView) -> bool {
+    let charged = |quota: &Arc<dyn SnapshotQuota>| match repository.key.namespace() {
+        Some(namespace) => quota.is_limited(namespace) == Some(true),
+        None => quota.has_limits(),
+    };
+    !shows_the_past(repository) && ctx.quota.get().is_some_and(charged)
 }
 
 /// Tells a repository from its replicas, which have the same unique ID.
@@ -128,10 +148,15 @@ pub async fn listed(
             .references(&queue, &listed.snapshot_id)
             .first()
             .map(|view| view.key().namespace);
+        let signed = |bytes: Option<u64>| bytes.map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
         let entry = Listed {
-            bytes: listed
-                .size_bytes
-                .map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
+            snapshot: entry(
+                &listed.source.to_string(),
+                Some(listed.start_time),
+                signed(listed.size_bytes),
+                None,
+            ),
+            stored_bytes: signed(listed.stored_bytes),
             namespace: owner
                 .or_else(|| only_namespace.clone())
                 .or_else(|| namespace_for(listed)),

@@ -57,6 +57,7 @@ fn listed(id: &str, start_time: Timestamp) -> ListedSnapshot {
         },
         start_time,
         size_bytes: Some(1),
+        stored_bytes: None,
         cluster: Some("cluster".into()),
         snapshot_uid: Some("gone".into()),
         pinned: false,

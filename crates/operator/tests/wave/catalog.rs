@@ -25,6 +25,7 @@ fn listing(count: usize) -> Vec<ListedSnapshot> {
             },
             start_time: Timestamp::UNIX_EPOCH,
             size_bytes: Some(1),
+            stored_bytes: None,
             cluster: Some("cluster".into()),
             snapshot_uid: Some(format!("u-{n}")),
             pinned: false,

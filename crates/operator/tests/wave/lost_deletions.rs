@@ -165,6 +165,7 @@ fn listed(id: &str) -> ListedSnapshot {
         },
         start_time: Timestamp::UNIX_EPOCH,
         size_bytes: None,
+        stored_bytes: None,
         cluster: None,
         snapshot_uid: None,
         pinned: false,

@@ -584,6 +584,7 @@ fn listed(id: &str, pinned: bool, ours: bool) -> ListedSnapshot {
         },
         start_time: START.parse().unwrap(),
         size_bytes: Some(1),
+        stored_bytes: None,
         cluster: Some("cluster".into()),
         snapshot_uid: Some("u-a".into()),
         pinned,

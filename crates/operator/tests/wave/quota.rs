@@ -167,7 +167,7 @@ impl Cluster {
     async fn scan(&self, found: &[(i64, u64)]) {
         let listed = |(n, bytes): &(i64, u64)| {
             json!({
-                "snapshotId": format!("id-s{n}"), "startTime": ago(60 - n), "sizeBytes": bytes, "cluster": "cluster",
+                "snapshotId": format!("id-s{n}"), "startTime": ago(60 - n), "sizeBytes": 9_000, "storedBytes": bytes, "cluster": "cluster",
                 "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
             })
         };
@@ -213,6 +213,24 @@ async fn policy_that_exactly_fits_keeps_running() {
         cluster.run_delete_job("D").await;
         assert_eq!(cluster.used().await, (200, 2));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn size_limit_binds_with_keep_latest_one_and_the_waiting_backup_requests_a_measurement() {
+    let cluster = Cluster::new(1, json!({ QUOTA_SIZE: "99" })).await;
+    let server = &cluster.fixture.server;
+    server.edit(&repository_path(), |r| {
+        r["status"]["catalog"] = json!({ "lastRefreshAt": ago(60) })
+    });
+    assert_eq!(cluster.request("a").await, "QuotaExceeded");
+    server.edit(&snapshot_path("a"), |s| {
+        s["metadata"]["creationTimestamp"] = json!(ago(1))
+    });
+    cluster.reconcile("a").await;
+    assert!(server.get(&repository_path()).unwrap()["status"]["catalog"]["scanDue"].is_object());
+    cluster.scan(&[(0, 40)]).await;
+    assert_eq!(cluster.used().await, (40, 1));
+    assert_eq!(cluster.reconcile("a").await, "Running");
 }
 
 #[tokio::test(start_paused = true)]

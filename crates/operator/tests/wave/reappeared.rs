@@ -26,6 +26,7 @@ pub fn listed(name: &str) -> ListedSnapshot {
         },
         start_time: Timestamp::UNIX_EPOCH,
         size_bytes: Some(1),
+        stored_bytes: None,
         cluster: Some("cluster".into()),
         snapshot_uid: Some(format!("u-{name}")),
         pinned: false,

@@ -48,6 +48,7 @@ fn full(subject: Subject, state: State, reason: Reason) -> Record {
             bytes: Some(48 << 20),
             source: SizeSource::Measured,
         },
+        snapshot: Some(Box::default()),
         capabilities: Some(crate::support::capabilities("Velero")),
         backups: References::from_iter([(
             "uid-a".into(),

@@ -5,10 +5,11 @@ use super::support::{DIMENSIONS, NS, apply, t};
 use holdfast_quota_core::admission::{Decision, LedgerState, NamespaceState, Quota};
 use holdfast_quota_core::inventory::{self, Layout, ListingAccumulator, ReleaseThreshold, Scope};
 use holdfast_quota_core::snapshots::{
-    self, Listed, Listing, Run, Runs, SnapshotFact, Stage, Stored, Tenant, location,
+    self, Listed, Listing, Run, Runs, SnapshotFact, Stage, Stored, Tenant, entry, location,
 };
 use holdfast_quota_core::transitions::{self, WriteOff};
 use holdfast_quota_core::{Change, Ledger, Location, Reason, State};
+use jiff::SignedDuration;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +44,7 @@ struct World {
 fn stored(at: Location, bytes: i64) -> Stored {
     Stored {
         at,
-        bytes: Some(bytes),
+        snapshot: entry("source", None, Some(bytes), None),
         storage: Some(STORAGE.into()),
     }
 }
@@ -121,13 +122,14 @@ impl World {
         let run = Run {
             snapshot,
             replaces: replaces.iter().cloned().collect(),
+            previous: None,
         };
         let incremental = self.admit_from_changes(&quotas, run.clone());
         let decision = self.runs.admit(
             &self.ledger,
             tenant(&self.objects),
-            DIMENSIONS,
-            states,
+            (DIMENSIONS, states),
+            SignedDuration::ZERO,
             run,
             t(self.now),
         );
@@ -174,8 +176,8 @@ impl World {
         Some(self.runs.clone().admit(
             &self.ledger,
             tenant,
-            DIMENSIONS,
-            self.states(quotas),
+            (DIMENSIONS, self.states(quotas)),
+            SignedDuration::ZERO,
             run,
             t(self.now),
         ))
@@ -255,7 +257,8 @@ impl World {
 
     fn listing(&self) -> Listing {
         let listed = |bytes: &i64| Listed {
-            bytes: Some(*bytes),
+            snapshot: entry("source", None, Some(*bytes), None),
+            stored_bytes: Some(*bytes),
             namespace: Some(NS.into()),
             policy: "files".into(),
         };
@@ -550,4 +553,96 @@ fn bucket_listing_skips_repository_files_but_not_their_neighbours() {
             (103, 1)
         );
     }
+}
+
+impl World {
+    /// Stores a snapshot of `logical` bytes, of which `added` are new, and records it.
+    fn back_up(&mut self, logical: i64, added: i64) -> Location {
+        let at = location("r", &self.unique());
+        let snapshot = entry("source", Some(t(self.now)), Some(logical), Some(added));
+        self.create(Stage::Owns(Stored {
+            snapshot,
+            ..stored(at.clone(), 0)
+        }));
+        self.repository.insert(at.clone(), added);
+        self.persist(snapshots::sync(&self.ledger, tenant(&self.objects), t(self.now)));
+        at
+    }
+
+    /// Whether a backup that replaces a snapshot may start under a size limit, with a floor of 1,000 seconds.
+    fn fits(&mut self, limit: i64, replaces: Option<&Location>, previous: &Location) -> bool {
+        let quotas = [Quota {
+            hard: [(DIMENSIONS.size.into(), limit.to_string())].into(),
+            ..Quota::default()
+        }];
+        let run = Run {
+            snapshot: self.create(Stage::NoData),
+            replaces: replaces.into_iter().cloned().collect(),
+            previous: Some(previous.clone()),
+        };
+        let (states, floor) = (
+            (DIMENSIONS, self.states(&quotas)),
+            SignedDuration::from_secs(1_000),
+        );
+        let decision = Runs::default().admit(
+            &self.ledger,
+            tenant(&self.objects),
+            states,
+            floor,
+            run,
+            t(self.now),
+        );
+        matches!(decision, Decision::Admit(_))
+    }
+}
+
+#[test]
+fn backup_adds_its_new_bytes_and_a_prune_frees_only_what_it_replaced() {
+    for (growth, added, oldest_share) in [(0, 0, 0), (0, 30, 30), (30, 30, 0)] {
+        let mut world = World::default();
+        let all: Vec<Location> = (0..14).map(|n| world.back_up(200 + n * growth, added)).collect();
+        let usage = world.ledger.usage(NS);
+        assert_eq!(
+            (usage.used_size(), usage.logical()),
+            (200 + 13 * added, 14 * 200 + 91 * growth)
+        );
+        assert_eq!(world.charges()[&all[0]], oldest_share);
+        let at_once = snapshots::sync(&Ledger::default(), tenant(&world.objects), t(world.now));
+        let mut ledger = Ledger::default();
+        apply(&mut ledger, at_once);
+        assert_eq!(ledger.usage(NS), usage, "a quota that is added later");
+    }
+}
+
+#[test]
+fn scan_that_predates_a_backup_does_not_charge_its_source_twice() {
+    let mut world = World::default();
+    world.back_up(200, 200);
+    let stale = world.listing();
+    world.back_up(200, 0);
+    world.persist(snapshots::listed(&world.ledger, &stale, t(world.now)));
+    assert_eq!(world.ledger.usage(NS).used_size(), 200);
+}
+
+#[test]
+fn size_limit_binds_when_retention_keeps_one_snapshot() {
+    let mut world = World::default();
+    let only = world.back_up(200, 200);
+    assert!(world.fits(200, Some(&only), &only));
+    assert!(!world.fits(199, Some(&only), &only));
+}
+
+#[test]
+fn source_above_its_limit_backs_up_occasionally_until_retention_has_pruned_enough() {
+    let mut world = World::default();
+    let (small, large) = (world.back_up(10, 10), world.back_up(370, 360));
+    assert!(!world.fits(80, Some(&small), &large));
+    world.now += 1_000;
+    assert!(!world.fits(80, None, &large), "the backup would prune nothing");
+    assert!(world.fits(80, Some(&small), &large));
+
+    // The volume has shrunk again, and a scan has measured that.
+    let newest = world.back_up(10, 0);
+    world.persist(snapshots::listed(&world.ledger, &world.listing(), t(world.now)));
+    assert!(world.fits(80, Some(&large), &newest));
 }

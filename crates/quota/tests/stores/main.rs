@@ -119,6 +119,7 @@ fn record(name: &str, key: &str) -> Record {
         state: State::Attributed,
         reason: Reason::ReferencedByBackup,
         size: Size::UNKNOWN,
+        snapshot: None,
         capabilities: None,
         backups: References::from_iter([(
             format!("uid-{name}"),

@@ -59,7 +59,8 @@ fn data_is_intact(workload: &Workload<'_>) -> Result<BTreeSet<String>> {
     Ok(stored)
 }
 
-/// Compares the ResourceQuota with `count` snapshots of 1 MiB.
+/// Compares the ResourceQuota with `count` snapshots of 1 MiB. Only the repeated snapshot of a Job that lost its result
+/// shares its data within a source.
 fn usage_matches(workload: &Workload<'_>, count: usize) -> Result<()> {
     let (site, namespace) = (&workload.env.site, &workload.namespace);
     let mut next_scan = Instant::now() + MINUTE / 4;
@@ -74,9 +75,13 @@ fn usage_matches(workload: &Workload<'_>, count: usize) -> Result<()> {
             }
         }
         let used = &site.get(namespace, &format!("resourcequota/{APP}"))?["status"]["used"];
+        let size = holdfast_quota_core::amount::units(text(&used[names::QUOTA_SIZE])).ok();
+        let size = size.and_then(|bytes| usize::try_from(bytes).ok());
         ensure!(
             text(&used[names::QUOTA_COUNT]).parse() == Ok(count)
-                && used[names::QUOTA_SIZE] == format!("{count}Mi"),
+                && size.is_some_and(
+                    |size| (workload.backups.len() << 20..=(count << 20) / 10 * 11).contains(&size)
+                ),
             "usage is {used}, but {count} snapshots are stored"
         );
         Ok(())

@@ -236,7 +236,8 @@ async fn start_scan(
     {
         return Ok(at.duration_since(now).into());
     }
-    let mut mover = mover(ctx, &facts.view, names::OP_LIST, Operation::List {});
+    let measure = crate::repository::usage::is_charged(ctx, &facts.view);
+    let mut mover = mover(ctx, &facts.view, names::OP_LIST, Operation::List { measure });
     mover.active_deadline_seconds = LIST_DEADLINE_SECONDS;
     for (key, value) in [
         (names::SCAN_REQUEST, &request.requested),

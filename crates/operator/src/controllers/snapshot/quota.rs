@@ -11,9 +11,9 @@ use crate::cache::{identity, keys, retention};
 use crate::context::{Context, Error};
 use crate::jobs::{StartError, blocked};
 use crate::repository::{history, scan, usage};
-use holdfast_api::names;
 use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{RecordedSnapshot, Resolved, SnapshotPhase, Timing};
+use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::{Decision, RejectReason};
@@ -32,7 +32,7 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
     };
     let limited = quota.is_limited(&namespace);
     if limited == Some(true) {
-        request_scan(ctx, &inputs.repository).await;
+        request_scan(ctx, &inputs.repository, ctx.clock.now() - SCAN_INTERVAL).await;
     }
     // A running backup holds its reservation while it prepares its Job. Rejecting it now would discard its
     // VolumeSnapshot and repeat its hooks.
@@ -46,17 +46,36 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
             "Waiting for the operator to list ResourceQuotas.",
         ));
     }
-    let replaces = replaced_snapshots(ctx, view, inputs).await?;
-    let note = if replaces.is_empty() {
+    let (replaces, previous) = replaced_snapshots(ctx, view, inputs).await?;
+    let policy = view.policy().and_then(|key| ctx.cache.policy(&key));
+    let status = policy.as_ref().and_then(|policy| policy.status.as_ref());
+    let note = if status
+        .is_some_and(|status| conditions::is_true(&status.conditions, conditions::MASS_PRUNE_HELD))
+    {
+        " The SnapshotPolicy has a held prune, which frees no quota until it is approved."
+    } else if replaces.is_empty() {
         ""
     } else {
-        " Usage excludes the snapshots that this backup would replace."
+        " The usage shown is that expected after this backup and its prune."
     };
     let run = Run {
         snapshot: usage::fact(&ctx.cache, view),
         replaces,
+        previous,
     };
-    match quota.admit(&namespace, run) {
+    let decision = quota.admit(&namespace, run);
+    if let (
+        Decision::Reject {
+            reason: RejectReason::ExceededQuota,
+            ..
+        },
+        Some(created),
+    ) = (&decision, &view.metadata.creation_timestamp)
+    {
+        // The usage may be an estimate that a measurement lowers.
+        request_scan(ctx, &inputs.repository, created.0).await;
+    }
+    match decision {
         Decision::Admit(_) | Decision::AlreadyExists => Ok(()),
         Decision::Reject {
             reason: RejectReason::ExceededQuota,
@@ -76,13 +95,14 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
     }
 }
 
-/// A tenant can falsify or suppress a backup's result, and periodic scans are optional.
-async fn request_scan(ctx: &Context, repository: &RepositoryView) {
+/// Requests a scan if the last one predates `since`. A tenant can falsify or suppress a backup's result, and periodic
+/// scans are optional.
+async fn request_scan(ctx: &Context, repository: &RepositoryView, since: Timestamp) {
     let (now, catalog) = (ctx.clock.now(), repository.status.catalog.as_ref());
     let last = catalog
         .filter(|c| c.scan_due.is_none())
         .and_then(|c| c.last_refresh_at);
-    if last.is_some_and(|at| now.duration_since(at) > SCAN_INTERVAL)
+    if last.is_some_and(|at| at < since)
         && let Err(error) = scan::request(ctx, repository, now).await
     {
         tracing::debug!(repository = %repository.key, %error, "cannot request a scan; the next backup retries");
@@ -90,20 +110,21 @@ async fn request_scan(ctx: &Context, repository: &RepositoryView) {
 }
 
 /// The data that retention deletes because of this backup. Prunes that are held or keep the data are left out, and so
-/// are prunes that are due anyway: a tenant could cancel those as soon as the backup has started.
+/// are prunes that are due anyway: a tenant could cancel those as soon as the backup has started. Also returns the
+/// newest snapshot of the backup's source.
 async fn replaced_snapshots(
     ctx: &Context,
     view: &SnapshotView,
     inputs: &BackupInputs,
-) -> Result<BTreeSet<Location>, Error> {
+) -> Result<(BTreeSet<Location>, Option<Location>), Error> {
     let policy = view.policy().and_then(|key| Some((ctx.cache.policy(&key)?, key)));
     let Some((policy, key)) = policy.filter(|_| !ctx.settings.deletions_paused) else {
-        return Ok(BTreeSet::new());
+        return Ok(Default::default());
     };
     let (now, mut facts) = (ctx.clock.now(), retention::observe(&ctx.cache, &key, policy));
     facts.histories = match history::Stored::load(ctx, &facts.snapshots).await {
         // Malformed state stops pruning, but must not stop backups.
-        Err(Error::Corrupt { .. }) => return Ok(BTreeSet::new()),
+        Err(Error::Corrupt { .. }) => return Ok(Default::default()),
         result => result?.histories,
     };
     let before = retention::decide(&facts, now);
@@ -111,16 +132,26 @@ async fn replaced_snapshots(
     facts
         .snapshots
         .retain(|other| other.uid() != view.uid() && !due.contains(other.uid()));
-    facts.snapshots.push(Arc::new(succeeded(view, inputs, now)));
+    let next = succeeded(view, inputs, now);
+    let previous = facts
+        .snapshots
+        .iter()
+        .filter(|other| {
+            other.source() == next.source() && other.recorded_repository() == next.recorded_repository()
+        })
+        .filter_map(|other| usage::stored(&ctx.cache, other))
+        .max_by_key(|stored| stored.snapshot.taken_at);
+    facts.snapshots.push(Arc::new(next));
     facts.histories = before.histories;
     let pruned = retention::decide(&facts, now)
         .prune
         .into_iter()
         .map(|prune| prune.view);
-    Ok(pruned
+    let replaced = pruned
         .filter(|view| deletes_data(view) && view.annotation(names::SKIP_SNAPSHOT_CLEANUP).is_none())
         .filter_map(|view| Some(usage::stored(&ctx.cache, &view)?.at))
-        .collect())
+        .collect();
+    Ok((replaced, previous.map(|stored| stored.at)))
 }
 
 /// The Snapshot as retention would see it if the backup succeeded now.

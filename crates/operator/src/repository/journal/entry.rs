@@ -304,6 +304,7 @@ mod tests {
             },
             start_time: Timestamp::from_second(start).unwrap(),
             size_bytes: None,
+            stored_bytes: None,
             cluster: None,
             snapshot_uid: None,
             pinned: false,

@@ -91,6 +91,7 @@ fn listed(id: &str, days: i64) -> ListedSnapshot {
         },
         start_time: at(STARTED - days * DAY),
         size_bytes: Some(7),
+        stored_bytes: None,
         cluster: Some("here".into()),
         snapshot_uid: Some(format!("gone-{id}")),
         pinned: false,

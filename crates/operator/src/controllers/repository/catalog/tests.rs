@@ -46,6 +46,7 @@ fn listed(id: &str, uid: Option<&str>) -> ListedSnapshot {
         },
         start_time: at(500),
         size_bytes: Some(7),
+        stored_bytes: None,
         cluster: Some("here".into()),
         snapshot_uid: uid.map(str::to_owned),
         pinned: false,

@@ -161,6 +161,7 @@ mod tests {
             },
             start_time: at(start) + SignedDuration::from_millis(250),
             size_bytes: None,
+            stored_bytes: None,
             cluster: None,
             snapshot_uid: uid.map(str::to_owned),
             pinned: false,

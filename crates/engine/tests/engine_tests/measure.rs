@@ -1,0 +1,70 @@
+//! Compares the measured size of a source with a repository that holds nothing else.
+
+use crate::conformance::{Fixture, InDirectory, back_up, password};
+use crate::fidelity::noise;
+use holdfast_engine::kopia::Kopia;
+use holdfast_engine::restic::Restic;
+use holdfast_engine::{Engine, Repository};
+use std::fs;
+use std::time::Duration;
+
+const MIB: usize = 1 << 20;
+
+fn source_is_measured_as_if_alone(engine: &dyn Engine) {
+    let full = std::env::var("HOLDFAST_SWEEP").is_ok_and(|size| size == "whole");
+    let unit = if full { 20 * MIB } else { MIB };
+    for changing in [false, true] {
+        let (fixture, reference) = (Fixture::new(), Fixture::new());
+        let mut shared = engine.create(&fixture.repository(), &password()).unwrap();
+        let mut alone = engine.create(&reference.repository(), &password()).unwrap();
+        fs::write(fixture.source().join("fixed"), noise(1, 4 * unit)).unwrap();
+        let mut kept = Vec::new();
+        for round in 0..3 {
+            let data = noise(
+                2 + round * u32::from(changing),
+                unit + round as usize * usize::from(changing),
+            );
+            fs::write(fixture.source().join("changing"), data).unwrap();
+            if round == 0 {
+                // Another namespace stores the same data first, and a deleted snapshot leaves garbage.
+                let mut other = fixture.request("other");
+                other.source.hostname = "other".to_owned();
+                shared.back_up(&[other], &mut |_, _| {}).unwrap();
+                let deleted = back_up(&fixture, shared.as_mut(), &["deleted"]).remove(0);
+                shared.delete(&[deleted.id]).unwrap();
+            } else {
+                kept.extend(back_up(&fixture, shared.as_mut(), &["kept"]));
+                back_up(&fixture, alone.as_mut(), &["kept"]);
+            }
+        }
+        let measure = |repository: &dyn Repository, timeout| {
+            repository.measure(&repository.list().unwrap().snapshots, timeout)
+        };
+        let measured = measure(shared.as_ref(), Duration::from_secs(600));
+        let (older, newest) = (measured[&kept[0].id], measured[&kept[1].id]);
+        let expected = alone.stored_bytes().unwrap();
+        println!("changing: {changing}, measured {older} + {newest}, stored {expected}");
+        assert!((older + newest).abs_diff(expected) < expected / 10);
+        assert_eq!(
+            (older as usize + unit / 2) / unit,
+            usize::from(changing),
+            "what a prune would free"
+        );
+        assert!(measure(shared.as_ref(), Duration::ZERO).is_empty());
+    }
+}
+
+#[test]
+fn restic_source_is_measured_as_if_alone() {
+    source_is_measured_as_if_alone(&Restic);
+}
+
+#[test]
+fn kopia_source_is_measured_as_if_alone() {
+    if let Some(binary) = crate::cli::binary() {
+        source_is_measured_as_if_alone(&Kopia {
+            binary: Some(binary),
+            ..Kopia::default()
+        });
+    }
+}

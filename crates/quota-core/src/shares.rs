@@ -1,0 +1,92 @@
+//! Estimates how a new Holdfast snapshot changes the stored bytes of its source, until a scan measures them
+//! (`docs/design/quota.md#holdfast-snapshots`).
+//!
+//! Each snapshot is charged the data that no newer snapshot of its source has. Pruning the oldest snapshot then frees
+//! exactly its charge.
+
+use super::{Ledger, Location, Record, Size, SizeSource};
+use jiff::Timestamp;
+use std::collections::BTreeMap;
+
+/// The repository and source of a snapshot's record.
+pub(super) fn source(record: &Record) -> Option<(String, String)> {
+    Some((
+        record.location()?.base_uri.clone(),
+        record.snapshot.as_ref()?.source.clone(),
+    ))
+}
+
+/// When the backup of a snapshot's record started.
+pub(super) fn taken_at(record: &Record) -> Option<Timestamp> {
+    record.snapshot.as_ref()?.taken_at
+}
+
+/// A size that no scan has measured.
+pub(super) fn reported(bytes: Option<i64>) -> Size {
+    bytes.map_or(Size::UNKNOWN, |bytes| Size {
+        source: SizeSource::Reported,
+        ..Size::measured(bytes)
+    })
+}
+
+/// Gives a size to the `records` at the locations `new`, and adds the records of their predecessors.
+///
+/// The source's charge grows by the bytes that the backup added. Without a predecessor, those bytes may omit data that
+/// the repository already had, so the logical size is charged.
+pub(super) fn estimate(
+    ledger: &Ledger,
+    namespace: &str,
+    records: &mut BTreeMap<Location, Record>,
+    mut new: Vec<Location>,
+) {
+    if new.is_empty() {
+        return;
+    }
+    let mut newest: BTreeMap<_, Record> = BTreeMap::new();
+    let mut known: Vec<&Record> = ledger
+        .of_namespace(namespace)
+        .filter(|record| record.state.is_charged())
+        .collect();
+    known.sort_by_key(|record| std::cmp::Reverse(taken_at(record)));
+    for record in known {
+        if let (Some(source), Some(at)) = (source(record), record.location()) {
+            newest
+                .entry(source)
+                .or_insert_with(|| records.get(at).unwrap_or(record).clone());
+        }
+    }
+    new.sort_by_key(|at| records.get(at).and_then(taken_at));
+    for at in new {
+        let Some((source, mut record)) = records
+            .get(&at)
+            .and_then(|record| Some((source(record)?, record.clone())))
+        else {
+            continue;
+        };
+        let logical = |record: &Record| record.snapshot.as_ref()?.logical_bytes;
+        record.size = reported(logical(&record));
+        if newest
+            .get(&source)
+            .is_none_or(|newest| taken_at(newest) <= taken_at(&record))
+        {
+            if let Some(mut previous) = newest.remove(&source)
+                && let (Some(before), Some(added)) = (
+                    previous.size.bytes,
+                    record.snapshot.as_ref().and_then(|s| s.added_bytes),
+                )
+                && let Some(previous_at) = previous.location().cloned()
+            {
+                // The added bytes that did not make the source larger replaced data that only the predecessor has now.
+                let growth = logical(&record)
+                    .unwrap_or(0)
+                    .saturating_sub(logical(&previous).unwrap_or(0));
+                let replaced = added.saturating_sub(growth.max(0)).clamp(0, before);
+                record.size = reported(Some((before - replaced).saturating_add(added.max(0))));
+                previous.size = reported(Some(replaced));
+                records.insert(previous_at, previous);
+            }
+            newest.insert(source, record.clone());
+        }
+        records.insert(at, record);
+    }
+}
