@@ -11,6 +11,7 @@
 
 mod backend;
 mod error;
+mod extra;
 pub mod files;
 pub mod kopia;
 mod request;

@@ -14,8 +14,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 pub struct RestoreOptions {
     /// How to treat existing files. Restic applies [`Existing::Reject`] before writing anything, Kopia file by file.
     pub existing: Existing,
-    /// Delete files that are not in the snapshot. Incompatible with [`Existing::Keep`].
+    /// Delete files that are not in the snapshot, except the [system directories](crate::SYSTEM_DIRECTORIES).
+    /// Incompatible with [`Existing::Keep`].
     pub delete_extra: bool,
+    /// A file in the target's root that `delete_extra` keeps.
+    pub marker: Option<PathBuf>,
     /// Restore owners and groups.
     pub owners: bool,
     /// Write runs of zeros as holes. Only for an empty target, since holes do not overwrite old data.
@@ -61,6 +64,7 @@ impl Default for RestoreOptions {
         Self {
             existing: Existing::Replace,
             delete_extra: false,
+            marker: None,
             owners: true,
             sparse: false,
             strict_metadata: false,

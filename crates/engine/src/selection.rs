@@ -113,11 +113,11 @@ impl Selection {
 }
 
 /// Keeps a read-only directory writable until dropped. Parents of selected paths are not restored, so they keep their mode.
-struct Writable<'a>(&'a Path, fs::Permissions);
+pub(crate) struct Writable<'a>(&'a Path, fs::Permissions);
 
 impl<'a> Writable<'a> {
     /// Applies to `directory`, or to its nearest existing ancestor. `None` if that is already writable.
-    fn nearest(directory: &'a Path) -> Option<Self> {
+    pub(crate) fn nearest(directory: &'a Path) -> Option<Self> {
         let (path, found) = directory
             .ancestors()
             .find_map(|path| Some((path, path.symlink_metadata().ok()?)))?;

@@ -86,7 +86,7 @@ pub(crate) fn check_empty_target(item: &RestoreItem) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if the restore has to create or replace an entry in a directory that the Job's user cannot write to. The
+/// Fails if the restore has to create, replace or delete an entry in a directory that the Job's user cannot write to. The
 /// snapshot is read only if the target has such directories. `renames` means that every file is replaced by renaming.
 pub(crate) fn check_directories(
     repository: &dyn Repository,
@@ -111,9 +111,15 @@ pub(crate) fn check_directories(
         }
         (Ok(_), FileKind::Symlink | FileKind::Special) => true,
     };
+    let mut extra = HashSet::new();
+    for directory in locked.iter().filter(|_| item.options.delete_extra) {
+        let entries = fs::read_dir(to.join(directory)).into_iter().flatten().flatten();
+        let paths = entries.map(|entry| directory.join(entry.file_name()));
+        extra.extend(paths.filter(|path| scope.overlaps(path) && !is_system_directory(path.as_os_str())));
+    }
     let mut blocked = None;
-    // The restore reports an unreadable snapshot with more context.
-    _ = repository.walk_files(snapshot, &mut |path, info| {
+    let walked = repository.walk_files(snapshot, &mut |path, info| {
+        extra.remove(path);
         if let Some(parent) = path.parent().filter(|parent| locked.contains(*parent))
             && scope.overlaps(path)
             && needs_directory(&to.join(path), info)
@@ -122,6 +128,13 @@ pub(crate) fn check_directories(
         }
         blocked.is_none() && parents.contains(path)
     });
+    // The restore reports an unreadable snapshot with more context.
+    let undeletable = extra
+        .iter()
+        .min()
+        .and_then(|path| path.parent())
+        .filter(|_| walked.is_ok());
+    let blocked = blocked.or(undeletable.map(|parent| to.join(parent)));
     blocked.map_or(Ok(()), |directory| Err(unwritable(&directory, false)))
 }
 

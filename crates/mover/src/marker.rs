@@ -4,18 +4,23 @@
 //! files. A marker in a snapshot is restored like any other file, because the snapshot holds the incomplete files too.
 //! The application can write markers, so their contents are untrusted.
 
-use crate::run::log;
+use crate::run::{Failed, failure, log};
+use holdfast_engine::files::{FileInfo, FileKind};
+use holdfast_engine::{Repository, SnapshotInfo};
+use holdfast_protocol::outcome::FailureClass;
 use holdfast_protocol::restore::RestoreItem;
+use rustix::fs::{Mode, OFlags};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
 const PREFIX: &str = ".holdfast-restore-";
 /// Maximum number of bytes read from a marker.
-const SIZE_LIMIT: u64 = 1 << 20;
+const SIZE_LIMIT: u64 = 32 << 20;
 
 /// An unfinished restore.
 #[derive(Debug, Clone)]
@@ -26,6 +31,8 @@ pub(crate) struct Marker {
     snapshot_id: Option<String>,
     /// Paths relative to `root`. The empty path is the whole volume.
     paths: Vec<PathBuf>,
+    /// With `skipExisting` on an engine that writes in place: the outermost paths that the target lacked.
+    missing: Option<BTreeSet<String>>,
 }
 
 /// A selected path, relative to the volume's root.
@@ -51,6 +58,15 @@ fn read_json(path: &Path) -> Option<Value> {
     serde_json::from_reader(io::BufReader::new(File::open(path).ok()?.take(SIZE_LIMIT))).ok()
 }
 
+/// rustic creates a file at its full size and sets the time last. A file of another size is the application's.
+fn is_incomplete(found: &fs::Metadata, info: FileInfo) -> bool {
+    let has_size = matches!(info.kind, FileKind::File(size) if found.len() == size || found.len() == 0);
+    let has_time = info.modified.is_some_and(|at| {
+        (at.as_second(), i64::from(at.subsec_nanosecond())) == (found.mtime(), found.mtime_nsec())
+    });
+    found.is_file() && has_size && !has_time
+}
+
 impl Marker {
     /// The marker of this restore, which may not exist yet.
     pub(crate) fn of(item: &RestoreItem) -> Self {
@@ -59,6 +75,7 @@ impl Marker {
             name: format!("{PREFIX}{}", item.uid).into(),
             snapshot_id: Some(item.snapshot_id.clone()),
             paths: scope(item.paths.iter().map(String::as_str)),
+            missing: None,
         }
     }
 
@@ -75,6 +92,7 @@ impl Marker {
                 name: name.clone(),
                 snapshot_id: contents["snapshotID"].as_str().map(str::to_owned),
                 paths: scope(paths.filter_map(Value::as_str)),
+                missing: serde_json::from_value(contents["missing"].clone()).ok(),
             }
         })
     }
@@ -102,6 +120,58 @@ impl Marker {
         self.snapshot_id == other.snapshot_id && other.paths.iter().all(includes)
     }
 
+    /// Whether the marker tells this restore's files from the application's.
+    pub(crate) fn lists_missing(&self) -> bool {
+        self.missing.is_some()
+    }
+
+    /// Whether another attempt would find the marker and know which files to write again.
+    pub(crate) fn is_resumable(&self) -> bool {
+        Self::read_all(&self.root, std::slice::from_ref(&self.name)).any(|stored| stored.lists_missing())
+    }
+
+    /// Records which of the snapshot's paths the target lacks, and deletes the incomplete files that the `earlier`
+    /// attempt left under such paths.
+    pub(crate) fn record_missing(
+        &mut self,
+        repository: &dyn Repository,
+        snapshot: &SnapshotInfo,
+        earlier: Option<&Self>,
+    ) -> Result<(), Failed> {
+        let mut missing = earlier
+            .and_then(|marker| marker.missing.clone())
+            .unwrap_or_default();
+        let mut incomplete = Vec::new();
+        repository.walk_files(snapshot, &mut |path, info| {
+            if !self.overlaps(path) {
+                return false;
+            }
+            let is_listed = path
+                .ancestors()
+                .any(|path| missing.contains(&*path.to_string_lossy()));
+            let Ok(found) = self.root.join(path).symlink_metadata() else {
+                missing.extend((!is_listed).then(|| path.to_string_lossy().into_owned()));
+                return false;
+            };
+            if is_listed && is_incomplete(&found, info) {
+                incomplete.push(self.root.join(path));
+            }
+            found.is_dir()
+        })?;
+        for path in incomplete {
+            fs::remove_file(&path).map_err(|cause| {
+                let message = format!(
+                    "cannot delete {}, which an earlier attempt left incomplete: {cause}. Create a new Restore \
+                     with spec.options.overwriteFiles",
+                    path.display()
+                );
+                failure(FailureClass::OperationFailed, message)
+            })?;
+        }
+        self.missing = Some(missing);
+        Ok(())
+    }
+
     /// The error message for a new restore that would keep files left by this unfinished restore.
     pub(crate) fn advice(&self) -> String {
         format!(
@@ -112,20 +182,20 @@ impl Marker {
         )
     }
 
-    /// Creates the file unless it exists. A failure is logged, because the root may belong to another user.
+    /// Writes the file. A failure is logged, because the root may belong to another user.
     pub(crate) fn create(&self) {
         let contents = json!({
             "message": "A Holdfast restore into this volume has not finished. Files may be incomplete.",
             "snapshotID": self.snapshot_id,
             "paths": self.paths,
+            "missing": self.missing,
         });
-        self.change("create", |path| match File::create_new(path) {
-            Err(cause) if cause.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            file => {
-                let mut file = file?;
-                file.write_all(format!("{contents}\n").as_bytes())?;
-                file.sync_all()
-            }
+        self.change("create", |path| {
+            // The application may have put a symlink or a named pipe in its place.
+            let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
+            let mut file = File::from(rustix::fs::open(path, flags, Mode::from_raw_mode(0o644))?);
+            file.write_all(format!("{contents}\n").as_bytes())?;
+            file.sync_all()
         });
     }
 

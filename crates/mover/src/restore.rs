@@ -49,11 +49,22 @@ pub(crate) fn run(
     // kopia renames complete files into place unless it writes to an empty target.
     let renames = engine == EngineKind::Kopia;
     let prepared = prepare(to, item, renames)?;
+    let mut marker = Marker::of(item);
     if let Some(snapshot) = snapshots.find(&id).filter(|_| !item.options.ignore_errors) {
         access::check_directories(repository, snapshot, item, renames)?;
     }
+    if let Some(snapshot) = snapshots
+        .find(&id)
+        .filter(|_| item.options.existing == Existing::Keep && !renames)
+    {
+        match marker.record_missing(repository, snapshot, prepared.earlier.as_ref()) {
+            // The engine skips the unreadable directories. Without the record, the restore is not resumed.
+            Err(_) if item.options.ignore_errors && prepared.earlier.is_none() => {}
+            recorded => recorded?,
+        }
+    }
     drop(snapshots);
-    let (marker, resumed) = (Marker::of(item), prepared.resumed);
+    let resumed = prepared.earlier.is_some();
     let options = engine_options(item, resumed);
     log(&format!("restoring snapshot {id} into {}", to.display()));
     let client = endpoint.map(|endpoint| ResultsClient::new(endpoint, settings));
@@ -66,13 +77,11 @@ pub(crate) fn run(
         Ok(restored) => restored,
         Err(error) if !meter.has_started_writing() => return Err(error.into()),
         Err(error) => {
-            // `delete_extra` also deletes the marker.
-            marker.create();
             // Overwriting again could destroy what the application has written in the meantime.
             let can_resume = item.paths.is_empty()
                 && match item.options.existing {
                     Existing::Reject => true,
-                    Existing::Keep => renames,
+                    Existing::Keep => renames || marker.is_resumable(),
                     Existing::Replace => false,
                 };
             if can_resume {
@@ -104,6 +113,7 @@ fn engine_options(item: &RestoreItem, resumed: bool) -> RestoreOptions {
             Existing::Reject | Existing::Replace | Existing::Keep => item.options.existing,
         },
         delete_extra: item.options.delete_extra,
+        marker: Some(Marker::of(item).name().into()),
         owners: item.options.owners,
         sparse: item.options.sparse && item.options.existing == Existing::Reject,
         strict_metadata: item.options.strict_metadata,
@@ -249,8 +259,8 @@ fn find(listing: &Listing, item: &RestoreItem) -> Option<String> {
 struct Prepared {
     /// The markers of other restores.
     others: Vec<Marker>,
-    /// Whether an earlier attempt of this restore left its marker.
-    resumed: bool,
+    /// The marker of an earlier attempt of this restore.
+    earlier: Option<Marker>,
 }
 
 fn is_repository(names: &[OsString], to: &Path) -> bool {
@@ -268,10 +278,10 @@ fn prepare(to: &Path, item: &RestoreItem, renames: bool) -> Result<Prepared, Fai
     let own = Marker::of(item);
     let (earlier, others): (Vec<_>, Vec<_>) =
         Marker::read_all(to, &names).partition(|marker| marker.name() == own.name());
-    let resumed = !earlier.is_empty();
-    if resumed && requires_empty_target(item) {
+    let earlier = earlier.into_iter().next();
+    if earlier.is_some() && requires_empty_target(item) {
         log("resuming an earlier attempt of this restore");
-        return Ok(Prepared { others, resumed });
+        return Ok(Prepared { others, earlier });
     }
     if is_repository(&names, to) {
         let message = "the target volume contains a backup repository. Nothing was written. Restore to another PVC, \
@@ -289,7 +299,11 @@ fn prepare(to: &Path, item: &RestoreItem, renames: bool) -> Result<Prepared, Fai
         );
         return Err(rejected(Rejection::TargetNotEmpty, message));
     }
-    let mut unfinished = others.iter().chain(earlier.iter().filter(|_| !renames));
+    let mut unfinished = others.iter().chain(
+        earlier
+            .iter()
+            .filter(|marker| !renames && !marker.lists_missing()),
+    );
     if item.options.existing != Existing::Replace
         && let Some(marker) = unfinished.find(|marker| marker.affects(&own))
     {
@@ -309,7 +323,7 @@ fn prepare(to: &Path, item: &RestoreItem, renames: bool) -> Result<Prepared, Fai
     if first.is_none() {
         access::check_empty_target(item)?;
     }
-    Ok(Prepared { others, resumed })
+    Ok(Prepared { others, earlier })
 }
 
 /// Runs `work` while periodically logging and posting progress. Posting is best effort.
@@ -607,7 +621,7 @@ mod tests {
         let item = item_for(dir.path());
         Marker::of(&item).create();
         fs::write(dir.path().join("kopia.repository.f"), "restored by the first try").unwrap();
-        assert!(prepare(dir.path(), &item, true).ok().unwrap().resumed);
+        assert!(prepare(dir.path(), &item, true).ok().unwrap().earlier.is_some());
     }
 
     #[test]
@@ -617,7 +631,7 @@ mod tests {
         for system_dir in SYSTEM_DIRECTORIES {
             fs::create_dir(dir.path().join(system_dir)).unwrap();
         }
-        assert!(!prepare(dir.path(), &item, true).ok().unwrap().resumed);
+        assert!(prepare(dir.path(), &item, true).ok().unwrap().earlier.is_none());
         fs::write(dir.path().join("half"), "x").unwrap();
         let failed = prepare(dir.path(), &item, true).err().unwrap();
         let message = failed.failure.message;
@@ -628,7 +642,7 @@ mod tests {
             OperationResult::Restore(RestoreResult::Rejected { why })
         );
         Marker::of(&item).create();
-        assert!(prepare(dir.path(), &item, true).ok().unwrap().resumed);
+        assert!(prepare(dir.path(), &item, true).ok().unwrap().earlier.is_some());
         let mut other = item;
         other.uid = "another".to_owned();
         assert!(
@@ -638,7 +652,7 @@ mod tests {
     }
 
     #[test]
-    fn skip_existing_resumes_its_own_attempt_only_if_files_are_written_atomically() {
+    fn skip_existing_resumes_its_own_attempt_without_a_record_only_if_files_are_written_atomically() {
         let dir = tempfile::tempdir().unwrap();
         let mut item = item_for(dir.path());
         item.options.existing = Existing::Keep;

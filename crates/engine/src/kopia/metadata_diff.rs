@@ -187,6 +187,16 @@ impl Connection {
     pub(super) fn walk(
         &self,
         root: Option<&str>,
+        visit: impl FnMut(&Path, &Entry) -> Result<bool, String>,
+    ) -> Result<(), String> {
+        self.walk_within(root, Some((MAX_CALLS, TIMEOUT)), visit)
+    }
+
+    /// Like [`Self::walk`], with optional limits on the number of kopia invocations and their total time.
+    pub(super) fn walk_within(
+        &self,
+        root: Option<&str>,
+        limits: Option<(usize, Duration)>,
         mut visit: impl FnMut(&Path, &Entry) -> Result<bool, String>,
     ) -> Result<(), String> {
         let started = Instant::now();
@@ -195,9 +205,10 @@ impl Connection {
             id: root.ok_or("the snapshot has no root directory")?.to_owned(),
             files: 0,
         }]);
-        for _ in 0..MAX_CALLS {
+        for _ in 0..limits.map_or(usize::MAX, |(calls, _)| calls) {
             let batch = next_batch(&mut pending);
-            let records = self.records(&batch, TIMEOUT.saturating_sub(started.elapsed()))?;
+            let timeout = limits.map_or(TIMEOUT, |(_, total)| total.saturating_sub(started.elapsed()));
+            let records = self.records(&batch, timeout)?;
             for (directory, record) in batch.iter().zip(records) {
                 for entry in record.entries.into_iter().flatten() {
                     let path = directory.path.join(&entry.name);

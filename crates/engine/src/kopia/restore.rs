@@ -2,9 +2,12 @@
 //!
 //! Only an id from a fresh listing is restored, because kopia treats any other string as an object id.
 
-use super::classify::Phase;
+use super::classify::{DAMAGE, Phase};
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
 use super::{Connection, cache, output};
+use crate::error::DAMAGED_ADVICE;
+use crate::extra::Extra;
+use crate::files::FileKind;
 use crate::selection::{Selectable, Selection, make_writable, set_access};
 use crate::{
     EngineError, ErrorClass, Existing, Mismatch, ProgressCounter, Repository, RestoreOptions, Restored,
@@ -13,7 +16,6 @@ use crate::{
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
 use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,6 +24,9 @@ const CONTEXT: &str = "cannot restore the snapshot";
 
 /// Bounds the memory used for skipped entries whose messages were lost.
 const MAX_UNNAMED: usize = 100_000;
+
+/// The default of `snapshot restore --parallel`.
+const DEFAULT_PARALLEL: u32 = 8;
 
 /// Flags of `snapshot restore`.
 fn flags(options: &RestoreOptions) -> Vec<&'static str> {
@@ -45,7 +50,6 @@ fn flags(options: &RestoreOptions) -> Vec<&'static str> {
         Existing::Reject => flags.extend(["--no-overwrite-files", "--no-overwrite-symlinks"]),
     }
     let optional = [
-        (options.delete_extra, "--delete-extra"),
         (!options.owners, "--skip-owners"),
         (options.skip_times, "--skip-times"),
         (options.skip_permissions, "--skip-permissions"),
@@ -67,32 +71,41 @@ fn flags(options: &RestoreOptions) -> Vec<&'static str> {
     flags
 }
 
-/// Finds a symlink under `root` that points to a directory or dangles (the restore may create its target).
-/// Does not descend into `skip`.
-fn find_directory_symlink(root: &Path, skip: Option<&Path>) -> Result<Option<PathBuf>, (PathBuf, io::Error)> {
-    let at = |path: &Path| {
-        let path = path.to_owned();
-        move |cause| (path, cause)
-    };
-    let entries = match fs::read_dir(root) {
-        Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(None),
-        entries => entries.map_err(at(root))?,
-    };
-    for entry in entries {
-        let entry = entry.map_err(at(root))?;
-        let path = entry.path();
-        let kind = entry.file_type().map_err(at(&path))?;
-        if kind.is_dir()
-            && skip != Some(&path)
-            && let Some(found) = find_directory_symlink(&path, skip)?
-        {
-            return Ok(Some(found));
+/// Relative paths of the symlinks under `to` that point to a directory or dangle (the restore may create their
+/// target).
+fn directory_symlinks(to: &Path) -> Result<HashSet<PathBuf>, EngineError> {
+    let mut found = HashSet::new();
+    let mut pending = vec![PathBuf::new()];
+    while let Some(directory) = pending.pop() {
+        let path = to.join(&directory);
+        // kopia cannot write through a directory that it cannot enter, such as root's `lost+found`.
+        if !path.join(".").exists() {
+            continue;
         }
-        if kind.is_symlink() && fs::metadata(&path).map_or(true, |destination| destination.is_dir()) {
-            return Ok(Some(path));
+        let failed = |cause| EngineError::target(&path, cause);
+        for entry in fs::read_dir(&path).map_err(failed)? {
+            let entry = entry.map_err(failed)?;
+            let kind = entry.file_type().map_err(failed)?;
+            if kind.is_dir() {
+                pending.push(directory.join(entry.file_name()));
+            } else if kind.is_symlink() && fs::metadata(entry.path()).map_or(true, |end| end.is_dir()) {
+                found.insert(directory.join(entry.file_name()));
+            }
         }
     }
-    Ok(None)
+    Ok(found)
+}
+
+/// The size above which a file is deleted before it is restored. kopia writes each file next to the one that it
+/// replaces, several at a time, so the volume needs room for both.
+fn largest_replaceable_file(to: &Path, options: &RestoreOptions) -> u64 {
+    match rustix::fs::statvfs(to) {
+        Ok(volume) if !options.atomic => {
+            let writers = u64::from(options.parallel.unwrap_or(DEFAULT_PARALLEL).max(1));
+            volume.f_bavail.saturating_mul(volume.f_frsize) / (2 * writers)
+        }
+        Ok(_) | Err(_) => u64::MAX,
+    }
 }
 
 /// Parses the file count from `Restored 2 files, 2 directories and 0 symbolic links (200 KB).`
@@ -136,25 +149,6 @@ pub(super) fn skipped_entries(stderr: &str, to: &Path) -> Vec<Skipped> {
         );
     }
     skipped
-}
-
-fn check_symlinks(to: &Path, options: &RestoreOptions) -> Result<(), EngineError> {
-    // kopia cannot write through an inaccessible `lost+found`, but would fail on it halfway through deleting.
-    let lost_found = to.join("lost+found");
-    let is_skipped = !options.delete_extra && lost_found.join(".").try_exists().is_err();
-    let link = find_directory_symlink(to, is_skipped.then_some(&lost_found))
-        .map_err(|(path, cause)| EngineError::target(&path, cause))?;
-    let Some(link) = link else { return Ok(()) };
-    let why = format!(
-        "{} is a dangling symlink or a symlink to a directory, and kopia would write through it",
-        link.display()
-    );
-    Err(EngineError::new(
-        ErrorClass::TargetUnwritable,
-        CONTEXT,
-        why,
-        "Remove the symlink, or restore into an empty volume",
-    ))
 }
 
 /// Relative paths of the read-only directories under `to`, and with `files` also of the read-only files.
@@ -213,7 +207,7 @@ impl Connection {
             return self.restore_selected(id, root, &to, options, progress);
         }
         if !options.sparse {
-            check_symlinks(&to, options)?;
+            self.check_symlinks(root, &to, options)?;
         }
         let mut access = Access::ReadOnly;
         if snapshot
@@ -223,7 +217,7 @@ impl Connection {
             access = Access::Uncached;
             self.open(CONTEXT, access, Phase::Working)?;
         }
-        progress.start_writing();
+        self.start_writing(root, &to, true, options, progress)?;
         if root.is_none() {
             // For a snapshot of a single file, kopia expects the path of the file.
             fs::create_dir_all(&to).map_err(|cause| EngineError::target(&to, cause))?;
@@ -235,6 +229,92 @@ impl Connection {
             access,
         };
         self.restore_entry(source, root, &to, options, progress)
+    }
+
+    /// Fails if kopia would write through a symlink in the target.
+    fn check_symlinks(
+        &self,
+        root: Option<&str>,
+        to: &Path,
+        options: &RestoreOptions,
+    ) -> Result<(), EngineError> {
+        // Such symlinks count as extra files.
+        if options.delete_extra {
+            return Ok(());
+        }
+        let links = directory_symlinks(to)?;
+        let mut conflict = links.iter().next().cloned();
+        if conflict.is_some() && root.is_some() {
+            conflict = None;
+            let parents = parents(links.iter());
+            self.walk_all(root, |path, kind| {
+                if kind != FileKind::Symlink && links.contains(path) {
+                    conflict = Some(path.to_owned());
+                }
+                Ok(parents.contains(path))
+            })?;
+        }
+        let Some(link) = conflict else { return Ok(()) };
+        let why = format!(
+            "{} is a dangling symlink or a symlink to a directory, and kopia would write through it",
+            to.join(link).display()
+        );
+        let advice = "Remove the symlink, or restore into an empty volume";
+        Err(EngineError::new(
+            ErrorClass::TargetUnwritable,
+            CONTEXT,
+            why,
+            advice,
+        ))
+    }
+
+    /// Reports the start of writing and deletes the extra files of the directory `root`, if requested.
+    fn start_writing(
+        &self,
+        root: Option<&str>,
+        to: &Path,
+        is_volume: bool,
+        options: &RestoreOptions,
+        progress: &ProgressCounter,
+    ) -> Result<(), EngineError> {
+        if !options.delete_extra || root.is_none() {
+            progress.start_writing();
+            return Ok(());
+        }
+        let mut extra = Extra::new(to, is_volume, options)?;
+        let limit = largest_replaceable_file(to, options);
+        self.walk_all(root, |path, kind| match kind {
+            FileKind::File(size) if size > limit => Ok(false),
+            FileKind::File(_) | FileKind::Directory | FileKind::Symlink | FileKind::Special => {
+                extra.keep(path, kind)
+            }
+        })?;
+        progress.start_writing();
+        extra.delete()
+    }
+
+    /// Walks a snapshot of any size. An unreadable directory is reported as an outage or as damage.
+    fn walk_all(
+        &self,
+        root: Option<&str>,
+        mut visit: impl FnMut(&Path, FileKind) -> Result<bool, EngineError>,
+    ) -> Result<(), EngineError> {
+        let mut rejected = None;
+        let walked = self.walk_within(root, None, |path, entry| {
+            visit(path, entry.info().kind).map_err(|error| rejected.insert(error).to_string())
+        });
+        match (rejected, walked) {
+            (Some(error), _) => Err(error),
+            (None, Ok(())) => Ok(()),
+            (None, Err(why)) => {
+                self.check_reachable()?;
+                Err(if DAMAGE.iter().any(|pattern| why.contains(pattern)) {
+                    EngineError::new(ErrorClass::Damaged, CONTEXT, why, DAMAGED_ADVICE)
+                } else {
+                    EngineError::not_restored(why)
+                })
+            }
+        }
     }
 
     /// Whether the snapshot looks like the result of `--stdin-file`: a directory with one root-owned file of mode 0777.
@@ -272,9 +352,9 @@ impl Connection {
             self.check_reachable()?;
             return Err(EngineError::not_restored(why));
         }
-        for path in found.keys().filter(|path| selection.contains(path)) {
-            if to.join(path).is_dir() {
-                check_symlinks(&to.join(path), options)?;
+        for (path, entry) in found.iter().filter(|(path, _)| selection.contains(path)) {
+            if entry.is_directory() && to.join(path).is_dir() {
+                self.check_symlinks(Some(&entry.obj), &to.join(path), options)?;
             }
         }
         selection.restore(&found, to, options, progress, |path, entry| {
@@ -285,6 +365,7 @@ impl Connection {
                 access: Access::ReadOnly,
             };
             let directory = entry.is_directory().then_some(entry.obj.as_str());
+            self.start_writing(directory, &target, false, options, progress)?;
             let mut restored = self
                 .restore_entry(source, directory, &target, options, progress)?
                 .under(path);
@@ -444,6 +525,7 @@ mod tests {
         let options = RestoreOptions {
             existing: Existing::Keep,
             delete_extra: false,
+            marker: None,
             owners: false,
             sparse: true,
             strict_metadata: false,
@@ -470,7 +552,6 @@ mod tests {
             ..options
         };
         assert_eq!(flags(&strict)[0], "--no-ignore-permission-errors");
-        assert!(!flags(&RestoreOptions::default()).contains(&"--delete-extra"));
         assert!(flags(&RestoreOptions::default()).contains(&"--write-files-atomically"));
     }
 
@@ -478,7 +559,7 @@ mod tests {
     fn finds_nested_directory_symlink() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("deep/er")).unwrap();
-        let find = |path: &Path| find_directory_symlink(path, None).unwrap();
+        let find = |path: &Path| directory_symlinks(path).unwrap().into_iter().next();
         std::os::unix::fs::symlink("er", dir.path().join("deep/link")).unwrap();
         assert!(find(dir.path()).unwrap().ends_with("deep/link"));
         fs::remove_dir(dir.path().join("deep/er")).unwrap();
@@ -486,9 +567,5 @@ mod tests {
         fs::write(dir.path().join("deep/er"), "").unwrap();
         assert_eq!(find(dir.path()), None, "a symlink to a file is safe to replace");
         assert_eq!(find(&dir.path().join("absent")), None);
-        assert!(
-            find_directory_symlink(&dir.path().join("deep/er"), None).is_err(),
-            "not a directory"
-        );
     }
 }

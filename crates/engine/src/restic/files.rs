@@ -33,7 +33,7 @@ impl Connection {
     }
 }
 
-fn info(node: &Node) -> FileInfo {
+pub(super) fn info(node: &Node) -> FileInfo {
     let kind = if node.is_file() {
         FileKind::File(node.meta.size)
     } else if node.is_dir() {

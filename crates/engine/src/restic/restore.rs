@@ -7,14 +7,15 @@
 use super::convert::{self, failed};
 use super::memory_limit::{MemoryBudget, Throttled};
 use super::tree::{Indexed, Root, Walk};
-use super::{Connection, panic_text, root_dir};
+use super::{Connection, files, panic_text, root_dir};
 use crate::error::DAMAGED_ADVICE;
+use crate::extra::Extra;
 use crate::restore::{
     Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored, Skipped, posix_mode,
     whole_seconds,
 };
 use crate::selection::{Selectable, Selection, make_writable};
-use crate::{EngineError, ErrorClass, Repository, SYSTEM_DIRECTORIES};
+use crate::{EngineError, ErrorClass, Repository};
 use rustic_core::repofile::{BlobType, Node, NodeType, SnapshotFile, SnapshotId};
 use rustic_core::{
     Credentials, LocalDestination, Progress, ProgressBars, ProgressType, RepositoryBackends,
@@ -74,7 +75,14 @@ fn conflict(path: &Path, why: &str) -> EngineError {
 fn existing(path: &Path) -> Result<Option<Metadata>, EngineError> {
     match fs::symlink_metadata(path) {
         Ok(metadata) => Ok(Some(metadata)),
-        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(cause)
+            if matches!(
+                cause.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ) =>
+        {
+            Ok(None)
+        }
         Err(cause) => Err(EngineError::target(path, cause)),
     }
 }
@@ -164,19 +172,25 @@ impl<'a> Reader<'a> {
         let unreadable: HashSet<PathBuf> = skipped.iter().map(|entry| entry.path.clone()).collect();
         let nodes = entries(Walk::new(&self.indexed, root, &unreadable));
         let mut untouched = unreadable.clone();
+        if options.delete_extra {
+            let mut extra = Extra::new(to, root.is_volume, options)?;
+            for entry in nodes.clone() {
+                let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
+                extra.keep(&path, files::info(&node).kind)?;
+            }
+            progress.start_writing();
+            extra.delete()?;
+        }
         match options.existing {
             Existing::Replace => {
                 progress.start_writing();
-                remove_conflicts(nodes.clone(), to, options.delete_extra)?;
+                remove_conflicts(nodes.clone(), to)?;
             }
             Existing::Reject => check_no_conflicts(nodes.clone(), to)?,
             Existing::Keep => untouched.extend(existing_files(nodes.clone(), to)?),
         }
         progress.start_writing();
         self.write(Walk::new(&self.indexed, root, &untouched), to, options)?;
-        if options.delete_extra {
-            verify_extra_deleted(nodes.clone(), to)?;
-        }
         if let Some(directory) = &root.directory {
             root_dir::set(directory, to, options);
         }
@@ -300,8 +314,7 @@ impl<'a> Reader<'a> {
         let mut settings = rustic_core::RestoreOptions::default()
             .verify_existing(true)
             .numeric_id(options.owners)
-            .no_ownership(!options.owners)
-            .delete(options.delete_extra);
+            .no_ownership(!options.owners);
         if options.sparse {
             // rustic does not export this option's type, but it can be deserialized.
             settings.sparse = serde_json::from_value(serde_json::json!("ByContent")).ok();
@@ -385,19 +398,14 @@ fn check_no_conflicts(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<(
 }
 
 /// Removes entries that cannot be overwritten safely. Checks all entries before removing any.
-fn remove_conflicts(
-    nodes: impl Iterator<Item = Entry> + Clone,
-    to: &Path,
-    delete_extra: bool,
-) -> Result<(), EngineError> {
-    for_each_conflict(nodes.clone(), to, delete_extra, |_| Ok(()))?;
-    for_each_conflict(nodes, to, delete_extra, |path| fs::remove_file(path))
+fn remove_conflicts(nodes: impl Iterator<Item = Entry> + Clone, to: &Path) -> Result<(), EngineError> {
+    for_each_conflict(nodes.clone(), to, |_| Ok(()))?;
+    for_each_conflict(nodes, to, |path| fs::remove_file(path))
 }
 
 fn for_each_conflict(
     nodes: impl Iterator<Item = Entry>,
     to: &Path,
-    delete_extra: bool,
     remove: impl Fn(&Path) -> io::Result<()>,
 ) -> Result<(), EngineError> {
     for entry in nodes {
@@ -414,9 +422,6 @@ fn for_each_conflict(
             continue;
         }
         if found.is_dir() {
-            if delete_extra {
-                continue;
-            }
             return Err(conflict(
                 &path,
                 "is a directory in the target but not in the snapshot",
@@ -438,30 +443,6 @@ fn for_each_conflict(
 /// Whether a file probably needs no write, so that it can keep an owner that the mover could not set again.
 fn is_unchanged(node: &Node, found: &Metadata) -> bool {
     found.len() == node.meta.size && node.meta.mtime.map(whole_seconds) == Some(found.mtime())
-}
-
-/// rustic ignores failed deletions, which would leave a rolled-back database with its newer logs.
-fn verify_extra_deleted(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<(), EngineError> {
-    let mut known: HashSet<PathBuf> = SYSTEM_DIRECTORIES.map(PathBuf::from).into();
-    let mut directories = vec![PathBuf::new()];
-    for entry in nodes {
-        let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
-        directories.extend(node.is_dir().then(|| path.clone()));
-        known.insert(path);
-    }
-    for directory in directories {
-        let path = to.join(&directory);
-        for found in fs::read_dir(&path).map_err(|cause| EngineError::target(&path, cause))? {
-            let found = found.map_err(|cause| EngineError::target(&path, cause))?;
-            if !known.contains(&directory.join(found.file_name())) {
-                return Err(conflict(
-                    &found.path(),
-                    "is not in the snapshot and could not be deleted",
-                ));
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Compares every restored entry with the snapshot.
@@ -576,9 +557,10 @@ mod tests {
         let nodes = || ["a", "b"].map(|name| entry(name, NodeType::File));
         let all: Vec<_> = nodes().map(Result::unwrap).into();
         let again = all.into_iter().map(Ok);
-        assert!(remove_conflicts(again.clone(), dir.path(), false).is_err());
+        assert!(remove_conflicts(again.clone(), dir.path()).is_err());
         assert!(dir.path().join("a").is_symlink(), "still there");
-        remove_conflicts(again, dir.path(), true).unwrap();
+        fs::remove_dir(dir.path().join("b")).unwrap();
+        remove_conflicts(again, dir.path()).unwrap();
         assert!(!dir.path().join("a").is_symlink(), "removed");
     }
 

@@ -6,7 +6,9 @@ use holdfast_protocol::outcome::{FailureClass, TakenSnapshot};
 use holdfast_protocol::restore::{AccessProblem, Existing, Rejection, RestoreItem, RestoreResult};
 use holdfast_protocol::work::{Effort, EngineKind, Operation, Ownership};
 use std::fs;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
+use std::path::PathBuf;
+use std::process::Command;
 
 macro_rules! on_both_engines {
     ($($case:ident),* $(,)?) => {$(
@@ -40,6 +42,9 @@ on_both_engines!(
     skip_existing_is_rejected_until_an_unfinished_restore_is_replaced,
     marker_in_a_snapshot_is_restored_with_its_files,
     undeletable_extra_file_fails_restore,
+    rollback_succeeds_on_an_ordinary_volume,
+    rollback_fits_a_volume_that_is_three_quarters_full,
+    skip_existing_is_completed_after_the_volume_filled_up,
     file_server_snapshots_are_never_deleted,
 );
 
@@ -96,6 +101,15 @@ fn undeletable_extra_file_fails_restore(fixture: &Fixture, taken: &TakenSnapshot
     fixture.directory("target/wal", 0o755);
     fs::write(fixture.path("target/wal/newer"), "").unwrap();
     let run = fixture.run_as(1000, replacing(fixture, taken, true));
+    assert!(
+        matches!(result(&run), RestoreResult::NoAccess(_)),
+        "{}",
+        run.message
+    );
+    assert!(!fixture.path("target/a").exists());
+    // The check before writing does not consider the sticky bit.
+    fixture.directory("target/wal", 0o1777);
+    let run = fixture.run_as(1000, replacing(fixture, taken, true));
     // Exit code 0 stops the Job from overwriting the target again.
     assert_eq!((run.code, result(&run)), (Some(0), &RestoreResult::Incomplete));
     assert!(
@@ -108,6 +122,95 @@ fn undeletable_extra_file_fails_restore(fixture: &Fixture, taken: &TakenSnapshot
         1,
         "deleting extra files must not remove the marker"
     );
+}
+
+fn rollback_succeeds_on_an_ordinary_volume(fixture: &Fixture, _: &TakenSnapshot) {
+    fixture.directory("source/lost+found", 0o755);
+    fixture.directory("source/sub", 0o555);
+    symlink("sub", fixture.path("source/current")).unwrap();
+    symlink("/absent", fixture.path("source/dangling")).unwrap();
+    let taken = back_up(fixture, "links");
+    fixture.directory("target/lost+found", 0o700);
+    // A file in place of a directory, a directory in place of a file, and a Go module cache.
+    fs::write(fixture.path("target/sub"), "").unwrap();
+    for name in ["target/a", "target/mod", "target/mod/v1"] {
+        fixture.directory(name, 0o555);
+        fs::write(fixture.path(name).join("file"), "").unwrap();
+        chown(fixture.path(name), Some(1000), None).unwrap();
+    }
+    for delete_extra in [true, false, true] {
+        let run = fixture.run_as(1000, replacing(fixture, &taken, delete_extra));
+        assert_eq!((run.code, run.class()), (Some(0), None), "{}", run.message);
+        let entries = fs::read_dir(fixture.path("target")).unwrap();
+        let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();
+        names.sort();
+        assert_eq!(names, ["a", "current", "dangling", "lost+found", "sub"]);
+        assert_eq!(fs::read(fixture.path("target/current/b")).unwrap().len(), 500);
+        assert_eq!(
+            fs::metadata(fixture.path("target/sub")).unwrap().mode() & 0o777,
+            0o555
+        );
+        fs::write(fixture.path("target/sub/newer"), "").unwrap();
+    }
+}
+
+fn back_up(fixture: &Fixture, uid: &str) -> TakenSnapshot {
+    let items = vec![fixture.item(uid)];
+    fixture
+        .run_as(1000, Operation::Backup { items })
+        .taken()
+        .remove(0)
+}
+
+/// A 4 MiB filesystem on the target, unmounted on drop.
+struct SmallVolume(PathBuf);
+
+impl SmallVolume {
+    /// Also backs up a file of 3 MiB, `large`.
+    fn mount(fixture: &Fixture) -> Option<(Self, TakenSnapshot)> {
+        let mut mount = Command::new("mount");
+        mount
+            .args(["-t", "tmpfs", "-o", "size=4m,mode=777", "tmpfs"])
+            .arg(fixture.path("target"));
+        if !mount.status().is_ok_and(|status| status.success()) {
+            eprintln!("skipped: mounting is not allowed here");
+            return None;
+        }
+        let volume = Self(fixture.path("target"));
+        fs::write(fixture.path("source/large"), vec![7; 3 << 20]).unwrap();
+        Some((volume, back_up(fixture, "large")))
+    }
+}
+
+impl Drop for SmallVolume {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg(&self.0).status();
+    }
+}
+
+fn rollback_fits_a_volume_that_is_three_quarters_full(fixture: &Fixture, _: &TakenSnapshot) {
+    let Some((_volume, taken)) = SmallVolume::mount(fixture) else {
+        return;
+    };
+    fs::write(fixture.path("target/large"), vec![8; 3 << 20]).unwrap();
+    let run = fixture.run_as(1000, replacing(fixture, &taken, true));
+    assert_eq!((run.code, run.class()), (Some(0), None), "{}", run.message);
+    assert!(fs::read(fixture.path("target/large")).unwrap() == vec![7; 3 << 20]);
+}
+
+fn skip_existing_is_completed_after_the_volume_filled_up(fixture: &Fixture, _: &TakenSnapshot) {
+    let Some((_volume, taken)) = SmallVolume::mount(fixture) else {
+        return;
+    };
+    fs::write(fixture.path("target/filler"), vec![8; 2 << 20]).unwrap();
+    let item = named(fixture, &taken, "r", Existing::Keep, &[]);
+    let run = fixture.run_as(1000, Operation::Restore { item: item.clone() });
+    assert_eq!(run.code, Some(1), "the Job retries: {}", run.message);
+    fs::write(fixture.path("target/filler"), "kept").unwrap();
+    succeed(fixture, item);
+    assert!(fs::read(fixture.path("target/large")).unwrap() == vec![7; 3 << 20]);
+    assert_eq!(fs::read(fixture.path("target/filler")).unwrap(), b"kept");
+    assert_eq!(markers(fixture, "target"), 0);
 }
 
 fn file_server_snapshots_are_never_deleted(fixture: &Fixture, taken: &TakenSnapshot) {
@@ -236,7 +339,7 @@ fn empty_target_without_the_applications_group_is_reported(fixture: &Fixture, ta
 
 /// Leaves a damaged `a` and the marker of a failed restore in the target.
 fn interrupt_restore(fixture: &Fixture, taken: &TakenSnapshot) {
-    fixture.directory("target/extra", 0o755);
+    fixture.directory("target/extra", 0o1777);
     fs::write(fixture.path("target/extra/undeletable"), "").unwrap();
     let run = fixture.run_as(1000, replacing(fixture, taken, true));
     assert_eq!(result(&run), &RestoreResult::Incomplete, "{}", run.message);

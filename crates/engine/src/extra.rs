@@ -1,0 +1,123 @@
+//! Deletes the entries of a restore's target that are not in the snapshot, before the engine writes.
+//!
+//! The engines' own deletion is not used: kopia fails on `lost+found`, rustic ignores errors, both stop at read-only
+//! directories, and both would delete the marker of the running restore.
+
+use crate::files::FileKind;
+use crate::selection::Writable;
+use crate::{EngineError, RestoreOptions, SYSTEM_DIRECTORIES};
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+/// The target's entries that no visited snapshot entry has matched.
+pub(crate) struct Extra<'a> {
+    to: &'a Path,
+    /// Relative to `to`.
+    paths: BTreeSet<PathBuf>,
+}
+
+impl<'a> Extra<'a> {
+    /// Starts with every entry of `to`. In a volume's root, the system directories and the marker are exempt.
+    pub(crate) fn new(to: &'a Path, is_volume: bool, options: &RestoreOptions) -> Result<Self, EngineError> {
+        let mut extra = Self {
+            to,
+            paths: BTreeSet::new(),
+        };
+        if to.exists() {
+            extra.add_entries(Path::new(""))?;
+        }
+        if is_volume {
+            for name in SYSTEM_DIRECTORIES
+                .map(Path::new)
+                .into_iter()
+                .chain(options.marker.as_deref())
+            {
+                extra.paths.remove(name);
+            }
+        }
+        Ok(extra)
+    }
+
+    fn add_entries(&mut self, directory: &Path) -> Result<(), EngineError> {
+        let path = self.to.join(directory);
+        let failed = |cause| EngineError::target(&path, cause);
+        for entry in fs::read_dir(&path).map_err(failed)? {
+            self.paths
+                .insert(directory.join(entry.map_err(failed)?.file_name()));
+        }
+        Ok(())
+    }
+
+    /// Keeps `path` if it has this type in the target. Parents must come before their contents. Returns whether
+    /// the snapshot's entries below `path` have to be visited.
+    pub(crate) fn keep(&mut self, path: &Path, kind: FileKind) -> Result<bool, EngineError> {
+        if !self.paths.contains(path) {
+            return Ok(false);
+        }
+        let matches = self
+            .to
+            .join(path)
+            .symlink_metadata()
+            .is_ok_and(|found| match kind {
+                FileKind::Directory => found.is_dir(),
+                FileKind::File(_) => found.is_file(),
+                FileKind::Symlink => found.is_symlink(),
+                FileKind::Special => !found.is_dir(),
+            });
+        if matches {
+            self.paths.remove(path);
+        }
+        let enter = matches && kind == FileKind::Directory;
+        if enter {
+            self.add_entries(path)?;
+        }
+        Ok(enter)
+    }
+
+    /// Deletes the remaining entries. Call it only after a complete walk of the snapshot.
+    pub(crate) fn delete(self) -> Result<(), EngineError> {
+        for path in self.paths.iter().map(|path| self.to.join(path)) {
+            let _writable = Writable::nearest(path.parent().unwrap_or(self.to));
+            match remove(&path) {
+                Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
+                    return Err(EngineError::target(&path, format!("cannot delete it: {cause}")));
+                }
+                Ok(()) | Err(_) => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    if !path.symlink_metadata()?.is_dir() {
+        return fs::remove_file(path);
+    }
+    fs::remove_dir_all(path).or_else(|_| {
+        unlock(path);
+        fs::remove_dir_all(path)
+    })
+}
+
+/// Gives the owner full access to every directory under `root`, where permitted.
+fn unlock(root: &Path) {
+    let mut pending = vec![root.to_owned()];
+    while let Some(directory) = pending.pop() {
+        if let Ok(found) = directory.symlink_metadata()
+            && found.is_dir()
+        {
+            let mode = found.permissions().mode() | 0o700;
+            let _ = fs::set_permissions(&directory, fs::Permissions::from_mode(mode));
+            pending.extend(
+                fs::read_dir(&directory)
+                    .into_iter()
+                    .flatten()
+                    .flatten()
+                    .map(|entry| entry.path()),
+            );
+        }
+    }
+}
