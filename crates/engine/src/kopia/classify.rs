@@ -61,7 +61,8 @@ const SNAPSHOT_READ: [&str; 5] = [
 ];
 
 /// Messages that indicate corrupt, truncated or missing repository data.
-pub(super) const DAMAGE: [&str; 5] = [
+pub(super) const DAMAGE: [&str; 6] = [
+    ": invalid length",
     ": invalid checksum at ",
     ": BLOB not found",
     ": content not found",

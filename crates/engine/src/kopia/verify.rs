@@ -3,10 +3,12 @@
 //! kopia visits shared data once and reports it for one snapshot only. After a failure, each snapshot is
 //! therefore searched for the damaged objects. Snapshots are addressed by their root object, which stays valid
 //! if they are pinned or pruned meanwhile.
+//!
+//! `snapshot verify` does not compare the length of a pack with the index, so `content verify` runs first.
 
 use super::classify::{self, DAMAGE, Phase};
-use super::command::{Access, Call};
-use super::{Connection, output};
+use super::command::{Access, Call, FULL_STDERR_LIMIT};
+use super::{Connection, IDS_PER_CALL, output};
 use crate::{Damage, EngineError, ErrorClass, SnapshotInfo};
 use holdfast_protocol::work::VerifyTuning;
 use serde::Deserialize;
@@ -19,6 +21,21 @@ const CONTEXT: &str = "cannot verify snapshots";
 struct Report {
     error_strings: Vec<String>,
 }
+
+/// The list of chunks of a large file.
+#[derive(Deserialize)]
+struct ChunkList {
+    entries: Vec<Chunk>,
+}
+
+#[derive(Deserialize)]
+struct Chunk {
+    #[serde(rename = "o")]
+    object: String,
+}
+
+/// What is wrong with each damaged object, by ID.
+type Corrupt = BTreeMap<String, String>;
 
 /// Flags of `snapshot verify`.
 fn flags(tuning: VerifyTuning) -> impl Iterator<Item = String> {
@@ -48,19 +65,30 @@ impl Connection {
             .iter()
             .filter_map(|snapshot| snapshot.root.as_deref())
             .collect();
+        if snapshots.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (mut corrupt, read_percent) = match self.truncated_objects()? {
+            Some(truncated) => (truncated, read_percent),
+            None => (Corrupt::new(), 100),
+        };
         let errors = self.damage_errors(&roots, read_percent)?;
         let mut reasons = BTreeMap::new();
-        if let Some(first) = errors.first() {
+        if !errors.is_empty() || !corrupt.is_empty() {
             // Blobs also appear to be missing when the whole repository is unmounted.
             self.check_reachable()?;
-            let corrupt: BTreeSet<&str> = errors
+            let unreadable = errors
                 .iter()
-                .filter_map(|error| error.strip_prefix("error reading object ")?.split(':').next())
-                .collect();
+                .filter_map(|error| error.strip_prefix("error reading object ")?.split(':').next());
+            for id in unreadable {
+                corrupt
+                    .entry(id.to_owned())
+                    .or_insert_with(|| "the stored data is corrupt".to_owned());
+            }
             for root in roots {
                 reasons.extend(self.damage_under(root, &corrupt)?.map(|reason| (root, reason)));
             }
-            if reasons.is_empty() {
+            if let Some(first) = errors.first().filter(|_| reasons.is_empty()) {
                 let advice = "Check the repository with `kopia snapshot verify`";
                 return Err(EngineError::new(ErrorClass::Damaged, CONTEXT, first, advice));
             }
@@ -76,6 +104,55 @@ impl Connection {
             })
         });
         Ok(damage.collect())
+    }
+
+    /// The objects with data beyond the end of their pack. `None` if there are some, but only reading every file
+    /// can tell which.
+    fn truncated_objects(&self) -> Result<Option<Corrupt>, EngineError> {
+        let mut call = Call::new(CONTEXT, Access::ReadOnly, ["content", "verify"]);
+        call.stderr_limit = FULL_STDERR_LIMIT;
+        let result = self.session.run(&call)?;
+        if !result.success && !result.stderr.contains("missing pack blobs") {
+            return Err(classify::failed(CONTEXT, Phase::Working, &result));
+        }
+        let mut found = Corrupt::new();
+        for line in result.stderr.lines() {
+            if let Some((content, pack)) = line.split_once(" out of bounds of its pack blob ")
+                && let Some(id) = content.rsplit(' ').next()
+            {
+                // Older repository formats mark a compressed object with `Z`.
+                for object in [id.to_owned(), format!("Z{id}")] {
+                    found.insert(object, format!("pack {} is truncated", pack.trim()));
+                }
+            }
+        }
+        let is_complete =
+            !result.truncated && (found.is_empty() || self.add_large_files(&mut found).is_some());
+        Ok(is_complete.then_some(found))
+    }
+
+    /// Adds the files that have a chunk in `corrupt`. `None` if a list of chunks is unreadable or is itself split.
+    fn add_large_files(&self, corrupt: &mut Corrupt) -> Option<()> {
+        let run = |arguments: Vec<&str>| {
+            self.session.run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments))
+                .ok()
+        };
+        let listed = String::from_utf8(run(vec!["content", "list", "--prefix=x"])?.stdout).ok()?;
+        for ids in Vec::from_iter(listed.lines()).chunks(IDS_PER_CALL) {
+            let shown = run([&["content", "show"], ids].concat())?.stdout;
+            let mut lists = serde_json::Deserializer::from_slice(&shown).into_iter::<ChunkList>();
+            for id in ids {
+                let chunks = lists.next()?.ok()?.entries;
+                if let Some(reason) = chunks
+                    .iter()
+                    .find_map(|chunk| corrupt.get(&chunk.object))
+                    .cloned()
+                {
+                    corrupt.insert(format!("I{id}"), reason);
+                }
+            }
+        }
+        Some(())
     }
 
     /// kopia's errors about damaged data under `roots`. Fails if kopia fails for any other reason.
@@ -110,9 +187,9 @@ impl Connection {
     }
 
     /// The first missing data or `corrupt` object under `root`.
-    fn damage_under(&self, root: &str, corrupt: &BTreeSet<&str>) -> Result<Option<String>, EngineError> {
-        if corrupt.contains(root) {
-            return Ok(Some("the snapshot's only file is corrupt".to_owned()));
+    fn damage_under(&self, root: &str, corrupt: &Corrupt) -> Result<Option<String>, EngineError> {
+        if let Some(reason) = corrupt.get(root) {
+            return Ok(Some(reason.clone()));
         }
         let missing = self.damage_errors(&BTreeSet::from([root]), 0)?.into_iter().next();
         if missing.is_some() || corrupt.is_empty() || !output::is_directory_id(root) {
@@ -123,7 +200,7 @@ impl Connection {
             String::from_utf8_lossy(line)
                 .split(' ')
                 .next()
-                .is_some_and(|id| corrupt.contains(id))
+                .is_some_and(|id| corrupt.contains_key(id))
         };
         let call = Call::new(
             CONTEXT,
@@ -140,10 +217,9 @@ impl Connection {
             .session
             .run_checked(&call.without_timeout().filter_stdout(&is_corrupt))?;
         let text = String::from_utf8_lossy(&listed.stdout);
-        let path = text
-            .lines()
-            .next()
-            .map(|line| line.split_once('/').map_or(line, |(_, path)| path));
-        Ok(path.map(|path| format!("{path}: the stored data is corrupt")))
+        Ok(text.lines().next().and_then(|line| {
+            let path = line.split_once('/').map_or(line, |(_, path)| path);
+            Some(format!("{path}: {}", corrupt.get(line.split(' ').next()?)?))
+        }))
     }
 }

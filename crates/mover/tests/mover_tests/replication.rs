@@ -189,6 +189,34 @@ fn kopia_damage_in_the_source_does_not_reach_the_copy() {
 }
 
 #[test]
+fn kopia_truncated_pack_in_the_copy_fails_until_it_is_copied_again() {
+    let Some(fixture) = crate::kopia::is_available().then(|| Fixture::with(EngineKind::Kopia)) else {
+        return;
+    };
+    // Only a file of several chunks is in the pack.
+    let first = fixture.back_up(0..1).remove(0);
+    fs::write(fixture.path("source/large"), "0123456789".repeat(1 << 20)).unwrap();
+    fixture.back_up(1..2);
+    replicate(&fixture, None);
+    let packs = files(&fixture, "copy/p").into_iter();
+    let pack = packs.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
+    fs::write(&pack, "").unwrap();
+    let failed = run(&fixture, None);
+    let name = pack.file_stem().unwrap().to_str().unwrap();
+    assert!(
+        failed.class().is_some() && failed.message.contains(name),
+        "{}",
+        failed.message
+    );
+    assert_copy_restores(&fixture, &first);
+    fs::remove_file(&pack).unwrap();
+    assert!(matches!(
+        replicate(&fixture, None),
+        Replicated::Copied { blobs: 1, .. }
+    ));
+}
+
+#[test]
 fn kopia_interrupted_copy_is_completed() {
     let Some((fixture, taken)) = with_backup() else {
         return;

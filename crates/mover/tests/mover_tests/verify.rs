@@ -23,7 +23,7 @@ fn verify(fixture: &Fixture, read_percent: u8, scratch: Option<&str>) -> (Verifi
     (result, run.message)
 }
 
-fn flipped_byte_names_affected_snapshots(engine: EngineKind) {
+fn damaged_pack_names_affected_snapshots(engine: EngineKind) {
     let fixture = Fixture::with(engine);
     assert_eq!(verify(&fixture, 100, None).0, Verification::default());
     fixture.back_up(0..1);
@@ -57,18 +57,34 @@ fn flipped_byte_names_affected_snapshots(engine: EngineKind) {
         assert_eq!(result.damaged_ids, affected, "{message}");
         assert!(message.contains("sub/moved"), "{message}");
     }
+    for length in [100_000, 0] {
+        fs::File::options()
+            .write(true)
+            .open(&pack)
+            .unwrap()
+            .set_len(length)
+            .unwrap();
+        for read_percent in [0, 100] {
+            let (result, message) = verify(&fixture, read_percent, None);
+            assert_eq!(result.damaged_ids, affected, "{message}");
+            assert!(
+                message.contains("sub/moved") && message.contains("truncated"),
+                "{message}"
+            );
+        }
+    }
     fs::remove_file(pack).unwrap();
     assert_eq!(verify(&fixture, 0, None).0.damaged_ids, affected);
 }
 
 #[test]
-fn restic_flipped_byte_names_affected_snapshots() {
-    flipped_byte_names_affected_snapshots(EngineKind::Restic);
+fn restic_damaged_pack_names_affected_snapshots() {
+    damaged_pack_names_affected_snapshots(EngineKind::Restic);
 }
 
 #[test]
-fn kopia_flipped_byte_names_affected_snapshots() {
+fn kopia_damaged_pack_names_affected_snapshots() {
     if crate::kopia::is_available() {
-        flipped_byte_names_affected_snapshots(EngineKind::Kopia);
+        damaged_pack_names_affected_snapshots(EngineKind::Kopia);
     }
 }
