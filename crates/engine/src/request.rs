@@ -39,6 +39,26 @@ pub(crate) fn check(request: &BackupRequest, separator: char) -> Result<(), Engi
     Ok(())
 }
 
+/// Escapes the braces of an ignore rule. `.gitignore` syntax and kopia take them literally, but the `ignore` crate
+/// expands `{a,b}`.
+pub(crate) fn escape_braces(rule: &str) -> String {
+    let (mut escaped, mut in_class) = (String::new(), false);
+    let mut characters = rule.chars();
+    while let Some(character) = characters.next() {
+        if matches!(character, '{' | '}') && !in_class {
+            escaped.push('\\');
+        }
+        escaped.push(character);
+        match character {
+            '\\' => escaped.extend(characters.next()),
+            '[' => in_class = true,
+            ']' => in_class = false,
+            _ => {}
+        }
+    }
+    escaped
+}
+
 pub(crate) fn unknown_snapshot(context: &str, id: &str) -> EngineError {
     let why = format!("snapshot `{id}` is not in the repository");
     let advice = "Another client may have deleted or rewritten it; list the repository's snapshots";

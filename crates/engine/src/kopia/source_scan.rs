@@ -4,14 +4,15 @@
 //! Other omissions are summarized for the Snapshot's status. Read errors are left for kopia to report.
 
 use super::policy::Files;
-use crate::{BackupOptions, EngineError, ErrorClass};
+use crate::{BackupOptions, EngineError, ErrorClass, request};
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use ignore::{DirEntry, WalkBuilder};
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 /// kopia reads an entry with this suffix as a reference to repository data.
 const PLACEHOLDER_SUFFIX: &str = ".kopia-entry";
@@ -99,21 +100,46 @@ fn invalid_names(paths: &[String]) -> EngineError {
 
 /// Walks the entries that the policy's rules and ignore files include, depth first.
 fn walk(root: &Path, policy: &Files) -> impl Iterator<Item = DirEntry> {
-    let mut rules = GitignoreBuilder::new(root);
-    for rule in &policy.ignore {
-        // Dropping an unparsable rule only makes the scan stricter.
-        let _ = rules.add_line(None, rule);
-    }
-    let rules = rules.build().unwrap_or_else(|_| Gitignore::empty());
+    let names = policy.ignore_dot_files.clone();
+    // The rules of each directory from the root to the current entry.
+    let stack = Mutex::new(vec![rules(root, &policy.ignore, &names)]);
     let mut builder = WalkBuilder::new(root);
     builder.standard_filters(false).filter_entry(move |entry| {
+        let mut stack = stack.lock().unwrap_or_else(PoisonError::into_inner);
+        stack.truncate(entry.depth().max(1));
         let is_dir = entry.file_type().is_some_and(|kind| kind.is_dir());
-        !rules.matched(entry.path(), is_dir).is_ignore()
+        let mut matches = stack
+            .iter()
+            .rev()
+            .map(|rules| rules.matched(entry.path(), is_dir));
+        let is_ignored = matches
+            .find(|found| !found.is_none())
+            .is_some_and(|found| found.is_ignore());
+        if is_dir && !is_ignored {
+            stack.push(rules(entry.path(), &[], &names));
+        }
+        !is_ignored
     });
-    for name in &policy.ignore_dot_files {
-        builder.add_custom_ignore_filename(name);
-    }
     builder.build().flatten()
+}
+
+/// The given rules, followed by those of the directory's ignore files, as kopia reads them.
+fn rules(directory: &Path, given: &[String], file_names: &[String]) -> Gitignore {
+    let files = file_names
+        .iter()
+        .map(|name| directory.join(name))
+        .filter(|path| path.is_file());
+    let texts = Vec::from_iter(files.filter_map(|path| fs::read_to_string(path).ok()));
+    let lines = given
+        .iter()
+        .map(String::as_str)
+        .chain(texts.iter().flat_map(|text| text.lines()));
+    let mut rules = GitignoreBuilder::new(directory);
+    // Dropping a rule only makes the scan stricter. kopia does not read `[^` as a negation.
+    for rule in lines.filter(|rule| !rule.contains("[^")) {
+        let _ = rules.add_line(None, &request::escape_braces(rule));
+    }
+    rules.build().unwrap_or_else(|_| Gitignore::empty())
 }
 
 fn is_cache(directory: &Path) -> bool {

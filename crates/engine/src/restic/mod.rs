@@ -339,7 +339,10 @@ fn exclusions(
         return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
     }
     let root = escape_glob(&request.read_from.to_string_lossy());
-    let rules = ignore.iter().flatten().map(|rule| exclude_glob(&root, rule));
+    let rules = ignore
+        .iter()
+        .flatten()
+        .map(|rule| exclude_glob(&root, &request::escape_braces(rule)));
     let excludes = Excludes::default().globs(rules.collect::<Vec<_>>());
     let markers = if *ignore_cache_dirs == Some(true) {
         vec!["CACHEDIR.TAG"]

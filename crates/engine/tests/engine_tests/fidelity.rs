@@ -183,6 +183,7 @@ on_both_engines!(
     invalid_selection_writes_nothing,
     default_omissions_are_reported,
     non_utf8_names_are_preserved_or_fail_backup,
+    braces_in_ignore_rules_are_ordinary_characters,
     force_hash_detects_change_with_same_size_and_mtime,
     skip_existing_restores_modes_of_new_files,
 );
@@ -377,6 +378,25 @@ fn non_utf8_names_are_preserved_or_fail_backup(mut setup: Setup) {
     }
     let id = setup.back_up(options).unwrap().id;
     assert_eq!(tree(&setup.restore_fresh(&id)), expected);
+}
+
+fn braces_in_ignore_rules_are_ordinary_characters(mut setup: Setup) {
+    setup.write("x.bak", "kept");
+    setup.write("sub/.kopiaignore", "*.{bak,old}\n*.tmp\n");
+    let expected = tree(&setup.fixture.source());
+    setup.write("x.{bak,old}", "ignored");
+    let options = BackupOptions {
+        ignore: Some(vec!["*.{bak,old}".to_owned()]),
+        ..BackupOptions::default()
+    };
+    let id = setup.back_up(options.clone()).unwrap().id;
+    assert_eq!(tree(&setup.restore_fresh(&id)), expected);
+    if setup.kopia.is_some() {
+        setup.write(OsStr::from_bytes(b"sub/caf\xe9.tmp"), "ignored");
+        setup.write(OsStr::from_bytes(b"sub/caf\xe9.bak"), "would be renamed");
+        let error = setup.back_up(options).unwrap_err().to_string();
+        assert!(error.contains(".bak") && !error.contains(".tmp"), "{error}");
+    }
 }
 
 fn force_hash_detects_change_with_same_size_and_mtime(mut setup: Setup) {
