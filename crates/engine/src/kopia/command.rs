@@ -8,10 +8,12 @@
 
 use super::classify::{self, Phase};
 use super::progress;
-use crate::backend::{KopiaStorage, path_flag};
+use crate::backend::KopiaStorage;
 use crate::{EngineError, ErrorClass, Location, Password};
+use holdfast_protocol::work::Throttle;
 use std::env;
 use std::ffi::OsString;
+use std::fs;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -103,6 +105,8 @@ pub(super) struct Session {
     pub(super) cache: PathBuf,
     /// Its secrets include the repository password.
     pub(super) storage: KopiaStorage,
+    /// Applies to the calls without a timeout, which are those that move data.
+    pub(super) throttle: Throttle,
 }
 
 /// Output of a finished command.
@@ -197,14 +201,34 @@ impl Session {
         Ok(Self {
             binary,
             cache: cache.unwrap_or_else(|| home.path().join("cache")),
+            throttle: Throttle::default(),
             home,
             storage,
         })
     }
 
-    /// The flag with which another session uses this session's connection.
-    pub(super) fn config_flag(&self, access: Access) -> OsString {
-        path_flag("--config-file=", &self.home.path().join(access.config()))
+    /// The connection's config file with the bandwidth limits. Short commands run without them, because kopia
+    /// reserves 20 MB to read the format blob, so that under a low limit every process waits for many seconds.
+    pub(super) fn throttled_config(&self, context: &str, access: Access) -> Result<PathBuf, EngineError> {
+        let original = self.home.path().join(access.config());
+        if self.throttle == Throttle::default() {
+            return Ok(original);
+        }
+        let throttled = self.home.path().join(format!("throttled-{}", access.config()));
+        let write = || {
+            let mut config: serde_json::Map<_, _> = serde_json::from_slice(&fs::read(&original)?)?;
+            let limits = serde_json::json!({
+                "maxUploadSpeedBytesPerSecond": self.throttle.upload,
+                "maxDownloadSpeedBytesPerSecond": self.throttle.download,
+            });
+            config.insert("throttlingLimits".to_owned(), limits);
+            fs::write(&throttled, serde_json::to_vec(&config)?)
+        };
+        write().map_err(|cause| {
+            let advice = "Check that the Job's pod has a writable temporary directory";
+            EngineError::new(ErrorClass::Failed, context, cause, advice)
+        })?;
+        Ok(throttled)
     }
 
     /// Passes another secret environment variable to every later command.
@@ -284,11 +308,14 @@ impl Session {
             EngineError::new(ErrorClass::Failed, call.context, why, advice)
         };
         let started = Instant::now();
-        let child = self
-            .command(call)
-            .args(&call.arguments)
-            .spawn()
-            .map_err(run_error)?;
+        let mut command = self.command(call);
+        if call.timeout.is_none() {
+            command.env(
+                "KOPIA_CONFIG_PATH",
+                self.throttled_config(call.context, call.access)?,
+            );
+        }
+        let child = command.args(&call.arguments).spawn().map_err(run_error)?;
         let mut child = KillOnDrop(child);
         let out = child.0.stdout.take();
         let stderr = child.0.stderr.take();

@@ -70,7 +70,7 @@ pub struct Kopia {
     pub cache: Option<Cache>,
     /// The format of a new repository, and the parameters that [`Repository::apply_parameters`] sets.
     pub format: KopiaFormat,
-    /// Limits the bandwidth of each kopia process.
+    /// Limits the bandwidth of the commands that move data.
     pub throttle: Throttle,
 }
 
@@ -174,8 +174,10 @@ impl Connection {
         };
         let binary = engine.binary.clone().map_or_else(command::find, Ok)?;
         let cache_dir = engine.cache.as_ref().and_then(|cache| cache.directory.clone());
+        let mut session = Session::new(binary, password, &at, cache_dir)?;
+        session.throttle = engine.throttle;
         Ok(Self {
-            session: Session::new(binary, password, &at, cache_dir)?,
+            session,
             settings: engine.clone(),
             at,
             unique_id: String::new(),
@@ -188,9 +190,6 @@ impl Connection {
     fn storage(&self, verb: &str, access: Access) -> Vec<OsString> {
         let mut arguments = self.location_arguments(verb);
         arguments.extend(CONNECTION.map(Into::into));
-        let Throttle { upload, download } = self.settings.throttle;
-        arguments.extend(upload.map(|limit| format!("--max-upload-speed={limit}").into()));
-        arguments.extend(download.map(|limit| format!("--max-download-speed={limit}").into()));
         if access == Access::Uncached {
             arguments.push(cache::DISABLED.into());
         } else {

@@ -153,7 +153,8 @@ impl<'a> Replica<'a> {
         }
         let mut arguments = self.copier.location_arguments("sync-to");
         // The config file has the source's credentials, and the environment has the replica's.
-        arguments.push(self.source.session.config_flag(Access::ReadOnly));
+        let config = self.source.session.throttled_config(CONTEXT, Access::ReadOnly)?;
+        arguments.extend(["--config-file".into(), config.into()]);
         arguments.extend([
             "--no-update".into(),
             if times { "--times" } else { "--no-times" }.into(),

@@ -418,10 +418,16 @@ fn restore_skips_times_and_modes_on_request() {
 }
 
 #[test]
-fn throttle_is_passed_to_every_connection() {
+fn throttle_applies_only_to_the_command_that_moves_data() {
     let Some(fixture) = fixture() else { return };
     let calls = fixture.path("calls");
-    let wrapper = program(&fixture, &format!("echo \"$*\" >> '{}'", calls.display()));
+    let kopia = std::env::var("KOPIA_BIN").unwrap();
+    // kopia itself reports the limits of the config file that each command gets.
+    let limits = format!("$('{kopia}' repository throttle get --json 2>/dev/null)");
+    let wrapper = program(
+        &fixture,
+        &format!("echo \"$*\" {limits} >> '{}'", calls.display()),
+    );
     let mut spec = fixture.spec(Operation::Backup {
         items: vec![fixture.item("uid-0")],
     });
@@ -434,9 +440,13 @@ fn throttle_is_passed_to_every_connection() {
     let run = fixture.finish(command);
     assert_eq!(run.class(), None, "{}", run.message);
     let calls = fs::read_to_string(calls).unwrap();
-    let flags = "--max-upload-speed=70000000 --max-download-speed=90000000";
-    assert!(calls.contains(flags), "{calls}");
-    for call in calls.lines().filter(|call| call.contains("repository connect")) {
-        assert!(call.contains(flags), "{call}");
+    let limited = Vec::from_iter(calls.lines().filter(|call| call.contains("SpeedBytesPerSecond")));
+    let [call] = limited[..] else { panic!("{calls}") };
+    for part in [
+        "snapshot create",
+        "UploadSpeedBytesPerSecond\":70000000",
+        "DownloadSpeedBytesPerSecond\":90000000",
+    ] {
+        assert!(call.contains(part), "{call}");
     }
 }
