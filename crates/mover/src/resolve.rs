@@ -27,13 +27,15 @@ pub(crate) fn resolve_in(
 ) -> Result<OperationResult, Failed> {
     let to_result =
         |found: Option<&SnapshotInfo>, of_identity: usize, paths: Vec<String>, others: Vec<String>| {
+            let metadata = found.and_then(|info| BackupMetadata::from_tags(&info.tags));
             let found = found.map(|info| ResolvedSnapshot {
                 snapshot_id: info.id.clone(),
                 source: info.source.clone(),
                 start_time: info.start,
-                backup_user: BackupMetadata::from_tags(&info.tags).map(|metadata| metadata.user.into()),
-                application_user: BackupMetadata::from_tags(&info.tags)
-                    .and_then(|metadata| metadata.application.map(Box::new)),
+                backup_user: metadata.as_ref().map(|tag| tag.user.clone().into()),
+                application_user: metadata
+                    .as_ref()
+                    .and_then(|tag| tag.application.clone().map(Box::new)),
                 size_bytes: info.sizes.map(|s| s.size_bytes),
                 other_cluster: info.cluster.clone().filter(|c| c != cluster),
             });

@@ -134,7 +134,8 @@ impl Connection {
     /// Adds the files that have a chunk in `corrupt`. `None` if a list of chunks is unreadable or is itself split.
     fn add_large_files(&self, corrupt: &mut Corrupt) -> Option<()> {
         let run = |arguments: Vec<&str>| {
-            self.session.run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments))
+            self.session
+                .run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments))
                 .ok()
         };
         let listed = String::from_utf8(run(vec!["content", "list", "--prefix=x"])?.stdout).ok()?;

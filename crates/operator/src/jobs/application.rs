@@ -1,51 +1,132 @@
-//! Finds the user and groups of the application that writes to a PVC.
+//! Finds the pods that use a PVC, and the user and groups of their application.
 //!
 //! Tenants control their pods, so the result is untrusted and may name root.
 
-use super::colocation;
-use crate::context::{Context, Error};
+use holdfast_api::names;
 use holdfast_api::restore::RecordedUser;
-use k8s_openapi::api::core::v1::{Container, Pod};
+use holdfast_runtime::read;
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
+use kube::Client;
+use kube::api::{Api, ListParams};
+use tokio::sync::OnceCell;
 
-/// Lists the namespace's running and pending pods, except movers. `None` if none of them can write to `pvc`.
-pub(super) async fn find(ctx: &Context, namespace: &str, pvc: &str) -> Result<Option<RecordedUser>, Error> {
-    Ok(choose(&colocation::workloads(&ctx.client, namespace).await?, pvc))
+/// The running and pending pods of a namespace, except movers. They are listed at most once, when first needed.
+#[derive(Debug, Clone)]
+pub struct Workloads {
+    api: Api<Pod>,
+    pods: OnceCell<Vec<Pod>>,
 }
 
-/// Prefers a non-root user, then a running pod, then the oldest pod, which is unlikely to be a debugging pod.
-fn choose(pods: &[Pod], pvc: &str) -> Option<RecordedUser> {
-    let candidates = pods.iter().flat_map(|pod| {
-        let containers = writers(pod, pvc).into_iter();
-        containers.map(move |container| (pod, user_of(pod, container)))
-    });
-    let best = candidates.min_by_key(|(pod, user)| {
-        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-        let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
-        (user.uid.unwrap_or(0) == 0, phase != Some("Running"), created)
-    });
-    best.map(|(_, user)| user)
-        .filter(|user| *user != RecordedUser::default())
-}
-
-/// The containers that mount `pvc` writable. Init containers count only if no other container does.
-fn writers<'a>(pod: &'a Pod, pvc: &str) -> Vec<&'a Container> {
-    let Some(spec) = &pod.spec else {
-        return Vec::new();
-    };
-    let is_target = |name: &str| {
-        let volumes = spec.volumes.iter().flatten().filter(|volume| volume.name == name);
-        let mut claims = volumes.flat_map(|volume| &volume.persistent_volume_claim);
-        claims.any(|claim| claim.claim_name == pvc && claim.read_only != Some(true))
-    };
-    let writes = |container: &&Container| {
-        let mut mounts = container.volume_mounts.iter().flatten();
-        mounts.any(|mount| mount.read_only != Some(true) && is_target(&mount.name))
-    };
-    let regular: Vec<_> = spec.containers.iter().filter(writes).collect();
-    if regular.is_empty() {
-        return spec.init_containers.iter().flatten().filter(writes).collect();
+impl Workloads {
+    /// Makes no request.
+    #[must_use]
+    pub fn of(client: &Client, namespace: &str) -> Self {
+        Self {
+            api: Api::namespaced(client.clone(), namespace),
+            pods: OnceCell::new(),
+        }
     }
-    regular
+
+    /// Running pods come first, because a pending pod may itself be waiting for a volume on another node.
+    pub(super) async fn pods(&self) -> Result<&[Pod], kube::Error> {
+        let list = || async {
+            let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
+            let mut pods = read::list(&self.api, &no_movers).await?;
+            pods.retain(|pod| {
+                pod.metadata.deletion_timestamp.is_none() && matches!(phase(pod), "Running" | "Pending")
+            });
+            pods.sort_by_key(|pod| phase(pod) != "Running");
+            Ok(pods)
+        };
+        self.pods.get_or_try_init(list).await.map(Vec::as_slice)
+    }
+
+    /// The pods that have `pvc` as a volume.
+    pub(super) async fn using(&self, pvc: &str) -> Result<Vec<&PodSpec>, kube::Error> {
+        let specs = self.pods().await?.iter().flat_map(|pod| &pod.spec);
+        Ok(specs
+            .filter(|spec| volumes_of(spec, pvc).next().is_some())
+            .collect())
+    }
+
+    /// The user of the application that writes to `pvc`. `None` if there is none, or if nothing is known about it.
+    pub(super) async fn user(&self, pvc: &str) -> Result<Option<RecordedUser>, kube::Error> {
+        Ok(writer(self.pods().await?, pvc))
+    }
+}
+
+pub(super) fn phase(pod: &Pod) -> &str {
+    let status = pod.status.as_ref();
+    status.and_then(|s| s.phase.as_deref()).unwrap_or("Pending")
+}
+
+/// The pod's volumes that refer to `pvc`.
+pub(super) fn volumes_of<'a>(pod: &'a PodSpec, pvc: &'a str) -> impl Iterator<Item = &'a Volume> {
+    let volumes = pod.volumes.iter().flatten();
+    volumes.filter(move |volume| {
+        volume
+            .persistent_volume_claim
+            .iter()
+            .any(|claim| claim.claim_name == pvc)
+    })
+}
+
+/// A container that mounts a PVC.
+pub(super) struct Consumer<'a> {
+    pub pod: &'a Pod,
+    pub container: &'a Container,
+    read_only: bool,
+    init: bool,
+}
+
+/// The containers that mount `pvc`, the most likely application first: writers, then regular containers, then non-root
+/// users, then running pods, then the oldest pod, which is unlikely to be a debugging pod.
+pub(super) fn consumers<'a>(pods: &'a [Pod], pvc: &str) -> Vec<Consumer<'a>> {
+    let mut found = Vec::new();
+    for (pod, spec) in pods.iter().filter_map(|pod| Some((pod, pod.spec.as_ref()?))) {
+        let regular = spec.containers.iter().map(|container| (container, false));
+        let init = spec
+            .init_containers
+            .iter()
+            .flatten()
+            .map(|container| (container, true));
+        for (container, init) in regular.chain(init) {
+            let mounts = container.volume_mounts.iter().flatten().filter_map(|mount| {
+                let volume = volumes_of(spec, pvc).find(|volume| volume.name == mount.name)?;
+                Some(
+                    [
+                        mount.read_only,
+                        volume.persistent_volume_claim.as_ref()?.read_only,
+                    ]
+                    .contains(&Some(true)),
+                )
+            });
+            found.extend(mounts.min().map(|read_only| Consumer {
+                pod,
+                container,
+                read_only,
+                init,
+            }));
+        }
+    }
+    found.sort_by_cached_key(
+        |&Consumer {
+             pod,
+             container,
+             read_only,
+             init,
+         }| {
+            let is_root = user_of(pod, container).uid.unwrap_or(0) == 0;
+            let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
+            (read_only, init, is_root, phase(pod) != "Running", created)
+        },
+    );
+    found
+}
+
+fn writer(pods: &[Pod], pvc: &str) -> Option<RecordedUser> {
+    let best = consumers(pods, pvc).into_iter().find(|found| !found.read_only)?;
+    Some(user_of(best.pod, best.container)).filter(|user| *user != RecordedUser::default())
 }
 
 /// A user that only the image sets is visible in the container's status, if the runtime reports it.
@@ -123,7 +204,7 @@ mod tests {
         ] {
             let parsed: Vec<Pod> = serde_json::from_value(json!(pods)).unwrap();
             assert_eq!(
-                choose(&parsed, "data").and_then(|user| user.uid),
+                super::writer(&parsed, "data").and_then(|user| user.uid),
                 expected,
                 "{pods:?}"
             );

@@ -6,14 +6,15 @@
 //! own.
 
 use super::Mover;
+use super::application::{Workloads, phase};
 use super::output;
 use crate::cache::views::JobView;
 use holdfast_api::mover::{ColocationMode, MoverAffinity, MoverDefaults};
 use holdfast_api::names;
 use holdfast_runtime::read;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec, Toleration};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Toleration};
 use kube::Client;
-use kube::api::{Api, ListParams};
+use kube::api::Api;
 use serde_json::{Value, json};
 
 /// The placement of a pod that uses a PVC.
@@ -23,7 +24,12 @@ struct Holder {
 }
 
 /// Restricts the mover to the node where `pvc` is in use, if only one node can mount the volume.
-pub async fn colocate(client: &Client, mover: &mut Mover, pvc: &str) -> Result<(), kube::Error> {
+pub async fn colocate(
+    client: &Client,
+    workloads: &Workloads,
+    mover: &mut Mover,
+    pvc: &str,
+) -> Result<(), kube::Error> {
     match mover.settings.source_colocation.unwrap_or_default().mode {
         ColocationMode::Auto => {}
         // Validation rejects unknown modes.
@@ -33,7 +39,7 @@ pub async fn colocate(client: &Client, mover: &mut Mover, pvc: &str) -> Result<(
     if !read::find(&pvcs, pvc).await?.is_some_and(is_single_node) {
         return Ok(());
     }
-    let holder = holder(client, &mover.owner.key.namespace, pvc).await?;
+    let holder = holder(workloads, pvc).await?;
     if let Some(holder) = &holder {
         require_node(&mut mover.settings, holder);
     }
@@ -55,7 +61,7 @@ pub async fn is_misplaced(client: &Client, job: &JobView, pvc: &str) -> Result<b
         [pod] if phase(pod) == "Pending" => pod,
         _ => return Ok(false),
     };
-    let in_use = node_of(holder(client, &job.key().namespace, pvc).await?);
+    let in_use = node_of(holder(&Workloads::of(client, &job.key().namespace), pvc).await?);
     // Re-creating a Job resets its deadline, so a workload that only restarts must not trigger it.
     Ok(match pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()) {
         Some(assigned) => !in_use.is_empty() && in_use != *assigned,
@@ -65,9 +71,13 @@ pub async fn is_misplaced(client: &Client, job: &JobView, pvc: &str) -> Result<b
 
 /// Copies the tolerations of a pod that waits for `pvc`, because the volume is provisioned on that pod's
 /// node.
-pub async fn inherit_tolerations(client: &Client, mover: &mut Mover, pvc: &str) -> Result<(), kube::Error> {
-    let consumers = consumers(client, &mover.owner.key.namespace, pvc).await?;
-    if let Some(tolerations) = consumers.into_iter().find_map(|spec| spec.tolerations) {
+pub async fn inherit_tolerations(
+    workloads: &Workloads,
+    mover: &mut Mover,
+    pvc: &str,
+) -> Result<(), kube::Error> {
+    let consumers = workloads.using(pvc).await?;
+    if let Some(tolerations) = consumers.into_iter().find_map(|spec| spec.tolerations.clone()) {
         mover
             .settings
             .tolerations
@@ -90,50 +100,13 @@ fn is_single_node(pvc: PersistentVolumeClaim) -> bool {
     has("ReadWriteOnce") && !has("ReadWriteMany")
 }
 
-fn phase(pod: &Pod) -> &str {
-    let status = pod.status.as_ref();
-    status.and_then(|s| s.phase.as_deref()).unwrap_or("Pending")
-}
-
-async fn holder(client: &Client, namespace: &str, pvc: &str) -> Result<Option<Holder>, kube::Error> {
-    let consumers = consumers(client, namespace, pvc).await?;
-    Ok(consumers.into_iter().find_map(|spec| {
+async fn holder(workloads: &Workloads, pvc: &str) -> Result<Option<Holder>, kube::Error> {
+    Ok(workloads.using(pvc).await?.into_iter().find_map(|spec| {
         Some(Holder {
-            node: spec.node_name?,
-            tolerations: spec.tolerations.unwrap_or_default(),
+            node: spec.node_name.clone()?,
+            tolerations: spec.tolerations.clone().unwrap_or_default(),
         })
     }))
-}
-
-/// Returns the running and then the pending pods of a namespace, except movers.
-pub(super) async fn workloads(client: &Client, namespace: &str) -> Result<Vec<Pod>, kube::Error> {
-    let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
-    let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
-    let mut pods = read::list(&api, &no_movers).await?;
-    pods.retain(|pod| {
-        pod.metadata.deletion_timestamp.is_none() && matches!(phase(pod), "Running" | "Pending")
-    });
-    // A pending pod may itself be waiting for the volume on another node.
-    pods.sort_by_key(|pod| phase(pod) != "Running");
-    Ok(pods)
-}
-
-/// Returns the [`workloads`] that reference `pvc`.
-pub(super) async fn consumers(
-    client: &Client,
-    namespace: &str,
-    pvc: &str,
-) -> Result<Vec<PodSpec>, kube::Error> {
-    let pods = workloads(client, namespace).await?;
-    let uses = |spec: &PodSpec| {
-        let mut pvcs = spec
-            .volumes
-            .iter()
-            .flatten()
-            .flat_map(|v| &v.persistent_volume_claim);
-        pvcs.any(|used| used.claim_name == pvc)
-    };
-    Ok(pods.into_iter().filter_map(|pod| pod.spec).filter(uses).collect())
 }
 
 /// Uses affinity because the scheduler then waits for capacity; with `nodeName` the kubelet would fail the

@@ -40,6 +40,7 @@ mod staging;
 mod stuck;
 
 pub use crate::cache::naming::{job_name, name_repository, short_hash};
+pub use application::Workloads;
 pub use backend::second_storage;
 pub use blocked::{Blocked, StartError, blocked};
 pub use cache_volume::{empty_dir, ephemeral};

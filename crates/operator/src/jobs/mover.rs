@@ -374,8 +374,8 @@ pub(super) mod tests {
         assert_eq!(
             pod["securityContext"],
             json!({
-                "runAsNonRoot": true, "runAsUser": MOVER_UID, "runAsGroup": MOVER_UID, "fsGroup": 1052,
-                "fsGroupChangePolicy": "Always", "supplementalGroups": [5],
+                "runAsNonRoot": true, "runAsUser": MOVER_UID, "runAsGroup": MOVER_UID, "fsGroup": MOVER_UID,
+                "fsGroupChangePolicy": "OnRootMismatch", "supplementalGroups": [5, 1052],
                 "seccompProfile": { "type": "RuntimeDefault" },
             })
         );

@@ -2,7 +2,7 @@
 
 use super::mover::MOVER_UID;
 use super::operation::Access;
-use super::{BuildError, Mover, backend, cache_volume, privileged, restore_user};
+use super::{BuildError, Mover, backend, cache_volume, privileged};
 use holdfast_api::mover::MoverDefaults;
 use holdfast_api::names;
 use holdfast_protocol::{
@@ -21,8 +21,8 @@ use std::collections::BTreeMap;
 
 /// The name of the volume with the token for the operator's endpoint.
 pub const TOKEN_VOLUME: &str = "token";
-/// The pod's user and group may read secret files.
-const SECRET_MODE: Option<i32> = Some(0o440);
+/// Without an `fsGroup`, secret files belong to root's group. Only the mover's container mounts them.
+const SECRET_MODE: Option<i32> = Some(0o444);
 
 /// A pod volume and where the mover sees it.
 #[derive(Debug, Clone)]
@@ -93,24 +93,70 @@ pub(super) fn pvc(name: &str, read_only: Option<bool>) -> Volume {
     }
 }
 
+/// How the pod gets access to its volumes. The kubelet applies `fsGroup` to every file of every writable volume, so a
+/// repository on a PVC must only ever see its own.
+struct Groups {
+    fs_group: Option<i64>,
+    change_policy: Option<String>,
+    /// An addition to the supplemental groups.
+    supplemental: Option<i64>,
+    /// Whether the repository's PVC is read-only, so that the kubelet skips it.
+    skips_repository: bool,
+}
+
+impl Groups {
+    fn of(mover: &Mover) -> Self {
+        let configured = |settings: &MoverDefaults| {
+            let pod = settings.pod_security_context.clone().unwrap_or_default();
+            (
+                pod.fs_group,
+                pod.fs_group_change_policy.or(Some("OnRootMismatch".into())),
+            )
+        };
+        let (own, own_policy) = configured(&mover.settings);
+        let (of_repository, repository_policy) = configured(&mover.repository.mover_defaults());
+        let of_repository = of_repository.unwrap_or(MOVER_UID);
+        // Root needs no group, and `restore_user` has chosen the groups of a Job with a target.
+        let restores = mover.target.is_some();
+        let fs_group = own.or((!mover.privileged && !restores).then_some(MOVER_UID));
+        let mut groups = Self {
+            fs_group,
+            change_policy: fs_group.and(own_policy),
+            supplemental: None,
+            skips_repository: restores,
+        };
+        let on_pvc = mover.repository.storage().pvc_name().is_some();
+        if on_pvc && !restores && fs_group.is_some_and(|group| group != of_repository) {
+            match mover.profile.mount {
+                Access::ReadOnly => {
+                    (groups.skips_repository, groups.supplemental) = (true, Some(of_repository))
+                }
+                Access::ReadWrite => {
+                    groups.supplemental = groups.fs_group.replace(of_repository);
+                    groups.change_policy = repository_policy;
+                }
+            }
+        }
+        groups
+    }
+}
+
 pub(super) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
+    let groups = Groups::of(mover);
     let all = [
         runtime_mounts(mover),
-        data_mounts(mover)?,
+        data_mounts(mover, &groups)?,
         mover.extra_mounts.clone(),
     ]
     .concat();
-    let (mut volumes, mounts): (Vec<_>, _) = all
+    let (volumes, mounts): (Vec<_>, _) = all
         .into_iter()
         .map(|Mount(volume, mount)| (volume, mount))
         .unzip();
     let settings = &mover.settings;
-    let (mut pod_context, mut context) = security_contexts(settings);
+    let (pod_context, mut context) = security_contexts(settings, groups);
     if mover.privileged {
-        privileged::elevate(mover, &mut pod_context, &mut context);
-    }
-    if mover.target.is_some() {
-        restore_user::limit_fs_group(mover, &mut pod_context, &mut volumes);
+        privileged::elevate(mover, &mut context);
     }
     let container = Container {
         name: "mover".into(),
@@ -153,12 +199,10 @@ fn quantities(amounts: &BTreeMap<String, IntOrString>) -> BTreeMap<String, Quant
 }
 
 /// Merges the configured security contexts into hardened ones. Only [`privileged::elevate`] lifts `runAsNonRoot`.
-fn security_contexts(settings: &MoverDefaults) -> (PodSecurityContext, SecurityContext) {
+fn security_contexts(settings: &MoverDefaults, groups: Groups) -> (PodSecurityContext, SecurityContext) {
     let mut pod = PodSecurityContext {
         run_as_user: Some(MOVER_UID),
         run_as_group: Some(MOVER_UID),
-        fs_group: Some(MOVER_UID),
-        fs_group_change_policy: Some("OnRootMismatch".into()),
         seccomp_profile: Some(SeccompProfile {
             type_: "RuntimeDefault".into(),
             localhost_profile: None,
@@ -167,6 +211,10 @@ fn security_contexts(settings: &MoverDefaults) -> (PodSecurityContext, SecurityC
     };
     pod.merge_from(settings.pod_security_context.clone().unwrap_or_default());
     pod.run_as_non_root = Some(true);
+    (pod.fs_group, pod.fs_group_change_policy) = (groups.fs_group, groups.change_policy);
+    if let Some(group) = groups.supplemental {
+        pod.supplemental_groups.get_or_insert_default().push(group);
+    }
 
     let mut container = settings.security_context.clone().unwrap_or_default();
     container.run_as_non_root = None;
@@ -221,10 +269,13 @@ fn runtime_mounts(mover: &Mover) -> Vec<Mount> {
 }
 
 /// The backend, backup sources and restore target.
-fn data_mounts(mover: &Mover) -> Result<Vec<Mount>, BuildError> {
+fn data_mounts(mover: &Mover, groups: &Groups) -> Result<Vec<Mount>, BuildError> {
     let mut repository = backend::mount(mover.repository.storage(), mover.projected_secret().as_deref())?;
     if mover.profile.mount == Access::ReadOnly {
         repository = repository.read_only();
+    }
+    if let Some(claim) = &mut repository.0.persistent_volume_claim {
+        claim.read_only = groups.skips_repository.then_some(true);
     }
     let mut mounts = vec![repository];
     for (n, (name, path)) in mover.sources.iter().enumerate() {

@@ -14,7 +14,7 @@ use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::condition_set::ConditionSet;
 use holdfast_runtime::read::find;
-use k8s_openapi::api::core::v1::{Namespace, PodSecurityContext, SecurityContext};
+use k8s_openapi::api::core::v1::{Namespace, SecurityContext};
 use kube::api::Api;
 use kube::core::PartialObjectMeta;
 
@@ -61,7 +61,7 @@ pub(super) fn repository_user(mover: &Mover) -> Option<i64> {
     (mover.privileged && switches).then(|| configured_user(mover))
 }
 
-pub(super) fn elevate(mover: &Mover, pod: &mut PodSecurityContext, container: &mut SecurityContext) {
+pub(super) fn elevate(mover: &Mover, container: &mut SecurityContext) {
     let mut capabilities = match mover.target {
         None => BACKUP_CAPABILITIES.to_vec(),
         Some(_) => RESTORE_CAPABILITIES.to_vec(),
@@ -74,11 +74,6 @@ pub(super) fn elevate(mover: &Mover, pod: &mut PodSecurityContext, container: &m
         }
     }
     *added = Some(capabilities.into_iter().map(str::to_owned).collect());
-    // The default fsGroup would make the kubelet change the group of every file.
-    let configured = mover.settings.pod_security_context.as_ref();
-    if configured.and_then(|context| context.fs_group).is_none() {
-        (pod.fs_group, pod.fs_group_change_policy) = (None, None);
-    }
     // An invalid UID is kept so that the API server rejects the Job.
     let user = configured_user(mover);
     let valid = (0..=i64::from(i32::MAX)).contains(&user);

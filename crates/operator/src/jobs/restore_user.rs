@@ -5,15 +5,13 @@
 //! IDs from pods, snapshot tags and the status are untrusted: user and group 0 are ignored.
 
 use super::mover::MOVER_UID;
-use super::{Mover, application};
-use crate::context::{Context, Error};
+use super::{Mover, Workloads};
+use crate::context::Error;
 use holdfast_api::Restore;
 use holdfast_api::mover::{MoverDefaults, MoverSpec};
 use holdfast_api::restore::{AccessFindings, RecordedUser};
 use holdfast_protocol::restore::{AccessChecks, AccessProblem};
 use holdfast_protocol::work::Operation;
-use k8s_openapi::api::core::v1::{PodSecurityContext, Volume};
-use kube::ResourceExt as _;
 
 /// Appended to a Restore's message after the fallback to the repository's user.
 pub const REPOSITORY_UNREADABLE: &str = " The application's user cannot read the repository, so the restored \
@@ -162,7 +160,7 @@ fn choose(inputs: &Inputs<'_>) -> Choice {
 /// Sets the user and groups of the Job that writes a Restore's files, and describes them for the status. `own` is the
 /// result of [`super::security::restore_settings`], already applied to `mover`.
 pub async fn apply(
-    ctx: &Context,
+    workloads: &Workloads,
     restore: &Restore,
     own: &MoverSpec,
     mover: &mut Mover,
@@ -173,7 +171,7 @@ pub async fn apply(
         .as_ref()
         .and_then(|status| status.target.as_ref()?.pvc_ref.as_ref());
     let consumer = match pvc {
-        Some(pvc) => application::find(ctx, &restore.namespace().unwrap_or_default(), &pvc.name).await?,
+        Some(pvc) => workloads.user(&pvc.name).await?,
         None => None,
     };
     let defaults = mover.repository.mover_defaults();
@@ -200,18 +198,6 @@ pub async fn apply(
     ))
 }
 
-/// For a Restore's Job without a target: turns the Restore's `fsGroup` into a supplemental group, so that the
-/// kubelet does not apply it to a repository on a PVC.
-pub fn keep_repository_group(mover: &mut Mover) {
-    let repository_group = fs_group(&mover.repository.mover_defaults());
-    if let Some(pod) = &mut mover.settings.pod_security_context
-        && pod.fs_group != repository_group
-        && let Some(group) = std::mem::replace(&mut pod.fs_group, repository_group)
-    {
-        pod.supplemental_groups.get_or_insert_default().push(group);
-    }
-}
-
 /// Adds a Job's problem to `status.access`. Returns `None` if another Job would have the same problem.
 #[must_use]
 pub fn next_findings(restore: &Restore, problem: AccessProblem) -> Option<AccessFindings> {
@@ -230,30 +216,6 @@ pub fn next_findings(restore: &Restore, problem: AccessProblem) -> Option<Access
         }
     }
     (after != before).then_some(after)
-}
-
-/// Keeps the kubelet from applying the default `fsGroup` to a restore's target, and any `fsGroup` to its repository.
-pub(super) fn limit_fs_group(mover: &Mover, pod: &mut PodSecurityContext, volumes: &mut [Volume]) {
-    let has_fs_group = fs_group(&mover.settings).is_some();
-    if !has_fs_group {
-        (pod.fs_group, pod.fs_group_change_policy) = (None, None);
-    }
-    for volume in volumes {
-        if volume.name == "repository"
-            && let Some(claim) = &mut volume.persistent_volume_claim
-        {
-            claim.read_only = Some(true);
-        }
-        // Without an fsGroup, credentials belong to root's group. Only the mover's container mounts them.
-        if !has_fs_group && !mover.privileged {
-            if let Some(secret) = &mut volume.secret {
-                secret.default_mode = Some(0o444);
-            }
-            if let Some(projected) = &mut volume.projected {
-                projected.default_mode = Some(0o444);
-            }
-        }
-    }
 }
 
 #[cfg(test)]

@@ -3,15 +3,15 @@
 //! [`super::restore_user`] completes the result for a restore.
 
 use super::mover::MOVER_UID;
-use super::{StartError, application, blocked, colocation};
+use super::{StartError, Workloads, application, blocked};
 use crate::cache::views::RepositoryView;
-use crate::context::{Context, Error};
+use crate::context::Error;
 use holdfast_api::mover::{InheritSecurityContext, MoverSpec};
 use holdfast_api::restore::RecordedUser;
 use holdfast_api::{Restore, SnapshotPolicy};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser, GROUPS_LIMIT};
-use k8s_openapi::api::core::v1::{Container, Pod, PodSecurityContext, PodSpec};
+use k8s_openapi::api::core::v1::{Pod, PodSecurityContext};
 use kube::ResourceExt;
 
 const NO_POD: &str = "spec.mover.inheritSecurityContextFrom matches no container of a running or pending pod. \
@@ -20,14 +20,16 @@ const NOT_RECORDED: &str = "spec.mover.inheritSecurityContextFrom.snapshot is se
     a user. Use a Restore that sets spec.mover.securityContext.runAsUser.";
 
 /// Returns the policy's `spec.mover` with `inheritSecurityContextFrom` resolved. Blocks if no pod matches and no user is set.
-pub async fn backup_settings(ctx: &Context, policy: &SnapshotPolicy) -> Result<MoverSpec, StartError> {
+pub async fn backup_settings(
+    workloads: &Workloads,
+    policy: &SnapshotPolicy,
+) -> Result<MoverSpec, StartError> {
     let spec = policy.spec.mover.clone().unwrap_or_default();
     let Some(from) = &spec.inherit_security_context_from else {
         return Ok(spec);
     };
     let pvc = policy.spec.sources.first().and_then(|source| source.pvc.as_ref());
-    let namespace = policy.namespace().unwrap_or_default();
-    let found = find_workload(ctx, &namespace, from, pvc.map(|pvc| pvc.name.as_str())).await?;
+    let found = find_workload(workloads, from, pvc.map(|pvc| pvc.name.as_str())).await?;
     inherit(spec, found).ok_or_else(|| {
         blocked(
             Reason::SecurityContextNotInherited,
@@ -37,7 +39,7 @@ pub async fn backup_settings(ctx: &Context, policy: &SnapshotPolicy) -> Result<M
 }
 
 /// Like [`backup_settings`], for a Restore whose snapshot has been selected.
-pub async fn restore_settings(ctx: &Context, restore: &Restore) -> Result<MoverSpec, StartError> {
+pub async fn restore_settings(workloads: &Workloads, restore: &Restore) -> Result<MoverSpec, StartError> {
     let spec = restore.spec.mover.clone().unwrap_or_default();
     let Some(from) = &spec.inherit_security_context_from else {
         return Ok(spec);
@@ -45,8 +47,7 @@ pub async fn restore_settings(ctx: &Context, restore: &Restore) -> Result<MoverS
     let (found, message) = if from.snapshot.is_some() {
         (recorded_user(restore), NOT_RECORDED)
     } else {
-        let namespace = restore.namespace().unwrap_or_default();
-        (find_workload(ctx, &namespace, from, None).await?, NO_POD)
+        (find_workload(workloads, from, None).await?, NO_POD)
     };
     inherit(spec, found).ok_or_else(|| blocked(Reason::SecurityContextNotInherited, message))
 }
@@ -54,13 +55,12 @@ pub async fn restore_settings(ctx: &Context, restore: &Restore) -> Result<MoverS
 /// The snapshot tag that records the PVC, its application's user and the user of a backup. `spec` is the result of
 /// [`backup_settings`].
 pub async fn metadata_tag(
-    ctx: &Context,
-    namespace: &str,
+    workloads: &Workloads,
     pvc: &str,
     spec: &MoverSpec,
     repository: &RepositoryView,
 ) -> Result<(String, String), Error> {
-    let application = application::find(ctx, namespace, pvc).await?;
+    let application = workloads.user(pvc).await?;
     let settings = spec.over(&repository.mover_defaults());
     let uid = if spec.requests_privileges() {
         Some(0)
@@ -101,57 +101,42 @@ fn recorded_user(restore: &Restore) -> Option<PodSecurityContext> {
 }
 
 async fn find_workload(
-    ctx: &Context,
-    namespace: &str,
+    workloads: &Workloads,
     from: &InheritSecurityContext,
     pvc: Option<&str>,
 ) -> Result<Option<PodSecurityContext>, Error> {
-    let pods = colocation::workloads(&ctx.client, namespace).await?;
-    Ok(pods.iter().find_map(|pod| selected_context(pod, from, pvc)))
+    let pods = workloads.pods().await?;
+    let found = match (&from.workload_selector, &from.pvc_consumer, pvc) {
+        (Some(workload), ..) => {
+            let mut selected = pods
+                .iter()
+                .filter(|pod| workload.pod_selector.selects(pod.labels()));
+            selected.find_map(|pod| context_of(pod, workload.container.as_ref()))
+        }
+        (None, Some(wanted), Some(pvc)) => application::consumers(pods, pvc).into_iter().find_map(|found| {
+            context_of(
+                found.pod,
+                wanted.container.as_ref().or(Some(&found.container.name)),
+            )
+        }),
+        (None, ..) => None,
+    };
+    Ok(found)
 }
 
-/// If `from` selects a container of the pod, returns the pod's security context with that container's user and group.
-fn selected_context(
-    pod: &Pod,
-    from: &InheritSecurityContext,
-    pvc: Option<&str>,
-) -> Option<PodSecurityContext> {
+/// The pod's security context with the user and group of the named container, or else of the first.
+fn context_of(pod: &Pod, name: Option<&String>) -> Option<PodSecurityContext> {
     let spec = pod.spec.as_ref()?;
-    let (name, default) = match &from.workload_selector {
-        Some(workload) if workload.pod_selector.selects(pod.labels()) => {
-            (&workload.container, spec.containers.first()?)
-        }
-        Some(_) => return None,
-        None => (
-            &from.pvc_consumer.as_ref()?.container,
-            mounting_container(spec, pvc?)?,
-        ),
-    };
-    let container = match name {
-        Some(name) => spec.containers.iter().find(|c| c.name == *name)?,
-        None => default,
-    };
+    let mut containers = spec
+        .containers
+        .iter()
+        .chain(spec.init_containers.iter().flatten());
+    let container = containers.find(|container| name.is_none_or(|name| container.name == *name))?;
     let container = container.security_context.clone().unwrap_or_default();
     let mut context = spec.security_context.clone().unwrap_or_default();
     context.run_as_user = container.run_as_user.or(context.run_as_user);
     context.run_as_group = container.run_as_group.or(context.run_as_group);
     Some(context)
-}
-
-fn mounting_container<'a>(pod: &'a PodSpec, pvc: &str) -> Option<&'a Container> {
-    let mut volumes = pod.volumes.iter().flatten();
-    let volume = volumes.find(|v| {
-        v.persistent_volume_claim
-            .iter()
-            .any(|used| used.claim_name == pvc)
-    })?;
-    let mut containers = pod.containers.iter().chain(pod.init_containers.iter().flatten());
-    containers.find(|c| {
-        c.volume_mounts
-            .iter()
-            .flatten()
-            .any(|mount| mount.name == volume.name)
-    })
 }
 
 /// Copies only the user and groups. A workload's other privileges are not needed to read its files.

@@ -5,7 +5,7 @@
 use super::operation::DEFAULT_STARTUP_SECONDS;
 use super::prerequisites::require_pvc;
 use super::staging::{self, CsiCopy};
-use super::{Mover, Owner, StartError, colocation};
+use super::{Mover, Owner, StartError, Workloads, colocation};
 use crate::cache::views::{JobView, SnapshotView};
 use crate::context::{Context, Error};
 use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
@@ -75,10 +75,15 @@ impl Source {
     }
 
     /// Creates the copy, if any, and adds the volume and its scheduling constraints to the mover.
-    pub async fn prepare(&self, ctx: &Context, mover: &mut Mover) -> Result<(), StartError> {
+    pub async fn prepare(
+        &self,
+        ctx: &Context,
+        workloads: &Workloads,
+        mover: &mut Mover,
+    ) -> Result<(), StartError> {
         let pvc = match self {
             Self::Direct(pvc) => {
-                colocation::colocate(&ctx.client, mover, pvc).await?;
+                colocation::colocate(&ctx.client, workloads, mover, pvc).await?;
                 pvc.clone()
             }
             Self::Copy(copy) => {

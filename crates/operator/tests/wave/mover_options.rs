@@ -131,7 +131,7 @@ async fn user_and_groups_are_inherited_from_the_pvc_consumer() {
     let job = fixture.job_of("a").expect("a Job");
     assert_applied(
         &job,
-        &json!({ "securityContext": { "runAsUser": 999, "runAsGroup": 8 }, "podSecurityContext": { "fsGroup": 997 } }),
+        &json!({ "securityContext": { "runAsUser": 999, "runAsGroup": 8 }, "podSecurityContext": { "supplementalGroups": [997] } }),
     );
     assert!(contexts(&job)["securityContext"]["privileged"].is_null());
 }

@@ -193,11 +193,26 @@ pub fn work(job: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn policy_mover_settings_reach_pod() {
+async fn policy_mover_settings_reach_pod_without_changing_the_repositorys_group() {
     let fixture = Fixture::new(10);
     let job = fixture
         .backup_job(json!({ "mover": mover_settings() }), json!({}))
         .await;
+    assert_settings_beside_repository(job);
+}
+
+/// A Job that writes to a repository on a PVC gets its own `fsGroup` only as a supplemental group.
+pub fn assert_settings_beside_repository(mut job: Value) {
+    let context = &mut job["spec"]["template"]["spec"]["securityContext"];
+    assert_eq!(
+        json!([
+            context["fsGroup"],
+            context["fsGroupChangePolicy"],
+            context["supplementalGroups"]
+        ]),
+        json!([65532, "OnRootMismatch", [1053, 1052]])
+    );
+    merge(context, &mover_settings()["podSecurityContext"]);
     assert_mover_settings(&job);
 }
 
@@ -208,8 +223,8 @@ async fn restore_mover_settings_reach_pod() {
     assert_restore_settings(fixture.writing_job().await, json!([1053, 65532]));
 }
 
-/// A restore adds the repository's groups to the configured supplemental groups.
-fn assert_restore_settings(mut job: Value, groups: Value) {
+/// A Job that only reads adds the repository's groups to the configured supplemental groups.
+pub fn assert_restore_settings(mut job: Value, groups: Value) {
     let actual = &mut job["spec"]["template"]["spec"]["securityContext"]["supplementalGroups"];
     assert_eq!(std::mem::replace(actual, json!([1053])), groups);
     assert_mover_settings(&job);
@@ -296,8 +311,8 @@ async fn job_ttl_is_set_after_result_is_recorded() {
 #[tokio::test]
 async fn maintenance_mover_settings_reach_pod() {
     let fixture = Fixture::new(10);
-    assert_mover_settings(
-        &fixture
+    assert_settings_beside_repository(
+        fixture
             .maintenance_job(json!({ "mover": mover_settings() }))
             .await,
     );

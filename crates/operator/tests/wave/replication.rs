@@ -2,7 +2,7 @@
 
 use crate::cluster_repository::{SHARED, shared};
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
-use crate::pod_fields::{assert_mover_settings, kopia_fixture, merge, mover_settings, policy_path, work};
+use crate::pod_fields::{assert_restore_settings, kopia_fixture, merge, mover_settings, policy_path, work};
 use holdfast_api::names;
 use holdfast_core::schedule::Timetable;
 use holdfast_operator::cache::keys::ObjectKey;
@@ -113,7 +113,7 @@ async fn due_run_copies_once_and_schedules_the_next() {
     );
     assert_eq!(reconcile(&fixture).await, "Running");
     let job = fixture.only_job().1;
-    assert_mover_settings(&job);
+    assert_restore_settings(job.clone(), json!([1053, 65532]));
     let mounts = job["spec"]["template"]["spec"]["containers"][0]["volumeMounts"]
         .as_array()
         .unwrap();

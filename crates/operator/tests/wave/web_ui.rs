@@ -2,7 +2,7 @@
 
 use crate::cluster_repository::{SHARED, shared};
 use crate::fixture::{Fixture, repository_path};
-use crate::pod_fields::{assert_mover_settings, kopia_fixture, mover_settings, work};
+use crate::pod_fields::{assert_settings_beside_repository, kopia_fixture, mover_settings, work};
 use axum::http::Method;
 use holdfast_api::names;
 use holdfast_operator::controllers::server;
@@ -51,7 +51,7 @@ async fn settings_reach_the_objects_and_the_password_is_stable() {
         .server
         .edit(&repository_path(), |r| r["spec"]["moverDefaults"] = defaults);
     assert_eq!(apply(&fixture, &spec).await, "PodNotStarted");
-    assert_mover_settings(&fixture.server.get(DEPLOYMENT).unwrap());
+    assert_settings_beside_repository(fixture.server.get(DEPLOYMENT).unwrap());
     let service = fixture.server.get(SERVICE).unwrap();
     assert_eq!(service["spec"]["type"], "NodePort");
     assert_eq!(service["spec"]["ports"][0]["port"], 80);

@@ -7,7 +7,9 @@ use super::{credentials, finish, job, report};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
-use crate::jobs::{self, Mover, MoverJob, Owner, StartError, colocation, privileged, restore_user};
+use crate::jobs::{
+    self, Mover, MoverJob, Owner, StartError, Workloads, colocation, privileged, restore_user,
+};
 use holdfast_api::restore::{
     AccessFindings, PvcIdentity, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus,
 };
@@ -221,7 +223,8 @@ async fn start(
     now: Timestamp,
 ) -> Result<Next, Error> {
     let mut mover = job::mover(ctx, &facts.view, repository, operation, target.clone());
-    let user = match StartError::split(set_user(ctx, facts, &mut mover).await)? {
+    let workloads = Workloads::of(&ctx.client, &mover.key().namespace);
+    let user = match StartError::split(set_user(ctx, facts, &workloads, &mut mover).await)? {
         Ok(user) => user,
         Err(blocked) => {
             return report_blocked(ctx, facts, blocked.reason.into(), &blocked.message, now).await;
@@ -236,7 +239,7 @@ async fn start(
     ctx.results.progress().expect(&id, &key.namespace);
     let pvc = status.target.and_then(|target| target.pvc_ref);
     if let Some(pvc) = pvc.filter(|_| facts.populates() && target.is_some()) {
-        colocation::inherit_tolerations(&ctx.client, &mut mover, &pvc.name).await?;
+        colocation::inherit_tolerations(&workloads, &mut mover, &pvc.name).await?;
     }
     match jobs::start(ctx, mover).await? {
         Ok(_) => Ok(Next::After(PROGRESS_INTERVAL)),
@@ -245,18 +248,22 @@ async fn start(
 }
 
 /// Sets the Job's user and groups. For a Job that writes files, returns a description of them.
-async fn set_user(ctx: &Context, facts: &Facts, mover: &mut Mover) -> Result<String, StartError> {
+async fn set_user(
+    ctx: &Context,
+    facts: &Facts,
+    workloads: &Workloads,
+    mover: &mut Mover,
+) -> Result<String, StartError> {
     if mover.target.is_none() {
-        restore_user::keep_repository_group(mover);
         return Ok(String::new());
     }
-    let settings = jobs::security::restore_settings(ctx, &facts.view).await?;
+    let settings = jobs::security::restore_settings(workloads, &facts.view).await?;
     if settings.needs_consent() {
         let key = ObjectKey::of(&*facts.view);
         privileged::check(ctx, "Restore", &key, Reason::PrivilegedMoverNotPermitted).await?;
     }
     mover.apply_inherited(&settings);
-    Ok(restore_user::apply(ctx, &facts.view, &settings, mover).await?)
+    Ok(restore_user::apply(workloads, &facts.view, &settings, mover).await?)
 }
 
 fn set_started(

@@ -228,8 +228,8 @@ async fn start(
         .await?;
         return Ok(Next::Settled);
     }
-    let (namespace, pvc) = (view.key().namespace, inputs.source.pvc());
-    let metadata = jobs::security::metadata_tag(ctx, &namespace, pvc, &inputs.mover, repository).await?;
+    let (workloads, pvc) = (&inputs.workloads, inputs.source.pvc());
+    let metadata = jobs::security::metadata_tag(workloads, pvc, &inputs.mover, repository).await?;
     let items = vec![BackupItem {
         uid: view.uid().to_owned(),
         read_from: inputs.source.mount_path(),
@@ -256,7 +256,7 @@ async fn start(
     {
         return Ok(next);
     }
-    inputs.source.prepare(ctx, &mut mover).await?;
+    inputs.source.prepare(ctx, workloads, &mut mover).await?;
     jobs::start(ctx, mover).await??;
     Ok(Next::Settled)
 }

@@ -7,7 +7,7 @@ use crate::cache::naming::{child_name, scheduled_name};
 use crate::cache::targets;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
-use crate::jobs::{self, Blocked, MoverJob, Source, StartError, backup, blocked, privileged};
+use crate::jobs::{self, Blocked, MoverJob, Source, StartError, Workloads, backup, blocked, privileged};
 use crate::repository::access;
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::repository::RepositoryPhase;
@@ -48,6 +48,7 @@ pub struct BackupInputs {
     pub project_credentials: bool,
     /// The policy's pod settings, including inherited ones.
     pub mover: MoverSpec,
+    pub workloads: Workloads,
 }
 
 type Checked<T> = Result<T, StartError>;
@@ -139,7 +140,8 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
     repository
         .check_writable()
         .map_err(|message| blocked(Reason::RepositoryReadOnly, message))?;
-    let mover = jobs::security::backup_settings(ctx, &policy).await?;
+    let workloads = Workloads::of(&ctx.client, &namespace);
+    let mover = jobs::security::backup_settings(&workloads, &policy).await?;
     if mover.needs_consent() {
         privileged::check(ctx, "SnapshotPolicy", &key, Reason::PrivilegedMoverNotPermitted).await?;
     }
@@ -163,6 +165,7 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
         identity: identity.in_force.named().clone(),
         project_credentials,
         mover,
+        workloads,
     })
 }
 
