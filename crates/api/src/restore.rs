@@ -381,6 +381,10 @@ pub struct AccessFindings {
     /// The existing target PVC is empty, so the Job sets `fsGroup`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub target_empty: bool,
+    /// No user or group that the Job may take can write to the target. The Job sets `fsGroup` unless that could take
+    /// access away from the application.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_fs_group: bool,
     /// The owner of a target directory that the Job could not write to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_owner: Option<RecordedUser>,

@@ -1,7 +1,8 @@
 //! Chooses the user and groups of a restore Job, so that the application can use the restored files (ADR 26).
 //!
 //! The kubelet applies a pod's `fsGroup` to every file of every writable volume before the pod starts. A restore
-//! therefore sets `fsGroup` only for a volume without data, and otherwise gets access through supplemental groups.
+//! therefore sets `fsGroup` for a volume without data, and otherwise gets access through supplemental groups. If those
+//! do not suffice, it sets `fsGroup` only where the application cannot lose access.
 //! IDs from pods, snapshot tags and the status are untrusted: user and group 0 are ignored.
 
 use super::mover::MOVER_UID;
@@ -14,9 +15,12 @@ use holdfast_protocol::restore::{AccessChecks, AccessProblem};
 use holdfast_protocol::work::Operation;
 
 /// Appended to a Restore's message after the fallback to the repository's user.
-pub const REPOSITORY_UNREADABLE: &str = " The application's user cannot read the repository, so the restored \
+const REPOSITORY_UNREADABLE: &str = " The application's user cannot read the repository, so the restored \
     files belong to the repository's user. To keep their owners, run `chmod -R g+rX` on the repository or set \
     spec.mover.privilegedMode.";
+/// Appended to a Restore's message after the fallback to an `fsGroup`.
+const FS_GROUP_APPLIED: &str = " The Job could not write to the target otherwise, so it sets fsGroup, and the kubelet \
+    may change the group and mode of every file in the volume. To keep them, set spec.mover.privilegedMode.";
 const RUNS_AS_ROOT: &str = " The application runs as root, so the restored files may not keep their owners. To \
     keep them, set spec.mover.privilegedMode.";
 
@@ -117,7 +121,12 @@ fn choose(inputs: &Inputs<'_>) -> Choice {
             .or(Some(MOVER_UID))
     };
     let explicit_fs_group = restore.spec.mover.as_ref().and_then(|mover| fs_group(&mover.own));
-    let pod_fs_group = if may_have_data(restore) {
+    // The kubelet applies an application's own fsGroup anyway, and root needs no group.
+    let mut users = found.target_owner.iter().chain(applications());
+    let is_harmless = application_fs_group.is_some_and(|group| Some(group) == fs_group_if_empty)
+        || (application_fs_group.is_none() && users.all(|user| non_root(user.uid).is_none()));
+    let falls_back = found.needs_fs_group && is_harmless && explicit_fs_group.is_none();
+    let pod_fs_group = if may_have_data(restore) && !falls_back {
         explicit_fs_group
     } else {
         fs_group_if_empty
@@ -150,6 +159,7 @@ fn choose(inputs: &Inputs<'_>) -> Choice {
             empty_target_group: withheld.and_then(|group| group.try_into().ok()),
         },
         warning: match (found.repository_unreadable, is_root) {
+            _ if falls_back => FS_GROUP_APPLIED,
             (true, _) => REPOSITORY_UNREADABLE,
             (false, true) => RUNS_AS_ROOT,
             (false, false) => "",
@@ -215,7 +225,28 @@ pub fn next_findings(restore: &Restore, problem: AccessProblem) -> Option<Access
             });
         }
     }
+    let has_fs_group = restore
+        .spec
+        .mover
+        .iter()
+        .any(|mover| fs_group(&mover.own).is_some());
+    if after == before && problem != AccessProblem::Repository && may_have_data(restore) && !has_fs_group {
+        after.needs_fs_group = true;
+    }
     (after != before).then_some(after)
+}
+
+/// Describes the fallbacks that a successful restore needed, for the end of its message.
+#[must_use]
+pub fn fallbacks(restore: &Restore) -> String {
+    let found = findings(restore);
+    let all = [
+        (found.repository_unreadable, REPOSITORY_UNREADABLE),
+        (found.needs_fs_group, FS_GROUP_APPLIED),
+    ];
+    all.into_iter()
+        .filter_map(|(applies, text)| applies.then_some(text))
+        .collect()
 }
 
 #[cfg(test)]
@@ -342,8 +373,37 @@ mod tests {
         ] {
             let mut case = json!({ "pod": user(20) });
             case["access"] = json!(next_findings(&restore(&case), problem));
-            assert_eq!(next_findings(&restore(&case), problem), None, "{problem:?}");
-            assert_choice(case, expected);
+            assert_choice(case.clone(), expected);
+            let again = next_findings(&restore(&case), problem);
+            assert!(again.is_none_or(|found| found.needs_fs_group), "{problem:?}");
+        }
+    }
+
+    #[test]
+    fn root_only_directories_get_an_fs_group_only_if_the_application_keeps_its_access() {
+        let problem = AccessProblem::Target {
+            empty: false,
+            uid: 0,
+            gid: 0,
+        };
+        let plain = json!({ "uid": 20, "gid": 21 });
+        for (mut case, expected) in [
+            (json!({}), Some(65532)),
+            (json!({ "pod": { "uid": 0, "gid": 0 } }), Some(65532)),
+            (json!({ "pod": user(20) }), Some(22)),
+            (json!({ "pod": plain }), None),
+            (json!({ "recorded": plain }), None),
+            (
+                json!({ "pod": { "uid": 0 }, "access": { "targetOwner": plain } }),
+                None,
+            ),
+        ] {
+            assert_eq!(choice(&case).fs_group, None, "{case}");
+            case["access"] = json!(next_findings(&restore(&case), problem));
+            assert_eq!(next_findings(&restore(&case), problem), None, "{case}");
+            let choice = choice(&case);
+            assert_eq!(choice.fs_group, expected, "{case}");
+            assert_eq!(choice.warning == FS_GROUP_APPLIED, expected.is_some(), "{case}");
         }
     }
 }

@@ -639,10 +639,7 @@ pub(super) fn done_message(facts: &Facts) -> String {
     } else {
         "files"
     };
-    let fallback = match status.access {
-        Some(access) if access.repository_unreadable => restore_user::REPOSITORY_UNREADABLE,
-        Some(_) | None => "",
-    };
+    let fallback = restore_user::fallbacks(&facts.view);
     format!(
         "Restored {} {files} ({}).{caveat}{fallback}",
         progress.files_restored,
