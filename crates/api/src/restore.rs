@@ -366,6 +366,9 @@ pub struct ResolvedRestore {
     pub backup_user: Option<RecordedUser>,
     /// The user and groups of the pod that used the source PVC, if the snapshot records them.
     pub application_user: Option<RecordedUser>,
+    /// Start time of an earlier snapshot that is more than ten times as large, if the newest snapshot was selected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub larger_snapshot_time: Option<Timestamp>,
     /// Time the snapshot was selected.
     #[serde(default)]
     pub pinned_at: Timestamp,

@@ -214,6 +214,16 @@ impl Cache {
         self.read().restores.get(key).cloned()
     }
 
+    /// The Restores in a namespace.
+    #[must_use]
+    pub fn restores_in(&self, namespace: &str) -> Vec<Arc<Restore>> {
+        let state = self.read();
+        let from = state.restores.range(ObjectKey::new(namespace, "")..);
+        from.take_while(|(key, _)| key.namespace == namespace)
+            .map(|(_, restore)| Arc::clone(restore))
+            .collect()
+    }
+
     /// A Maintenance.
     #[must_use]
     pub fn maintenance(&self, key: &ObjectKey) -> Option<Arc<Maintenance>> {

@@ -140,7 +140,7 @@ pub struct State {
     pub(super) policies: BTreeMap<ObjectKey, Arc<SnapshotPolicy>>,
     pub(super) schedules: HashMap<ObjectKey, Arc<SnapshotSchedule>>,
     pub(super) snapshots: Store,
-    pub(super) restores: HashMap<ObjectKey, Arc<Restore>>,
+    pub(super) restores: BTreeMap<ObjectKey, Arc<Restore>>,
     pub(super) maintenances: HashMap<ObjectKey, Arc<Maintenance>>,
     pub(super) replications: HashMap<ObjectKey, Arc<RepositoryReplication>>,
     pub(super) namespaces: HashMap<String, NamespaceView>,

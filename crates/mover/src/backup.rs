@@ -44,7 +44,10 @@ pub(crate) fn run(
                 ));
                 report(&item.uid, info, number == 0, &mut taken, &mut first);
             }
-            None => todo.push((number, request(cluster, item))),
+            None => {
+                crate::marker::check_source(item.read_from.as_ref())?;
+                todo.push((number, request(cluster, item)));
+            }
         }
     }
     let requests: Vec<BackupRequest> = todo.iter().map(|(_, r)| r.clone()).collect();

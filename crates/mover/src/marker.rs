@@ -58,6 +58,33 @@ fn read_json(path: &Path) -> Option<Value> {
     serde_json::from_reader(io::BufReader::new(File::open(path).ok()?.take(SIZE_LIMIT))).ok()
 }
 
+/// Fails if a restore of the whole volume at `root` is unfinished, because its backup would look like a good one. An
+/// unfinished restore of selected paths does not stop the backups of the other files.
+pub(crate) fn check_source(root: &Path) -> Result<(), Failed> {
+    // The engine reports an unreadable source.
+    let entries = fs::read_dir(root).into_iter().flatten().flatten();
+    let names = Vec::from_iter(
+        entries
+            .map(|entry| entry.file_name())
+            .filter(|name| is_marker(name)),
+    );
+    let Some(marker) = Marker::read_all(root, &names).find(|marker| marker.paths.contains(&PathBuf::new()))
+    else {
+        return Ok(());
+    };
+    let message = format!(
+        "a restore into the source volume is unfinished, so its files may be incomplete. No snapshot was saved. \
+         Restore again with spec.options.enableFileDeletion. If you have checked the files, delete {:?} from the \
+         volume's root instead",
+        marker.name
+    );
+    Err(failure(FailureClass::OperationFailed, message).into())
+}
+
+fn is_marker(name: &OsStr) -> bool {
+    name.to_string_lossy().starts_with(PREFIX)
+}
+
 /// rustic creates a file at its full size and sets the time last. A file of another size is the application's.
 fn is_incomplete(found: &fs::Metadata, info: FileInfo) -> bool {
     let has_size = matches!(info.kind, FileKind::File(size) if found.len() == size || found.len() == 0);
@@ -81,9 +108,7 @@ impl Marker {
 
     /// The markers among `names`, the entries of `root`. An unreadable marker applies to the whole volume.
     pub(crate) fn read_all(root: &Path, names: &[OsString]) -> impl Iterator<Item = Self> {
-        let markers = names
-            .iter()
-            .filter(|name| name.to_string_lossy().starts_with(PREFIX));
+        let markers = names.iter().filter(|name| is_marker(name));
         markers.map(move |name| {
             let contents = read_json(&root.join(name)).unwrap_or_default();
             let paths = contents["paths"].as_array().into_iter().flatten();

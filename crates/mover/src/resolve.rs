@@ -1,7 +1,7 @@
 //! The resolve operation: selects the snapshot that a Restore asks for, without writing anything.
 
 use crate::run::{Failed, failure, log};
-use holdfast_core::restore::{Candidate, Choice, SearchScope, choose, other_names};
+use holdfast_core::restore::{Candidate, Choice, SearchScope, choose, much_larger, other_names};
 use holdfast_engine::{Listing, Repository, SnapshotInfo};
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
@@ -25,6 +25,7 @@ pub(crate) fn resolve_in(
     cluster: &str,
     wanted: &SnapshotQuery,
 ) -> Result<OperationResult, Failed> {
+    let wants_newest = wanted.snapshot_id.is_none() && wanted.as_of.is_none() && wanted.offset == 0;
     let to_result =
         |found: Option<&SnapshotInfo>, of_identity: usize, paths: Vec<String>, others: Vec<String>| {
             let metadata = found.and_then(|info| BackupMetadata::from_tags(&info.tags));
@@ -37,6 +38,7 @@ pub(crate) fn resolve_in(
                     .as_ref()
                     .and_then(|tag| tag.application.clone().map(Box::new)),
                 size_bytes: info.sizes.map(|s| s.size_bytes),
+                larger_snapshot_time: larger_snapshot_time(listing, info).filter(|_| wants_newest),
                 other_cluster: info.cluster.clone().filter(|c| c != cluster),
             });
             match &found {
@@ -96,6 +98,16 @@ pub(crate) fn resolve_in(
             )
         }
     })
+}
+
+fn larger_snapshot_time(listing: &Listing, found: &SnapshotInfo) -> Option<jiff::Timestamp> {
+    let is_earlier = |info: &&SnapshotInfo| info.source == found.source && info.start < found.start;
+    let mut earlier = Vec::from_iter(listing.snapshots.iter().filter(is_earlier));
+    earlier.sort_by_key(|info| std::cmp::Reverse(info.start));
+    let sizes = earlier
+        .into_iter()
+        .filter_map(|info| Some((info.sizes?.size_bytes, info.start)));
+    much_larger(found.sizes?.size_bytes, sizes)
 }
 
 /// Fails if any snapshot is unreadable, because it could be the requested one.

@@ -226,6 +226,9 @@ pub struct ResolvedSnapshot {
     pub backup_user: Option<Box<crate::metadata::BackupUser>>,
     /// The user and groups of the pod that used the source PVC, if recorded.
     pub application_user: Option<Box<crate::metadata::BackupUser>>,
+    /// If the newest snapshot was requested: the start of an earlier one that is more than ten times as large.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub larger_snapshot_time: Option<Timestamp>,
     /// The cluster that took the snapshot, if it is not this cluster.
     pub other_cluster: Option<String>,
 }

@@ -151,7 +151,7 @@ reasons! {
         IdentityChangeHeld: Error, DecideIdentity, "A spec change would alter the snapshot identity. Backups keep the old identity until a user runs the command in the message.";
         MassPruneHeld: Error, DecidePrune, "Retention would delete too much history within a day. Raise the retention, or run the approval command in the message.";
         SourceShrank: Warning, Run(&["kubectl holdfast ls {this}  # check that no files were lost"]),
-            "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps.";
+            "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps. A populator does not restore an empty newest backup until you confirm it.";
         AdoptionScanRequested: Normal, NoCommand, "The policy requested a repository scan to find snapshots to adopt.";
         SnapshotsAdopted: Normal, NoCommand, "The policy adopted existing snapshots of its source.";
         AdoptionSkippedByRetention: Normal, NoCommand, "Matching snapshots were not adopted, because retention would prune them at once.";
@@ -176,6 +176,8 @@ reasons! {
         SourcePvcMissing: Error, Edit(Policy, "correct spec.sources, unless you create the PVC"), "The PVC to back up does not exist. Create it.";
         SourceUnreadable: Error, SET_USER, "The backup pod's user cannot read a file. See [backup pod permissions](../movers.md#privileged-movers) and [`errorHandling`](../sources.md).";
         SnapshotIncompleteUnreadableEntries: Warning, SET_USER, "The snapshot omits unreadable files, as `errorHandling` allows. Retention never prefers it to a complete one.";
+        WaitingForRestore: Transient, Run(&["kubectl get kopiarestore -n {namespace}  # let the Restore in the message finish, or delete it"]),
+            "An unfinished Restore targets the PVC, so a backup would store an empty or half-restored volume.";
         RunningHooks: Normal, NoCommand, "The `beforeSnapshot` hooks are running.";
         HookFailed: Error, Edit(Policy, "correct the command or timeout in spec.hooks"), "A hook failed or timed out. The message names the hook and the pod.";
         WaitingForVolumeSnapshot: Normal, NoCommand, "The CSI driver is creating the VolumeSnapshot.";

@@ -53,6 +53,16 @@ pub enum Choice<'a> {
     Ambiguous(Vec<String>),
 }
 
+/// Finds a snapshot that suggests that a snapshot of `bytes` is of an emptied or re-created volume. `earlier` has the
+/// logical sizes of the source's earlier snapshots, newest first. As in retention, a snapshot is compared with the ten
+/// before it (`docs/design/retention.md#sources-that-shrink`), and an empty one with all.
+pub fn much_larger<T>(bytes: u64, earlier: impl Iterator<Item = (u64, T)>) -> Option<T> {
+    let mut compared = earlier.take(if bytes == 0 { usize::MAX } else { 10 });
+    compared
+        .find(|(size, _)| *size > bytes.saturating_mul(10))
+        .map(|(_, found)| found)
+}
+
 /// Selects the matching snapshot `offset` positions before the newest. On equal start times the greater ID is
 /// newer. If this cluster has snapshots of the identity, other snapshots count only if they precede all of them.
 /// Earlier ones are the history before a rebuild or migration; later ones come from a different volume.

@@ -9,7 +9,7 @@ mod missing;
 mod other_identities;
 mod reason;
 
-pub use choose::{Candidate, Choice, Wanted, choose};
+pub use choose::{Candidate, Choice, Wanted, choose, much_larger};
 pub use missing::{Missing, OnMissing, missing};
 pub use other_identities::{SearchScope, other_names};
 pub use reason::{ReasonClass, RestoreReason};

@@ -25,6 +25,8 @@ crate::causes! {
         PolicyInvalid => PolicyNotReady,
         /// The path has snapshots only under another identity.
         OtherIdentity => IdentityMismatch,
+        /// The newest snapshot is empty, but an earlier one is not.
+        EmptySnapshot => SourceShrank,
         TargetNotFound => PvcNotFound,
         /// No PVC uses the Restore as its data source.
         WaitingForClaim => WaitingForConsumer,
@@ -73,6 +75,7 @@ impl RestoreReason {
             | Self::PolicyNotFound
             | Self::PolicyInvalid
             | Self::OtherIdentity
+            | Self::EmptySnapshot
             | Self::TargetNotFound
             | Self::WaitingForClaim
             | Self::WaitingForConsumer

@@ -40,7 +40,7 @@ on_both_engines!(
     unreadable_repository_is_reported_before_writing,
     empty_target_without_the_applications_group_is_reported,
     skip_existing_is_rejected_until_an_unfinished_restore_is_replaced,
-    marker_in_a_snapshot_is_restored_with_its_files,
+    half_restored_volume_is_backed_up_only_if_the_restore_was_of_selected_paths,
     undeletable_extra_file_fails_restore,
     rollback_succeeds_on_an_ordinary_volume,
     rollback_fits_a_volume_that_is_three_quarters_full,
@@ -397,10 +397,29 @@ fn skip_existing_is_rejected_until_an_unfinished_restore_is_replaced(
     assert_eq!(fs::read(fixture.path("target/a")).unwrap(), [b'a'; 1000]);
 }
 
-fn marker_in_a_snapshot_is_restored_with_its_files(fixture: &Fixture, taken: &TakenSnapshot) {
+fn half_restored_volume_is_backed_up_only_if_the_restore_was_of_selected_paths(
+    fixture: &Fixture,
+    taken: &TakenSnapshot,
+) {
     interrupt_restore(fixture, taken);
     let mut backup = fixture.item("half-restored");
     backup.read_from = fixture.path("target").display().to_string();
+    let run = fixture.run_as(
+        1000,
+        Operation::Backup {
+            items: vec![backup.clone()],
+        },
+    );
+    assert!(
+        run.taken().is_empty() && run.message.contains("is unfinished"),
+        "{}",
+        run.message
+    );
+    fs::write(
+        fixture.path("target/.holdfast-restore-restore-uid"),
+        r#"{"paths":["a"]}"#,
+    )
+    .unwrap();
     let half = fixture
         .run_as(1000, Operation::Backup { items: vec![backup] })
         .taken()

@@ -5,13 +5,16 @@
 use super::operation::DEFAULT_STARTUP_SECONDS;
 use super::prerequisites::require_pvc;
 use super::staging::{self, CsiCopy};
-use super::{Mover, Owner, StartError, Workloads, colocation};
+use super::{Mover, Owner, StartError, Workloads, blocked, colocation};
+use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, SnapshotView};
 use crate::context::{Context, Error};
 use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
+use holdfast_api::restore::{Restore, RestorePhase};
 use holdfast_api::snapshot::Staged;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::SOURCE_DIR;
+use kube::ResourceExt as _;
 
 /// How a backup reads its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,8 +68,21 @@ impl Source {
         format!("{SOURCE_DIR}/{}", self.pvc())
     }
 
-    /// Checks that the source exists, without changing anything.
-    pub async fn check(&self, ctx: &Context, namespace: &str) -> Result<(), StartError> {
+    /// Checks that the Snapshot's source exists and is not waiting for a restore, without changing anything.
+    pub async fn check(&self, ctx: &Context, snapshot: &ObjectKey) -> Result<(), StartError> {
+        let namespace = &snapshot.namespace;
+        let restores = ctx.cache.restores_in(namespace);
+        if let Some(restore) = restores
+            .iter()
+            .find(|restore| is_ahead(restore, self.pvc(), &snapshot.name))
+        {
+            let message = format!(
+                "Waiting for Restore {} to finish writing to PVC {}.",
+                restore.name_any(),
+                self.pvc()
+            );
+            return Err(blocked(Reason::WaitingForRestore, message));
+        }
         require_pvc(ctx, namespace, self.pvc(), Reason::SourcePvcMissing).await?;
         if let Self::Copy(copy) = self {
             copy.inspect(ctx, namespace).await?;
@@ -137,4 +153,17 @@ impl Source {
         }
         Ok(())
     }
+}
+
+/// Whether the Restore has yet to write to `pvc`, and is not itself waiting for the Snapshot. A populator's PVC cannot
+/// be read before it is populated.
+fn is_ahead(restore: &Restore, pvc: &str, snapshot: &str) -> bool {
+    let (source, target) = (&restore.spec.source, &restore.spec.target);
+    let is_target =
+        target.pvc.iter().any(|new| new.name == pvc) || target.pvc_ref.iter().any(|old| old.name == pvc);
+    let is_unfinished = match restore.status.as_ref().and_then(|status| status.phase) {
+        None | Some(RestorePhase::Pending | RestorePhase::Resolving | RestorePhase::Restoring) => true,
+        Some(RestorePhase::Completed | RestorePhase::Failed | RestorePhase::Unknown) => false,
+    };
+    is_target && is_unfinished && source.snapshot_ref.iter().all(|wanted| wanted.name != snapshot)
 }

@@ -1,6 +1,6 @@
 //! Tests that a restore Job runs as the application's user and leaves other files alone.
 
-use crate::fixture::{Fixture, JOBS};
+use crate::fixture::{Fixture, JOBS, snapshot_path};
 use crate::pod_fields::{restore_path, work};
 use serde_json::{Value, json};
 
@@ -122,4 +122,18 @@ async fn empty_pvc_gets_the_fs_group_once() {
     assert_eq!(ids(&job.unwrap()), json!([1000, 1001, 1002, [7, 65532]]));
     assert_eq!(finish(&fixture, problem).await, None);
     assert_eq!(ready(&fixture).0, "OperationFailed");
+}
+
+#[tokio::test]
+async fn backup_waits_until_a_restore_into_its_pvc_has_finished() {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(json!({}));
+    assert_eq!(fixture.maybe_backup_job(json!({}), json!({})).await, None);
+    let snapshot = fixture.server.get(&snapshot_path("a")).unwrap();
+    fixture.assert_cause(&snapshot, "Ready", "WaitingForRestore", "Restore back");
+    fixture
+        .server
+        .edit(&restore_path(), |r| r["status"] = json!({ "phase": "Completed" }));
+    fixture.runs("a").await;
+    assert!(fixture.job_of("a").is_some());
 }

@@ -104,10 +104,10 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
     }
     let status = facts.view.status.clone().unwrap_or_default();
     let released = allows_empty(facts)
-        && status
-            .conditions
-            .iter()
-            .any(|c| c.reason == RestoreReason::OtherIdentity.reason());
+        && status.conditions.iter().any(|c| {
+            c.reason == RestoreReason::OtherIdentity.reason()
+                || c.reason == RestoreReason::EmptySnapshot.reason()
+        });
     if let Some(next) = status
         .next_attempt_at
         .filter(|next| !released && backoff::REPOSITORY.waits(*next, now))
@@ -247,7 +247,7 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
         return Step::Select(known);
     }
     if let Some(found) = found {
-        return Step::Select(found.into());
+        return reject_empty_snapshot(facts, &found).unwrap_or_else(|| Step::Select(found.into()));
     }
     if !paths.is_empty() {
         let paths = paths.join(", ");
@@ -262,6 +262,25 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
     let problem =
         format!("The repository has {of_identity} snapshots of {user}@{host} {path}, and none matches");
     no_snapshot(facts, &problem, of_identity, &others, now)
+}
+
+/// An empty newest snapshot after ones with data is probably of a volume that was waiting for its restore.
+fn reject_empty_snapshot(facts: &Facts, found: &ResolvedRestore) -> Option<Step> {
+    let is_empty = found.size_bytes == Some(0) && !allows_empty(facts) && !facts.lists_files();
+    let time = found.larger_snapshot_time.filter(|_| is_empty)?;
+    let problem = format!(
+        "The newest snapshot is empty, but the snapshot of {time} has data. Nothing was written. To restore \
+         that one, use that time as asOf in spec.source, or as --at in kubectl holdfast."
+    );
+    if !facts.populates() {
+        return Some(Step::Fail(RestoreReason::SnapshotMissing, problem));
+    }
+    let ObjectKey { namespace, name } = ObjectKey::of(&*facts.view);
+    let message = format!(
+        "{problem} To proceed without data, run `kubectl -n {namespace} annotate kopiarestore/{name} {}=true`.",
+        names::ALLOW_EMPTY_VOLUME
+    );
+    Some(Step::Retry(RestoreReason::EmptySnapshot, message, None))
 }
 
 fn allows_empty(facts: &Facts) -> bool {
@@ -327,6 +346,7 @@ fn no_snapshot(facts: &Facts, problem: &str, own: u64, others: &[String], now: T
             size_bytes: None,
             backup_user: None,
             application_user: None,
+            larger_snapshot_time: None,
             pinned_at: now,
         })),
     }
@@ -639,9 +659,13 @@ pub(super) fn done_message(facts: &Facts) -> String {
     } else {
         "files"
     };
+    let larger = status.resolved.and_then(|resolved| resolved.larger_snapshot_time);
+    let shrank = larger.map_or_else(String::new, |time| {
+        format!(" The snapshot of {time} is more than ten times as large. Check that no data is missing.")
+    });
     let fallback = restore_user::fallbacks(&facts.view);
     format!(
-        "Restored {} {files} ({}).{caveat}{fallback}",
+        "Restored {} {files} ({}).{shrank}{caveat}{fallback}",
         progress.files_restored,
         holdfast_core::units::bytes(progress.bytes_restored)
     )

@@ -266,6 +266,7 @@ pub fn resolved(
         size_bytes: found.size_bytes.map(|n| i64::try_from(n).unwrap_or(i64::MAX)),
         backup_user: found.backup_user.as_deref().map(recorded_user),
         application_user: found.application_user.as_deref().map(recorded_user),
+        larger_snapshot_time: found.larger_snapshot_time,
         pinned_at: now,
     }
 }

@@ -348,6 +348,7 @@ async fn snapshot(ctx: &Context, key: &ObjectKey, now: Timestamp) -> Result<Sour
             .map(|stats| stats.size_bytes),
         backup_user: None,
         application_user: None,
+        larger_snapshot_time: None,
         pinned_at: now,
     })))
 }

@@ -160,6 +160,7 @@ fn snapshot_is_recorded_before_data_is_written() {
             found: Some(ResolvedSnapshot {
                 backup_user: None,
                 application_user: None,
+                larger_snapshot_time: None,
                 snapshot_id: "s".into(),
                 source: SourceIdentity {
                     username: "p".into(),
@@ -268,6 +269,47 @@ fn existing_data_allows_an_empty_volume_only_by_annotation() {
         Arc::make_mut(&mut facts.view).metadata.annotations = Some([annotation].into());
         assert!(matches!(decide(&facts, at(0)), Step::Select(_)));
     }
+}
+
+#[test]
+fn newest_snapshot_that_is_empty_is_not_restored_and_a_small_one_is_reported() {
+    let step = |mut facts: Facts, bytes: u64| {
+        let result = json!({ "resolved": { "of_identity": 2, "found": {
+            "snapshotId": "s", "startTime": at(1), "sizeBytes": bytes, "largerSnapshotTime": at(0),
+            "source": { "username": "p", "hostname": "a", "path": "/pvc/c" },
+        } } });
+        facts.job = Some(ended(
+            OperationResult::Restore(serde_json::from_value(result).unwrap()),
+            None,
+        ));
+        decide(&facts, at(2))
+    };
+    let once = facts(json!({}), json!(null));
+    assert_eq!(failed(step(once.clone(), 0)), RestoreReason::SnapshotMissing);
+    let Step::Select(resolved) = step(once, 1) else {
+        panic!("expected a resolved snapshot");
+    };
+    let message = done_message(&facts(json!({}), json!({ "resolved": resolved })));
+    assert!(message.contains("ten times as large"), "{message}");
+
+    let populate = Populate {
+        unbound: vec![pvc("app", "1", None)],
+        ..Populate::default()
+    };
+    let mut populator = populating(
+        json!({ "target": { "pvcRef": { "name": "app", "uid": "1" } } }),
+        populate,
+    );
+    assert!(matches!(
+        step(populator.clone(), 0),
+        Step::Retry(RestoreReason::EmptySnapshot, ..)
+    ));
+    let annotation = (
+        holdfast_api::names::ALLOW_EMPTY_VOLUME.to_owned(),
+        "true".to_owned(),
+    );
+    Arc::make_mut(&mut populator.view).metadata.annotations = Some([annotation].into());
+    assert!(matches!(step(populator, 0), Step::Select(_)));
 }
 
 #[test]

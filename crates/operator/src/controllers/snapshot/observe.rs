@@ -156,7 +156,7 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
     let project_credentials = policy.spec.credential_projection.iter().any(|c| c.enabled);
     jobs::check_prerequisites(ctx, &repository, &namespace, project_credentials).await??;
     let source = Source::from_policy(&policy.spec);
-    source.check(ctx, &namespace).await?;
+    source.check(ctx, &view.key()).await?;
     Ok(BackupInputs {
         snapshot,
         policy,
