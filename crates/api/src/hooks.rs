@@ -5,6 +5,7 @@ use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
+use std::collections::BTreeMap;
 
 /// Commands to run around each backup.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -75,9 +76,10 @@ pub struct HooksStatus {
     /// Whether the VolumeSnapshot was taken before the `afterSnapshot` hooks started.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub volume_snapshot_taken: bool,
-    /// Pods chosen for the `beforeSnapshot` hooks, which the `afterSnapshot` hooks prefer.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub pods: Vec<String>,
+    /// Pods chosen for the `beforeSnapshot` hooks, which the `afterSnapshot` hooks prefer. Each value is a hash that
+    /// changes when the pod is replaced or one of its containers restarts.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pods: BTreeMap<String, String>,
     /// Hooks that still have to run, even if the policy is changed or deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub after_snapshot: Vec<WorkloadExec>,

@@ -179,7 +179,7 @@ reasons! {
         WaitingForRestore: Transient, Run(&["kubectl get kopiarestore -n {namespace}  # let the Restore in the message finish, or delete it"]),
             "An unfinished Restore targets the PVC, so a backup would store an empty or half-restored volume.";
         RunningHooks: Normal, NoCommand, "The `beforeSnapshot` hooks are running.";
-        HookFailed: Error, Edit(Policy, "correct the command or timeout in spec.hooks"), "A hook failed or timed out. The message names the hook and the pod.";
+        HookFailed: Error, Edit(Policy, "correct the command or timeout in spec.hooks"), "A hook failed or timed out, or its pod restarted between the hooks. The message names the pod.";
         WaitingForVolumeSnapshot: Normal, NoCommand, "The CSI driver is creating the VolumeSnapshot.";
         SourceStaged: Normal, NoCommand, "The backup uses a point-in-time copy of the source PVC.";
         StagingFailed: Error, Patch(Policy, r#"{"copyMethod":"Direct"}"#, "reads the live volume, unless you fix the cause in the message"),

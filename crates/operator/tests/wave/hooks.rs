@@ -130,6 +130,48 @@ async fn application_resumes_as_soon_as_the_volume_snapshot_is_taken() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restart_between_the_hooks_is_reported() {
+    let restarted = json!({ "status": { "containerStatuses": [
+        { "name": "main", "image": "", "imageID": "", "ready": true, "restartCount": 1 },
+    ] } });
+    for change in [restarted, json!({ "metadata": { "uid": "replacement" } })] {
+        let test = Test::freezing("Direct");
+        assert_eq!(test.settle().await, "freeze");
+        test.fixture
+            .server
+            .edit(&format!("{PODS}/db"), |pod| merge(pod, &change));
+        test.fixture.complete_backup("a").await;
+        assert_eq!(test.settle().await, "freeze thaw");
+        test.fixture.assert_cause(
+            &test.snapshot(),
+            "HooksSucceeded",
+            "HookFailed",
+            "Pod db restarted",
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn volume_snapshot_is_taken_again_after_a_restart_between_the_hooks() {
+    let mut test = Test::freezing("Snapshot");
+    assert_eq!(test.settle().await, "freeze");
+    let server = &test.fixture.server;
+    server.edit(&format!("{PODS}/db"), |pod| {
+        pod["metadata"]["uid"] = json!("replacement")
+    });
+    server.edit(SNAPSHOT, |s| {
+        s["status"] = json!({ "creationTime": "2026-01-01T00:00:00Z" })
+    });
+    assert_eq!(test.settle().await, "freeze thaw");
+    assert_eq!(
+        (test.fixture.server.get(SNAPSHOT), test.fixture.job_of("a")),
+        (None, None)
+    );
+    test.advance_clock(60);
+    assert_eq!(test.settle().await, "freeze thaw freeze");
+}
+
+#[tokio::test(start_paused = true)]
 async fn after_hooks_run_when_the_job_fails_or_snapshot_and_policy_are_deleted() {
     for deleted in [false, true] {
         let test = Test::freezing("Direct");

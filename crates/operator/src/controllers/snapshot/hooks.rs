@@ -3,6 +3,8 @@
 //! - Before the first command starts, the Snapshot gets a finalizer and a copy of the `afterSnapshot` hooks. They
 //!   therefore run after any failure, restart or deletion.
 //! - A backup only reads data from between the two lists. If the application was resumed earlier, both run again.
+//! - An application that restarts between the lists is no longer paused. A VolumeSnapshot is then taken again, and any
+//!   other backup reports the restart.
 //! - The Snapshots of a policy take turns, so that one does not resume the application while another is reading.
 //! - A versioned status write precedes every run, so a stale cache never repeats a command.
 
@@ -11,7 +13,7 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::jobs::exec::{Progress, RunId};
-use crate::jobs::{self, Mover, Owner, Source, StartError, backup, blocked, job_name};
+use crate::jobs::{self, Mover, Owner, Source, StartError, backup, blocked, job_name, short_hash};
 use crate::repository::lock::get_job;
 use crate::repository::snapshot_status::update;
 use holdfast_api::SnapshotPolicySpec;
@@ -27,9 +29,13 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::json;
+use std::collections::BTreeMap;
 
 /// How long the application stays paused while API errors keep the backup from starting.
 const START_DEADLINE: SignedDuration = SignedDuration::from_mins(2);
+
+/// After this many attempts, a backup keeps its VolumeSnapshot although the application restarted.
+const MAX_ATTEMPTS_AFTER_RESTART: u32 = 3;
 
 type Checked<T> = Result<T, StartError>;
 
@@ -116,12 +122,17 @@ pub async fn before(
         before_snapshot,
         after_snapshot,
     } = hooks;
-    let run = choose_pods(ctx, view, commands(before_snapshot), &[]).await?;
+    let run = choose_pods(
+        running_pods(ctx, view).await?,
+        view,
+        commands(before_snapshot),
+        &BTreeMap::new(),
+    );
     let state = HooksStatus {
         pre_attempts: previous.pre_attempts.saturating_add(1),
         pods: run
             .iter()
-            .filter_map(|(_, pod)| pod.as_ref().map(Pod::name_any))
+            .filter_map(|(_, pod)| pod.as_ref().map(|pod| (pod.name_any(), instance(pod))))
             .collect(),
         after_snapshot: commands(after_snapshot),
         ..HooksStatus::default()
@@ -169,13 +180,20 @@ async fn take_turn(ctx: &Context, view: &SnapshotView) -> Checked<SnapshotView> 
     Ok(ctx.writer.add_finalizer(view, HOOKS_FINALIZER).await?)
 }
 
-/// Picks a running pod for each hook: preferably one in `earlier`, then one that mounts the source, then by name.
-async fn choose_pods(
-    ctx: &Context,
-    view: &SnapshotView,
-    hooks: Vec<WorkloadExec>,
-    earlier: &[String],
-) -> Result<Vec<(WorkloadExec, Option<Pod>)>, Error> {
+/// A hash that changes when the pod is replaced, or when one of its containers exits or restarts.
+fn instance(pod: &Pod) -> String {
+    let containers = pod
+        .status
+        .iter()
+        .flat_map(|status| status.container_statuses.iter().flatten());
+    let states = containers.map(|container| {
+        let running = container.state.iter().any(|state| state.running.is_some());
+        format!("{}/{running} ", container.restart_count)
+    });
+    short_hash(&(String::from_iter(states) + &pod.uid().unwrap_or_default()))
+}
+
+async fn running_pods(ctx: &Context, view: &SnapshotView) -> Result<Vec<Pod>, Error> {
     let mut pods: Vec<Pod> = read::list(&ctx.api(&view.key().namespace), &Default::default()).await?;
     pods.retain(|pod| {
         pod.status
@@ -183,13 +201,23 @@ async fn choose_pods(
             .is_some_and(|s| s.phase.as_deref() == Some("Running"))
             && !pod.labels().contains_key(OP_LABEL)
     });
+    Ok(pods)
+}
+
+/// Picks a pod for each hook: preferably one in `earlier`, then one that mounts the source, then by name.
+fn choose_pods(
+    mut pods: Vec<Pod>,
+    view: &SnapshotView,
+    hooks: Vec<WorkloadExec>,
+    earlier: &BTreeMap<String, String>,
+) -> Vec<(WorkloadExec, Option<Pod>)> {
     pods.sort_by_cached_key(|pod| {
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
         let mut pvcs = volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref());
         let mounts = pvcs.any(|pvc| Some(pvc.claim_name.as_str()) == view.recorded_pvc());
         let name = pod.name_any();
         (
-            !earlier.contains(&name),
+            !earlier.contains_key(&name),
             !mounts,
             pod.metadata.deletion_timestamp.is_some(),
             name,
@@ -202,7 +230,7 @@ async fn choose_pods(
             .cloned();
         (hook, pod)
     };
-    Ok(hooks.into_iter().map(with_pod).collect())
+    hooks.into_iter().map(with_pod).collect()
 }
 
 /// Records the results of hooks and starts the `afterSnapshot` hooks when they are due, also for a terminating
@@ -258,15 +286,44 @@ async fn after(
     state: &HooksStatus,
     volume_snapshot_taken: bool,
 ) -> Result<(), Error> {
-    let run = choose_pods(ctx, view, state.after_snapshot.clone(), &state.pods).await?;
+    let pods = running_pods(ctx, view).await?;
+    let was_paused = state.pre_completed_at.is_some() && state.post_attempts == 0;
+    let is_same = |name: &str, hash: &str| {
+        pods.iter()
+            .any(|pod| pod.name_any() == name && instance(pod) == hash)
+    };
+    let restarted = state
+        .pods
+        .iter()
+        .find(|(name, hash)| was_paused && !is_same(name, hash));
+    let failure = restarted.map(|(name, _)| {
+        format!(
+            "Pod {name} restarted or stopped after the beforeSnapshot hooks, so the application may have written \
+             during the backup. Do not rely on this backup being consistent."
+        )
+    });
+    let repeats = failure.is_some() && state.pre_attempts < MAX_ATTEMPTS_AFTER_RESTART;
+    let run = choose_pods(pods, view, state.after_snapshot.clone(), &state.pods);
     let state = HooksStatus {
         post_attempts: state.post_attempts.saturating_add(1),
-        volume_snapshot_taken,
+        volume_snapshot_taken: volume_snapshot_taken && !repeats,
         ..state.clone()
     };
     let id = run_id(view, &state);
-    update(ctx, view, |status| status.hooks = Some(Box::new(state))).await?;
+    update(ctx, view, |status| {
+        status.hooks = Some(Box::new(state));
+        if let Some(message) = &failure {
+            let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, ctx.clock.now());
+            list.set(HOOKS_SUCCEEDED, false, Reason::HookFailed, message);
+        }
+    })
+    .await?;
     ctx.hooks.spawn(ctx, view.key(), id, run);
+    if let Some(message) = &failure {
+        ctx.events
+            .warn(view, Reason::HookFailed, message, "CheckWorkload")
+            .await;
+    }
     Ok(())
 }
 
