@@ -142,34 +142,56 @@ fn next_pvc(facts: &Facts) -> Step {
     let retry_failed = facts.phase() == Some(RestorePhase::Failed) && facts.is_edited();
     let is_done = |uid: &String| Some(uid.as_str()) == facts.populating_uid() || ended.contains(uid);
     let fresh = |pvc: &&Pvc| retry_failed || !is_done(&pvc.uid);
-    match populate.unbound.iter().find(fresh) {
+    match populate
+        .unbound
+        .iter()
+        .filter(fresh)
+        .min_by_key(|pvc| pvc.is_blocked())
+    {
         Some(pvc) => Step::Begin(Box::new(pvc.clone())),
         None => Step::Idle(Some(PVC_POLL_INTERVAL)),
     }
 }
 
-/// Selects the PVC to populate. Returns `None` to continue with the recorded PVC.
+/// Selects the PVC to populate. Returns `None` to continue with the recorded PVC. A blocked PVC gives way to others.
 fn choose_pvc(facts: &Facts, populate: &Populate) -> Option<Step> {
     match facts.populating_uid() {
         Some(uid) => match populate.find(uid) {
+            Some(current) if current.is_blocked() && facts.job.is_none() && !facts.is_written() => {
+                let finished = Vec::from_iter(
+                    facts
+                        .view
+                        .status
+                        .iter()
+                        .flat_map(|status| &status.finished_pvc_uids),
+                );
+                let mut others = populate.unbound.iter();
+                let ready = others.find(|pvc| !pvc.is_blocked() && !finished.contains(&&pvc.uid));
+                ready.map(|pvc| Step::Begin(Box::new(pvc.clone())))
+            }
             Some(_) => None,
             None => Some(Step::AbandonPvc),
         },
-        None => Some(match (populate.unbound.first(), populate.bound.first()) {
-            (Some(pvc), _) => Step::Begin(Box::new(pvc.clone())),
-            (None, Some(bound)) => Step::Finish(
-                RestoreReason::TargetAlreadyBound,
-                format!(
-                    "PVC {} was already bound, so nothing was restored to it.",
-                    bound.name
+        None => Some(
+            match (
+                populate.unbound.iter().min_by_key(|pvc| pvc.is_blocked()),
+                populate.bound.first(),
+            ) {
+                (Some(pvc), _) => Step::Begin(Box::new(pvc.clone())),
+                (None, Some(bound)) => Step::Finish(
+                    RestoreReason::TargetAlreadyBound,
+                    format!(
+                        "PVC {} was already bound, so nothing was restored to it.",
+                        bound.name
+                    ),
                 ),
-            ),
-            (None, None) => Step::Wait(
-                RestoreReason::WaitingForClaim,
-                "Waiting for an unbound PVC whose spec.dataSourceRef names this Restore.".into(),
-                PVC_POLL_INTERVAL,
-            ),
-        }),
+                (None, None) => Step::Wait(
+                    RestoreReason::WaitingForClaim,
+                    "Waiting for an unbound PVC whose spec.dataSourceRef names this Restore.".into(),
+                    PVC_POLL_INTERVAL,
+                ),
+            },
+        ),
     }
 }
 

@@ -243,6 +243,7 @@ async fn target(ctx: &Context, facts: &Facts) -> Result<Target, Error> {
             populate.bound.push(pvc);
         } else {
             pvc.waits_for_consumer = pvcs::waits_for_consumer(ctx, &pvc).await?;
+            pvc.lacks_source = source::lacks_source(&ctx.cache, restore, &pvc.name);
             populate.unbound.push(pvc);
         }
     }

@@ -26,7 +26,17 @@ pub struct Pvc {
     pub bound: bool,
     /// The StorageClass uses `WaitForFirstConsumer` and no pod has been scheduled.
     pub waits_for_consumer: bool,
+    /// The policy has several sources, and none is for this PVC.
+    pub lacks_source: bool,
     pub object: PersistentVolumeClaim,
+}
+
+impl Pvc {
+    /// Whether a populator would have to wait for something that concerns only this PVC.
+    #[must_use]
+    pub fn is_blocked(&self) -> bool {
+        self.waits_for_consumer || self.lacks_source
+    }
 }
 
 impl From<PersistentVolumeClaim> for Pvc {
@@ -46,6 +56,7 @@ impl From<PersistentVolumeClaim> for Pvc {
             volume: spec.and_then(|s| s.volume_name.clone()).filter(|v| !v.is_empty()),
             bound: phase == Some("Bound"),
             waits_for_consumer: false,
+            lacks_source: false,
             object,
         }
     }

@@ -169,6 +169,22 @@ fn query_for_user(restore: &Restore, namespace: &str, source: &Source) -> Option
     })))
 }
 
+/// Whether the Restore selects a source by the target's name, and its policy has none for `pvc`.
+#[must_use]
+pub fn lacks_source(cache: &Cache, restore: &Restore, pvc: &str) -> bool {
+    let spec = restore
+        .spec
+        .source
+        .from_policy
+        .as_ref()
+        .filter(|spec| spec.source_path.is_none());
+    let policy =
+        spec.and_then(|spec| cache.policy(&ObjectKey::new(ObjectKey::of(restore).namespace, &spec.name)));
+    policy.is_some_and(|policy| {
+        policy.spec.sources.len() > 1 && targets::of(&policy).iter().all(|target| target.pvc_name() != pvc)
+    })
+}
+
 /// Chooses among a policy's sources and repositories, or explains what the Restore has to specify.
 fn select_target(mut all: Vec<Target>, restore: &Restore, spec: &FromPolicy) -> Result<Target, String> {
     let paths: std::collections::BTreeSet<_> = all.iter().filter_map(|t| t.source().path()).collect();

@@ -454,6 +454,37 @@ fn populating(status: Value, populate: Populate) -> Facts {
 }
 
 #[test]
+fn blocked_pvc_does_not_delay_the_other_pvcs_of_a_populator() {
+    for (waits_for_consumer, lacks_source) in [(true, false), (false, true)] {
+        let blocked = Pvc {
+            waits_for_consumer,
+            lacks_source,
+            ..pvc("a", "1", None)
+        };
+        let populate = Populate {
+            unbound: vec![blocked, pvc("b", "2", None)],
+            ..Populate::default()
+        };
+        let begins = |status: &Value| matches!(decide(&populating(status.clone(), populate.clone()), at(9)), Step::Begin(pvc) if pvc.uid == "2");
+        let mut waiting = resolved_status();
+        waiting["target"] = json!({ "pvcRef": { "name": "a", "uid": "1" } });
+        for status in [&json!(null), &json!({ "phase": "Completed" }), &waiting] {
+            assert!(begins(status), "{status}");
+        }
+        let mut facts = populating(waiting, populate.clone());
+        Arc::make_mut(&mut facts.view)
+            .status
+            .as_mut()
+            .unwrap()
+            .finished_pvc_uids = vec!["2".into()];
+        assert!(
+            !matches!(decide(&facts, at(9)), Step::Begin(_)),
+            "a failed PVC is not retried"
+        );
+    }
+}
+
+#[test]
 fn each_pvc_is_populated_once() {
     let none = populating(json!(null), Populate::default());
     assert!(matches!(
