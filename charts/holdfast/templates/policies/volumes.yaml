@@ -1,7 +1,7 @@
 {{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
 # The volume populator patches a restored PersistentVolume to rebind it from a temporary PVC to the target PVC. This
 # policy limits the operator's patch permission to those volumes, within one namespace, and to reclaiming the volumes
-# that were provisioned for the temporary PVCs of backups.
+# that were provisioned for the temporary PVCs of backups and of abandoned restores.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -29,7 +29,8 @@ spec:
         && object.spec.claimRef['namespace'] == oldObject.spec.claimRef['namespace']
     - name: reclaimsCopy
       expression: >-
-        variables.within && variables.before.startsWith('holdfast-stage-')
+        variables.within && (variables.before.startsWith('holdfast-stage-')
+        || (variables.before.startsWith('holdfast-prime-') && oldObject.?status.?phase.orValue('') == 'Released'))
         && object.spec.claimRef == oldObject.spec.claimRef && has(object.spec.claimRef.uid)
         && object.metadata.name.endsWith('-' + object.spec.claimRef.uid)
         && object.spec.persistentVolumeReclaimPolicy == 'Delete'

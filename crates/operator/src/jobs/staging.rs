@@ -272,7 +272,7 @@ pub async fn cleanup(ctx: &Context, owner: &Owner) -> Result<(), Error> {
 }
 
 /// Reclaims the retained PersistentVolumes and VolumeSnapshotContents of temporary copies that were garbage-collected,
-/// or deleted during provisioning.
+/// or deleted during provisioning, and the volumes that a populator never handed over.
 pub async fn reclaim_staged_volumes(ctx: &Context) -> Result<(), Error> {
     let volumes = Api::<PersistentVolume>::all(ctx.client.clone());
     for volume in list(&volumes, &ListParams::default()).await? {
@@ -332,8 +332,16 @@ async fn stop_retaining_content(ctx: &Context, content: &DynamicObject) -> Resul
 async fn stop_retaining(ctx: &Context, volume: &PersistentVolume) -> Result<(), Error> {
     let (name, spec) = (volume.name_any(), volume.spec.clone().unwrap_or_default());
     let pvc = spec.claim_ref.unwrap_or_default();
-    let temporary = pvc.name.is_some_and(|pvc| pvc.starts_with(names::STAGE_PREFIX))
-        && pvc.uid.is_some_and(|uid| name.ends_with(&format!("-{uid}")));
+    // A populator's volume keeps its policy while it can still be rebound to the target PVC.
+    let is_released = volume
+        .status
+        .iter()
+        .any(|status| status.phase.as_deref() == Some("Released"));
+    let is_temporary = |pvc: String| {
+        pvc.starts_with(names::STAGE_PREFIX) || (is_released && pvc.starts_with(names::PRIME_PREFIX))
+    };
+    let temporary =
+        pvc.name.is_some_and(is_temporary) && pvc.uid.is_some_and(|uid| name.ends_with(&format!("-{uid}")));
     if temporary && spec.persistent_volume_reclaim_policy.as_deref() == Some("Retain") {
         let api = Api::<PersistentVolume>::all(ctx.client.clone());
         let version = volume.resource_version().unwrap_or_default();

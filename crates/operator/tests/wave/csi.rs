@@ -324,6 +324,23 @@ async fn unrelated_pvc_is_neither_read_nor_deleted() {
 }
 
 #[tokio::test]
+async fn populator_volume_is_reclaimed_only_if_it_was_never_handed_over() {
+    let fixture = csi(json!({}));
+    for (uid, pvc, phase) in [
+        ("1", "holdfast-prime-a", "Released"),
+        ("2", "holdfast-prime-b", "Bound"),
+        ("3", "data", "Released"),
+    ] {
+        retained_volume(&fixture, &format!("pvc-{uid}"), pvc, uid);
+        fixture.server.edit(&format!("{VOLUMES}/pvc-{uid}"), |volume| {
+            volume["status"] = json!({ "phase": phase })
+        });
+    }
+    reclaim_staged_volumes(&fixture.ctx).await.unwrap();
+    assert_eq!(retained(&fixture), ["pvc-2", "pvc-3"]);
+}
+
+#[tokio::test]
 async fn only_volumes_provisioned_for_a_copy_are_reclaimed() {
     let fixture = csi(json!({}));
     retained_volume(&fixture, "pvc-1", NAME, "1");
