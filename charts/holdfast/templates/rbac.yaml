@@ -79,10 +79,10 @@ rules:
   - apiGroups: [""]
     resources: [configmaps]
     verbs: [get]
-  # Check source and repository PVCs, find PVCs to populate, and create restore targets.
+  # Check source and repository PVCs, find PVCs to populate, create restore targets, and notice deleted PVCs.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
-    verbs: [get, list, create]
+    verbs: [get, list, watch, create]
   # Rebind a populated volume to its target PVC. Restricted by policies/volumes.yaml.
   - apiGroups: [""]
     resources: [persistentvolumes]

@@ -80,6 +80,10 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
             Dirty::DeletionQueue
         );
     }
+    tasks.worker(
+        "PVC release",
+        crate::jobs::release_terminating_pvcs(Arc::clone(ctx), end.clone()),
+    );
     tasks.worker("backup resync", resync(Arc::clone(ctx), end.clone()));
     tasks.worker(
         "garbage collection",

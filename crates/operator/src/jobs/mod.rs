@@ -38,6 +38,7 @@ pub mod security;
 mod source;
 mod staging;
 mod stuck;
+mod terminating_pvcs;
 
 pub use crate::cache::naming::{job_name, name_repository, short_hash};
 pub use application::Workloads;
@@ -55,6 +56,7 @@ pub use prerequisites::{check_prerequisites, check_storage, require_secret};
 pub use source::Source;
 pub use staging::reclaim_staged_volumes;
 pub use stuck::is_outdated;
+pub use terminating_pvcs::{release_pvcs, release_terminating_pvcs};
 
 use holdfast_api::names;
 use kube::api::ObjectMeta;

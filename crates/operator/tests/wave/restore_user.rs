@@ -1,7 +1,9 @@
 //! Tests that a restore Job runs as the application's user and leaves other files alone.
 
 use crate::fixture::{Fixture, JOBS, snapshot_path};
-use crate::pod_fields::{restore_path, work};
+use crate::pod_fields::{merge, restore_path, work};
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::jobs::release_pvcs;
 use serde_json::{Value, json};
 
 const POD: &str = "/api/v1/namespaces/backup/pods/app";
@@ -136,4 +138,34 @@ async fn backup_waits_until_a_restore_into_its_pvc_has_finished() {
         .edit(&restore_path(), |r| r["status"] = json!({ "phase": "Completed" }));
     fixture.runs("a").await;
     assert!(fixture.job_of("a").is_some());
+}
+
+#[tokio::test]
+async fn finished_job_is_deleted_when_it_keeps_a_pvc_terminating() {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(json!({}));
+    let job = fixture.writing_job().await;
+    let path = format!("{JOBS}/{}", job["metadata"]["name"].as_str().unwrap());
+    let mut pod = job["spec"]["template"].clone();
+    let owner =
+        json!({ "apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": job["metadata"]["uid"] });
+    merge(
+        &mut pod["metadata"],
+        &json!({ "name": "app", "namespace": "backup", "ownerReferences": [owner] }),
+    );
+    fixture.server.put(POD, pod);
+    let survives = async |pvc: &str| {
+        release_pvcs(&fixture.ctx, &[ObjectKey::new("backup", pvc)].into())
+            .await
+            .unwrap();
+        fixture.server.get(&path).is_some()
+    };
+    assert!(survives("data").await, "the result is not recorded");
+    finish(
+        &fixture,
+        json!({ "restored": { "snapshot_id": "s1", "bytes": 1, "files": 1 } }),
+    )
+    .await;
+    assert!(survives("other").await);
+    assert!(!survives("data").await);
 }
