@@ -73,7 +73,6 @@ pub struct SnapshotRef {
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
     /// If set, must equal the Restore's namespace.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
 }
@@ -162,13 +161,15 @@ pub struct NewPvc {
     /// Name of the PVC.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// StorageClass of the PVC. Defaults to the cluster's default class.
+    /// StorageClass of the PVC. Defaults to the class of the PVC that was backed up, or else to the cluster's default class.
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,
-    /// Size of the PVC, such as `5Gi`. Defaults to the snapshot size plus 25%, and at least 1Gi.
+    /// Size of the PVC, such as `5Gi`. Defaults to the size of the PVC that was backed up, or else to the snapshot
+    /// size plus 25% and at least 1Gi.
     #[schemars(length(max = 32))]
     pub capacity: Option<String>,
-    /// Access modes of the PVC. Defaults to ReadWriteOnce.
+    /// Access modes of the PVC. Defaults to those of the PVC that was backed up if the class is the same, or else
+    /// to ReadWriteOnce.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 4))]
     pub access_modes: Vec<String>,
@@ -182,7 +183,6 @@ pub struct PvcRef {
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
     /// If set, must equal the Restore's namespace.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
 }
@@ -366,12 +366,29 @@ pub struct ResolvedRestore {
     pub backup_user: Option<RecordedUser>,
     /// The user and groups of the pod that used the source PVC, if the snapshot records them.
     pub application_user: Option<RecordedUser>,
+    /// The settings of the PVC that was backed up, if the snapshot records them.
+    pub volume: Option<RecordedVolume>,
     /// Start time of an earlier snapshot that is more than ten times as large, if the newest snapshot was selected.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub larger_snapshot_time: Option<Timestamp>,
     /// Time the snapshot was selected.
     #[serde(default)]
     pub pinned_at: Timestamp,
+}
+
+/// The settings of a PVC that was backed up.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RecordedVolume {
+    /// StorageClass.
+    pub storage_class_name: Option<String>,
+    /// Requested size, such as `5Gi`.
+    pub capacity: Option<String>,
+    /// Access modes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub access_modes: Vec<String>,
+    /// Volume mode.
+    pub volume_mode: Option<String>,
 }
 
 /// Permission problems that a restore Job found before it wrote anything.
@@ -389,7 +406,6 @@ pub struct AccessFindings {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_fs_group: bool,
     /// The owner of a target directory that the Job could not write to.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_owner: Option<RecordedUser>,
 }
 
@@ -442,7 +458,6 @@ pub struct PvcIdentity {
     /// Name of the PVC.
     pub name: String,
     /// UID of the PVC.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uid: Option<String>,
 }
 
@@ -454,7 +469,6 @@ pub struct RestoreProgress {
     #[serde(default)]
     pub bytes_restored: i64,
     /// Total bytes to restore, once known.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_total: Option<i64>,
     /// Number of files restored. Set on completion.
     #[serde(default)]

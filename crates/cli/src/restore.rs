@@ -38,10 +38,10 @@ pub struct Args {
     /// Also delete files that are not in the backup. With --path, only inside those directories.
     #[arg(long)]
     delete_extra: bool,
-    /// Size of a new PVC, such as 10Gi. Defaults to the size of the backup plus 25%.
+    /// Size of a new PVC, such as 10Gi. Defaults to the size of the original PVC.
     #[arg(long)]
     size: Option<String>,
-    /// StorageClass of a new PVC. Defaults to the class of the original PVC, if that still exists.
+    /// StorageClass of a new PVC. Defaults to the class of the original PVC.
     #[arg(long, value_name = "NAME")]
     storage_class: Option<String>,
     /// Run as root, to restore files of several owners. The namespace must allow privileged backup and restore Jobs.
@@ -145,7 +145,7 @@ async fn new_pvc(connection: &Connection, args: &Args, name: &str, original: Opt
         Some(name) => objects::find::<PersistentVolumeClaim>(connection, name).await?,
         None => None,
     };
-    // An empty class disables dynamic provisioning.
+    // Other tools' snapshots do not record the class. An empty class disables dynamic provisioning.
     let inherited = original
         .and_then(|pvc| pvc.spec?.storage_class_name)
         .filter(|class| !class.is_empty());

@@ -37,6 +37,7 @@ pub(crate) fn resolve_in(
                 application_user: metadata
                     .as_ref()
                     .and_then(|tag| tag.application.clone().map(Box::new)),
+                volume: metadata.as_ref().and_then(|tag| tag.volume.clone().map(Box::new)),
                 size_bytes: info.sizes.map(|s| s.size_bytes),
                 larger_snapshot_time: larger_snapshot_time(listing, info).filter(|_| wants_newest),
                 other_cluster: info.cluster.clone().filter(|c| c != cluster),

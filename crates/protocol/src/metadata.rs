@@ -1,6 +1,6 @@
 //! The snapshot tag that records a backup's source PVC, the mover's user and the application's user.
 //!
-//! The format is Kopiur's, with the additional keys `pvc` and `application`. Any client of the repository can write
+//! The format is Kopiur's, with the additional keys `pvc`, `application` and `volume`. Any client of the repository can write
 //! the tag, so its values are untrusted.
 
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,35 @@ impl BackupUser {
     }
 }
 
+/// The settings of the PVC that a backup read.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct SourceVolume {
+    /// `spec.storageClassName`.
+    pub storage_class_name: Option<String>,
+    /// The requested size, as a Kubernetes quantity.
+    pub capacity: Option<String>,
+    /// `spec.accessModes`.
+    pub access_modes: Vec<String>,
+    /// `spec.volumeMode`.
+    pub volume_mode: Option<String>,
+}
+
+impl SourceVolume {
+    /// Bounds the size, so that a result fits [`crate::MESSAGE_LIMIT`].
+    fn is_valid(&self) -> bool {
+        let fits = |text: &String, limit| text.len() <= limit && text.bytes().all(|b| b.is_ascii_graphic());
+        let mut words = self
+            .capacity
+            .iter()
+            .chain(&self.access_modes)
+            .chain(&self.volume_mode);
+        self.storage_class_name.iter().all(|name| fits(name, 253))
+            && self.access_modes.len() <= 4
+            && words.all(|word| fits(word, 32))
+    }
+}
+
 /// The value of the tag.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupMetadata {
@@ -49,34 +78,38 @@ pub struct BackupMetadata {
     /// Name of the source PVC.
     pub pvc: Option<String>,
     /// The user and groups of the pod that used the source PVC.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub application: Option<BackupUser>,
+    /// The settings of the source PVC.
+    pub volume: Option<SourceVolume>,
 }
 
 impl BackupMetadata {
-    /// Returns the tag's key and value. `inherited` means that `user` was copied from a workload.
+    /// Metadata without the optional fields. `inherited` means that `user` was copied from a workload.
     #[must_use]
-    pub fn tag(
-        pvc: &str,
-        user: BackupUser,
-        inherited: bool,
-        application: Option<BackupUser>,
-    ) -> (String, String) {
-        let metadata = Self {
+    pub fn new(pvc: &str, user: BackupUser, inherited: bool) -> Self {
+        Self {
             schema: SCHEMA,
             src: if inherited { "inherited" } else { "explicit" }.to_owned(),
             user,
             pvc: Some(pvc.to_owned()),
-            application,
-        };
-        (TAG.to_owned(), serde_json::json!(metadata).to_string())
+            application: None,
+            volume: None,
+        }
+    }
+
+    /// Returns the tag's key and value.
+    #[must_use]
+    pub fn tag(&self) -> (String, String) {
+        (TAG.to_owned(), serde_json::json!(self).to_string())
     }
 
     /// Reads the tag. `None` if it is absent, malformed or of an unknown version.
     #[must_use]
     pub fn from_tags(tags: &BTreeMap<String, String>) -> Option<Self> {
         let metadata: Self = serde_json::from_str(tags.get(TAG)?).ok()?;
-        let valid = metadata.user.is_valid() && metadata.application.iter().all(BackupUser::is_valid);
+        let valid = metadata.user.is_valid()
+            && metadata.application.iter().all(BackupUser::is_valid)
+            && metadata.volume.iter().all(SourceVolume::is_valid);
         (valid && metadata.schema == SCHEMA).then_some(metadata)
     }
 }
@@ -95,7 +128,7 @@ mod tests {
         };
         for (value, expected) in [
             (
-                BackupMetadata::tag("data", user.clone(), true, None).1.as_str(),
+                BackupMetadata::new("data", user.clone(), true).tag().1.as_str(),
                 Some(user.clone()),
             ),
             (r#"{"schema":1,"uid":568,"fsGroup":5,"new":[]}"#, Some(user)),
@@ -103,6 +136,10 @@ mod tests {
             (r#"{"schema":1,"uid":-1}"#, None),
             (r#"{"schema":1,"uid":4294967296}"#, None),
             (r#"{"schema":1,"application":{"supplementalGroups":[-1]}}"#, None),
+            (
+                r#"{"schema":1,"volume":{"accessModes":["a","b","c","d","e"]}}"#,
+                None,
+            ),
             ("568", None),
         ] {
             let read = BackupMetadata::from_tags(&[(TAG.to_owned(), value.to_owned())].into());

@@ -52,14 +52,14 @@ pub async fn restore_settings(workloads: &Workloads, restore: &Restore) -> Resul
     inherit(spec, found).ok_or_else(|| blocked(Reason::SecurityContextNotInherited, message))
 }
 
-/// The snapshot tag that records the PVC, its application's user and the user of a backup. `spec` is the result of
-/// [`backup_settings`].
-pub async fn metadata_tag(
+/// The content of the snapshot tag that records the PVC, its application's user and the user of a backup. `spec` is the
+/// result of [`backup_settings`].
+pub async fn metadata(
     workloads: &Workloads,
     pvc: &str,
     spec: &MoverSpec,
     repository: &RepositoryView,
-) -> Result<(String, String), Error> {
+) -> Result<BackupMetadata, Error> {
     let application = workloads.user(pvc).await?;
     let settings = spec.over(&repository.mover_defaults());
     let uid = if spec.requests_privileges() {
@@ -76,7 +76,9 @@ pub async fn metadata_tag(
         supplemental_groups: Vec::new(),
     };
     let inherited = spec.inherit_security_context_from.is_some();
-    Ok(BackupMetadata::tag(pvc, user, inherited, application.map(to_tag)))
+    let mut metadata = BackupMetadata::new(pvc, user, inherited);
+    metadata.application = application.map(to_tag);
+    Ok(metadata)
 }
 
 fn to_tag(user: RecordedUser) -> BackupUser {

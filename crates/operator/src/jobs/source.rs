@@ -14,6 +14,9 @@ use holdfast_api::restore::{Restore, RestorePhase};
 use holdfast_api::snapshot::Staged;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::SOURCE_DIR;
+use holdfast_protocol::metadata::SourceVolume;
+use holdfast_runtime::read;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 /// How a backup reads its data.
@@ -88,6 +91,19 @@ impl Source {
             copy.inspect(ctx, namespace).await?;
         }
         Ok(())
+    }
+
+    /// The settings of the workload's PVC, which a restore gives to a new PVC.
+    pub async fn volume(&self, ctx: &Context, namespace: &str) -> Result<Option<SourceVolume>, Error> {
+        let pvc = read::find(&ctx.api::<PersistentVolumeClaim>(namespace), self.pvc()).await?;
+        Ok(pvc.and_then(|pvc| pvc.spec).map(|spec| SourceVolume {
+            storage_class_name: spec.storage_class_name,
+            capacity: spec
+                .resources
+                .and_then(|resources| Some(resources.requests?.remove("storage")?.0)),
+            access_modes: spec.access_modes.unwrap_or_default(),
+            volume_mode: spec.volume_mode,
+        }))
     }
 
     /// Creates the copy, if any, and adds the volume and its scheduling constraints to the mover.

@@ -169,3 +169,60 @@ async fn finished_job_is_deleted_when_it_keeps_a_pvc_terminating() {
     assert!(survives("other").await);
     assert!(!survives("data").await);
 }
+
+#[tokio::test]
+async fn new_pvc_gets_the_settings_of_the_pvc_that_was_backed_up() {
+    const PVCS: &str = "/api/v1/namespaces/backup/persistentvolumeclaims";
+    let spec = |class: &str, size: &str, mode: &str| {
+        json!({
+            "storageClassName": class, "accessModes": [mode], "volumeMode": "Filesystem",
+            "resources": { "requests": { "storage": size } },
+        })
+    };
+    let original = spec("fast", "5Gi", "ReadWriteMany");
+    let fixture = Fixture::new(10);
+    fixture.run("a");
+    fixture
+        .server
+        .edit(&format!("{PVCS}/data"), |pvc| pvc["spec"] = original.clone());
+    for _ in 0..2 {
+        fixture.reconcile_snapshot("a").await;
+    }
+    let backup = work(&fixture.job_of("a").unwrap());
+    let tag = &backup["operation"]["backup"]["items"][0]["tags"]["kopiur-meta"];
+    let tag: Value = serde_json::from_str(tag.as_str().unwrap()).unwrap();
+    let defaults =
+        json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1073741824" } } });
+    for (existing, requested, gibibytes, expected) in [
+        ("fast", None, 4_u64, original.clone()),
+        ("fast", None, 8, spec("fast", "10737418240", "ReadWriteMany")),
+        ("fast", Some("slow"), 4, spec("slow", "5Gi", "ReadWriteOnce")),
+        ("other", None, 0, defaults),
+    ] {
+        let fixture = Fixture::new(10);
+        let class = json!({ "metadata": { "name": existing }, "provisioner": "csi" });
+        fixture.server.put(
+            &format!("/apis/storage.k8s.io/v1/storageclasses/{existing}"),
+            class,
+        );
+        fixture.restore_of(json!({}));
+        let target = json!({ "pvc": { "name": "new", "storageClassName": requested } });
+        fixture
+            .server
+            .edit(&restore_path(), |r| r["spec"]["target"] = target);
+        fixture.reconcile_restore().await;
+        let found = json!({
+            "snapshotId": "s", "startTime": "2026-01-01T00:00:00Z", "sizeBytes": gibibytes << 30,
+            "volume": tag["volume"], "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
+        });
+        finish(
+            &fixture,
+            json!({ "resolved": { "of_identity": 1, "found": found } }),
+        )
+        .await;
+        assert_eq!(
+            fixture.server.get(&format!("{PVCS}/new")).unwrap()["spec"],
+            expected
+        );
+    }
+}

@@ -129,6 +129,7 @@ async fn own_identity_is_restored_from_another_cluster_without_annotation() {
     let found = ResolvedSnapshot {
         backup_user: None,
         application_user: None,
+        volume: None,
         larger_snapshot_time: None,
         snapshot_id: "s".into(),
         source: serde_json::from_value(source).unwrap(),

@@ -3,7 +3,7 @@
 use super::decide::Step;
 use super::observe::Facts;
 use super::pvcs::{Pvc, SELECTED_NODE};
-use super::{credentials, finish, job, report};
+use super::{credentials, finish, job, pvcs, report};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
@@ -17,7 +17,7 @@ use holdfast_api::snapshot::{JobStatus, Timing};
 use holdfast_api::{conditions, names};
 use holdfast_core::backoff;
 use holdfast_core::reasons::Reason;
-use holdfast_core::restore::{RestoreReason, pvc_size_for};
+use holdfast_core::restore::RestoreReason;
 use holdfast_protocol::work::Operation;
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::write::WriteError;
@@ -413,20 +413,7 @@ async fn create_target(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<N
     let Some(new) = &facts.view.spec.target.pvc else {
         return Err(Error::Conflict);
     };
-    let size = facts.resolved().and_then(|r| r.size_bytes).unwrap_or(0);
-    let capacity = pvc_size_for(u64::try_from(size).unwrap_or(0));
-    let modes = if new.access_modes.is_empty() {
-        vec!["ReadWriteOnce".to_owned()]
-    } else {
-        new.access_modes.clone()
-    };
-    let mut spec = json!({
-        "accessModes": modes,
-        "resources": { "requests": { "storage": new.capacity.clone().unwrap_or_else(|| capacity.to_string()) } },
-    });
-    if let Some(class) = &new.storage_class_name {
-        spec["storageClassName"] = json!(class);
-    }
+    let spec = pvcs::new_spec(ctx, new, facts.resolved()).await?;
     let metadata = json!({
         "name": new.name,
         "annotations": { names::CREATED_BY_RESTORE: facts.view.metadata.uid },

@@ -6,7 +6,7 @@ use crate::cache::views::{JobView, RepositoryView};
 use crate::context::Context;
 use crate::jobs::{Mover, MoverJob, Owner, job_name, short_hash};
 use holdfast_api::mover::MoverSpec;
-use holdfast_api::restore::{RecordedUser, Resolution, ResolvedRestore, RestoreOptions};
+use holdfast_api::restore::{RecordedUser, RecordedVolume, Resolution, ResolvedRestore, RestoreOptions};
 use holdfast_api::shared::Identity;
 use holdfast_api::{Restore, names};
 use holdfast_protocol::RESTORE_DIR;
@@ -266,6 +266,12 @@ pub fn resolved(
         size_bytes: found.size_bytes.map(|n| i64::try_from(n).unwrap_or(i64::MAX)),
         backup_user: found.backup_user.as_deref().map(recorded_user),
         application_user: found.application_user.as_deref().map(recorded_user),
+        volume: found.volume.clone().map(|volume| RecordedVolume {
+            storage_class_name: volume.storage_class_name,
+            capacity: volume.capacity,
+            access_modes: volume.access_modes,
+            volume_mode: volume.volume_mode,
+        }),
         larger_snapshot_time: found.larger_snapshot_time,
         pinned_at: now,
     }

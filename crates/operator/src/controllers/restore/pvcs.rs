@@ -3,12 +3,16 @@
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
+use holdfast_api::restore::{NewPvc, RecordedVolume, ResolvedRestore};
 use holdfast_api::{Restore, names};
+use holdfast_core::restore::pvc_size_for;
+use holdfast_quota_core::amount;
 use holdfast_runtime::read::find;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{Api, ListParams};
+use serde_json::{Value, json};
 
 /// The annotation in which the scheduler records the node chosen for a PVC's pod.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
@@ -105,6 +109,58 @@ pub fn stores_repository(view: &RepositoryView, namespace: &str, pvc: &str) -> b
     in_scope && view.storage().pvc_name() == Some(pvc)
 }
 
+/// The spec of `spec.target.pvc`. Unset fields come from the PVC that was backed up, if its StorageClass provisions
+/// volumes in this cluster. The size and modes of a static volume say little about a new one.
+pub async fn new_spec(
+    ctx: &Context,
+    new: &NewPvc,
+    resolved: Option<&ResolvedRestore>,
+) -> Result<Value, Error> {
+    let mut recorded = resolved
+        .and_then(|resolved| resolved.volume.clone())
+        .unwrap_or_default();
+    // The name is untrusted and becomes part of a request path.
+    let is_name = |name: &&str| {
+        name.split(['.', '-']).next() != Some("")
+            && name
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-'))
+    };
+    let found = match recorded.storage_class_name.as_deref().filter(is_name) {
+        Some(name) => find(&Api::<StorageClass>::all(ctx.client.clone()), name).await?,
+        None => None,
+    };
+    if found.is_none_or(|class| class.provisioner == "kubernetes.io/no-provisioner") {
+        recorded = RecordedVolume::default();
+    }
+    let class = new
+        .storage_class_name
+        .as_ref()
+        .or(recorded.storage_class_name.as_ref());
+    let is_writable = recorded
+        .access_modes
+        .iter()
+        .any(|mode| mode.starts_with("ReadWrite"));
+    let modes = if !new.access_modes.is_empty() {
+        json!(new.access_modes)
+    } else if is_writable && class == recorded.storage_class_name.as_ref() {
+        json!(recorded.access_modes)
+    } else {
+        json!(["ReadWriteOnce"])
+    };
+    let bytes = resolved.and_then(|resolved| resolved.size_bytes).unwrap_or(0);
+    // Some provisioners do not enforce the size.
+    let fits = |size: &String| amount::units(size).is_ok_and(|size| size > bytes);
+    let size = new.capacity.clone().or(recorded.capacity.filter(fits));
+    let size = size.unwrap_or_else(|| pvc_size_for(bytes.try_into().unwrap_or(0)).to_string());
+    Ok(json!({
+        "storageClassName": class,
+        "accessModes": modes,
+        "volumeMode": recorded.volume_mode,
+        "resources": { "requests": { "storage": size } },
+    }))
+}
+
 pub async fn waits_for_consumer(ctx: &Context, pvc: &Pvc) -> Result<bool, Error> {
     let annotations = pvc.object.metadata.annotations.as_ref();
     if annotations.is_some_and(|a| a.contains_key(SELECTED_NODE)) {
@@ -127,7 +183,6 @@ pub async fn waits_for_consumer(ctx: &Context, pvc: &Pvc) -> Result<bool, Error>
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn data_source_ref_must_match_exactly() {

@@ -141,14 +141,14 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
     )
 }
 
-/// Only the repository records the users of a backup and its application, so even a known snapshot needs a query.
+/// Only the repository records the users of a backup and the settings of its PVC, so even a known snapshot needs a query.
 fn query_for_user(restore: &Restore, namespace: &str, source: &Source) -> Option<Source> {
     let Source::Known(known) = source else {
         return None;
     };
     let mover = restore.spec.mover.as_ref();
     let is_root = mover.is_some_and(|m| m.requests_privileges() && m.inherit_security_context_from.is_none());
-    if is_root || restore.spec.target.listing.is_some() {
+    if (is_root && restore.spec.target.pvc.is_none()) || restore.spec.target.listing.is_some() {
         return None;
     }
     let identity = known.identity.clone()?;
@@ -364,6 +364,7 @@ async fn snapshot(ctx: &Context, key: &ObjectKey, now: Timestamp) -> Result<Sour
             .map(|stats| stats.size_bytes),
         backup_user: None,
         application_user: None,
+        volume: None,
         larger_snapshot_time: None,
         pinned_at: now,
     })))

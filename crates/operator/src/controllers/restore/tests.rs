@@ -160,6 +160,7 @@ fn snapshot_is_recorded_before_data_is_written() {
             found: Some(ResolvedSnapshot {
                 backup_user: None,
                 application_user: None,
+                volume: None,
                 larger_snapshot_time: None,
                 snapshot_id: "s".into(),
                 source: SourceIdentity {

@@ -229,12 +229,13 @@ async fn start(
         return Ok(Next::Settled);
     }
     let (workloads, pvc) = (&inputs.workloads, inputs.source.pvc());
-    let metadata = jobs::security::metadata_tag(workloads, pvc, &inputs.mover, repository).await?;
+    let mut metadata = jobs::security::metadata(workloads, pvc, &inputs.mover, repository).await?;
+    metadata.volume = inputs.source.volume(ctx, &view.key().namespace).await?;
     let items = vec![BackupItem {
         uid: view.uid().to_owned(),
         read_from: inputs.source.mount_path(),
         source,
-        tags: spec.tags.clone().into_iter().chain([metadata]).collect(),
+        tags: spec.tags.clone().into_iter().chain([metadata.tag()]).collect(),
         description: spec.description.clone(),
         options: backup_options(policy),
     }];
