@@ -3,8 +3,8 @@
 //! Writing to an existing PVC always needs confirmation. If the PVC appears after the check, the Restore fails.
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_api::Restore;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use holdfast_api::{Restore, names};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec};
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ use crate::{objects, prompt};
 const EXAMPLES: &str = "Examples:
   kubectl holdfast restore photos --to photos-copy       # the newest backup, into a new PVC
   kubectl holdfast restore photos --path 2025/cat.jpg    # one file, back into the original PVC
-  kubectl holdfast restore photos --at 2d --delete-extra # roll the volume back by two days
+  kubectl holdfast restore photos --at 2026-03-01 --to old # the last backup by the end of that day
   kubectl holdfast restore snapshot/photos-x7k2p --to photos-copy --dry-run -o yaml";
 
 /// Arguments of `restore`.
@@ -47,6 +47,9 @@ pub struct Args {
     /// Run as root, to restore files of several owners. The namespace must allow privileged backup and restore Jobs.
     #[arg(long)]
     privileged: bool,
+    /// Restore a whole volume although a pod is using the PVC.
+    #[arg(long)]
+    force: bool,
     /// Write to an existing PVC without asking.
     #[arg(short, long)]
     yes: bool,
@@ -90,7 +93,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
              unchanged, use --to NEW-NAME.",
             source.description, connection.namespace
         );
-        warn_if_in_use(connection, target).await;
+        let may_be_in_use = args.force || !args.path.is_empty() || args.flags.dry_run.is_some();
+        check_unused(connection, target, may_be_in_use).await?;
         prompt::confirm(
             &format!("Write to PVC {target}?"),
             args.yes || args.flags.dry_run.is_some(),
@@ -159,24 +163,44 @@ async fn new_pvc(connection: &Connection, args: &Args, name: &str, original: Opt
     Ok(pvc)
 }
 
-async fn warn_if_in_use(connection: &Connection, pvc: &str) {
-    let mounts = |pod: &&Pod| {
-        let running = pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
-        let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        running
-            && volumes
-                .flat_map(|volume| &volume.persistent_volume_claim)
-                .any(|claim| claim.claim_name == pvc)
+/// The unfinished pods that have the PVC as a volume, except Holdfast's Jobs.
+pub async fn pods_using(connection: &Connection, pvc: &str) -> Result<Vec<Pod>> {
+    let no_jobs = format!("!{}", names::OP_LABEL);
+    let mut pods = objects::list::<Pod>(connection, Some(&connection.namespace), Some(&no_jobs)).await?;
+    pods.retain(|pod| {
+        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+        !matches!(phase, Some("Succeeded" | "Failed")) && pod.spec.iter().any(|spec| has_volume(spec, pvc))
+    });
+    Ok(pods)
+}
+
+/// Whether one of the pod's volumes is the PVC.
+pub fn has_volume(pod: &PodSpec, pvc: &str) -> bool {
+    let mut claims = pod
+        .volumes
+        .iter()
+        .flatten()
+        .flat_map(|volume| &volume.persistent_volume_claim);
+    claims.any(|claim| claim.claim_name == pvc)
+}
+
+/// Fails if a pod may have the PVC's files open, or only warns if that is `allowed`.
+async fn check_unused(connection: &Connection, pvc: &str, allowed: bool) -> Result<()> {
+    let problem = match pods_using(connection, pvc).await {
+        Ok(pods) => match pods
+            .iter()
+            .find(|pod| pod.spec.iter().any(|spec| spec.node_name.is_some()))
+        {
+            Some(pod) => format!("Pod {} is using PVC {pvc}", pod.name_any()),
+            None => return Ok(()),
+        },
+        Err(error) => format!("PVC {pvc} may be in use ({error})"),
     };
-    match objects::list::<Pod>(connection, Some(&connection.namespace), None).await {
-        Ok(pods) => {
-            for pod in pods.iter().filter(mounts) {
-                eprintln!(
-                    "  Pod {} is using the PVC. Stop it first if it has these files open.",
-                    pod.name_any()
-                );
-            }
-        }
-        Err(error) => eprintln!("  Cannot check whether the PVC is in use: {error}"),
-    }
+    ensure!(
+        allowed,
+        "{problem}, and replacing files under a running application can corrupt its data. Nothing was changed: stop \
+         the pod, or restore into a new PVC with --to, or add --force"
+    );
+    eprintln!("  {problem}. Stop the application first if it has these files open.");
+    Ok(())
 }

@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::mover::InheritSecurityContext;
 use holdfast_api::policy::PolicySource;
 use holdfast_api::{Snapshot, SnapshotPolicy};
+use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
 use kube::ResourceExt as _;
@@ -18,7 +19,8 @@ use crate::{objects, snapshots};
 pub struct Selection {
     /// Name of a SnapshotPolicy, for its newest backup, or of a Snapshot. Write snapshot/NAME if both exist.
     source: String,
-    /// Use the policy's newest backup started by this time: 2026-03-01T12:00:00Z, or an age such as 3h or 2d.
+    /// Use the policy's newest backup started by this time: 2026-03-01T12:00:00Z, 2026-03-01 for the end of that day
+    /// in UTC, or an age such as 3h or 2d.
     #[arg(long, value_name = "TIME", value_parser = parse_at)]
     at: Option<Timestamp>,
     /// The PVC that was backed up, if the policy has several.
@@ -169,10 +171,13 @@ fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
         };
         return Ok(Timestamp::new(time.as_second(), rest)?);
     }
-    let age: Span = text
-        .parse()
-        .ok()
-        .context("use a time such as 2026-03-01T12:00:00Z, or an age such as 3h or 2d")?;
+    // `Date::from_str` would ignore a time after the date.
+    if let Ok(date) = Date::strptime("%Y-%m-%d", text) {
+        return Ok(date.to_datetime(Time::MAX).to_zoned(TimeZone::UTC)?.timestamp());
+    }
+    let age: Span = text.parse().ok().context(
+        "use a time such as 2026-03-01T12:00:00Z, a date such as 2026-03-01, or an age such as 3h or 2d",
+    )?;
     Ok(now.to_zoned(TimeZone::UTC).checked_sub(age.abs())?.timestamp())
 }
 
@@ -181,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_is_absolute_or_an_age() {
+    fn time_is_absolute_or_a_date_or_an_age() {
         let parse =
             |text| parse_time(text, "2026-03-05T00:00:00Z".parse().unwrap()).map(|time| time.to_string());
         assert_eq!(parse("2d").unwrap(), "2026-03-03T00:00:00Z");
@@ -190,6 +195,7 @@ mod tests {
             parse("2026-03-01T12:00:00+01:00").unwrap(),
             "2026-03-01T11:00:00.999999999Z"
         );
+        assert_eq!(parse("2026-03-01").unwrap(), "2026-03-01T23:59:59.999999999Z");
         parse("2026-03-01 12:00").expect_err("the time zone is ambiguous");
     }
 
