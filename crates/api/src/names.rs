@@ -169,6 +169,11 @@ pub const REPLACES_CLUSTERS: &str = "kopiur.home-operations.com/replaces-cluster
 pub const PRIVILEGED_MOVERS: &str = "kopiur.home-operations.com/privileged-movers";
 /// Restore annotation. `"true"` lets `onMissingSnapshot: Continue` apply although the repository may have data for the volume.
 pub const ALLOW_EMPTY_VOLUME: &str = "kopiur.home-operations.com/allow-empty-volume";
+/// Snapshot annotation that, if `true`, marks the backup taken before a rollback. It runs no hooks, displaces no other
+/// backup, is restored only by name, and is kept for at least a week.
+pub const SAFETY_BACKUP: &str = "kopiur.home-operations.com/safety-backup";
+/// Annotation of a Deployment or StatefulSet that `kubectl holdfast rollback` has stopped. Holds what is needed to resume.
+pub const ROLLBACK: &str = "kopiur.home-operations.com/rollback";
 /// Name prefix of the volume populator's temporary (prime) PVCs, followed by the target PVC's UID.
 pub const PRIME_PREFIX: &str = "holdfast-prime-";
 /// Name prefix of the VolumeSnapshot and temporary PVC that a backup reads.

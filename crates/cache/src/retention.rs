@@ -441,7 +441,7 @@ pub fn remaining_ids(pruned: &SnapshotView, snapshots: &[Arc<SnapshotView>], now
         .iter()
         .filter(|s| counts(s))
         .filter_map(|s| completed(s, now))
-        .filter(|s| s.group == own && (pruned.is_partial() || !s.partial))
+        .filter(|s| s.group == own && (pruned.is_partial() || pruned.is_safety_backup() || !s.partial))
         .collect();
     remaining.sort_by(|a, b| b.ended_at.cmp(&a.ended_at).then(a.id.cmp(&b.id)));
     remaining.dedup_by(|a, b| a.id == b.id);
@@ -477,7 +477,8 @@ pub fn completed(view: &SnapshotView, now: Timestamp) -> Option<Completed> {
         group: group(view)?,
         ended_at: ended_at(view, now)?,
         pinned: view.is_kept_by_pin(),
-        partial: view.is_partial(),
+        // Like a partial snapshot, a safety backup must not displace another one.
+        partial: view.is_partial() || view.is_safety_backup(),
         vanished: view.is_vanished(),
     })
 }

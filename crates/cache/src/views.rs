@@ -297,6 +297,12 @@ impl SnapshotView {
         self.spec.pin || self.status.as_ref().is_some_and(|s| s.pinned == Some(true))
     }
 
+    /// Whether the backup was taken before a rollback, of data that the user wanted to discard.
+    #[must_use]
+    pub fn is_safety_backup(&self) -> bool {
+        self.annotation(names::SAFETY_BACKUP) == Some("true")
+    }
+
     /// Whether the backup skipped unreadable files.
     #[must_use]
     pub fn is_partial(&self) -> bool {

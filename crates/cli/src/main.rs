@@ -24,6 +24,7 @@ mod quota;
 mod read;
 mod reject;
 mod restore;
+mod rollback;
 mod select;
 mod snapshots;
 mod source;
@@ -68,6 +69,8 @@ enum Command {
     Ls(ls::Args),
     /// Restore a volume or single paths, and wait for the result.
     Restore(restore::Args),
+    /// Stop a workload, return its volume to a backup, and start it again.
+    Rollback(rollback::Args),
     /// Print the log of an object's most recent Job.
     Logs(logs::Args),
     /// Suspend a policy, schedule or repository. Restores still run.
@@ -123,6 +126,7 @@ async fn dispatch(cli: &Cli) -> Result<String> {
         Command::Snapshots(args) => snapshots::run(&connect().await?, args).await,
         Command::Ls(args) => ls::run(&connect().await?, args).await,
         Command::Restore(args) => restore::run(&connect().await?, args).await,
+        Command::Rollback(args) => rollback::run(&connect().await?, args).await,
         Command::Logs(args) => logs::run(&connect().await?, args).await,
         Command::Suspend(args) => suspend::run(&connect().await?, args, true).await,
         Command::Waves(args) => waves::run(&connect().await?, args, style).await,

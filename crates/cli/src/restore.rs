@@ -198,8 +198,8 @@ async fn check_unused(connection: &Connection, pvc: &str, allowed: bool) -> Resu
     };
     ensure!(
         allowed,
-        "{problem}, and replacing files under a running application can corrupt its data. Nothing was changed: stop \
-         the pod, or restore into a new PVC with --to, or add --force"
+        "{problem}, and replacing files under a running application can corrupt its data. Nothing was changed: use \
+         `kubectl holdfast rollback`, which stops the workload, or restore into a new PVC with --to, or add --force"
     );
     eprintln!("  {problem}. Stop the application first if it has these files open.");
     Ok(())

@@ -38,6 +38,8 @@ pub struct Source {
     pub spec: Value,
     /// The PVC that was backed up, if known.
     pub pvc: Option<String>,
+    /// The policy that took the backup, if it exists.
+    pub policy: Option<SnapshotPolicy>,
     /// The backup in words.
     pub description: String,
 }
@@ -76,6 +78,7 @@ impl Selection {
             ),
             pvc: snapshots::pvc(&snapshot).map(str::to_owned),
             description: format!("Snapshot {}", snapshot.name_any()),
+            policy,
         })
     }
 
@@ -117,6 +120,7 @@ impl Selection {
             spec,
             pvc: Some(pvc_name(source).to_owned()),
             description,
+            policy: Some(policy.clone()),
         })
     }
 }

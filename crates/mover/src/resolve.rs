@@ -67,7 +67,7 @@ pub(crate) fn resolve_in(
         return Ok(to_result(found, all.len(), Vec::new(), Vec::new()));
     }
     all_readable(listing)?;
-    let candidates: Vec<Candidate> = listing.snapshots.iter().map(candidate).collect();
+    let candidates: Vec<Candidate> = listing.snapshots.iter().filter_map(candidate).collect();
     let scope = wanted.others.as_ref().map(|others| SearchScope {
         namespace: others.namespace.clone(),
         cluster: others.cluster.clone(),
@@ -102,7 +102,9 @@ pub(crate) fn resolve_in(
 }
 
 fn larger_snapshot_time(listing: &Listing, found: &SnapshotInfo) -> Option<jiff::Timestamp> {
-    let is_earlier = |info: &&SnapshotInfo| info.source == found.source && info.start < found.start;
+    let is_earlier = |info: &&SnapshotInfo| {
+        info.source == found.source && info.start < found.start && candidate(info).is_some()
+    };
     let mut earlier = Vec::from_iter(listing.snapshots.iter().filter(is_earlier));
     earlier.sort_by_key(|info| std::cmp::Reverse(info.start));
     let sizes = earlier
@@ -126,14 +128,19 @@ pub(crate) fn all_readable(listing: &Listing) -> Result<(), Failed> {
     }
 }
 
-fn candidate(info: &SnapshotInfo) -> Candidate {
-    Candidate {
-        id: info.id.clone(),
-        username: info.source.username.clone(),
-        hostname: info.source.hostname.clone(),
-        path: info.source.path.clone(),
-        start: info.start,
-        pvc: BackupMetadata::from_tags(&info.tags).and_then(|metadata| metadata.pvc),
-        cluster: info.cluster.clone(),
-    }
+/// `None` for the safety backup of a rollback, which holds the data that a user discarded.
+fn candidate(info: &SnapshotInfo) -> Option<Candidate> {
+    let metadata = BackupMetadata::from_tags(&info.tags);
+    metadata
+        .as_ref()
+        .is_none_or(|tag| !tag.safety)
+        .then(|| Candidate {
+            id: info.id.clone(),
+            username: info.source.username.clone(),
+            hostname: info.source.hostname.clone(),
+            path: info.source.path.clone(),
+            start: info.start,
+            pvc: metadata.and_then(|tag| tag.pvc),
+            cluster: info.cluster.clone(),
+        })
 }

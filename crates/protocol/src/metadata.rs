@@ -1,6 +1,6 @@
 //! The snapshot tag that records a backup's source PVC, the mover's user and the application's user.
 //!
-//! The format is Kopiur's, with the additional keys `pvc`, `application` and `volume`. Any client of the repository can write
+//! The format is Kopiur's, with the additional keys `pvc`, `application`, `volume` and `safety`. Any client of the repository can write
 //! the tag, so its values are untrusted.
 
 use serde::{Deserialize, Serialize};
@@ -81,6 +81,9 @@ pub struct BackupMetadata {
     pub application: Option<BackupUser>,
     /// The settings of the source PVC.
     pub volume: Option<SourceVolume>,
+    /// The backup was taken before a rollback, so only its ID selects it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub safety: bool,
 }
 
 impl BackupMetadata {
@@ -94,6 +97,7 @@ impl BackupMetadata {
             pvc: Some(pvc.to_owned()),
             application: None,
             volume: None,
+            safety: false,
         }
     }
 

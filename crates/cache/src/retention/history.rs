@@ -16,6 +16,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+/// The minimum age of the backup that a rollback takes first.
+const SAFETY_BACKUP_AGE: jiff::SignedDuration = jiff::SignedDuration::from_hours(7 * 24);
+
 /// The state that the operator stores for one source in one repository.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -184,7 +187,23 @@ fn hold_message(facts: &Facts, hold: &Hold, threshold: u32) -> String {
 /// Postpones the prunes of snapshots below the minimum age. They were already charged, so snapshots that reach the age
 /// during an outage do not look like a mass prune.
 pub(super) fn spare_young(facts: &Facts, decision: &mut Decision, now: Timestamp) {
-    let until = |uid: &str| facts.protected_until.get(uid).copied().filter(|at| *at > now);
+    let safety_backups = facts.snapshots.iter().filter(|view| view.is_safety_backup());
+    let safety_backups: BTreeMap<&str, Timestamp> = safety_backups
+        .filter_map(|view| {
+            Some((
+                view.uid(),
+                ended_at(view, now)?.checked_add(SAFETY_BACKUP_AGE).ok()?,
+            ))
+        })
+        .collect();
+    let until = |uid: &str| {
+        facts
+            .protected_until
+            .get(uid)
+            .max(safety_backups.get(uid))
+            .copied()
+            .filter(|at| *at > now)
+    };
     let retained = &mut decision.retained;
     let inherited = decision.inherited_prunes.iter().map(|p| p.view.uid());
     let uids = retained.prune.iter().map(String::as_str).chain(inherited);

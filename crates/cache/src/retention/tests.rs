@@ -93,6 +93,22 @@ fn keeps_newest_and_prunes_nothing_without_retention() {
 }
 
 #[test]
+fn safety_backup_displaces_no_backup_and_is_kept_for_a_week() {
+    let safety = |n| {
+        snapshot(n, |o| {
+            o["metadata"]["annotations"] = json!({ holdfast_api::names::SAFETY_BACKUP: "true" })
+        })
+    };
+    let pruned = |all| pruned(&facts(json!({ "retention": { "keepLatest": 1 } }), all));
+    let recent = 8_999_000;
+    assert!(pruned(vec![snapshot(1, |_| {}), safety(recent)]).is_empty());
+    assert_eq!(
+        pruned(vec![safety(1), safety(recent), snapshot(recent + 1, |_| {})]),
+        ["s1"]
+    );
+}
+
+#[test]
 fn suspended_or_invalid_policy_prunes_nothing() {
     let keep = json!({ "keepLatest": 1 });
     assert!(pruned(&facts(json!({ "retention": keep, "suspend": true }), five())).is_empty());

@@ -154,6 +154,21 @@ fn newest_snapshot_of_an_emptied_volume_names_the_last_one_with_data() {
 }
 
 #[test]
+fn safety_backup_is_never_the_newest_snapshot() {
+    let fixture = Fixture::new();
+    let regular = fixture.back_up(0..1).remove(0);
+    let mut metadata = holdfast_protocol::metadata::BackupMetadata::new("data", Default::default(), false);
+    metadata.safety = true;
+    let mut item = fixture.item("safety");
+    item.tags.extend([metadata.tag()]);
+    assert_eq!(
+        fixture.run(Operation::Backup { items: vec![item] }).taken().len(),
+        1
+    );
+    assert_eq!(fixture.found(0).unwrap().snapshot_id, regular.snapshot_id);
+}
+
+#[test]
 fn applies_as_of_and_file_deletion() {
     let fixture = Fixture::new();
     let older = fixture.back_up(0..1).remove(0);

@@ -130,6 +130,20 @@ async fn application_resumes_as_soon_as_the_volume_snapshot_is_taken() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn safety_backup_runs_no_hooks_and_is_tagged() {
+    let test = Test::freezing("Direct");
+    test.fixture.server.edit(&snapshot_path("a"), |s| {
+        s["metadata"]["annotations"] = json!({ names::SAFETY_BACKUP: "true" })
+    });
+    assert_eq!(test.settle().await, "");
+    let work = crate::pod_fields::work(&test.fixture.job_of("a").unwrap());
+    let tag = work["operation"]["backup"]["items"][0]["tags"]["kopiur-meta"]
+        .as_str()
+        .unwrap();
+    assert!(tag.contains(r#""safety":true"#), "{tag}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn restart_between_the_hooks_is_reported() {
     let restarted = json!({ "status": { "containerStatuses": [
         { "name": "main", "image": "", "imageID": "", "ready": true, "restartCount": 1 },

@@ -230,6 +230,7 @@ async fn start(
     }
     let (workloads, pvc) = (&inputs.workloads, inputs.source.pvc());
     let mut metadata = jobs::security::metadata(workloads, pvc, &inputs.mover, repository).await?;
+    metadata.safety = view.is_safety_backup();
     metadata.volume = inputs.source.volume(ctx, &view.key().namespace).await?;
     let items = vec![BackupItem {
         uid: view.uid().to_owned(),
@@ -252,7 +253,7 @@ async fn start(
         names::BACKUP_REPOSITORY_ID,
         repository.unique_id().unwrap_or_default(),
     );
-    if let Some(hooks) = hooks::configured(ctx, &view.key().namespace, policy)?
+    if let Some(hooks) = hooks::configured(ctx, view, policy)?
         && let Some(next) = Box::pin(hooks::before(ctx, view, hooks, &mover, now)).await?
     {
         return Ok(next);

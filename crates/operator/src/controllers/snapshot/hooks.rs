@@ -56,13 +56,18 @@ fn run_id(view: &SnapshotView, state: &HooksStatus) -> RunId {
     }
 }
 
-/// Returns the policy's hooks, if it has any. Blocks if the installation does not allow them.
+/// Returns the policy's hooks, if it has any. Blocks if the installation does not allow them. A safety backup has none,
+/// because its application is stopped.
 pub fn configured<'a>(
     ctx: &Context,
-    namespace: &str,
+    view: &SnapshotView,
     policy: &'a SnapshotPolicySpec,
 ) -> Checked<Option<&'a Hooks>> {
-    let hooks = policy.hooks.as_ref().filter(|hooks| **hooks != Hooks::default());
+    let namespace = &view.key().namespace;
+    let hooks = policy
+        .hooks
+        .as_ref()
+        .filter(|hooks| **hooks != Hooks::default() && !view.is_safety_backup());
     if hooks.is_some()
         && !ctx
             .settings

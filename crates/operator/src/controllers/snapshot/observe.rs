@@ -135,7 +135,7 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
     require_valid(Reason::InvalidSpec, "", &errors)?;
     let (key, policy) = active_policy(ctx, view)?;
     let policy = select_target(view, &key, &policy)?;
-    hooks::configured(ctx, &namespace, &policy.spec)?;
+    hooks::configured(ctx, view, &policy.spec)?;
     let repository = policy_repository(ctx, &key, &policy)?;
     repository
         .check_writable()

@@ -1,0 +1,487 @@
+//! `kubectl holdfast rollback`: stops the workloads that use a PVC, backs the PVC up, restores a backup exactly, and
+//! starts the workloads again (ADR 33).
+//!
+//! Everything that can be checked is checked before a workload is stopped. A stopped workload has the plan in an
+//! annotation, and the plan names the Snapshot and the Restore, so running the command again resumes it.
+
+#[cfg(test)]
+mod tests;
+mod workload;
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use holdfast_api::{Restore, Snapshot, names};
+use holdfast_quota_core::amount;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota};
+use kube::ResourceExt as _;
+use kube::api::DeleteParams;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::connect::{Connection, scoped};
+use crate::restore::pods_using;
+use crate::source::{Selection, Source};
+use crate::submit::{self, Run};
+use crate::{objects, prompt};
+use workload::Workload;
+
+const EXAMPLES: &str = "Examples:
+  kubectl holdfast rollback wiki --at 2d           # to the last backup that is two days old
+  kubectl holdfast rollback snapshot/wiki-x7k2p    # to one backup, such as the safety backup of a rollback";
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Arguments of `rollback`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(flatten)]
+    backup: Selection,
+    /// Do not back up the current files first. The rollback then cannot be undone.
+    #[arg(long)]
+    no_safety_backup: bool,
+    /// Restore as root, for files of several owners. The namespace must allow privileged backup and restore Jobs.
+    #[arg(long)]
+    privileged: bool,
+    /// How long to wait in all, such as 30m. Unlimited by default. Run the command again to resume.
+    #[arg(long, value_name = "DURATION")]
+    timeout: Option<SignedDuration>,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// What one rollback does.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Plan {
+    pvc: String,
+    /// Start of the backup to restore.
+    backup_time: Timestamp,
+    /// The manifest of the safety backup, if any.
+    safety_backup: Option<Value>,
+    /// The manifest of the Restore.
+    restore: Value,
+}
+
+fn name_of(manifest: &Value) -> &str {
+    manifest["metadata"]["name"].as_str().unwrap_or_default()
+}
+
+fn manifest(connection: &Connection, kind: &str, name: &str, spec: Value) -> Value {
+    let metadata = json!({ "name": name, "namespace": connection.namespace });
+    json!({ "apiVersion": names::API_VERSION, "kind": kind, "metadata": metadata, "spec": spec })
+}
+
+/// Runs `rollback`.
+pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    let deadline = args.timeout.and_then(submit::deadline);
+    let source = args.backup.resolve(connection).await?;
+    let pvc = source
+        .pvc
+        .clone()
+        .context("the Snapshot does not record its PVC: use `restore --to PVC`")?;
+    objects::get::<PersistentVolumeClaim>(connection, &pvc).await?;
+    let workloads = workload::find(connection, &pvc).await?;
+    let plan = match interrupted(connection, &workloads, &pvc).await? {
+        Some(plan) => {
+            eprintln!("Resuming an interrupted rollback with its original arguments.");
+            plan
+        }
+        None => {
+            check_pods(connection, &workloads, &pvc).await?;
+            let mut plan = plan(connection, args, &source, &pvc, deadline).await?;
+            // After a failed rollback, only its safety backup has the original files.
+            if let Some(earlier) = stopped_by(&workloads).and_then(|earlier| earlier.safety_backup.as_ref())
+                && has_ended::<Snapshot>(connection, earlier).await? == Some(true)
+            {
+                plan.safety_backup = Some(earlier.clone());
+            }
+            check_permitted(connection, &workloads, &plan).await?;
+            plan
+        }
+    };
+    confirm(connection, &workloads, &plan, args.yes)?;
+    Rollback {
+        connection,
+        workloads,
+        plan,
+        deadline,
+    }
+    .run()
+    .await
+}
+
+/// The plan of an unfinished rollback, if none of the workloads that it stopped has been started since.
+fn stopped_by(workloads: &[Workload]) -> Option<&Plan> {
+    let mut marked = workloads.iter().filter(|workload| workload.stopped.is_some());
+    let plan = &marked.clone().next()?.stopped.as_ref()?.plan;
+    marked.all(|workload| workload.replicas == 0).then_some(plan)
+}
+
+/// Whether the object of a manifest succeeded; `None` if it is missing or unfinished.
+async fn has_ended<K: Run>(connection: &Connection, manifest: &Value) -> Result<Option<bool>> {
+    Ok(objects::find::<K>(connection, name_of(manifest))
+        .await?
+        .and_then(|run| run.outcome()))
+}
+
+/// The plan to resume. A rollback that failed is not resumed.
+async fn interrupted(connection: &Connection, workloads: &[Workload], pvc: &str) -> Result<Option<Plan>> {
+    let Some(plan) = stopped_by(workloads) else {
+        return Ok(None);
+    };
+    // Anyone who can edit the workload can write the annotation, but this user's permissions apply.
+    let mut manifests = plan.safety_backup.iter().chain([&plan.restore]);
+    ensure!(
+        plan.pvc == pvc
+            && plan.restore["spec"]["target"] == json!({ "pvcRef": { "name": pvc } })
+            && manifests.all(|manifest| manifest["metadata"]["namespace"] == connection.namespace),
+        "the workload is stopped for a rollback of another PVC, {}: finish that rollback first",
+        plan.pvc
+    );
+    Ok((has_ended::<Restore>(connection, &plan.restore).await? != Some(false)).then(|| plan.clone()))
+}
+
+async fn check_pods(connection: &Connection, workloads: &[Workload], pvc: &str) -> Result<()> {
+    for pod in pods_using(connection, pvc).await? {
+        ensure!(
+            workloads.iter().any(|workload| workload.selects(&pod)),
+            "pod {} uses PVC {pvc} but belongs to no Deployment or StatefulSet. Nothing was changed: stop it first",
+            pod.name_any()
+        );
+    }
+    Ok(())
+}
+
+/// Finds the backup in the repository by listing its files, which also proves that it is readable.
+async fn plan(
+    connection: &Connection,
+    args: &Args,
+    source: &Source,
+    pvc: &str,
+    deadline: Option<Instant>,
+) -> Result<Plan> {
+    let base: String = pvc.chars().take(24).collect();
+    let name = format!(
+        "{}-rollback-{}",
+        base.trim_end_matches(['-', '.']),
+        Timestamp::now().strftime("%y%m%d-%H%M%S%3f")
+    );
+    let mut spec = source.spec.clone();
+    spec["target"] = json!({ "listing": {} });
+    eprintln!("Looking up {}.", source.description);
+    let lookup = manifest(connection, "Restore", &format!("{name}-check"), spec.clone());
+    let found = submit::wait::<Restore>(
+        connection,
+        submit::create(connection, &lookup, false).await?,
+        deadline,
+        false,
+    )
+    .await;
+    delete_restore(connection, &lookup).await?;
+    let found = found?;
+    ensure!(
+        found.outcome() == Some(true),
+        "cannot read the backup, so nothing was changed: {}",
+        submit::message(&found)
+    );
+    let resolved = found
+        .status
+        .and_then(|status| status.resolved)
+        .context("the Restore selected no backup")?;
+    if let Some(time) = resolved.larger_snapshot_time {
+        eprintln!(
+            "warning: the backup of {time:.0} is more than ten times as large. To restore it, use --at {time:.0}."
+        );
+    }
+    if spec["source"]["snapshotRef"].is_null() {
+        // The policy could select another backup later.
+        let mut identity = json!(resolved.identity);
+        identity["snapshotID"] = json!(resolved.kopia_snapshot_id);
+        (spec["source"], spec["repository"]) = (json!({ "identity": identity }), json!(resolved.repository));
+    }
+    spec["target"] = json!({ "pvcRef": { "name": pvc } });
+    spec["options"] = json!({ "enableFileDeletion": true });
+    if args.privileged {
+        spec["mover"]["privilegedMode"] = json!(true);
+    }
+    let safety_backup = match args.no_safety_backup {
+        true => None,
+        false => Some(safety_backup(connection, source, pvc, &name)?),
+    };
+    Ok(Plan {
+        pvc: pvc.to_owned(),
+        backup_time: resolved.start_time.context("the backup has no start time")?,
+        safety_backup,
+        restore: manifest(connection, "Restore", &name, spec),
+    })
+}
+
+fn safety_backup(connection: &Connection, source: &Source, pvc: &str, name: &str) -> Result<Value> {
+    let policy = source.policy.as_ref().filter(|policy| !policy.spec.suspend).context(
+        "the safety backup needs a SnapshotPolicy that exists and is not suspended: resume it, or add --no-safety-backup",
+    )?;
+    let mut spec = json!({ "policyRef": { "name": policy.name_any() }, "description": "Safety backup before a rollback" });
+    // Otherwise the operator adds a Snapshot for each other source and repository.
+    if policy.spec.sources.len() > 1 {
+        spec["pvc"] = json!({ "name": pvc });
+    }
+    if let [first, _, ..] = &Vec::from_iter(policy.spec.repository_refs())[..] {
+        spec["repository"] = json!(first);
+    }
+    let mut snapshot = manifest(connection, "Snapshot", &format!("{name}-safety"), spec);
+    snapshot["metadata"]["annotations"] = json!({ names::SAFETY_BACKUP: "true" });
+    Ok(snapshot)
+}
+
+/// Checks RBAC, admission and quota without changing anything.
+async fn check_permitted(connection: &Connection, workloads: &[Workload], plan: &Plan) -> Result<()> {
+    if let Some(snapshot) = &plan.safety_backup
+        && has_ended::<Snapshot>(connection, snapshot).await?.is_none()
+    {
+        check_quota(connection).await?;
+        submit::create::<Snapshot>(connection, snapshot, true).await?;
+    }
+    submit::create::<Restore>(connection, &plan.restore, true).await?;
+    for workload in workloads {
+        workload.stop(connection, plan, true).await?;
+    }
+    Ok(())
+}
+
+async fn check_quota(connection: &Connection) -> Result<()> {
+    for quota in objects::list::<ResourceQuota>(connection, Some(&connection.namespace), None).await? {
+        let name = quota.name_any();
+        let hard = quota.spec.and_then(|spec| spec.hard).unwrap_or_default();
+        let used = quota.status.and_then(|status| status.used).unwrap_or_default();
+        for key in [names::QUOTA_SIZE, names::QUOTA_COUNT] {
+            let [hard, used] = [&hard, &used].map(|amounts| amount::units(&amounts.get(key)?.0).ok());
+            ensure!(
+                hard.zip(used).is_none_or(|(hard, used)| used < hard),
+                "ResourceQuota {name} has no {key} left for the safety backup. Nothing was changed: see \
+                 `kubectl holdfast quota`, or add --no-safety-backup"
+            );
+        }
+    }
+    Ok(())
+}
+
+fn confirm(connection: &Connection, workloads: &[Workload], plan: &Plan, yes: bool) -> Result<()> {
+    let (pvc, time) = (&plan.pvc, plan.backup_time);
+    eprintln!(
+        "This returns PVC {}/{pvc} to the backup of {time:.0}. Files are OVERWRITTEN, and newer files are DELETED.",
+        connection.namespace
+    );
+    for workload in workloads {
+        eprintln!("  All pods of {} are stopped meanwhile.", workload.title());
+    }
+    match &plan.safety_backup {
+        Some(snapshot) => eprintln!(
+            "  Snapshot {} keeps the current files for a week.",
+            name_of(snapshot)
+        ),
+        None => eprintln!("  There is no safety backup, so this cannot be undone."),
+    }
+    prompt::confirm(&format!("Roll back PVC {pvc}?"), yes)
+}
+
+/// Deleting a Restore also stops its Job.
+async fn delete_restore(connection: &Connection, manifest: &Value) -> Result<()> {
+    let namespace = Some(connection.namespace.as_str());
+    match scoped::<Restore>(connection, namespace)
+        .delete(name_of(manifest), &DeleteParams::background())
+        .await
+    {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+        result => result
+            .map(drop)
+            .map_err(|error| objects::failed("delete", "restores", namespace, error)),
+    }
+}
+
+/// A confirmed rollback.
+struct Rollback<'a> {
+    connection: &'a Connection,
+    /// As they were before this command changed them.
+    workloads: Vec<Workload>,
+    plan: Plan,
+    deadline: Option<Instant>,
+}
+
+impl Rollback<'_> {
+    async fn run(&self) -> Result<String> {
+        let (connection, plan) = (self.connection, &self.plan);
+        if has_ended::<Restore>(connection, &plan.restore).await? != Some(true) {
+            for workload in &self.workloads {
+                eprintln!("Stopping {}.", workload.title());
+                workload.stop(connection, plan, false).await?;
+            }
+            let failure = tokio::select! {
+                failure = self.back_up_and_restore() => failure,
+                title = self.wait_for_restart() => return Err(self.cancel(&title).await),
+            };
+            let failure = failure.context(
+                "the rollback is unfinished and the workload is stopped: run the command again to resume",
+            )?;
+            if let Some(title) = self.restarted().await? {
+                return Err(self.cancel(&title).await);
+            }
+            if let Some(failure) = failure {
+                return Err(self.fail(failure).await);
+            }
+        }
+        self.start().await?;
+        Ok(format!(
+            "PVC {} was rolled back to the backup of {:.0}.\n{}",
+            plan.pvc,
+            plan.backup_time,
+            self.undo()
+        ))
+    }
+
+    /// Returns the step that failed, if any. An error means that the outcome is not known yet.
+    async fn back_up_and_restore(&self) -> Result<Option<Failure>> {
+        while let Some(pod) = pods_using(self.connection, &self.plan.pvc).await?.first() {
+            ensure!(
+                self.deadline.is_none_or(|at| Instant::now() < at),
+                "timed out waiting for pod {} to stop",
+                pod.name_any()
+            );
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        if let Some(manifest) = &self.plan.safety_backup {
+            let snapshot: Snapshot = self.finish(manifest).await?;
+            if snapshot.outcome() != Some(true) {
+                let message = format!(
+                    "the safety backup failed: {} To go without it, add --no-safety-backup.",
+                    submit::message(&snapshot)
+                );
+                return Ok(Some(Failure {
+                    message,
+                    is_unchanged: true,
+                }));
+            }
+        }
+        // The caller reports this. Polling alone could miss a start just before the restore.
+        if self.restarted().await?.is_some() {
+            let message = "the workload was started during the rollback".to_owned();
+            return Ok(Some(Failure {
+                message,
+                is_unchanged: true,
+            }));
+        }
+        let restore: Restore = self.finish(&self.plan.restore).await?;
+        let message = submit::message(&restore);
+        if restore.outcome() == Some(true) {
+            eprintln!("{message}");
+            return Ok(None);
+        }
+        Ok(Some(Failure {
+            is_unchanged: message.contains("Nothing was written"),
+            message: format!("{} failed: {message}", submit::title(&restore)),
+        }))
+    }
+
+    /// Creates the object unless an interrupted run did, and waits for it.
+    async fn finish<K: Run>(&self, manifest: &Value) -> Result<K> {
+        let object = match objects::find(self.connection, name_of(manifest)).await? {
+            Some(object) => object,
+            None => submit::create(self.connection, manifest, false).await?,
+        };
+        submit::wait(self.connection, object, self.deadline, true).await
+    }
+
+    /// A workload that something else has scaled up.
+    async fn restarted(&self) -> Result<Option<String>> {
+        let workloads = workload::find(self.connection, &self.plan.pvc).await?;
+        Ok(workloads
+            .iter()
+            .find(|workload| workload.replicas > 0)
+            .map(Workload::title))
+    }
+
+    async fn wait_for_restart(&self) -> String {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if let Ok(Some(title)) = self.restarted().await {
+                return title;
+            }
+        }
+    }
+
+    /// Stops the restore, because the application is writing to the volume again.
+    async fn cancel(&self, title: &str) -> anyhow::Error {
+        let cancelled = async {
+            let began = objects::find::<Restore>(self.connection, name_of(&self.plan.restore)).await?;
+            delete_restore(self.connection, &self.plan.restore).await?;
+            if began.is_some() {
+                bail!(
+                    "The restore was cancelled, and the volume may be partly restored. {}",
+                    self.undo()
+                );
+            }
+            self.start().await?;
+            Ok("The volume is unchanged.".to_owned())
+        };
+        let state = cancelled.await.unwrap_or_else(|error| format!("{error:#}"));
+        anyhow!(
+            "something started {title} during the rollback, probably a GitOps controller or an autoscaler: suspend \
+             it and run the command again. {}",
+            state.trim_end()
+        )
+    }
+
+    /// Starts the workloads again only if the volume still has the files that they last used.
+    async fn fail(
+        &self,
+        Failure {
+            message,
+            is_unchanged,
+        }: Failure,
+    ) -> anyhow::Error {
+        let follows_failure =
+            stopped_by(&self.workloads).is_some_and(|earlier| earlier.restore != self.plan.restore);
+        if !is_unchanged || follows_failure {
+            return anyhow!(
+                "{message}\nThe workload stays stopped, because the volume may be partly restored. Run the command \
+                 again, or roll back to another backup. {}",
+                self.undo().trim_end()
+            );
+        }
+        match self.start().await {
+            Ok(()) => anyhow!("{message}\nThe volume is unchanged, and the workload was started again."),
+            Err(error) => error.context(message),
+        }
+    }
+
+    async fn start(&self) -> Result<()> {
+        for workload in &self.workloads {
+            eprintln!("Starting {}.", workload.title());
+            workload.start(self.connection).await?;
+        }
+        Ok(())
+    }
+
+    fn undo(&self) -> String {
+        self.plan
+            .safety_backup
+            .as_ref()
+            .map_or_else(String::new, |snapshot| {
+                format!(
+                    "To undo the rollback within a week: kubectl holdfast rollback snapshot/{} -n {}\n",
+                    name_of(snapshot),
+                    self.connection.namespace
+                )
+            })
+    }
+}
+
+/// A step that ended without success.
+struct Failure {
+    message: String,
+    /// Whether the step is known to have left the volume alone.
+    is_unchanged: bool,
+}

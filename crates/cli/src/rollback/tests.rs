@@ -1,0 +1,317 @@
+//! Runs `rollback` and `restore` against a minimal API server that also plays the operator.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+
+use clap::Parser as _;
+use holdfast_api::names;
+use serde_json::{Value, json};
+
+use crate::connect::Connection;
+use crate::{Cli, Command};
+
+#[derive(Default)]
+struct Cluster {
+    /// By `plural/name`.
+    objects: BTreeMap<String, Value>,
+    /// The changes, without dry runs and deletions.
+    log: Vec<String>,
+    /// The step that fails, with its message.
+    failure: Option<(&'static str, &'static str)>,
+    /// The step during which another controller scales the Deployment up.
+    restart: Option<&'static str>,
+    /// The step whose creation the API server rejects.
+    outage: Option<&'static str>,
+}
+
+fn merge(into: &mut Value, patch: &Value) {
+    let Some(fields) = patch.as_object() else {
+        return into.clone_from(patch);
+    };
+    for (key, value) in fields {
+        merge(&mut into[key], value);
+    }
+    if let Some(merged) = into.as_object_mut() {
+        merged.retain(|_, value| !value.is_null());
+    }
+}
+
+fn pod_template() -> Value {
+    json!({
+        "metadata": { "name": "wiki-1", "labels": { "app": "wiki" } },
+        "spec": { "nodeName": "n", "containers": [], "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "data" } }] },
+    })
+}
+
+impl Cluster {
+    fn respond(&mut self, method: &str, url: &str, body: Value) -> Option<Value> {
+        let (path, query) = url.split_once('?').unwrap_or((url, ""));
+        let key = path.split_once("/namespaces/shop/")?.1;
+        match method {
+            "GET" if key.contains('/') => self.objects.get(key).cloned(),
+            "GET" => {
+                let stored = self
+                    .objects
+                    .iter()
+                    .filter(|(name, _)| name.starts_with(&format!("{key}/")));
+                let mut items = Vec::from_iter(stored.map(|(_, object)| object.clone()));
+                items.extend((key == "pods" && self.replicas() > 0).then(pod_template));
+                Some(json!({ "metadata": {}, "items": items }))
+            }
+            "DELETE" => self.objects.remove(key),
+            _ if query.contains("dryRun") => Some(body),
+            "PATCH" => {
+                self.log.push(format!("scale {}", body["spec"]["replicas"]));
+                merge(self.objects.get_mut(key)?, &body);
+                self.objects.get(key).cloned()
+            }
+            _ => self.run(key, body),
+        }
+    }
+
+    /// Creates a Snapshot or Restore that has already finished.
+    fn run(&mut self, plural: &str, mut object: Value) -> Option<Value> {
+        let (step, success) = match plural {
+            "snapshots" => ("backup", "Succeeded"),
+            _ if object["spec"]["target"]["listing"].is_object() => ("lookup", "Completed"),
+            _ => ("restore", "Completed"),
+        };
+        if self.outage == Some(step) {
+            return None;
+        }
+        self.log.push(step.to_owned());
+        let failure = self.failure.filter(|(failing, _)| *failing == step);
+        object["status"] = json!({
+            "phase": failure.map_or(success, |_| "Failed"),
+            "conditions": [{
+                "type": "Ready", "status": "False", "reason": "r", "lastTransitionTime": "2026-01-01T00:00:00Z",
+                "message": failure.map_or("", |(_, message)| message),
+            }],
+        });
+        if step == "lookup" {
+            object["status"]["resolved"] = json!({
+                "kopiaSnapshotID": "id", "startTime": "2026-01-01T00:00:00Z", "repository": { "name": "nas" },
+                "identity": { "username": "wiki", "hostname": "shop", "sourcePath": "/pvc/data" },
+            });
+        }
+        if self.restart == Some(step) {
+            self.objects.get_mut("deployments/wiki")?["spec"]["replicas"] = json!(2);
+        }
+        let name = object["metadata"]["name"].as_str().unwrap_or("generated");
+        self.objects.insert(format!("{plural}/{name}"), object.clone());
+        Some(object)
+    }
+
+    fn replicas(&self) -> i64 {
+        self.objects["deployments/wiki"]["spec"]["replicas"]
+            .as_i64()
+            .unwrap()
+    }
+
+    fn only(&self, plural: &str) -> &Value {
+        let found = Vec::from_iter(self.objects.iter().filter(|(key, _)| key.starts_with(plural)));
+        assert_eq!(found.len(), 1, "{found:?}");
+        found[0].1
+    }
+}
+
+fn serve(mut stream: &TcpStream, cluster: &Mutex<Cluster>) {
+    let mut reader = BufReader::new(stream);
+    let head = Vec::from_iter(
+        (&mut reader)
+            .lines()
+            .map_while(Result::ok)
+            .take_while(|line| !line.is_empty()),
+    );
+    let length = head
+        .iter()
+        .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    let body = serde_json::from_reader(reader.take(length.unwrap_or(0))).unwrap_or_default();
+    let Some(request) = head.first() else { return };
+    let request = Vec::from_iter(request.split(' '));
+    let (code, body) = match cluster.lock().unwrap().respond(request[0], request[1], body) {
+        Some(body) => (200, body),
+        None => (
+            404,
+            json!({ "status": "Failure", "reason": "NotFound", "code": 404 }),
+        ),
+    };
+    let _ = write!(stream, "HTTP/1.1 {code} -\r\nconnection: close\r\n\r\n{body}");
+}
+
+struct Test(Arc<Mutex<Cluster>>, Connection);
+
+impl Test {
+    /// A Deployment with two replicas, its PVC and its policy.
+    fn new(change: impl FnOnce(&mut Cluster)) -> Self {
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let mut cluster = Cluster::default();
+        let deployment = json!({ "replicas": 2, "selector": { "matchLabels": { "app": "wiki" } }, "template": pod_template() });
+        let policy = json!({ "repository": { "name": "nas" }, "sources": [{ "pvc": { "name": "data" } }] });
+        for (plural, name, spec) in [
+            ("deployments", "wiki", deployment),
+            ("snapshotpolicies", "wiki", policy),
+            ("persistentvolumeclaims", "data", json!({})),
+        ] {
+            cluster.objects.insert(
+                format!("{plural}/{name}"),
+                json!({ "metadata": { "name": name }, "spec": spec }),
+            );
+        }
+        change(&mut cluster);
+        let cluster = Arc::new(Mutex::new(cluster));
+        let (listener, shared) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::clone(&cluster));
+        let config = kube::Config::new(
+            format!("http://{}", listener.local_addr().unwrap())
+                .parse()
+                .unwrap(),
+        );
+        std::thread::spawn(move || {
+            listener
+                .incoming()
+                .flatten()
+                .for_each(|stream| serve(&stream, &shared))
+        });
+        let (client, namespace) = (config.try_into().unwrap(), "shop".to_owned());
+        Self(cluster, Connection { client, namespace })
+    }
+
+    /// Returns the output or error, and the changes that the command made.
+    async fn run(&self, line: &str) -> (String, String) {
+        let cli = Cli::parse_from(format!("holdfast {line} --yes").split(' '));
+        let result = if let Command::Rollback(args) = &cli.command {
+            super::run(&self.1, args).await
+        } else if let Command::Restore(args) = &cli.command {
+            crate::restore::run(&self.1, args).await
+        } else {
+            panic!("{line}")
+        };
+        let log = std::mem::take(&mut self.cluster().log).join(", ");
+        (result.unwrap_or_else(|error| format!("error: {error:#}")), log)
+    }
+
+    async fn expect(&self, line: &str, text: &str, changes: &str) {
+        let (output, log) = self.run(line).await;
+        assert!(output.contains(text), "{output}");
+        assert_eq!(log, changes, "{output}");
+    }
+
+    fn cluster(&self) -> std::sync::MutexGuard<'_, Cluster> {
+        self.0.lock().unwrap()
+    }
+}
+
+#[tokio::test]
+async fn restores_the_resolved_snapshot_while_the_workload_is_stopped() {
+    let test = Test::new(|_| {});
+    test.expect(
+        "rollback wiki --at 2d",
+        "rollback snapshot/data-rollback-",
+        "lookup, scale 0, backup, restore, scale 2",
+    )
+    .await;
+    let cluster = test.cluster();
+    let (restore, snapshot) = (cluster.only("restores/"), cluster.only("snapshots/"));
+    assert_eq!(restore["spec"]["source"]["identity"]["snapshotID"], "id");
+    assert_eq!(restore["spec"]["options"]["enableFileDeletion"], true);
+    assert_eq!(snapshot["metadata"]["annotations"][names::SAFETY_BACKUP], "true");
+    assert_eq!(cluster.only("deployments/")["metadata"]["annotations"], json!({}));
+    for manifest in [restore, snapshot] {
+        assert_eq!(holdfast_api::manifest::violations(manifest).unwrap(), []);
+    }
+}
+
+#[tokio::test]
+async fn nothing_is_stopped_if_a_check_fails() {
+    let missing = Test::new(|cluster| cluster.failure = Some(("lookup", "none matches")));
+    missing.expect("rollback wiki", "none matches", "lookup").await;
+
+    let mut other = pod_template();
+    other["metadata"] = json!({ "name": "debug" });
+    let set = json!({ "metadata": { "name": "db" }, "spec": {
+        "selector": {}, "template": pod_template(), "volumeClaimTemplates": [{ "metadata": { "name": "v" } }],
+        "persistentVolumeClaimRetentionPolicy": { "whenScaled": "Delete" },
+    } });
+    let full = json!({ names::QUOTA_COUNT: "3" });
+    let quota = json!({ "metadata": { "name": "q" }, "spec": { "hard": full }, "status": { "used": full } });
+    for (key, object, text, changes) in [
+        ("pods/debug", other, "pod debug", ""),
+        ("statefulsets/db", set, "would delete its PVCs", ""),
+        ("resourcequotas/q", quota, "--no-safety-backup", "lookup"),
+    ] {
+        let test = Test::new(|cluster| _ = cluster.objects.insert(key.to_owned(), object));
+        test.expect("rollback wiki", text, changes).await;
+    }
+}
+
+#[tokio::test]
+async fn interrupted_rollback_is_resumed() {
+    let test = Test::new(|cluster| cluster.outage = Some("restore"));
+    test.expect("rollback wiki", "to resume", "lookup, scale 0, backup")
+        .await;
+    test.cluster().outage = None;
+    test.expect("rollback wiki", "was rolled back", "scale 0, restore, scale 2")
+        .await;
+}
+
+#[tokio::test]
+async fn workload_is_started_after_a_failure_only_if_the_volume_is_unchanged() {
+    let test = Test::new(|cluster| cluster.failure = Some(("backup", "unreadable")));
+    test.expect(
+        "rollback wiki",
+        "volume is unchanged",
+        "lookup, scale 0, backup, scale 2",
+    )
+    .await;
+
+    let test = Test::new(|cluster| cluster.failure = Some(("restore", "damaged")));
+    test.expect(
+        "rollback wiki",
+        "stays stopped",
+        "lookup, scale 0, backup, restore",
+    )
+    .await;
+    test.cluster().failure = Some(("restore", "Nothing was written"));
+    test.expect("rollback wiki", "stays stopped", "lookup, scale 0, restore")
+        .await;
+    test.cluster().failure = None;
+    test.expect(
+        "rollback wiki --at 2d",
+        "To undo",
+        "lookup, scale 0, restore, scale 2",
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn workload_that_is_started_meanwhile_fails_the_rollback() {
+    let test = Test::new(|cluster| cluster.restart = Some("restore"));
+    test.expect("rollback wiki", "GitOps", "lookup, scale 0, backup, restore")
+        .await;
+    test.cluster().restart = None;
+    test.expect(
+        "rollback wiki --no-safety-backup",
+        "was rolled back",
+        "lookup, scale 0, restore, scale 2",
+    )
+    .await;
+
+    let test = Test::new(|cluster| cluster.restart = Some("backup"));
+    test.expect(
+        "rollback wiki",
+        "volume is unchanged",
+        "lookup, scale 0, backup, scale 2",
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn whole_volume_is_restored_into_a_pvc_in_use_only_if_forced() {
+    let test = Test::new(|_| {});
+    test.expect("restore wiki", "Pod wiki-1 is using PVC data", "")
+        .await;
+    test.expect("restore wiki --path a", "succeeded", "restore").await;
+    test.expect("restore wiki --force", "succeeded", "restore").await;
+}

@@ -1,0 +1,164 @@
+//! Finds, stops and starts the Deployments and StatefulSets that use a PVC.
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_api::names;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube::api::{ApiResource, DynamicObject, ObjectMeta, Patch, PatchParams};
+use kube::core::{Selector, SelectorExt as _};
+use kube::{Api, ResourceExt as _};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::Plan;
+use crate::connect::Connection;
+use crate::objects;
+use crate::restore::has_volume;
+
+/// The value of [`names::ROLLBACK`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Stopped {
+    /// The number of replicas before the rollback.
+    pub replicas: i32,
+    pub plan: Plan,
+}
+
+/// A Deployment or StatefulSet.
+#[derive(Debug)]
+pub struct Workload {
+    resource: ApiResource,
+    name: String,
+    selector: Selector,
+    /// `spec.replicas`.
+    pub replicas: i32,
+    /// Set while a rollback is unfinished.
+    pub stopped: Option<Stopped>,
+}
+
+/// Lists the workloads whose pods would use `pvc`, including stopped ones.
+///
+/// # Errors
+/// If stopping one would delete its PVCs.
+pub async fn find(connection: &Connection, pvc: &str) -> Result<Vec<Workload>> {
+    let namespace = Some(connection.namespace.as_str());
+    let mounts = |template: &PodTemplateSpec| template.spec.iter().any(|pod| has_volume(pod, pvc));
+    let mut found = Vec::new();
+    for Deployment { metadata, spec, .. } in objects::list(connection, namespace, None).await? {
+        if let Some(spec) = spec.filter(|spec| mounts(&spec.template)) {
+            found.push(Workload::new(
+                ApiResource::erase::<Deployment>(&()),
+                metadata,
+                spec.selector,
+                spec.replicas,
+            )?);
+        }
+    }
+    for StatefulSet { metadata, spec, .. } in objects::list(connection, namespace, None).await? {
+        let (name, spec) = (
+            metadata.name.clone().unwrap_or_default(),
+            spec.unwrap_or_default(),
+        );
+        let templates = spec.volume_claim_templates.unwrap_or_default();
+        let is_from_template = templates.iter().any(|template| {
+            let ordinal = pvc.strip_prefix(&format!("{}-{name}-", template.name_any()));
+            ordinal.is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
+        });
+        if is_from_template || mounts(&spec.template) {
+            let when_scaled = spec
+                .persistent_volume_claim_retention_policy
+                .and_then(|policy| policy.when_scaled);
+            ensure!(
+                templates.is_empty() || when_scaled.as_deref() != Some("Delete"),
+                "stopping StatefulSet {name} would delete its PVCs: set its \
+                 spec.persistentVolumeClaimRetentionPolicy.whenScaled to Retain first"
+            );
+            found.push(Workload::new(
+                ApiResource::erase::<StatefulSet>(&()),
+                metadata,
+                spec.selector,
+                spec.replicas,
+            )?);
+        }
+    }
+    Ok(found)
+}
+
+impl Workload {
+    fn new(
+        resource: ApiResource,
+        metadata: ObjectMeta,
+        selector: LabelSelector,
+        replicas: Option<i32>,
+    ) -> Result<Self> {
+        let name = metadata.name.unwrap_or_default();
+        let state = metadata.annotations.unwrap_or_default().remove(names::ROLLBACK);
+        let stopped = state.map(|text| serde_json::from_str(&text)).transpose();
+        Ok(Self {
+            stopped: stopped.with_context(|| {
+                format!(
+                    "cannot read the annotation {} of {name}: remove it",
+                    names::ROLLBACK
+                )
+            })?,
+            resource,
+            name,
+            selector: selector.try_into()?,
+            replicas: replicas.unwrap_or(1),
+        })
+    }
+
+    /// The workload as `kind/name`.
+    pub fn title(&self) -> String {
+        format!("{}/{}", self.resource.kind.to_lowercase(), self.name)
+    }
+
+    /// Whether the pod belongs to this workload.
+    pub fn selects(&self, pod: &Pod) -> bool {
+        self.selector.matches(pod.labels())
+    }
+
+    /// The number of replicas to run after the rollback.
+    fn usual_replicas(&self) -> i32 {
+        self.stopped
+            .as_ref()
+            .filter(|_| self.replicas == 0)
+            .map_or(self.replicas, |stopped| stopped.replicas)
+    }
+
+    /// Scales to zero and records the plan in one request, so that an interruption cannot lose the number of replicas.
+    pub async fn stop(&self, connection: &Connection, plan: &Plan, dry_run: bool) -> Result<()> {
+        let state = serde_json::to_string(&Stopped {
+            replicas: self.usual_replicas(),
+            plan: plan.clone(),
+        })?;
+        self.scale(connection, 0, Some(state), dry_run).await
+    }
+
+    /// Reverts [`Self::stop`].
+    pub async fn start(&self, connection: &Connection) -> Result<()> {
+        self.scale(connection, self.usual_replicas(), None, false).await
+    }
+
+    async fn scale(
+        &self,
+        connection: &Connection,
+        replicas: i32,
+        state: Option<String>,
+        dry_run: bool,
+    ) -> Result<()> {
+        let patch = json!({ "metadata": { "annotations": { names::ROLLBACK: state } }, "spec": { "replicas": replicas } });
+        let params = PatchParams {
+            dry_run,
+            field_manager: Some(crate::MANAGER.to_owned()),
+            ..PatchParams::default()
+        };
+        let namespace = connection.namespace.as_str();
+        let api: Api<DynamicObject> =
+            Api::namespaced_with(connection.client.clone(), namespace, &self.resource);
+        let patched = api.patch(&self.name, &params, &Patch::Merge(patch)).await;
+        patched
+            .map(drop)
+            .map_err(|error| objects::failed("patch", &self.resource.plural, Some(namespace), error))
+    }
+}
