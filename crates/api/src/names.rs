@@ -167,6 +167,8 @@ pub const REPLACES_CLUSTERS: &str = "kopiur.home-operations.com/replaces-cluster
 /// Annotation on a Namespace: `"true"` allows backups and restores there to run as root. Ignored on other
 /// kinds.
 pub const PRIVILEGED_MOVERS: &str = "kopiur.home-operations.com/privileged-movers";
+/// Namespace annotation with the comma-separated names of other namespaces that may restore this namespace's backups.
+pub const ALLOW_RESTORES_TO: &str = "kopiur.home-operations.com/allow-restores-to";
 /// Restore annotation. `"true"` lets `onMissingSnapshot: Continue` apply although the repository may have data for the volume.
 pub const ALLOW_EMPTY_VOLUME: &str = "kopiur.home-operations.com/allow-empty-volume";
 /// Snapshot annotation that, if `true`, marks the backup taken before a rollback. It runs no hooks, displaces no other

@@ -57,9 +57,9 @@ pub struct RestoreSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreSource {
-    /// Restore a Snapshot object in this namespace.
+    /// Restore a Snapshot object.
     pub snapshot_ref: Option<SnapshotRef>,
-    /// Restore a snapshot taken by a SnapshotPolicy in this namespace, by default the latest.
+    /// Restore a snapshot taken by a SnapshotPolicy, by default the latest.
     pub from_policy: Option<FromPolicy>,
     /// Restore by username, hostname and path. Needs no Snapshot or SnapshotPolicy object.
     pub identity: Option<FromIdentity>,
@@ -72,7 +72,8 @@ pub struct SnapshotRef {
     /// Name of the Snapshot.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// If set, must equal the Restore's namespace.
+    /// Defaults to the Restore's namespace. Another namespace must name that one in its annotation
+    /// `kopiur.home-operations.com/allow-restores-to`.
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
 }
@@ -93,7 +94,8 @@ pub struct FromPolicy {
     pub offset: u32,
     /// Consider only snapshots started at or before this time.
     pub as_of: Option<Timestamp>,
-    /// If set, must equal the Restore's namespace.
+    /// Defaults to the Restore's namespace. Another namespace must name that one in its annotation
+    /// `kopiur.home-operations.com/allow-restores-to`.
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
 }

@@ -26,7 +26,8 @@ pub struct Args {
     #[command(flatten)]
     backup: Selection,
     /// The PVC to write to, which is created if it does not exist. Defaults to the PVC that was backed up.
-    #[arg(long, value_name = "PVC")]
+    /// Another namespace needs the consent of the backup's namespace.
+    #[arg(long, value_name = "[NAMESPACE/]PVC")]
     to: Option<String>,
     /// Restore only this file or directory, relative to the volume's root, as `ls` shows it. No wildcards.
     /// Can be repeated.
@@ -66,6 +67,22 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         .or(source.pvc.as_ref())
         .context("the Snapshot does not record its PVC: choose a target with --to")?;
     let mut spec = source.spec;
+    let (namespace, target) = target.split_once('/').unwrap_or((&connection.namespace, target));
+    let mut original = source.pvc.as_deref();
+    if namespace != connection.namespace {
+        for reference in spec["source"]
+            .as_object_mut()
+            .into_iter()
+            .flat_map(|source| source.values_mut())
+        {
+            reference["namespace"] = json!(connection.namespace);
+        }
+        original = None;
+    }
+    let connection = &Connection {
+        client: connection.client.clone(),
+        namespace: namespace.to_owned(),
+    };
     if !args.path.is_empty() {
         spec["selection"] = json!({ "paths": args.path });
     }
@@ -100,7 +117,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             args.yes || args.flags.dry_run.is_some(),
         )?;
     } else {
-        spec["target"] = json!({ "pvc": new_pvc(connection, args, target, source.pvc.as_deref()).await? });
+        spec["target"] = json!({ "pvc": new_pvc(connection, args, target, original).await? });
     }
     let manifest = args
         .flags

@@ -115,16 +115,6 @@ pub fn restore(spec: &RestoreSpec, namespace: Option<&str>) -> Vec<Violation> {
     static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::restore()));
     let mut violations = Violations(SCHEMA.check(spec));
     violations.check_affinity("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
-    if let Some(snapshot) = &spec.source.snapshot_ref {
-        violations.check_namespace(
-            "spec.source.snapshotRef",
-            snapshot.namespace.as_deref(),
-            namespace,
-        );
-    }
-    if let Some(policy) = &spec.source.from_policy {
-        violations.check_namespace("spec.source.fromPolicy", policy.namespace.as_deref(), namespace);
-    }
     if let Some(pvc) = &spec.target.pvc_ref {
         violations.check_namespace("spec.target.pvcRef", pvc.namespace.as_deref(), namespace);
     }

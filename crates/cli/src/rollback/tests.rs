@@ -315,3 +315,14 @@ async fn whole_volume_is_restored_into_a_pvc_in_use_only_if_forced() {
     test.expect("restore wiki --path a", "succeeded", "restore").await;
     test.expect("restore wiki --force", "succeeded", "restore").await;
 }
+
+#[tokio::test]
+async fn restore_into_another_namespace_is_created_there_and_names_the_source() {
+    let (output, _) = Test::new(|_| {})
+        .run("restore wiki --to test/copy --dry-run -o json")
+        .await;
+    let restore: Value = serde_json::from_str(&output).expect(&output);
+    assert_eq!(restore["metadata"]["namespace"], "test");
+    assert_eq!(restore["spec"]["source"]["fromPolicy"]["namespace"], "shop");
+    assert_eq!(restore["spec"]["target"]["pvc"]["name"], "copy");
+}

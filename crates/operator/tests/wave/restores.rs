@@ -173,3 +173,60 @@ async fn username_determines_the_namespace_under_a_constant_hostname() {
         assert_eq!(has_job, allowed, "{reason}: {message}");
     }
 }
+
+#[tokio::test]
+async fn other_namespaces_backup_is_restored_only_while_that_namespace_consents() {
+    const SOURCE: &str = "/api/v1/namespaces/prod";
+    let consent = |fixture: &Fixture, to: &str| {
+        let annotations = json!({ holdfast_api::names::ALLOW_RESTORES_TO: to });
+        fixture.server.put(
+            SOURCE,
+            json!({ "metadata": { "name": "prod", "annotations": annotations } }),
+        );
+    };
+    for (repository, expected) in [
+        (vault(), "Running"),
+        (json!({ "name": "nas" }), "RepositoryNotFound"),
+    ] {
+        let fixture = lab();
+        let mut policy = fixture.server.get(&policy_path()).unwrap();
+        policy["metadata"] = json!({ "name": "p", "namespace": "prod", "uid": "prod-p" });
+        policy["spec"]["repository"] = repository;
+        fixture
+            .server
+            .put(&policy_path().replace("/backup/", "/prod/"), policy);
+        fixture.server.edit(SHARED, |r| {
+            r["spec"]["allowedNamespaces"] = json!({ "all": true })
+        });
+        consent(&fixture, "backup-2");
+        fixture.add_restore(
+            Value::Null,
+            json!({ "fromPolicy": { "name": "p", "namespace": "prod" } }),
+        );
+        let (reason, _, has_job) = fixture.resolve_restore().await;
+        assert_eq!((reason.as_str(), has_job), ("RestoreNotAllowed", false));
+
+        consent(&fixture, "test, backup");
+        let (reason, message, has_job) = fixture.resolve_restore().await;
+        assert_eq!(reason, expected, "{message}");
+        if !has_job {
+            continue;
+        }
+        let (path, job) = fixture.only_job();
+        let hostname = &crate::pod_fields::work(&job)["operation"]["resolve"]["wanted"]["hostname"];
+        assert_eq!(hostname, "prod.lab");
+        let result = json!({ "version": 1, "result": { "restore": { "resolved": { "of_identity": 1, "found": {
+            "snapshotId": "s", "startTime": "2026-01-01T00:00:00Z",
+            "source": { "username": "p", "hostname": hostname, "path": "/pvc/data" },
+        } } } } });
+        fixture.end(&path, &result.to_string(), true);
+        restore::reconcile(&fixture.ctx, &ObjectKey::new("backup", "back"))
+            .await
+            .unwrap();
+        consent(&fixture, "");
+        assert_eq!(fixture.resolve_restore().await.0, "RestoreNotAllowed");
+        consent(&fixture, "backup");
+        let (_, message, _) = fixture.resolve_restore().await;
+        assert_eq!(fixture.server.under(JOBS).len(), 2, "{message}");
+    }
+}

@@ -489,10 +489,10 @@ fn rejected(cause: Rejection, message: String, resolved: &ResolvedRestore) -> St
     }
 }
 
-/// Checks again that the snapshot belongs to this namespace, because the status is not trusted.
+/// Checks again that the snapshot belongs to the source's namespace, because the status is not trusted.
 fn is_allowed(facts: &Facts, view: &RepositoryView) -> bool {
     let cluster_scoped = matches!(view.key, RepositoryKey::ClusterRepository { .. });
-    let namespace = ObjectKey::of(facts.view.as_ref()).namespace;
+    let namespace = super::source::namespace(&facts.view);
     let owning_namespace = facts.owning_namespace.as_deref().unwrap_or_default();
     may_restore(cluster_scoped, owning_namespace, &namespace)
 }

@@ -204,6 +204,9 @@ async fn observe_repository(ctx: &Context, facts: &mut Facts) -> Result<(), Erro
 /// A degraded or suspended repository can still be restored from.
 async fn usable_repository(ctx: &Context, facts: &Facts) -> Result<Arc<RepositoryView>, StartError> {
     let key = ObjectKey::of(&*facts.view);
+    if let Some(message) = source::missing_consent(ctx, &facts.view).await? {
+        return Err(blocked(Reason::RestoreNotAllowed, message));
+    }
     let view = access::find(&ctx.cache, facts.repository_key().as_ref())
         .map_err(|message| blocked(Reason::RepositoryNotFound, message))?;
     access::check_namespace(&ctx.cache, &view, &key.namespace)

@@ -1,5 +1,5 @@
 //! Resolves a Restore's `spec.source` to a specific snapshot or to a repository query, and checks that the
-//! snapshot belongs to the Restore's namespace.
+//! snapshot belongs to the Restore's namespace or to one that allows the restore.
 
 use crate::cache::identity;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
@@ -17,7 +17,9 @@ use holdfast_core::restore::{RestoreReason, may_restore};
 use holdfast_protocol::restore::{IdentityScope, SnapshotQuery};
 use holdfast_runtime::read::find;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Namespace;
 use kube::api::Api;
+use kube::core::PartialObjectMeta;
 
 #[derive(Debug, Clone)]
 pub enum Source {
@@ -52,8 +54,52 @@ pub fn kind(restore: &Restore) -> &'static str {
     }
 }
 
+/// The namespace whose backups the Restore reads.
+#[must_use]
+pub fn namespace(restore: &Restore) -> String {
+    let source = &restore.spec.source;
+    let of_snapshot = source.snapshot_ref.as_ref().map(|snapshot| &snapshot.namespace);
+    let named = of_snapshot.or(source.from_policy.as_ref().map(|policy| &policy.namespace));
+    named
+        .cloned()
+        .flatten()
+        .filter(|name| !name.is_empty())
+        .unwrap_or_else(|| ObjectKey::of(restore).namespace)
+}
+
+/// Explains why the Restore may not read the backups of its source's namespace. The annotation is read uncached, so
+/// that a withdrawn consent stops the next Job.
+pub async fn missing_consent(ctx: &Context, restore: &Restore) -> Result<Option<String>, Error> {
+    let (from, to) = (namespace(restore), ObjectKey::of(restore).namespace);
+    if from == to {
+        return Ok(None);
+    }
+    let api: Api<PartialObjectMeta<Namespace>> = Api::all(ctx.client.clone());
+    // The name is untrusted and becomes part of a request path.
+    let found = match ctx.cache.namespace_view(&from) {
+        Some(_) => find(&api, &from).await?,
+        None => None,
+    };
+    let annotation = names::ALLOW_RESTORES_TO;
+    let allowed = found
+        .and_then(|found| found.metadata.annotations?.remove(annotation))
+        .unwrap_or_default();
+    Ok((!allowed.split(',').any(|name| name.trim() == to)).then(|| {
+        format!(
+            "Namespace {from} does not allow restores into namespace {to}. Have an administrator add {to} to its \
+             annotation: kubectl annotate namespace {from} {annotation}={to}"
+        )
+    }))
+}
+
 pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<Source, Error> {
-    let (namespace, source) = (ObjectKey::of(restore).namespace, &restore.spec.source);
+    if let Some(message) = missing_consent(ctx, restore).await? {
+        return Ok(Source::Pending(
+            RestoreReason::Blocked(Reason::RestoreNotAllowed),
+            message,
+        ));
+    }
+    let (namespace, source) = (namespace(restore), &restore.spec.source);
     if let Some(reference) = &source.snapshot_ref {
         let found = snapshot(ctx, &ObjectKey::new(&namespace, &reference.name), now).await?;
         return Ok(query_for_user(restore, &namespace, &found).unwrap_or(found));
@@ -113,12 +159,14 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
         Ok(identity) => identity,
         Err(error) => return invalid(error.message()),
     };
-    let reference = restore
-        .spec
-        .repository
-        .as_ref()
-        .or(policy.spec.repository.as_ref());
-    let repository = reference.and_then(|r| keys::resolve(r, namespace));
+    let repository = match &restore.spec.repository {
+        Some(own) => keys::resolve(own, &ObjectKey::of(restore).namespace),
+        None => policy
+            .spec
+            .repository
+            .as_ref()
+            .and_then(|r| keys::resolve(r, namespace)),
+    };
     let wanted = SnapshotQuery {
         username,
         hostname,
@@ -178,8 +226,7 @@ pub fn lacks_source(cache: &Cache, restore: &Restore, pvc: &str) -> bool {
         .from_policy
         .as_ref()
         .filter(|spec| spec.source_path.is_none());
-    let policy =
-        spec.and_then(|spec| cache.policy(&ObjectKey::new(ObjectKey::of(restore).namespace, &spec.name)));
+    let policy = spec.and_then(|spec| cache.policy(&ObjectKey::new(namespace(restore), &spec.name)));
     policy.is_some_and(|policy| {
         policy.spec.sources.len() > 1 && targets::of(&policy).iter().all(|target| target.pvc_name() != pvc)
     })
@@ -242,7 +289,7 @@ pub fn is_recorded(cache: &Cache, restore: &Restore, view: &RepositoryView, name
     match (&source.snapshot_ref, &source.from_policy) {
         (Some(_), _) => true,
         (None, Some(policy)) => {
-            let key = ObjectKey::new(ObjectKey::of(restore).namespace, &policy.name);
+            let key = ObjectKey::new(namespace(restore), &policy.name);
             identity::is_in_use(cache, &key, view, named)
         }
         (None, None) => false,
