@@ -108,7 +108,10 @@ impl Pending {
                     Approval::MissingSnapshots,
                     status["lastRun"]["approvalToken"].as_str()?.to_owned(),
                 )
-            } else if condition.reason == Reason::IdentityMismatch {
+            } else if condition.reason == Reason::IdentityMismatch
+                // A SnapshotPolicy reports this reason in a condition of its own.
+                || (condition.type_ == conditions::READY && condition.reason == Reason::SourceShrank)
+            {
                 (Approval::EmptyVolume, "true".to_owned())
             } else {
                 return None;

@@ -74,6 +74,7 @@ pub struct SnapshotRef {
     pub name: String,
     /// Defaults to the Restore's namespace. Another namespace must name that one in its annotation
     /// `kopiur.home-operations.com/allow-restores-to`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
 }
@@ -185,6 +186,7 @@ pub struct PvcRef {
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
     /// If set, must equal the Restore's namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
 }
@@ -408,6 +410,7 @@ pub struct AccessFindings {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_fs_group: bool,
     /// The owner of a target directory that the Job could not write to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_owner: Option<RecordedUser>,
 }
 
@@ -460,6 +463,7 @@ pub struct PvcIdentity {
     /// Name of the PVC.
     pub name: String,
     /// UID of the PVC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uid: Option<String>,
 }
 
@@ -471,6 +475,7 @@ pub struct RestoreProgress {
     #[serde(default)]
     pub bytes_restored: i64,
     /// Total bytes to restore, once known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_total: Option<i64>,
     /// Number of files restored. Set on completion.
     #[serde(default)]

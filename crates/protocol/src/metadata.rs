@@ -78,6 +78,7 @@ pub struct BackupMetadata {
     /// Name of the source PVC.
     pub pvc: Option<String>,
     /// The user and groups of the pod that used the source PVC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub application: Option<BackupUser>,
     /// The settings of the source PVC.
     pub volume: Option<SourceVolume>,

@@ -88,6 +88,7 @@ pub struct AccessChecks {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub repository: bool,
     /// Require the root directory of an empty target to have this group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub empty_target_group: Option<u32>,
 }
 
@@ -126,6 +127,7 @@ pub struct WriteOptions {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ignore_errors: bool,
     /// Number of files restored at the same time. Kopia only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parallel: Option<u32>,
     /// Do not restore modification times. Kopia only.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -157,6 +159,7 @@ pub enum RestoreResult {
     /// The snapshot query was evaluated.
     Resolved {
         /// The matching snapshot, if any.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
         found: Option<ResolvedSnapshot>,
         /// Number of snapshots of the identity, regardless of time.
         of_identity: u64,
@@ -177,6 +180,7 @@ pub enum RestoreResult {
         /// Logical size of the files in bytes.
         bytes: u64,
         /// Metadata that was not restored; absent if unknown.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
         not_set: Option<Unrestored>,
     },
     /// The target may be partly written and the restore must not be repeated automatically. The outcome's error

@@ -300,8 +300,8 @@ fn reject_empty_snapshot(facts: &Facts, found: &ResolvedRestore) -> Option<Step>
     }
     let ObjectKey { namespace, name } = ObjectKey::of(&*facts.view);
     let message = format!(
-        "{problem} To proceed without data, run `kubectl -n {namespace} annotate kopiarestore/{name} {}=true`.",
-        names::ALLOW_EMPTY_VOLUME
+        "{problem} To proceed without data, run: {}",
+        Approval::EmptyVolume.command(Some(&namespace), &format!("kopiarestore/{name}"), "true")
     );
     Some(Step::Retry(RestoreReason::EmptySnapshot, message, None))
 }

@@ -10,7 +10,7 @@ use crate::context::{Context, Error};
 use holdfast_api::restore::{FromPolicy, Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, LocalRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
-use holdfast_api::{Restore, SnapshotPolicy};
+use holdfast_api::{Restore, SnapshotPolicy, names};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::{RestoreReason, may_restore};
