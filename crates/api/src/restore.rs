@@ -57,9 +57,9 @@ pub struct RestoreSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreSource {
-    /// Restore a Snapshot object in this namespace.
+    /// Restore a Snapshot object.
     pub snapshot_ref: Option<SnapshotRef>,
-    /// Restore a snapshot taken by a SnapshotPolicy in this namespace, by default the latest.
+    /// Restore a snapshot taken by a SnapshotPolicy, by default the latest.
     pub from_policy: Option<FromPolicy>,
     /// Restore by username, hostname and path. Needs no Snapshot or SnapshotPolicy object.
     pub identity: Option<FromIdentity>,
@@ -72,7 +72,8 @@ pub struct SnapshotRef {
     /// Name of the Snapshot.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// If set, must equal the Restore's namespace.
+    /// Defaults to the Restore's namespace. Another namespace must name that one in its annotation
+    /// `kopiur.home-operations.com/allow-restores-to`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
@@ -94,7 +95,8 @@ pub struct FromPolicy {
     pub offset: u32,
     /// Consider only snapshots started at or before this time.
     pub as_of: Option<Timestamp>,
-    /// If set, must equal the Restore's namespace.
+    /// Defaults to the Restore's namespace. Another namespace must name that one in its annotation
+    /// `kopiur.home-operations.com/allow-restores-to`.
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
 }
@@ -162,13 +164,15 @@ pub struct NewPvc {
     /// Name of the PVC.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// StorageClass of the PVC. Defaults to the cluster's default class.
+    /// StorageClass of the PVC. Defaults to the class of the PVC that was backed up, or else to the cluster's default class.
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,
-    /// Size of the PVC, such as `5Gi`. Defaults to the snapshot size plus 25%, and at least 1Gi.
+    /// Size of the PVC, such as `5Gi`. Defaults to the size of the PVC that was backed up, or else to the snapshot
+    /// size plus 25% and at least 1Gi.
     #[schemars(length(max = 32))]
     pub capacity: Option<String>,
-    /// Access modes of the PVC. Defaults to ReadWriteOnce.
+    /// Access modes of the PVC. Defaults to those of the PVC that was backed up if the class is the same, or else
+    /// to ReadWriteOnce.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 4))]
     pub access_modes: Vec<String>,
@@ -366,9 +370,29 @@ pub struct ResolvedRestore {
     pub backup_user: Option<RecordedUser>,
     /// The user and groups of the pod that used the source PVC, if the snapshot records them.
     pub application_user: Option<RecordedUser>,
+    /// The settings of the PVC that was backed up, if the snapshot records them.
+    pub volume: Option<RecordedVolume>,
+    /// Start time of an earlier snapshot that is more than ten times as large, if the newest snapshot was selected.
+    pub larger_snapshot_time: Option<Timestamp>,
     /// Time the snapshot was selected.
     #[serde(default)]
     pub pinned_at: Timestamp,
+}
+
+/// The settings of a PVC that was backed up.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RecordedVolume {
+    /// StorageClass.
+    pub storage_class_name: Option<String>,
+    /// Requested size, such as `5Gi`.
+    pub capacity: Option<String>,
+    /// Access modes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub access_modes: Vec<String>,
+    /// Volume mode.
+    pub volume_mode: Option<String>,
 }
 
 /// Permission problems that a restore Job found before it wrote anything.
@@ -381,6 +405,10 @@ pub struct AccessFindings {
     /// The existing target PVC is empty, so the Job sets `fsGroup`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub target_empty: bool,
+    /// No user or group that the Job may take can write to the target. The Job sets `fsGroup` unless that could take
+    /// access away from the application.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_fs_group: bool,
     /// The owner of a target directory that the Job could not write to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_owner: Option<RecordedUser>,

@@ -1,7 +1,7 @@
 //! The resolve operation: selects the snapshot that a Restore asks for, without writing anything.
 
 use crate::run::{Failed, failure, log};
-use holdfast_core::restore::{Candidate, Choice, SearchScope, choose, other_names};
+use holdfast_core::restore::{Candidate, Choice, SearchScope, choose, much_larger, other_names};
 use holdfast_engine::{Listing, Repository, SnapshotInfo};
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
@@ -25,16 +25,21 @@ pub(crate) fn resolve_in(
     cluster: &str,
     wanted: &SnapshotQuery,
 ) -> Result<OperationResult, Failed> {
+    let wants_newest = wanted.snapshot_id.is_none() && wanted.as_of.is_none() && wanted.offset == 0;
     let to_result =
         |found: Option<&SnapshotInfo>, of_identity: usize, paths: Vec<String>, others: Vec<String>| {
+            let metadata = found.and_then(|info| BackupMetadata::from_tags(&info.tags));
             let found = found.map(|info| ResolvedSnapshot {
                 snapshot_id: info.id.clone(),
                 source: info.source.clone(),
                 start_time: info.start,
-                backup_user: BackupMetadata::from_tags(&info.tags).map(|metadata| metadata.user.into()),
-                application_user: BackupMetadata::from_tags(&info.tags)
-                    .and_then(|metadata| metadata.application.map(Box::new)),
+                backup_user: metadata.as_ref().map(|tag| tag.user.clone().into()),
+                application_user: metadata
+                    .as_ref()
+                    .and_then(|tag| tag.application.clone().map(Box::new)),
+                volume: metadata.as_ref().and_then(|tag| tag.volume.clone().map(Box::new)),
                 size_bytes: info.sizes.map(|s| s.size_bytes),
+                larger_snapshot_time: larger_snapshot_time(listing, info).filter(|_| wants_newest),
                 other_cluster: info.cluster.clone().filter(|c| c != cluster),
             });
             match &found {
@@ -62,7 +67,7 @@ pub(crate) fn resolve_in(
         return Ok(to_result(found, all.len(), Vec::new(), Vec::new()));
     }
     all_readable(listing)?;
-    let candidates: Vec<Candidate> = listing.snapshots.iter().map(candidate).collect();
+    let candidates: Vec<Candidate> = listing.snapshots.iter().filter_map(candidate).collect();
     let scope = wanted.others.as_ref().map(|others| SearchScope {
         namespace: others.namespace.clone(),
         cluster: others.cluster.clone(),
@@ -96,6 +101,18 @@ pub(crate) fn resolve_in(
     })
 }
 
+fn larger_snapshot_time(listing: &Listing, found: &SnapshotInfo) -> Option<jiff::Timestamp> {
+    let is_earlier = |info: &&SnapshotInfo| {
+        info.source == found.source && info.start < found.start && candidate(info).is_some()
+    };
+    let mut earlier = Vec::from_iter(listing.snapshots.iter().filter(is_earlier));
+    earlier.sort_by_key(|info| std::cmp::Reverse(info.start));
+    let sizes = earlier
+        .into_iter()
+        .filter_map(|info| Some((info.sizes?.size_bytes, info.start)));
+    much_larger(found.sizes?.size_bytes, sizes)
+}
+
 /// Fails if any snapshot is unreadable, because it could be the requested one.
 pub(crate) fn all_readable(listing: &Listing) -> Result<(), Failed> {
     match listing.unreadable.as_slice() {
@@ -111,14 +128,19 @@ pub(crate) fn all_readable(listing: &Listing) -> Result<(), Failed> {
     }
 }
 
-fn candidate(info: &SnapshotInfo) -> Candidate {
-    Candidate {
-        id: info.id.clone(),
-        username: info.source.username.clone(),
-        hostname: info.source.hostname.clone(),
-        path: info.source.path.clone(),
-        start: info.start,
-        pvc: BackupMetadata::from_tags(&info.tags).and_then(|metadata| metadata.pvc),
-        cluster: info.cluster.clone(),
-    }
+/// `None` for the safety backup of a rollback, which holds the data that a user discarded.
+fn candidate(info: &SnapshotInfo) -> Option<Candidate> {
+    let metadata = BackupMetadata::from_tags(&info.tags);
+    metadata
+        .as_ref()
+        .is_none_or(|tag| !tag.safety)
+        .then(|| Candidate {
+            id: info.id.clone(),
+            username: info.source.username.clone(),
+            hostname: info.source.hostname.clone(),
+            path: info.source.path.clone(),
+            start: info.start,
+            pvc: metadata.and_then(|tag| tag.pvc),
+            cluster: info.cluster.clone(),
+        })
 }

@@ -151,7 +151,7 @@ reasons! {
         IdentityChangeHeld: Error, DecideIdentity, "A spec change would alter the snapshot identity. Backups keep the old identity until a user runs the command in the message.";
         MassPruneHeld: Error, DecidePrune, "Retention would delete too much history within a day. Raise the retention, or run the approval command in the message.";
         SourceShrank: Warning, Run(&["kubectl holdfast ls {this}  # check that no files were lost"]),
-            "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps.";
+            "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps. A populator does not restore an empty newest backup until you confirm it.";
         AdoptionScanRequested: Normal, NoCommand, "The policy requested a repository scan to find snapshots to adopt.";
         SnapshotsAdopted: Normal, NoCommand, "The policy adopted existing snapshots of its source.";
         AdoptionSkippedByRetention: Normal, NoCommand, "Matching snapshots were not adopted, because retention would prune them at once.";
@@ -176,8 +176,10 @@ reasons! {
         SourcePvcMissing: Error, Edit(Policy, "correct spec.sources, unless you create the PVC"), "The PVC to back up does not exist. Create it.";
         SourceUnreadable: Error, SET_USER, "The backup pod's user cannot read a file. See [backup pod permissions](../movers.md#privileged-movers) and [`errorHandling`](../sources.md).";
         SnapshotIncompleteUnreadableEntries: Warning, SET_USER, "The snapshot omits unreadable files, as `errorHandling` allows. Retention never prefers it to a complete one.";
+        WaitingForRestore: Transient, Run(&["kubectl get kopiarestore -n {namespace}  # let the Restore in the message finish, or delete it"]),
+            "An unfinished Restore targets the PVC, so a backup would store an empty or half-restored volume.";
         RunningHooks: Normal, NoCommand, "The `beforeSnapshot` hooks are running.";
-        HookFailed: Error, Edit(Policy, "correct the command or timeout in spec.hooks"), "A hook failed or timed out. The message names the hook and the pod.";
+        HookFailed: Error, Edit(Policy, "correct the command or timeout in spec.hooks"), "A hook failed or timed out, or its pod restarted between the hooks. The message names the pod.";
         WaitingForVolumeSnapshot: Normal, NoCommand, "The CSI driver is creating the VolumeSnapshot.";
         SourceStaged: Normal, NoCommand, "The backup uses a point-in-time copy of the source PVC.";
         StagingFailed: Error, Patch(Policy, r#"{"copyMethod":"Direct"}"#, "reads the live volume, unless you fix the cause in the message"),
@@ -225,6 +227,7 @@ reasons! {
         SnapshotNotFound: Error, CHOOSE_BACKUP, "No snapshot matches the source. The Restore waits until `spec.policy.waitTimeout` expires, and then fails.";
         IdentityMismatch: Error, DecideEmptyVolume, "The policy's identity has no snapshots of its PVC, but similar snapshots exist, so the restore waits instead of leaving the target empty. Change the identity back, restore with `source.identity`, or allow an empty volume as the message says.";
         IdentityNotAllowed: Error, CHOOSE_BACKUP, "The snapshot belongs to another namespace. In a ClusterRepository, the hostname identifies the owner.";
+        RestoreNotAllowed: Error, NoCommand, "The source is in another namespace, which does not allow restores into this one. Have an administrator run the command in the message.";
         TargetNotUsable: Error, NewRestore, "The target already exists, contains files or stores a repository, so nothing was written. Restore to another PVC, or set the option that the message names.";
         TargetAlreadyBound: Normal, NoCommand, "The PVC that refers to this Restore was already bound, so nothing was written to it.";
         WaitingForConsumer: Normal, NoCommand, "No unbound PVC names the Restore in `spec.dataSourceRef`, or no pod uses a `WaitForFirstConsumer` PVC yet.";

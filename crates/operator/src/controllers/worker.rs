@@ -58,6 +58,10 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
             deletions: DeletionQueue, DeletionQueue => deletion::reconcile;
         }
     }
+    tasks.worker(
+        "PVC release",
+        crate::jobs::release_terminating_pvcs(Arc::clone(ctx), end.clone()),
+    );
     tasks.worker("backup resync", resync(Arc::clone(ctx), end.clone()));
     tasks.worker(
         "garbage collection",

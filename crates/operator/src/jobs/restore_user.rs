@@ -1,24 +1,26 @@
 //! Chooses the user and groups of a restore Job, so that the application can use the restored files (ADR 26).
 //!
 //! The kubelet applies a pod's `fsGroup` to every file of every writable volume before the pod starts. A restore
-//! therefore sets `fsGroup` only for a volume without data, and otherwise gets access through supplemental groups.
+//! therefore sets `fsGroup` for a volume without data, and otherwise gets access through supplemental groups. If those
+//! do not suffice, it sets `fsGroup` only where the application cannot lose access.
 //! IDs from pods, snapshot tags and the status are untrusted: user and group 0 are ignored.
 
 use super::mover::MOVER_UID;
-use super::{Mover, application};
-use crate::context::{Context, Error};
+use super::{Mover, Workloads};
+use crate::context::Error;
 use holdfast_api::Restore;
 use holdfast_api::mover::{MoverDefaults, MoverSpec};
 use holdfast_api::restore::{AccessFindings, RecordedUser};
 use holdfast_protocol::restore::{AccessChecks, AccessProblem};
 use holdfast_protocol::work::Operation;
-use k8s_openapi::api::core::v1::{PodSecurityContext, Volume};
-use kube::ResourceExt as _;
 
 /// Appended to a Restore's message after the fallback to the repository's user.
-pub const REPOSITORY_UNREADABLE: &str = " The application's user cannot read the repository, so the restored \
+const REPOSITORY_UNREADABLE: &str = " The application's user cannot read the repository, so the restored \
     files belong to the repository's user. To keep their owners, run `chmod -R g+rX` on the repository or set \
     spec.mover.privilegedMode.";
+/// Appended to a Restore's message after the fallback to an `fsGroup`.
+const FS_GROUP_APPLIED: &str = " The Job could not write to the target otherwise, so it sets fsGroup, and the kubelet \
+    may change the group and mode of every file in the volume. To keep them, set spec.mover.privilegedMode.";
 const RUNS_AS_ROOT: &str = " The application runs as root, so the restored files may not keep their owners. To \
     keep them, set spec.mover.privilegedMode.";
 
@@ -119,7 +121,12 @@ fn choose(inputs: &Inputs<'_>) -> Choice {
             .or(Some(MOVER_UID))
     };
     let explicit_fs_group = restore.spec.mover.as_ref().and_then(|mover| fs_group(&mover.own));
-    let pod_fs_group = if may_have_data(restore) {
+    // The kubelet applies an application's own fsGroup anyway, and root needs no group.
+    let mut users = found.target_owner.iter().chain(applications());
+    let is_harmless = application_fs_group.is_some_and(|group| Some(group) == fs_group_if_empty)
+        || (application_fs_group.is_none() && users.all(|user| non_root(user.uid).is_none()));
+    let falls_back = found.needs_fs_group && is_harmless && explicit_fs_group.is_none();
+    let pod_fs_group = if may_have_data(restore) && !falls_back {
         explicit_fs_group
     } else {
         fs_group_if_empty
@@ -152,6 +159,7 @@ fn choose(inputs: &Inputs<'_>) -> Choice {
             empty_target_group: withheld.and_then(|group| group.try_into().ok()),
         },
         warning: match (found.repository_unreadable, is_root) {
+            _ if falls_back => FS_GROUP_APPLIED,
             (true, _) => REPOSITORY_UNREADABLE,
             (false, true) => RUNS_AS_ROOT,
             (false, false) => "",
@@ -162,7 +170,7 @@ fn choose(inputs: &Inputs<'_>) -> Choice {
 /// Sets the user and groups of the Job that writes a Restore's files, and describes them for the status. `own` is the
 /// result of [`super::security::restore_settings`], already applied to `mover`.
 pub async fn apply(
-    ctx: &Context,
+    workloads: &Workloads,
     restore: &Restore,
     own: &MoverSpec,
     mover: &mut Mover,
@@ -173,7 +181,7 @@ pub async fn apply(
         .as_ref()
         .and_then(|status| status.target.as_ref()?.pvc_ref.as_ref());
     let consumer = match pvc {
-        Some(pvc) => application::find(ctx, &restore.namespace().unwrap_or_default(), &pvc.name).await?,
+        Some(pvc) => workloads.user(&pvc.name).await?,
         None => None,
     };
     let defaults = mover.repository.mover_defaults();
@@ -200,18 +208,6 @@ pub async fn apply(
     ))
 }
 
-/// For a Restore's Job without a target: turns the Restore's `fsGroup` into a supplemental group, so that the
-/// kubelet does not apply it to a repository on a PVC.
-pub fn keep_repository_group(mover: &mut Mover) {
-    let repository_group = fs_group(&mover.repository.mover_defaults());
-    if let Some(pod) = &mut mover.settings.pod_security_context
-        && pod.fs_group != repository_group
-        && let Some(group) = std::mem::replace(&mut pod.fs_group, repository_group)
-    {
-        pod.supplemental_groups.get_or_insert_default().push(group);
-    }
-}
-
 /// Adds a Job's problem to `status.access`. Returns `None` if another Job would have the same problem.
 #[must_use]
 pub fn next_findings(restore: &Restore, problem: AccessProblem) -> Option<AccessFindings> {
@@ -229,31 +225,28 @@ pub fn next_findings(restore: &Restore, problem: AccessProblem) -> Option<Access
             });
         }
     }
+    let has_fs_group = restore
+        .spec
+        .mover
+        .iter()
+        .any(|mover| fs_group(&mover.own).is_some());
+    if after == before && problem != AccessProblem::Repository && may_have_data(restore) && !has_fs_group {
+        after.needs_fs_group = true;
+    }
     (after != before).then_some(after)
 }
 
-/// Keeps the kubelet from applying the default `fsGroup` to a restore's target, and any `fsGroup` to its repository.
-pub(super) fn limit_fs_group(mover: &Mover, pod: &mut PodSecurityContext, volumes: &mut [Volume]) {
-    let has_fs_group = fs_group(&mover.settings).is_some();
-    if !has_fs_group {
-        (pod.fs_group, pod.fs_group_change_policy) = (None, None);
-    }
-    for volume in volumes {
-        if volume.name == "repository"
-            && let Some(claim) = &mut volume.persistent_volume_claim
-        {
-            claim.read_only = Some(true);
-        }
-        // Without an fsGroup, credentials belong to root's group. Only the mover's container mounts them.
-        if !has_fs_group && !mover.privileged {
-            if let Some(secret) = &mut volume.secret {
-                secret.default_mode = Some(0o444);
-            }
-            if let Some(projected) = &mut volume.projected {
-                projected.default_mode = Some(0o444);
-            }
-        }
-    }
+/// Describes the fallbacks that a successful restore needed, for the end of its message.
+#[must_use]
+pub fn fallbacks(restore: &Restore) -> String {
+    let found = findings(restore);
+    let all = [
+        (found.repository_unreadable, REPOSITORY_UNREADABLE),
+        (found.needs_fs_group, FS_GROUP_APPLIED),
+    ];
+    all.into_iter()
+        .filter_map(|(applies, text)| applies.then_some(text))
+        .collect()
 }
 
 #[cfg(test)]
@@ -380,8 +373,37 @@ mod tests {
         ] {
             let mut case = json!({ "pod": user(20) });
             case["access"] = json!(next_findings(&restore(&case), problem));
-            assert_eq!(next_findings(&restore(&case), problem), None, "{problem:?}");
-            assert_choice(case, expected);
+            assert_choice(case.clone(), expected);
+            let again = next_findings(&restore(&case), problem);
+            assert!(again.is_none_or(|found| found.needs_fs_group), "{problem:?}");
+        }
+    }
+
+    #[test]
+    fn root_only_directories_get_an_fs_group_only_if_the_application_keeps_its_access() {
+        let problem = AccessProblem::Target {
+            empty: false,
+            uid: 0,
+            gid: 0,
+        };
+        let plain = json!({ "uid": 20, "gid": 21 });
+        for (mut case, expected) in [
+            (json!({}), Some(65532)),
+            (json!({ "pod": { "uid": 0, "gid": 0 } }), Some(65532)),
+            (json!({ "pod": user(20) }), Some(22)),
+            (json!({ "pod": plain }), None),
+            (json!({ "recorded": plain }), None),
+            (
+                json!({ "pod": { "uid": 0 }, "access": { "targetOwner": plain } }),
+                None,
+            ),
+        ] {
+            assert_eq!(choice(&case).fs_group, None, "{case}");
+            case["access"] = json!(next_findings(&restore(&case), problem));
+            assert_eq!(next_findings(&restore(&case), problem), None, "{case}");
+            let choice = choice(&case);
+            assert_eq!(choice.fs_group, expected, "{case}");
+            assert_eq!(choice.warning == FS_GROUP_APPLIED, expected.is_some(), "{case}");
         }
     }
 }

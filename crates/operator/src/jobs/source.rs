@@ -5,13 +5,19 @@
 use super::operation::DEFAULT_STARTUP_SECONDS;
 use super::prerequisites::require_pvc;
 use super::staging::{self, CsiCopy};
-use super::{Mover, Owner, StartError, colocation};
+use super::{Mover, Owner, StartError, Workloads, blocked, colocation};
+use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, SnapshotView};
 use crate::context::{Context, Error};
 use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
+use holdfast_api::restore::{Restore, RestorePhase};
 use holdfast_api::snapshot::Staged;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::SOURCE_DIR;
+use holdfast_protocol::metadata::SourceVolume;
+use holdfast_runtime::read;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
 
 /// How a backup reads its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,8 +71,21 @@ impl Source {
         format!("{SOURCE_DIR}/{}", self.pvc())
     }
 
-    /// Checks that the source exists, without changing anything.
-    pub async fn check(&self, ctx: &Context, namespace: &str) -> Result<(), StartError> {
+    /// Checks that the Snapshot's source exists and is not waiting for a restore, without changing anything.
+    pub async fn check(&self, ctx: &Context, snapshot: &ObjectKey) -> Result<(), StartError> {
+        let namespace = &snapshot.namespace;
+        let restores = ctx.cache.restores_in(namespace);
+        if let Some(restore) = restores
+            .iter()
+            .find(|restore| is_ahead(restore, self.pvc(), &snapshot.name))
+        {
+            let message = format!(
+                "Waiting for Restore {} to finish writing to PVC {}.",
+                restore.name_any(),
+                self.pvc()
+            );
+            return Err(blocked(Reason::WaitingForRestore, message));
+        }
         require_pvc(ctx, namespace, self.pvc(), Reason::SourcePvcMissing).await?;
         if let Self::Copy(copy) = self {
             copy.inspect(ctx, namespace).await?;
@@ -74,11 +93,29 @@ impl Source {
         Ok(())
     }
 
+    /// The settings of the workload's PVC, which a restore gives to a new PVC.
+    pub async fn volume(&self, ctx: &Context, namespace: &str) -> Result<Option<SourceVolume>, Error> {
+        let pvc = read::find(&ctx.api::<PersistentVolumeClaim>(namespace), self.pvc()).await?;
+        Ok(pvc.and_then(|pvc| pvc.spec).map(|spec| SourceVolume {
+            storage_class_name: spec.storage_class_name,
+            capacity: spec
+                .resources
+                .and_then(|resources| Some(resources.requests?.remove("storage")?.0)),
+            access_modes: spec.access_modes.unwrap_or_default(),
+            volume_mode: spec.volume_mode,
+        }))
+    }
+
     /// Creates the copy, if any, and adds the volume and its scheduling constraints to the mover.
-    pub async fn prepare(&self, ctx: &Context, mover: &mut Mover) -> Result<(), StartError> {
+    pub async fn prepare(
+        &self,
+        ctx: &Context,
+        workloads: &Workloads,
+        mover: &mut Mover,
+    ) -> Result<(), StartError> {
         let pvc = match self {
             Self::Direct(pvc) => {
-                colocation::colocate(&ctx.client, mover, pvc).await?;
+                colocation::colocate(&ctx.client, workloads, mover, pvc).await?;
                 pvc.clone()
             }
             Self::Copy(copy) => {
@@ -132,4 +169,17 @@ impl Source {
         }
         Ok(())
     }
+}
+
+/// Whether the Restore has yet to write to `pvc`, and is not itself waiting for the Snapshot. A populator's PVC cannot
+/// be read before it is populated.
+fn is_ahead(restore: &Restore, pvc: &str, snapshot: &str) -> bool {
+    let (source, target) = (&restore.spec.source, &restore.spec.target);
+    let is_target =
+        target.pvc.iter().any(|new| new.name == pvc) || target.pvc_ref.iter().any(|old| old.name == pvc);
+    let is_unfinished = match restore.status.as_ref().and_then(|status| status.phase) {
+        None | Some(RestorePhase::Pending | RestorePhase::Resolving | RestorePhase::Restoring) => true,
+        Some(RestorePhase::Completed | RestorePhase::Failed | RestorePhase::Unknown) => false,
+    };
+    is_target && is_unfinished && source.snapshot_ref.iter().all(|wanted| wanted.name != snapshot)
 }

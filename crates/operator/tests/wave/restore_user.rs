@@ -1,7 +1,9 @@
 //! Tests that a restore Job runs as the application's user and leaves other files alone.
 
-use crate::fixture::{Fixture, JOBS};
-use crate::pod_fields::{restore_path, work};
+use crate::fixture::{Fixture, JOBS, snapshot_path};
+use crate::pod_fields::{merge, restore_path, work};
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::jobs::release_pvcs;
 use serde_json::{Value, json};
 
 const POD: &str = "/api/v1/namespaces/backup/pods/app";
@@ -122,4 +124,105 @@ async fn empty_pvc_gets_the_fs_group_once() {
     assert_eq!(ids(&job.unwrap()), json!([1000, 1001, 1002, [7, 65532]]));
     assert_eq!(finish(&fixture, problem).await, None);
     assert_eq!(ready(&fixture).0, "OperationFailed");
+}
+
+#[tokio::test]
+async fn backup_waits_until_a_restore_into_its_pvc_has_finished() {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(json!({}));
+    assert_eq!(fixture.maybe_backup_job(json!({}), json!({})).await, None);
+    let snapshot = fixture.server.get(&snapshot_path("a")).unwrap();
+    fixture.assert_cause(&snapshot, "Ready", "WaitingForRestore", "Restore back");
+    fixture
+        .server
+        .edit(&restore_path(), |r| r["status"] = json!({ "phase": "Completed" }));
+    fixture.runs("a").await;
+    assert!(fixture.job_of("a").is_some());
+}
+
+#[tokio::test]
+async fn finished_job_is_deleted_when_it_keeps_a_pvc_terminating() {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(json!({}));
+    let job = fixture.writing_job().await;
+    let path = format!("{JOBS}/{}", job["metadata"]["name"].as_str().unwrap());
+    let mut pod = job["spec"]["template"].clone();
+    let owner =
+        json!({ "apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": job["metadata"]["uid"] });
+    merge(
+        &mut pod["metadata"],
+        &json!({ "name": "app", "namespace": "backup", "ownerReferences": [owner] }),
+    );
+    fixture.server.put(POD, pod);
+    let survives = async |pvc: &str| {
+        release_pvcs(&fixture.ctx, &[ObjectKey::new("backup", pvc)].into())
+            .await
+            .unwrap();
+        fixture.server.get(&path).is_some()
+    };
+    assert!(survives("data").await, "the result is not recorded");
+    finish(
+        &fixture,
+        json!({ "restored": { "snapshot_id": "s1", "bytes": 1, "files": 1 } }),
+    )
+    .await;
+    assert!(survives("other").await);
+    assert!(!survives("data").await);
+}
+
+#[tokio::test]
+async fn new_pvc_gets_the_settings_of_the_pvc_that_was_backed_up() {
+    const PVCS: &str = "/api/v1/namespaces/backup/persistentvolumeclaims";
+    let spec = |class: &str, size: &str, mode: &str| {
+        json!({
+            "storageClassName": class, "accessModes": [mode], "volumeMode": "Filesystem",
+            "resources": { "requests": { "storage": size } },
+        })
+    };
+    let original = spec("fast", "5Gi", "ReadWriteMany");
+    let fixture = Fixture::new(10);
+    fixture.run("a");
+    fixture
+        .server
+        .edit(&format!("{PVCS}/data"), |pvc| pvc["spec"] = original.clone());
+    for _ in 0..2 {
+        fixture.reconcile_snapshot("a").await;
+    }
+    let backup = work(&fixture.job_of("a").unwrap());
+    let tag = &backup["operation"]["backup"]["items"][0]["tags"]["kopiur-meta"];
+    let tag: Value = serde_json::from_str(tag.as_str().unwrap()).unwrap();
+    let defaults =
+        json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1073741824" } } });
+    for (existing, requested, gibibytes, expected) in [
+        ("fast", None, 4_u64, original.clone()),
+        ("fast", None, 8, spec("fast", "10737418240", "ReadWriteMany")),
+        ("fast", Some("slow"), 4, spec("slow", "5Gi", "ReadWriteOnce")),
+        ("other", None, 0, defaults),
+    ] {
+        let fixture = Fixture::new(10);
+        let class = json!({ "metadata": { "name": existing }, "provisioner": "csi" });
+        fixture.server.put(
+            &format!("/apis/storage.k8s.io/v1/storageclasses/{existing}"),
+            class,
+        );
+        fixture.restore_of(json!({}));
+        let target = json!({ "pvc": { "name": "new", "storageClassName": requested } });
+        fixture
+            .server
+            .edit(&restore_path(), |r| r["spec"]["target"] = target);
+        fixture.reconcile_restore().await;
+        let found = json!({
+            "snapshotId": "s", "startTime": "2026-01-01T00:00:00Z", "sizeBytes": gibibytes << 30,
+            "volume": tag["volume"], "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
+        });
+        finish(
+            &fixture,
+            json!({ "resolved": { "of_identity": 1, "found": found } }),
+        )
+        .await;
+        assert_eq!(
+            fixture.server.get(&format!("{PVCS}/new")).unwrap()["spec"],
+            expected
+        );
+    }
 }

@@ -104,10 +104,10 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
     }
     let status = facts.view.status.clone().unwrap_or_default();
     let released = allows_empty(facts)
-        && status
-            .conditions
-            .iter()
-            .any(|c| c.reason == RestoreReason::OtherIdentity.reason());
+        && status.conditions.iter().any(|c| {
+            c.reason == RestoreReason::OtherIdentity.reason()
+                || c.reason == RestoreReason::EmptySnapshot.reason()
+        });
     if let Some(next) = status
         .next_attempt_at
         .filter(|next| !released && backoff::REPOSITORY.waits(*next, now))
@@ -142,34 +142,56 @@ fn next_pvc(facts: &Facts) -> Step {
     let retry_failed = facts.phase() == Some(RestorePhase::Failed) && facts.is_edited();
     let is_done = |uid: &String| Some(uid.as_str()) == facts.populating_uid() || ended.contains(uid);
     let fresh = |pvc: &&Pvc| retry_failed || !is_done(&pvc.uid);
-    match populate.unbound.iter().find(fresh) {
+    match populate
+        .unbound
+        .iter()
+        .filter(fresh)
+        .min_by_key(|pvc| pvc.is_blocked())
+    {
         Some(pvc) => Step::Begin(Box::new(pvc.clone())),
         None => Step::Idle(Some(PVC_POLL_INTERVAL)),
     }
 }
 
-/// Selects the PVC to populate. Returns `None` to continue with the recorded PVC.
+/// Selects the PVC to populate. Returns `None` to continue with the recorded PVC. A blocked PVC gives way to others.
 fn choose_pvc(facts: &Facts, populate: &Populate) -> Option<Step> {
     match facts.populating_uid() {
         Some(uid) => match populate.find(uid) {
+            Some(current) if current.is_blocked() && facts.job.is_none() && !facts.is_written() => {
+                let finished = Vec::from_iter(
+                    facts
+                        .view
+                        .status
+                        .iter()
+                        .flat_map(|status| &status.finished_pvc_uids),
+                );
+                let mut others = populate.unbound.iter();
+                let ready = others.find(|pvc| !pvc.is_blocked() && !finished.contains(&&pvc.uid));
+                ready.map(|pvc| Step::Begin(Box::new(pvc.clone())))
+            }
             Some(_) => None,
             None => Some(Step::AbandonPvc),
         },
-        None => Some(match (populate.unbound.first(), populate.bound.first()) {
-            (Some(pvc), _) => Step::Begin(Box::new(pvc.clone())),
-            (None, Some(bound)) => Step::Finish(
-                RestoreReason::TargetAlreadyBound,
-                format!(
-                    "PVC {} was already bound, so nothing was restored to it.",
-                    bound.name
+        None => Some(
+            match (
+                populate.unbound.iter().min_by_key(|pvc| pvc.is_blocked()),
+                populate.bound.first(),
+            ) {
+                (Some(pvc), _) => Step::Begin(Box::new(pvc.clone())),
+                (None, Some(bound)) => Step::Finish(
+                    RestoreReason::TargetAlreadyBound,
+                    format!(
+                        "PVC {} was already bound, so nothing was restored to it.",
+                        bound.name
+                    ),
                 ),
-            ),
-            (None, None) => Step::Wait(
-                RestoreReason::WaitingForClaim,
-                "Waiting for an unbound PVC whose spec.dataSourceRef names this Restore.".into(),
-                PVC_POLL_INTERVAL,
-            ),
-        }),
+                (None, None) => Step::Wait(
+                    RestoreReason::WaitingForClaim,
+                    "Waiting for an unbound PVC whose spec.dataSourceRef names this Restore.".into(),
+                    PVC_POLL_INTERVAL,
+                ),
+            },
+        ),
     }
 }
 
@@ -243,11 +265,12 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
     if let Some(mut known) = query.known.clone() {
         if let Some(found) = found {
             (known.backup_user, known.application_user) = (found.backup_user, found.application_user);
+            known.volume = found.volume;
         }
         return Step::Select(known);
     }
     if let Some(found) = found {
-        return Step::Select(found.into());
+        return reject_empty_snapshot(facts, &found).unwrap_or_else(|| Step::Select(found.into()));
     }
     if !paths.is_empty() {
         let paths = paths.join(", ");
@@ -262,6 +285,25 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
     let problem =
         format!("The repository has {of_identity} snapshots of {user}@{host} {path}, and none matches");
     no_snapshot(facts, &problem, of_identity, &others, now)
+}
+
+/// An empty newest snapshot after ones with data is probably of a volume that was waiting for its restore.
+fn reject_empty_snapshot(facts: &Facts, found: &ResolvedRestore) -> Option<Step> {
+    let is_empty = found.size_bytes == Some(0) && !allows_empty(facts) && !facts.lists_files();
+    let time = found.larger_snapshot_time.filter(|_| is_empty)?;
+    let problem = format!(
+        "The newest snapshot is empty, but the snapshot of {time} has data. Nothing was written. To restore \
+         that one, use that time as asOf in spec.source, or as --at in kubectl holdfast."
+    );
+    if !facts.populates() {
+        return Some(Step::Fail(RestoreReason::SnapshotMissing, problem));
+    }
+    let ObjectKey { namespace, name } = ObjectKey::of(&*facts.view);
+    let message = format!(
+        "{problem} To proceed without data, run: {}",
+        Approval::EmptyVolume.command(Some(&namespace), &format!("kopiarestore/{name}"), "true")
+    );
+    Some(Step::Retry(RestoreReason::EmptySnapshot, message, None))
 }
 
 fn allows_empty(facts: &Facts) -> bool {
@@ -327,6 +369,8 @@ fn no_snapshot(facts: &Facts, problem: &str, own: u64, others: &[String], now: T
             size_bytes: None,
             backup_user: None,
             application_user: None,
+            volume: None,
+            larger_snapshot_time: None,
             pinned_at: now,
         })),
     }
@@ -445,10 +489,10 @@ fn rejected(cause: Rejection, message: String, resolved: &ResolvedRestore) -> St
     }
 }
 
-/// Checks again that the snapshot belongs to this namespace, because the status is not trusted.
+/// Checks again that the snapshot belongs to the source's namespace, because the status is not trusted.
 fn is_allowed(facts: &Facts, view: &RepositoryView) -> bool {
     let cluster_scoped = matches!(view.key, RepositoryKey::ClusterRepository { .. });
-    let namespace = ObjectKey::of(facts.view.as_ref()).namespace;
+    let namespace = super::source::namespace(&facts.view);
     let owning_namespace = facts.owning_namespace.as_deref().unwrap_or_default();
     may_restore(cluster_scoped, owning_namespace, &namespace)
 }
@@ -639,12 +683,13 @@ pub(super) fn done_message(facts: &Facts) -> String {
     } else {
         "files"
     };
-    let fallback = match status.access {
-        Some(access) if access.repository_unreadable => restore_user::REPOSITORY_UNREADABLE,
-        Some(_) | None => "",
-    };
+    let larger = status.resolved.and_then(|resolved| resolved.larger_snapshot_time);
+    let shrank = larger.map_or_else(String::new, |time| {
+        format!(" The snapshot of {time} is more than ten times as large. Check that no data is missing.")
+    });
+    let fallback = restore_user::fallbacks(&facts.view);
     format!(
-        "Restored {} {files} ({}).{caveat}{fallback}",
+        "Restored {} {files} ({}).{shrank}{caveat}{fallback}",
         progress.files_restored,
         holdfast_core::units::bytes(progress.bytes_restored)
     )

@@ -160,6 +160,8 @@ fn snapshot_is_recorded_before_data_is_written() {
             found: Some(ResolvedSnapshot {
                 backup_user: None,
                 application_user: None,
+                volume: None,
+                larger_snapshot_time: None,
                 snapshot_id: "s".into(),
                 source: SourceIdentity {
                     username: "p".into(),
@@ -268,6 +270,47 @@ fn existing_data_allows_an_empty_volume_only_by_annotation() {
         Arc::make_mut(&mut facts.view).metadata.annotations = Some([annotation].into());
         assert!(matches!(decide(&facts, at(0)), Step::Select(_)));
     }
+}
+
+#[test]
+fn newest_snapshot_that_is_empty_is_not_restored_and_a_small_one_is_reported() {
+    let step = |mut facts: Facts, bytes: u64| {
+        let result = json!({ "resolved": { "of_identity": 2, "found": {
+            "snapshotId": "s", "startTime": at(1), "sizeBytes": bytes, "largerSnapshotTime": at(0),
+            "source": { "username": "p", "hostname": "a", "path": "/pvc/c" },
+        } } });
+        facts.job = Some(ended(
+            OperationResult::Restore(serde_json::from_value(result).unwrap()),
+            None,
+        ));
+        decide(&facts, at(2))
+    };
+    let once = facts(json!({}), json!(null));
+    assert_eq!(failed(step(once.clone(), 0)), RestoreReason::SnapshotMissing);
+    let Step::Select(resolved) = step(once, 1) else {
+        panic!("expected a resolved snapshot");
+    };
+    let message = done_message(&facts(json!({}), json!({ "resolved": resolved })));
+    assert!(message.contains("ten times as large"), "{message}");
+
+    let populate = Populate {
+        unbound: vec![pvc("app", "1", None)],
+        ..Populate::default()
+    };
+    let mut populator = populating(
+        json!({ "target": { "pvcRef": { "name": "app", "uid": "1" } } }),
+        populate,
+    );
+    assert!(matches!(
+        step(populator.clone(), 0),
+        Step::Retry(RestoreReason::EmptySnapshot, ..)
+    ));
+    let annotation = (
+        holdfast_api::names::ALLOW_EMPTY_VOLUME.to_owned(),
+        "true".to_owned(),
+    );
+    Arc::make_mut(&mut populator.view).metadata.annotations = Some([annotation].into());
+    assert!(matches!(step(populator, 0), Step::Select(_)));
 }
 
 #[test]
@@ -409,6 +452,37 @@ fn populating(status: Value, populate: Populate) -> Facts {
     let mut facts = facts(json!({ "target": { "populator": {} } }), status);
     facts.target = Target::Populate(populate);
     facts
+}
+
+#[test]
+fn blocked_pvc_does_not_delay_the_other_pvcs_of_a_populator() {
+    for (waits_for_consumer, lacks_source) in [(true, false), (false, true)] {
+        let blocked = Pvc {
+            waits_for_consumer,
+            lacks_source,
+            ..pvc("a", "1", None)
+        };
+        let populate = Populate {
+            unbound: vec![blocked, pvc("b", "2", None)],
+            ..Populate::default()
+        };
+        let begins = |status: &Value| matches!(decide(&populating(status.clone(), populate.clone()), at(9)), Step::Begin(pvc) if pvc.uid == "2");
+        let mut waiting = resolved_status();
+        waiting["target"] = json!({ "pvcRef": { "name": "a", "uid": "1" } });
+        for status in [&json!(null), &json!({ "phase": "Completed" }), &waiting] {
+            assert!(begins(status), "{status}");
+        }
+        let mut facts = populating(waiting, populate.clone());
+        Arc::make_mut(&mut facts.view)
+            .status
+            .as_mut()
+            .unwrap()
+            .finished_pvc_uids = vec!["2".into()];
+        assert!(
+            !matches!(decide(&facts, at(9)), Step::Begin(_)),
+            "a failed PVC is not retried"
+        );
+    }
 }
 
 #[test]

@@ -228,13 +228,15 @@ async fn start(
         .await?;
         return Ok(Next::Settled);
     }
-    let (namespace, pvc) = (view.key().namespace, inputs.source.pvc());
-    let metadata = jobs::security::metadata_tag(ctx, &namespace, pvc, &inputs.mover, repository).await?;
+    let (workloads, pvc) = (&inputs.workloads, inputs.source.pvc());
+    let mut metadata = jobs::security::metadata(workloads, pvc, &inputs.mover, repository).await?;
+    metadata.safety = view.is_safety_backup();
+    metadata.volume = inputs.source.volume(ctx, &view.key().namespace).await?;
     let items = vec![BackupItem {
         uid: view.uid().to_owned(),
         read_from: inputs.source.mount_path(),
         source,
-        tags: spec.tags.clone().into_iter().chain([metadata]).collect(),
+        tags: spec.tags.clone().into_iter().chain([metadata.tag()]).collect(),
         description: spec.description.clone(),
         options: backup_options(policy),
     }];
@@ -251,12 +253,12 @@ async fn start(
         names::BACKUP_REPOSITORY_ID,
         repository.unique_id().unwrap_or_default(),
     );
-    if let Some(hooks) = hooks::configured(ctx, &view.key().namespace, policy)?
+    if let Some(hooks) = hooks::configured(ctx, view, policy)?
         && let Some(next) = Box::pin(hooks::before(ctx, view, hooks, &mover, now)).await?
     {
         return Ok(next);
     }
-    inputs.source.prepare(ctx, &mut mover).await?;
+    inputs.source.prepare(ctx, workloads, &mut mover).await?;
     jobs::start(ctx, mover).await??;
     Ok(Next::Settled)
 }
