@@ -1,26 +1,27 @@
-//! `kubectl holdfast approve`: approves a repository's held deletions by setting the `allow-mass-deletion`
-//! annotation.
+//! `kubectl holdfast approve`: shows a repository's held deletions with what remains of each PVC, and approves them
+//! by setting the `allow-mass-deletion` annotation.
 //!
-//! The timestamp is copied from the `MassDeletionHeld` condition, so later deletions are not approved.
+//! The annotation's value is the time of the newest hold that was shown, so later deletions are not approved.
 
-use std::collections::BTreeMap;
-
-use anyhow::{Result, anyhow};
-use holdfast_api::shared::RepositoryKind;
-use holdfast_api::{ClusterRepository, Repository, names};
+use anyhow::{Result, bail};
+use holdfast_api::approval::{Approval, time_value};
+use holdfast_api::{ClusterRepository, DeletedSnapshot, Repository, conditions, names};
+use holdfast_cache::views::RepositoryView;
+use holdfast_core::deletion::RepositoryKey;
 use jiff::Timestamp;
 use k8s_openapi::api::authorization::v1::ResourceAttributes;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
-use serde::Serialize;
 use serde_json::json;
-use serde_with::skip_serializing_none;
 
-use crate::connect::{Connection, RequestInfo};
+use crate::connect::{Connection, RequestInfo, list};
+use crate::deletions::{Deletion, Listing, State, argument, render};
+use crate::failure::is_forbidden;
+use crate::kinds::Kind;
 use crate::output::Output;
 use crate::style::Style;
-use crate::waves::Wave;
-use crate::{MANAGER, approve_pending, prompt, select};
+use crate::target::Target;
+use crate::{MANAGER, approve_pending, objects, prompt, read};
 
 /// Arguments of `approve`.
 #[derive(Debug, clap::Args)]
@@ -34,19 +35,19 @@ pub struct Args {
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
+    /// Namespace of the operator.
+    #[arg(long, value_name = "NAMESPACE", default_value = names::OPERATOR_NAMESPACE)]
+    operator_namespace: String,
 }
 
-/// The result of `approve`.
-#[skip_serializing_none]
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Approved<'a> {
-    approved: bool,
-    repository: Option<String>,
-    /// The value of the acknowledgement.
-    value: Option<&'a str>,
-    wave: Option<&'a Wave>,
-    notes: &'a [String],
+/// Everything that one value of the annotation approves.
+#[derive(Debug)]
+struct Review {
+    value: String,
+    /// Terminating Snapshots, whose data is deleted at once.
+    wave: Vec<Deletion>,
+    /// Snapshots in the bin, which still expire on their own dates.
+    binned: Vec<Deletion>,
 }
 
 /// Runs `approve`.
@@ -57,193 +58,239 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     {
         return Ok(text);
     }
-    let found = select::find_wave(connection, args.object.as_deref()).await?;
-    let Some(wave) = found.waves.first() else {
-        return match args.output {
-            Output::Table | Output::Wide => Ok(select::nothing_held(
-                args.object.as_deref(),
-                &connection.namespace,
-                &found.notes,
-            )),
-            Output::Json | Output::Yaml => args.output.serialize(&Approved {
-                approved: false,
-                repository: None,
-                value: None,
-                wave: None,
-                notes: &found.notes,
-            }),
-        };
+    let nothing = |text: String| {
+        if args.output.is_structured() {
+            return args.output.serialize(&json!({ "approved": false }));
+        }
+        Ok(text)
     };
-    let value = acknowledgement_value(wave)?;
-    check_permissions(connection, wave).await?;
-    eprint!(
-        "{}",
-        select::summary(
+    let Some(view) = find(connection, args.object.as_deref()).await? else {
+        return nothing(format!(
+            "No deletion is held in namespace {}.\n",
+            connection.namespace
+        ));
+    };
+    let key = &view.key;
+    require(connection, key, &["acknowledge", "patch"]).await?;
+    let listing = read_affected(connection, key, &args.operator_namespace).await?;
+    let Some(review) = Review::new(key, view.protection().held_through, &listing) else {
+        return nothing(format!("{key} has no held deletions.\n"));
+    };
+    eprint!("{}", review.render(key, &listing, Style::of(&std::io::stderr())));
+    let count = review.wave.len() + review.binned.len();
+    prompt::confirm(
+        &format!("This permanently deletes the data of {count} snapshots."),
+        args.yes,
+    )?;
+    write(connection, key, &review.value).await?;
+    if args.output.is_structured() {
+        let deletions = Vec::from_iter(review.wave.iter().chain(&review.binned));
+        return args.output.serialize(&json!({
+            "approved": true, "repository": key.to_string(), "value": review.value, "deletions": deletions,
+        }));
+    }
+    let scope = key
+        .namespace()
+        .map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"));
+    Ok(format!(
+        "{} the deletions held on {key} up to {}.\nTo watch progress:\n    {}\n",
+        style.good("Approved"),
+        review.value,
+        style.strong(&format!("kubectl holdfast deletions {scope}")),
+    ))
+}
+
+/// Gets the named repository, or else the only visible one with held deletions. Fails if there are several.
+async fn find(connection: &Connection, object: Option<&str>) -> Result<Option<RepositoryView>> {
+    if let Some(object) = object {
+        let key = Target::repository(object, &connection.namespace)?;
+        let found = read::repository(connection, &key).await;
+        return found.map_err(|error| RequestInfo::get_repository(&key).failed(error));
+    }
+    let own: Vec<Repository> = objects::list(connection, Some(&connection.namespace), None).await?;
+    let mut all = Vec::from_iter(own.into_iter().map(RepositoryView::namespaced));
+    match list(&Api::<ClusterRepository>::all(connection.client.clone())).await {
+        Ok(shared) => all.extend(shared.into_iter().map(RepositoryView::cluster)),
+        Err(error) if RequestInfo::forbidden(&error) => {
+            eprintln!("note: ClusterRepositories are left out, because you may not list them");
+        }
+        Err(error) => return Err(objects::failed("list", "clusterrepositories", None, error)),
+    }
+    let kinds = [conditions::MASS_DELETION_HELD, conditions::EXPIRY_HELD];
+    all.retain(|view| {
+        kinds
+            .iter()
+            .any(|kind| conditions::is_true(&view.status.conditions, kind))
+    });
+    if all.len() > 1 {
+        let names = Vec::from_iter(all.iter().map(|view| argument(&view.key)));
+        bail!(
+            "several repositories have held deletions; specify one of: {}",
+            names.join(", ")
+        );
+    }
+    Ok(all.pop())
+}
+
+/// Lists every namespace that can use the repository. An approval without a complete review is left to kubectl.
+async fn read_affected(
+    connection: &Connection,
+    key: &RepositoryKey,
+    operator_namespace: &str,
+) -> Result<Listing> {
+    let mut listing = Listing::read(connection, key.namespace()).await?;
+    // The operator's namespace has the entries that their own namespace rejected.
+    if key
+        .namespace()
+        .is_some_and(|namespace| namespace != operator_namespace)
+    {
+        match objects::list::<DeletedSnapshot>(connection, Some(operator_namespace), None).await {
+            Err(error) if is_forbidden(&error) => {}
+            result => listing.entries.extend(result?),
+        }
+    }
+    Ok(listing)
+}
+
+impl Review {
+    /// Returns `None` if nothing is held. `held_through` covers Snapshots whose conditions are not written yet.
+    fn new(key: &RepositoryKey, held_through: Option<Timestamp>, listing: &Listing) -> Option<Self> {
+        let mut own = listing.deletions();
+        own.retain(|one| one.repository.as_ref() == Some(key));
+        let held = own.iter().filter(|one| one.state.is_held());
+        let newest = held
+            .filter_map(|one| one.held_since.or(one.deleted_at))
+            .chain(held_through)
+            .max()?;
+        let is_external = |one: &Deletion| one.cause == holdfast_api::bin::Cause::External.as_str();
+        own.retain(|one| {
+            one.state.is_held()
+                || (one.state == State::Pending && is_external(one) && one.deleted_at <= Some(newest))
+        });
+        let (binned, wave): (Vec<_>, Vec<_>) =
+            own.into_iter().partition(|one| one.state == State::ExpiryHeld);
+        (!wave.is_empty() || !binned.is_empty()).then(|| Self {
+            value: time_value(newest),
             wave,
-            &found.notes,
-            Timestamp::now(),
-            Style::of(&std::io::stderr())
+            binned,
+        })
+    }
+
+    fn render(&self, key: &RepositoryKey, listing: &Listing, style: Style) -> String {
+        let mut text = format!(
+            "{}\n",
+            style.strong(&format!("Deletions held on {key} up to {}", self.value))
+        );
+        for (group, effect) in [
+            (
+                &self.wave,
+                "Snapshots are deleted at once, without passing through the recycle bin",
+            ),
+            (
+                &self.binned,
+                "snapshots in the recycle bin are deleted when they expire, or now if they have",
+            ),
+        ] {
+            if !group.is_empty() {
+                let table = render::review(group, &listing.snapshots, style);
+                text.push_str(&format!("\n{} {effect}:\n{table}", group.len()));
+            }
+        }
+        text + &format!(
+            "\nTo keep them instead: kubectl holdfast undelete {}\n",
+            argument(key)
         )
-    );
-    prompt::confirm(&question(wave, &value), args.yes)?;
-    write(connection, wave, &value).await?;
-    match args.output {
-        Output::Table | Output::Wide => Ok(render(wave, &value, style)),
-        Output::Json | Output::Yaml => args.output.serialize(&Approved {
-            approved: true,
-            repository: Some(wave.title()),
-            value: Some(&value),
-            wave: Some(wave),
-            notes: &found.notes,
-        }),
     }
 }
 
-/// Extracts the annotation value from the command in the condition message.
-fn acknowledgement_value(wave: &Wave) -> Result<String> {
-    let command = wave.command.as_deref().unwrap_or_default();
-    let start = format!("{}=\"", names::ALLOW_MASS_DELETION);
-    command
-        .split_once(&start)
-        .and_then(|(_, rest)| rest.split_once('"'))
-        .map(|(value, _)| value.to_owned())
-        .ok_or_else(|| {
-            anyhow!(
-                "the MassDeletionHeld condition of {} has no timestamp to acknowledge: the plugin and \
-                 the operator may be different releases; follow the instructions in the condition \
-                 message",
-                wave.title()
-            )
-        })
-}
-
-fn question(wave: &Wave, value: &str) -> String {
-    let count = wave.held.as_ref().map_or_else(
-        || "all held Snapshots".to_owned(),
-        |held| format!("{} Snapshots", held.count),
-    );
-    format!("This permanently deletes the data of {count}, whose deletion was requested up to {value}.")
-}
-
-/// Checks RBAC first, so that the error can name the missing permission.
-async fn check_permissions(connection: &Connection, wave: &Wave) -> Result<()> {
-    let permissions = ["acknowledge", "patch"].map(|verb| {
+/// Checks RBAC verbs on the repository first, so that the error can name the missing permission.
+pub async fn require(connection: &Connection, key: &RepositoryKey, verbs: &[&str]) -> Result<()> {
+    let plural = RequestInfo::get_repository(key).plural;
+    let binding = match key.namespace() {
+        Some(namespace) => format!("kubectl -n {namespace} create rolebinding"),
+        None => "kubectl create clusterrolebinding".to_owned(),
+    };
+    let permissions = verbs.iter().map(|verb| {
         let attributes = ResourceAttributes {
             group: Some(names::GROUP.to_owned()),
-            resource: Some(wave.plural().to_owned()),
-            name: Some(wave.name.clone()),
-            namespace: wave.namespace.clone(),
-            verb: Some(verb.to_owned()),
+            resource: Some(plural.to_owned()),
+            name: Some(key.name().to_owned()),
+            namespace: key.namespace().map(str::to_owned),
+            verb: Some((*verb).to_owned()),
             ..ResourceAttributes::default()
         };
-        (attributes, forbidden_message(wave, verb))
+        let message = format!(
+            "you may not delete this data: you lack the verb {verb} on {key}. Ask a cluster administrator to do it or \
+             to grant you the ClusterRole holdfast-approver:\n  {binding} backup-approvers \
+             --clusterrole=holdfast-approver --user=YOU\n`kubectl holdfast undelete` does not need this permission."
+        );
+        (attributes, message)
     });
     connection.require_permissions(permissions).await
 }
 
-fn forbidden_message(wave: &Wave, verb: &str) -> String {
-    let binding = match &wave.namespace {
-        Some(namespace) => format!("kubectl -n {namespace} create rolebinding"),
-        None => "kubectl create clusterrolebinding".to_owned(),
-    };
-    format!(
-        "you may not approve these deletions: you lack the verb {verb} on {}.{}/{}{}. Ask a cluster \
-         administrator to approve them or to grant you the ClusterRole holdfast-approver:\n  {binding} \
-         backup-approvers --clusterrole=holdfast-approver --user=YOU\nKeeping the data does not need \
-         this permission: kubectl holdfast reject {}",
-        wave.plural(),
-        names::GROUP,
-        wave.name,
-        wave.namespace
-            .as_ref()
-            .map(|namespace| format!(" in namespace {namespace}"))
-            .unwrap_or_default(),
-        wave.object(),
-    )
-}
-
-async fn write(connection: &Connection, wave: &Wave, value: &str) -> Result<()> {
-    let annotations = BTreeMap::from([(names::ALLOW_MASS_DELETION, value)]);
-    let patch = Patch::Merge(json!({ "metadata": { "annotations": annotations } }));
+async fn write(connection: &Connection, key: &RepositoryKey, value: &str) -> Result<()> {
+    let annotation = Approval::MassDeletion.annotation();
+    let patch = Patch::Merge(json!({ "metadata": { "annotations": { annotation: value } } }));
     let params = PatchParams {
         field_manager: Some(MANAGER.to_owned()),
         ..PatchParams::default()
     };
-    let client = connection.client.clone();
-    let (kind, namespace) = (wave.kind, wave.namespace.as_deref().unwrap_or_default());
-    let done = if kind == RepositoryKind::ClusterRepository.as_str() {
-        let api: Api<ClusterRepository> = Api::all(client);
-        api.patch(&wave.name, &params, &patch).await.map(drop)
-    } else {
-        let api: Api<Repository> = Api::namespaced(client, namespace);
-        api.patch(&wave.name, &params, &patch).await.map(drop)
-    };
     let request = RequestInfo {
         verb: "patch",
-        plural: wave.plural(),
-        name: Some(&wave.name),
-        namespace: wave.namespace.as_deref(),
+        ..RequestInfo::get_repository(key)
     };
-    done.map_err(|error| request.failed(error))
-}
-
-fn render(wave: &Wave, value: &str, style: Style) -> String {
-    // The delete Jobs of a ClusterRepository run in the operator's namespace.
-    let job_namespace = wave.namespace.as_deref().unwrap_or(names::OPERATOR_NAMESPACE);
-    format!(
-        "{} {}: deletions requested up to {value} are approved and their data is being deleted.\nTo \
-         watch progress:\n    {}\n    {}\n",
-        style.good("Approved"),
-        wave.title(),
-        style.strong(&format!("kubectl holdfast waves{}", wave.scope())),
-        style.strong(&format!(
-            "kubectl -n {job_namespace} get jobs -l {}={} -w",
-            names::OP_LABEL,
-            names::OP_DELETE_BATCH
-        )),
-    )
+    let api = Kind::named(key.kind())?.api(connection, key.namespace());
+    let result = api.patch(key.name(), &params, &patch).await;
+    result.map(drop).map_err(|error| request.failed(error))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::waves::tests::{MESSAGE, repository, wave_of};
+    use crate::deletions::tests::{lines, listing, of_pvc};
 
-    fn wave() -> Wave {
-        wave_of(&repository("a", "main", "True", MESSAGE)).unwrap()
+    fn key(object: &str) -> RepositoryKey {
+        Target::repository(object, "a").unwrap()
     }
 
     #[test]
-    fn acknowledgement_is_copied_from_condition() {
-        assert_eq!(acknowledgement_value(&wave()).unwrap(), "2026-01-02T03:04:05Z");
-        let other = wave_of(&repository("a", "main", "True", "nothing to copy")).unwrap();
-        assert!(
-            acknowledgement_value(&other)
-                .unwrap_err()
-                .to_string()
-                .contains("different releases")
+    fn review_shows_what_is_deleted_and_what_remains_of_each_pvc() {
+        let (key, listing) = (key("repository/main"), listing());
+        let review = Review::new(&key, None, &listing).unwrap();
+        assert_eq!(
+            review.value, "2026-01-02T02:00:00Z",
+            "the newest hold, in whole seconds"
         );
-    }
-
-    #[test]
-    fn permission_error_names_verb_object_and_role() {
-        let text = forbidden_message(&wave(), "acknowledge");
-        for part in [
-            "the verb acknowledge on repositories.kopiur.home-operations.com/main in namespace a",
-            "--clusterrole=holdfast-approver",
-            "kubectl holdfast reject repository/main -n a",
+        let shown = lines(&review.render(&key, &listing, Style::PLAIN));
+        for line in [
+            "a p db 1 2026-01-01 00:00Z 1.0 KiB 0 -",
+            "No Snapshot remains for 1 of 1 PVCs.",
+            "a p data 1 2025-12-04 02:00Z 1.0 KiB 1 2026-01-01 00:00Z",
         ] {
-            assert!(text.contains(part), "{text}");
+            assert!(shown.iter().any(|one| one == line), "{line}: {shown:#?}");
         }
     }
 
     #[test]
-    fn output_shows_how_to_watch_progress() {
-        let text = render(&wave(), "T", Style::PLAIN);
-        assert!(text.contains("kubectl holdfast waves -n a\n"), "{text}");
-        assert!(
-            text.contains("kubectl -n a get jobs -l kopiur.home-operations.com/op=snapshot-delete-batch -w"),
-            "{text}"
+    fn review_covers_exactly_what_the_value_approves() {
+        let mut listing = listing();
+        for (name, deleted) in [
+            ("unmarked", "2026-01-02T03:00:00Z"),
+            ("later", "2026-01-02T03:00:01Z"),
+        ] {
+            listing
+                .snapshots
+                .push(of_pvc(name, "db", Some((deleted, "False"))));
+        }
+        let through = "2026-01-02T03:00:00Z".parse().ok();
+        let review = Review::new(&key("repository/main"), through, &listing).unwrap();
+        assert_eq!(
+            Vec::from_iter(review.wave.iter().map(|one| one.name.as_str())),
+            ["held", "unmarked"]
         );
+        for other in ["repository/other", "clusterrepository/main"] {
+            assert!(Review::new(&key(other), through, &listing).is_none(), "{other}");
+        }
     }
 }

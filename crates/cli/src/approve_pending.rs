@@ -27,7 +27,8 @@ pub async fn run(
     let (status, this) = (&object.data["status"], kind.argument(&object));
     let pending = Pending::of(status, Timestamp::now());
     let reported: Vec<_> = serde_json::from_value(status["conditions"].clone()).unwrap_or_default();
-    let has_deletions = conditions::is_true(&reported, conditions::MASS_DELETION_HELD);
+    let has_deletions = conditions::is_true(&reported, conditions::MASS_DELETION_HELD)
+        || conditions::is_true(&reported, conditions::EXPIRY_HELD);
     if kind.name.ends_with("Repository") && (has_deletions || pending.is_none()) {
         return Ok(None);
     }

@@ -1,14 +1,28 @@
 //! `kubectl holdfast backup`: creates a Snapshot for each selected SnapshotPolicy and waits for the backups.
+//! It then names the earlier Snapshots that retention pruned in their favor.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use holdfast_api::{Snapshot, SnapshotPolicy, names};
+use holdfast_cache::retention::{counted, keep};
+use holdfast_core::retention::retain;
+use jiff::Timestamp;
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
-use crate::connect::Connection;
+use crate::cluster::view_of;
+use crate::connect::{Connection, scoped};
 use crate::objects::{self, Scope};
+use crate::output::cell;
+use crate::snapshots;
 use crate::submit::{self, Flags};
 use crate::target::Target;
+
+/// Seconds to wait for the operator to prune the Snapshots that a backup displaces.
+const PRUNE_WAIT: u32 = 10;
 
 const EXAMPLES: &str = "Examples:
   kubectl holdfast backup photos
@@ -53,6 +67,14 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if args.flags.dry_run.is_some() {
         return args.flags.preview::<Snapshot>(connection, &manifests).await;
     }
+    // Only for the report, so a failed list does not stop the backup.
+    let earlier: Vec<Snapshot> = if args.flags.wait {
+        objects::list(connection, args.scope.namespace(connection), None)
+            .await
+            .unwrap_or_default()
+    } else {
+        Vec::new()
+    };
     let mut created: Vec<Snapshot> = Vec::new();
     for manifest in &manifests {
         created.push(submit::create(connection, manifest, false).await?);
@@ -74,7 +96,67 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             finished.push(submit::wait(connection, sibling, deadline, true).await?);
         }
     }
-    args.flags.report(&finished)
+    let mut text = args.flags.report(&finished)?;
+    let candidates = policies
+        .iter()
+        .flat_map(|policy| displaced(policy, &earlier, &finished, Timestamp::now()));
+    for snapshot in pruned(connection, candidates.collect()).await {
+        let (name, namespace) = (snapshot.name_any(), snapshot.namespace().unwrap_or_default());
+        let line = format!(
+            "Retention pruned snapshot/{name} of {}, which this backup displaces. While it is in the recycle bin, you \
+             can get it back:\n    kubectl holdfast undelete snapshot/{name} -n {namespace}\n",
+            cell(snapshots::started(snapshot).map(|time| format!("{time:.0}")))
+        );
+        if args.flags.output.is_structured() {
+            eprint!("{line}");
+        } else {
+            text.push_str(&line);
+        }
+    }
+    Ok(text)
+}
+
+/// The policy's `earlier` Snapshots that its retention rules no longer keep once the `new` ones exist.
+fn displaced<'a>(
+    policy: &SnapshotPolicy,
+    earlier: &'a [Snapshot],
+    new: &[Snapshot],
+    now: Timestamp,
+) -> Vec<&'a Snapshot> {
+    let name = policy.name_any();
+    let own = earlier
+        .iter()
+        .chain(new)
+        .filter(|s| s.namespace() == policy.namespace() && snapshots::policy(s) == Some(&name));
+    let views = Vec::from_iter(own.filter_map(|snapshot| view_of(snapshot).ok().map(Arc::new)));
+    let rules = policy.spec.retention.as_ref().map(keep);
+    let uids = BTreeSet::from_iter(retain(&counted(&views, now), rules.as_ref()).prune);
+    earlier
+        .iter()
+        .filter(|s| s.uid().is_some_and(|uid| uids.contains(&uid)))
+        .collect()
+}
+
+/// Returns the candidates that the operator deletes. It may keep one, for example because the source shrank.
+async fn pruned<'a>(connection: &Connection, mut candidates: Vec<&'a Snapshot>) -> Vec<&'a Snapshot> {
+    let mut pruned = Vec::new();
+    for _ in 0..PRUNE_WAIT {
+        for snapshot in std::mem::take(&mut candidates) {
+            let api = scoped::<Snapshot>(connection, snapshot.metadata.namespace.as_deref());
+            let found = api.get_opt(&snapshot.name_any()).await;
+            if found.is_ok_and(|found| found.is_none_or(|found| found.metadata.deletion_timestamp.is_some()))
+            {
+                pruned.push(snapshot);
+            } else {
+                candidates.push(snapshot);
+            }
+        }
+        if candidates.is_empty() {
+            break;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    pruned
 }
 
 fn manifest(policy: &SnapshotPolicy, args: &Args) -> Result<Value> {
@@ -91,4 +173,29 @@ fn manifest(policy: &SnapshotPolicy, args: &Args) -> Result<Value> {
         spec["description"] = json!(description);
     }
     Ok(args.flags.manifest("Snapshot", &namespace, &name, spec))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::forecast::tests::{cluster, now, snapshot};
+
+    #[test]
+    fn second_backup_of_a_day_displaces_the_first_unless_keep_latest_is_set() {
+        let at = |name, end: &str| snapshot(name, |s| s["status"]["timing"]["endTime"] = json!(end));
+        let earlier = [
+            at("yesterday", "2026-01-01T01:00:00Z"),
+            at("first", "2026-01-02T01:00:00Z"),
+        ];
+        let new = [at("second", "2026-01-02T02:00:00Z")];
+        let mut policy = cluster().policies.remove(0);
+        for (rules, expected) in [
+            (json!({ "keepDaily": 14 }), vec!["first"]),
+            (json!({ "keepDaily": 14, "keepLatest": 3 }), vec![]),
+        ] {
+            policy.spec.retention = serde_json::from_value(rules).unwrap();
+            let found = displaced(&policy, &earlier, &new, now());
+            assert_eq!(Vec::from_iter(found.iter().map(|s| s.name_any())), expected);
+        }
+    }
 }

@@ -50,6 +50,8 @@ pub struct Prediction {
     pub queue: DeletionQueue,
     /// The decision.
     pub plan: Plan,
+    /// The queue's recovery window; 0 if it has no recycle bin.
+    pub window: SignedDuration,
 }
 
 impl Prediction {
@@ -85,8 +87,15 @@ impl Cluster {
             .into_iter()
             .map(|key| {
                 let queue = dry_run::queue(&cache, &self.operator_namespace, &key, &self.unread);
-                let plan = wave(&queue, &settings, at);
-                Prediction { queue, plan }
+                let settings = Settings {
+                    default_recovery_window: recovery_window(&cache, &key),
+                    ..settings
+                };
+                let (plan, window) = (
+                    wave(&queue, &settings, at),
+                    settings.recovery_window(&queue.repositories),
+                );
+                Prediction { queue, plan, window }
             })
             .collect())
     }
@@ -147,6 +156,16 @@ impl Cluster {
         let mut repositories = prediction.plan.repositories.iter();
         self.only.is_some() && repositories.any(|plan| plan.key.namespace().is_none())
     }
+}
+
+/// The recovery window that the operator reports for a physical repository, which includes the chart's default.
+pub fn recovery_window(cache: &Cache, key: &QueueKey) -> SignedDuration {
+    let objects = cache.repositories_of(key);
+    objects
+        .iter()
+        .map(|view| view.reported_window())
+        .max()
+        .unwrap_or_default()
 }
 
 /// Converts a Snapshot to the operator's cached representation.

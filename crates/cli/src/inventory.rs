@@ -256,6 +256,14 @@ pub mod tests {
             }
         }
 
+        /// Adds a restore point that belongs to no policy.
+        pub fn insert_discovered(&mut self, pvc: &str, day: u8) {
+            let identity =
+                json!({ "username": "old", "hostname": "shop", "sourcePath": format!("/pvc/{pvc}") });
+            let status = json!({ "phase": "Discovered", "snapshot": { "kopiaSnapshotID": "abc", "identity": identity } });
+            self.insert("Snapshot", &format!("found-{day}"), day, json!({}), status);
+        }
+
         /// Adds a finished backup of policy `app`.
         pub fn insert_backup(&mut self, pvc: &str, day: u8, succeeded: bool) {
             let mut status = json!({

@@ -1,5 +1,5 @@
-//! The `kubectl holdfast` plugin: takes, lists and restores backups, diagnoses problems, approves or rejects
-//! mass deletions, and reports backup quota.
+//! The `kubectl holdfast` plugin: takes, lists and restores backups, diagnoses problems, undeletes backups or
+//! approves their deletion, and reports backup quota.
 //!
 //! The plugin uses only the user's kubeconfig credentials, and asks before any write that can destroy data.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
@@ -10,6 +10,7 @@ mod backup;
 mod cluster;
 mod completion;
 mod connect;
+mod deletions;
 mod doctor;
 mod failure;
 mod forecast;
@@ -20,11 +21,10 @@ mod ls;
 mod objects;
 mod output;
 mod prompt;
+mod purge;
 mod quota;
 mod read;
-mod reject;
 mod restore;
-mod select;
 mod snapshots;
 mod source;
 mod status;
@@ -32,7 +32,7 @@ mod style;
 mod submit;
 mod suspend;
 mod target;
-mod waves;
+mod undelete;
 mod why;
 
 use std::io::{ErrorKind, Write as _};
@@ -76,16 +76,18 @@ enum Command {
     Resume(suspend::Args),
     /// List problems with the commands that address them, or check manifests offline.
     Doctor(doctor::Args),
-    /// List mass deletions (waves) that are held for approval, with the commands to approve or reject them.
-    Waves(waves::Args),
+    /// List the deletions that are held for approval or recoverable from the recycle bin.
+    Deletions(deletions::Args),
+    /// Get held or recently deleted backups back.
+    Undelete(undelete::Args),
     /// Explain the state of a Snapshot's deletion, or what would happen if it were deleted.
     Why(why::Args),
     /// Preview the effect of a deletion or of retention without changing anything.
     Forecast(forecast::Args),
     /// Approve what an object waits for, such as permanently deleting the data of held Snapshots.
     Approve(approve::Args),
-    /// Reject held deletions: remove the Snapshot objects but keep their backup data.
-    Reject(reject::Args),
+    /// Permanently delete named binned, retained or discovered snapshots now.
+    Purge(purge::Args),
     /// Show backup storage usage, quota limits and ways to free space.
     Quota(quota::Args),
     /// Print the script that adds this plugin to kubectl's shell completion.
@@ -125,11 +127,12 @@ async fn dispatch(cli: &Cli) -> Result<String> {
         Command::Restore(args) => restore::run(&connect().await?, args).await,
         Command::Logs(args) => logs::run(&connect().await?, args).await,
         Command::Suspend(args) => suspend::run(&connect().await?, args, true).await,
-        Command::Waves(args) => waves::run(&connect().await?, args, style).await,
+        Command::Deletions(args) => deletions::run(&connect().await?, args, style).await,
         Command::Why(args) => why::run(&connect().await?, args, style).await,
         Command::Forecast(args) => forecast::run(&connect().await?, args, style).await,
         Command::Approve(args) => approve::run(&connect().await?, args, style).await,
-        Command::Reject(args) => reject::run(&connect().await?, args, style).await,
+        Command::Undelete(args) => undelete::run(&connect().await?, args).await,
+        Command::Purge(args) => purge::run(&connect().await?, args).await,
         Command::Quota(args) => quota::run(&connect().await?, args, style).await,
         Command::Resume(args) => suspend::run(&connect().await?, args, false).await,
         Command::Doctor(args) => doctor::run(&cli.connection, args, style).await,
@@ -159,8 +162,8 @@ mod tests {
     #[test]
     fn global_flags_work_before_and_after_subcommand() {
         for line in [
-            ["kubectl-holdfast", "-n", "a", "waves"],
-            ["kubectl-holdfast", "waves", "-n", "a"],
+            ["kubectl-holdfast", "-n", "a", "deletions"],
+            ["kubectl-holdfast", "deletions", "-n", "a"],
         ] {
             let cli = Cli::try_parse_from(line).unwrap();
             assert_eq!(cli.connection.namespace.as_deref(), Some("a"));
@@ -169,7 +172,7 @@ mod tests {
 
     #[test]
     fn all_namespaces_is_accepted_with_a_namespace() {
-        for command in ["waves", "quota", "status", "snapshots", "doctor"] {
+        for command in ["deletions", "quota", "status", "snapshots", "doctor"] {
             let parsed = Cli::try_parse_from(["kubectl-holdfast", command, "-n", "a", "-A"]);
             assert!(parsed.is_ok(), "{command}");
         }

@@ -50,6 +50,24 @@ pub async fn cluster(connection: &Connection, namespace: &str, operator_namespac
     Ok(read.state)
 }
 
+/// Gets a repository object of either kind, if it exists.
+pub async fn repository(
+    connection: &Connection,
+    key: &RepositoryKey,
+) -> Result<Option<RepositoryView>, kube::Error> {
+    let client = connection.client.clone();
+    Ok(match key {
+        RepositoryKey::Repository { namespace, name } => {
+            let api: Api<Repository> = Api::namespaced(client, namespace);
+            api.get_opt(name).await?.map(RepositoryView::namespaced)
+        }
+        RepositoryKey::ClusterRepository { name } => {
+            let api: Api<ClusterRepository> = Api::all(client);
+            api.get_opt(name).await?.map(RepositoryView::cluster)
+        }
+    })
+}
+
 struct Reader<'a> {
     connection: &'a Connection,
     namespace: &'a str,
@@ -171,15 +189,15 @@ impl Reader<'_> {
             if listed || self.state.repositories.iter().any(|view| view.key == key) {
                 continue;
             }
-            match self.repository(&key).await {
+            match repository(self.connection, &key).await {
                 Ok(Some(view)) => self.state.repositories.push(view),
                 Ok(None) => {}
-                Err((error, request)) if RequestInfo::forbidden(&error) => {
-                    let cause = request.failed(error);
+                Err(error) if RequestInfo::forbidden(&error) => {
+                    let cause = RequestInfo::get_repository(&key).failed(error);
                     self.state.notes.push(format!("Cannot read {key}: {cause}."));
                     self.state.unread.repositories.insert(key);
                 }
-                Err((error, request)) => return Err(request.failed(error)),
+                Err(error) => return Err(RequestInfo::get_repository(&key).failed(error)),
             }
         }
         Ok(())
@@ -200,27 +218,6 @@ impl Reader<'_> {
             );
         }
         Ok(keys)
-    }
-
-    async fn repository<'k>(
-        &self,
-        key: &'k RepositoryKey,
-    ) -> Result<Option<RepositoryView>, (kube::Error, RequestInfo<'k>)> {
-        let client = self.connection.client.clone();
-        let request = RequestInfo::get_repository(key);
-        let found = match key {
-            RepositoryKey::Repository { namespace, name } => {
-                let api: Api<Repository> = Api::namespaced(client, namespace);
-                let found = api.get_opt(name).await;
-                found.map(|found| found.map(RepositoryView::namespaced))
-            }
-            RepositoryKey::ClusterRepository { name } => {
-                let api: Api<ClusterRepository> = Api::all(client);
-                let found = api.get_opt(name).await;
-                found.map(|found| found.map(RepositoryView::cluster))
-            }
-        };
-        found.map_err(|error| (error, request))
     }
 
     async fn namespaces(&mut self) -> Result<()> {

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::mover::InheritSecurityContext;
 use holdfast_api::policy::PolicySource;
-use holdfast_api::{Snapshot, SnapshotPolicy};
+use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy};
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
 use kube::ResourceExt as _;
@@ -11,12 +11,13 @@ use serde_json::{Value, json};
 
 use crate::connect::Connection;
 use crate::target::Target;
-use crate::{objects, snapshots};
+use crate::{deletions, objects, snapshots};
 
 /// Flags that select a backup.
 #[derive(Debug, clap::Args)]
 pub struct Selection {
-    /// Name of a SnapshotPolicy, for its newest backup, or of a Snapshot. Write snapshot/NAME if both exist.
+    /// Name of a SnapshotPolicy, for its newest backup, or of a Snapshot, also one in the recycle bin. Write
+    /// snapshot/NAME if both exist.
     source: String,
     /// Use the policy's newest backup started by this time: 2026-03-01T12:00:00Z, or an age such as 3h or 2d.
     #[arg(long, value_name = "TIME", value_parser = parse_at)]
@@ -44,25 +45,32 @@ impl Selection {
     /// Looks up the SnapshotPolicy or Snapshot.
     pub async fn resolve(&self, connection: &Connection) -> Result<Source> {
         let (name, namespace) = (&self.source, &connection.namespace);
-        let snapshot: Snapshot = if name.contains('/') {
+        if name.contains('/') {
             if let Ok(name) = Target::policy(name, namespace) {
                 return self.of_policy(&objects::get(connection, &name).await?);
             }
-            objects::get(connection, &Target::snapshot(name, namespace)?).await?
         } else if let Some(policy) = objects::find(connection, name).await? {
             return self.of_policy(&policy);
-        } else {
-            objects::find(connection, name).await?.with_context(|| {
-                format!(
-                    "there is no SnapshotPolicy or Snapshot {name} in namespace {namespace}: list backups \
-                     with `kubectl holdfast snapshots -A`"
-                )
-            })?
-        };
+        }
+        let name = &Target::any_snapshot(name, namespace)?;
         ensure!(
             self.at.is_none() && self.pvc.is_none() && self.repository.is_none(),
-            "--at, --pvc and --repository choose among a policy's backups, but {name} is a single Snapshot"
+            "--at, --pvc and --repository choose among a policy's backups, but {name} is not a SnapshotPolicy in \
+             namespace {namespace}"
         );
+        let Some(snapshot) = objects::find::<Snapshot>(connection, name).await? else {
+            let entry = deletions::find_entry(connection, name).await?.with_context(|| {
+                format!(
+                    "there is no SnapshotPolicy, Snapshot or DeletedSnapshot {name} in namespace {namespace}: list \
+                     backups with `kubectl holdfast snapshots -A`"
+                )
+            })?;
+            let policy = match &entry.spec.snapshot.policy {
+                Some(name) => objects::find(connection, name).await?,
+                None => None,
+            };
+            return Ok(of_entry(&entry, policy.as_ref()));
+        };
         let policy: Option<SnapshotPolicy> = match snapshots::policy(&snapshot) {
             Some(name) => objects::find(connection, name).await?,
             None => None,
@@ -116,6 +124,20 @@ impl Selection {
             pvc: Some(pvc_name(source).to_owned()),
             description,
         })
+    }
+}
+
+/// Selects a snapshot in the recycle bin by its ID, because it has no Snapshot object.
+fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> Source {
+    let binned = &entry.spec.snapshot;
+    let mut identity = json!(binned.identity);
+    identity["snapshotID"] = json!(binned.id);
+    let mut spec = spec(json!({ "identity": identity }), policy);
+    spec["repository"] = json!(binned.repository);
+    Source {
+        spec,
+        pvc: deletions::pvc_of(entry).map(str::to_owned),
+        description: format!("the deleted Snapshot {}", binned.name),
     }
 }
 
@@ -191,6 +213,17 @@ mod tests {
             "2026-03-01T11:00:00.999999999Z"
         );
         parse("2026-03-01 12:00").expect_err("the time zone is ambiguous");
+    }
+
+    #[test]
+    fn binned_snapshot_yields_a_valid_restore() {
+        let mut spec = of_entry(&deletions::tests::entry("x", 1, |_| {}), None).spec;
+        assert_eq!(spec["source"]["identity"]["snapshotID"], "id-x");
+        spec["target"] = json!({ "listing": {} });
+        assert_eq!(
+            holdfast_api::validate::restore(&serde_json::from_value(spec).unwrap(), None),
+            []
+        );
     }
 
     #[test]

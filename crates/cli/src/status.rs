@@ -56,6 +56,8 @@ struct RepositoryRow {
     state: String,
     backend: Option<String>,
     deletions_held: bool,
+    /// Number of snapshots in the recycle bin.
+    binned: i64,
 }
 
 #[derive(Debug, Serialize)]
@@ -72,6 +74,8 @@ struct PolicyRow {
     next: Option<Timestamp>,
     restore_points: Vec<Timestamp>,
     failures: Vec<Timestamp>,
+    /// Number of further restore points of the PVC that belong to no policy.
+    unmanaged: usize,
 }
 
 /// Runs `status`.
@@ -115,7 +119,12 @@ impl Report {
             name: object.name_any(),
             state: state(&conditions_of(object)),
             backend: object.data["status"]["backend"].as_str().map(str::to_owned),
-            deletions_held: conditions::is_true(&conditions_of(object), conditions::MASS_DELETION_HELD),
+            deletions_held: [conditions::MASS_DELETION_HELD, conditions::EXPIRY_HELD]
+                .into_iter()
+                .any(|kind| conditions::is_true(&conditions_of(object), kind)),
+            binned: object.data["status"]["deletionProtection"]["bin"]["snapshots"]
+                .as_i64()
+                .unwrap_or(0),
         });
         let mut history: BTreeMap<_, Vec<Snapshot>> = BTreeMap::new();
         for snapshot in inventory.typed::<Snapshot>() {
@@ -131,7 +140,10 @@ impl Report {
             .into_iter()
             .flat_map(|policy| {
                 let own = history.remove(&(policy.namespace(), Some(policy.name_any())));
-                policy_rows(&policy, own.unwrap_or_default(), &schedules)
+                let unmanaged = history
+                    .get(&(policy.namespace(), None))
+                    .map_or(&[][..], Vec::as_slice);
+                policy_rows(&policy, own.unwrap_or_default(), unmanaged, &schedules)
             });
         Self {
             repositories: repositories.collect(),
@@ -153,6 +165,7 @@ impl Report {
                     row.kind.clone(),
                     cell(row.backend.as_ref()),
                     row.state.clone(),
+                    row.binned.to_string(),
                 ]
             });
             tables.push(table(
@@ -162,6 +175,7 @@ impl Report {
                     ("KIND", true),
                     ("BACKEND", true),
                     ("STATUS", true),
+                    ("IN BIN", self.repositories.iter().any(|row| row.binned > 0)),
                 ],
                 rows,
             ));
@@ -180,6 +194,7 @@ impl Report {
                 ("VERIFIED", true),
                 ("NEXT", true),
                 ("BACKUPS", true),
+                ("UNMANAGED", self.policies.iter().any(|row| row.unmanaged > 0)),
                 ("OLDEST", wide),
                 (heading.as_str(), true),
             ];
@@ -264,6 +279,7 @@ fn state(list: &[Condition]) -> String {
 fn policy_rows(
     policy: &SnapshotPolicy,
     mut history: Vec<Snapshot>,
+    unmanaged: &[Snapshot],
     schedules: &[SnapshotSchedule],
 ) -> Vec<PolicyRow> {
     history.sort_by_key(snapshots::started);
@@ -278,10 +294,11 @@ fn policy_rows(
     for source in &policy.spec.sources {
         let (pvc, path) = (source::pvc_name(source), source.path().unwrap_or_default());
         for repository in policy.spec.repository_refs() {
-            let own = history.iter().filter(|s| {
+            let is_of_row = |s: &&Snapshot| {
                 (snapshots::pvc(s) == Some(pvc) || snapshots::path(s) == Some(path.as_str()))
                     && snapshots::repository(s).is_none_or(|name| name == repository.name)
-            });
+            };
+            let own = history.iter().filter(is_of_row);
             let good: Vec<&Snapshot> = own.clone().filter(|s| snapshots::is_restore_point(s)).collect();
             let failed =
                 own.filter(|s| s.status.as_ref().and_then(|s| s.phase) == Some(SnapshotPhase::Failed));
@@ -308,6 +325,11 @@ fn policy_rows(
                 next,
                 restore_points: good.into_iter().filter_map(snapshots::started).collect(),
                 failures,
+                unmanaged: unmanaged
+                    .iter()
+                    .filter(is_of_row)
+                    .filter(|s| snapshots::is_restore_point(s))
+                    .count(),
             });
         }
     }
@@ -315,7 +337,7 @@ fn policy_rows(
 }
 
 impl PolicyRow {
-    fn cells(&self, now: Timestamp) -> [String; 12] {
+    fn cells(&self, now: Timestamp) -> [String; 13] {
         let when = |time: Option<Timestamp>| cell(time.map(|time| ago(time, now)));
         [
             cell(self.namespace.as_ref()),
@@ -328,6 +350,7 @@ impl PolicyRow {
             when(self.last_verified),
             when(self.next),
             self.restore_points.len().to_string(),
+            self.unmanaged.to_string(),
             when(self.restore_points.first().copied()),
             self.timeline(now),
         ]
@@ -371,6 +394,7 @@ mod tests {
         }
         inventory.objects.last_mut().unwrap().1.data["status"]["conditions"] =
             json!([condition("Vanished", "True", "SnapshotVanished", "")]);
+        inventory.insert_discovered("web", 5);
         let backend = json!({ "backend": { "filesystem": { "volume": { "pvc": { "name": "vault" } } } } });
         let held = json!({ "conditions": [condition("MassDeletionHeld", "True", "ThresholdExceeded", "")] });
         inventory.insert("Repository", "vault", 1, backend, held);
@@ -388,8 +412,8 @@ mod tests {
         assert_eq!(
             rows,
             [
-                "db|vault|BackupFailed|3 d ago|-|3 d ago|-|2|18 d ago|··········●·x·",
-                "web|vault|Ready|10 h ago|-|3 d ago|-|1|10 h ago|·············●",
+                "db|vault|BackupFailed|3 d ago|-|3 d ago|-|2|0|18 d ago|··········●·x·",
+                "web|vault|Ready|10 h ago|-|3 d ago|-|1|1|10 h ago|·············●",
             ]
         );
     }

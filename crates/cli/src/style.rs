@@ -67,7 +67,7 @@ pub fn ago(then: Timestamp, now: Timestamp) -> String {
 }
 
 /// The largest unit that fits: `90 s`, `5 min`, `3 h`, `12 d`.
-fn span(time: SignedDuration) -> String {
+pub fn span(time: SignedDuration) -> String {
     match time.as_secs() {
         seconds @ ..120 => format!("{seconds} s"),
         seconds @ 120..7_200 => format!("{} min", seconds / 60),

@@ -5,6 +5,8 @@ use std::fmt;
 use anyhow::{Result, bail};
 use holdfast_core::deletion::RepositoryKey;
 
+use crate::kinds::Kind;
+
 /// An object named on the command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
@@ -73,6 +75,20 @@ impl Target {
             bail!("{text:?} is not a Snapshot: use NAME or snapshot/NAME");
         };
         Ok(name)
+    }
+
+    /// Returns the name in `deletedsnapshot/NAME`, or `None` for any other argument.
+    pub fn deleted_snapshot(text: &str) -> Option<&str> {
+        let (kind, name) = text.split_once('/')?;
+        Kind::named(kind)
+            .is_ok_and(|kind| kind.name == "DeletedSnapshot")
+            .then_some(name)
+    }
+
+    /// Reads `NAME`, `snapshot/NAME` or `deletedsnapshot/NAME`.
+    pub fn any_snapshot(text: &str, namespace: &str) -> Result<String> {
+        Self::deleted_snapshot(text)
+            .map_or_else(|| Self::snapshot(text, namespace), |name| Ok(name.to_owned()))
     }
 
     /// Reads `NAME` or `snapshotpolicy/NAME`.

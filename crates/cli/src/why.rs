@@ -1,30 +1,29 @@
 //! `kubectl holdfast why`: explains the state of a Snapshot's deletion and how to unblock it.
 //!
 //! The output combines the Snapshot's status with the deciding rule and its inputs ([`explain`]). For a
-//! Snapshot that is not terminating, it previews the deletion.
+//! Snapshot that is not terminating, it previews the deletion. For a snapshot in the recycle bin, it shows the expiry.
 
 mod explain;
 
 use anyhow::Result;
-use holdfast_api::shared::RepositoryKind;
+use holdfast_api::bin::HoldReason;
 use holdfast_api::snapshot::DeletionStatus;
-use holdfast_api::{Snapshot, conditions, names};
+use holdfast_api::{DeletedSnapshot, Snapshot, conditions, names};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use kube::Api;
 
-use crate::connect::{Connection, RequestInfo};
-use crate::kinds::kubectl_argument;
+use crate::connect::Connection;
+use crate::deletions::{self, Deletion, State, argument};
+use crate::objects;
 use crate::output::Output;
 use crate::style::{Style, ago, bytes};
 use crate::target::Target;
-use crate::waves::{command_in, without_commands};
 use explain::Explanation;
 
 /// Arguments of `why`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The Snapshot, as NAME or snapshot/NAME.
+    /// The Snapshot, as NAME or snapshot/NAME. It may be in the recycle bin.
     #[arg(value_name = "SNAPSHOT")]
     object: String,
     /// Output format.
@@ -37,16 +36,20 @@ pub struct Args {
 
 /// Runs `why`.
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
-    let name = &Target::snapshot(&args.object, &connection.namespace)?;
-    let request = RequestInfo {
-        verb: "get",
-        plural: "snapshots",
-        name: Some(name),
-        namespace: Some(&connection.namespace),
+    let (name, now) = (
+        &Target::any_snapshot(&args.object, &connection.namespace)?,
+        Timestamp::now(),
+    );
+    let snapshot: Snapshot = match objects::find(connection, name).await? {
+        Some(snapshot) => snapshot,
+        None => match deletions::find_entry(connection, name).await? {
+            Some(entry) if args.output.is_structured() => {
+                return args.output.serialize(&Deletion::of_entry(&entry));
+            }
+            Some(entry) => return Ok(render_entry(&entry, now, style)),
+            None => objects::get(connection, name).await?,
+        },
     };
-    let api: Api<Snapshot> = Api::namespaced(connection.client.clone(), &connection.namespace);
-    let snapshot = api.get(name).await.map_err(|error| request.failed(error))?;
-    let now = Timestamp::now();
     let explanation = explain::read(connection, &snapshot, &args.operator_namespace, now).await?;
     match args.output {
         Output::Table | Output::Wide => Ok(render(&snapshot, Some(&explanation), now, style)),
@@ -120,23 +123,18 @@ fn render(snapshot: &Snapshot, explanation: Option<&Explanation>, now: Timestamp
         && explanation.is_some_and(Explanation::ends_hold)
     {
         text.push_str(&format!(
-            "{} ({}, since {}), and has since been approved or rejected.\n\n",
+            "{} ({}, since {}), and has since been approved or cancelled.\n\n",
             style.waits("The deletion was held"),
             held.reason,
             ago(held.last_transition_time.0, now)
         ));
     } else if let Some(held) = held {
-        // The commands are printed separately below.
-        let shown = Condition {
-            message: without_commands(&held.message).to_owned(),
-            ..held.clone()
-        };
         text.push_str(&paragraph(
             style.bad("Held by mass-deletion protection"),
-            &shown,
+            held,
             now,
         ));
-        text.push_str(&ends_hold(held, snapshot, style));
+        text.push_str(&commands(&Deletion::of_snapshot(snapshot), style));
     }
     if let Some(blocked) = blocked {
         text.push_str(&paragraph(style.waits("Deletion is blocked"), blocked, now));
@@ -178,51 +176,53 @@ fn paragraph(title: String, condition: &Condition, now: Timestamp) -> String {
     )
 }
 
-/// Formats the commands that approve the deletion or keep the data.
-fn ends_hold(held: &Condition, snapshot: &Snapshot, style: Style) -> String {
-    let metadata = &snapshot.metadata;
-    let mut text = "The deletion stays held until you either\n".to_owned();
-    let approve = approve(snapshot).map_or_else(String::new, |command| {
-        format!("\n    {}\n  which is equivalent to:", style.strong(&command))
-    });
-    match command_in(&held.message) {
-        Some(command) => text.push_str(&format!(
-            "  approve all deletions held so far on this repository:{approve}\n    {}\n",
-            style.strong(&command)
-        )),
-        None => text.push_str("  approve the held deletions (`kubectl holdfast waves` shows the command),\n"),
+/// Explains a snapshot in the recycle bin.
+fn render_entry(entry: &DeletedSnapshot, now: Timestamp, style: Style) -> String {
+    let (one, spec) = (Deletion::of_entry(entry), &entry.spec);
+    let status = entry.status.clone().unwrap_or_default();
+    let expiry = format!("{:.0} ({})", spec.expires_at, ago(spec.expires_at, now));
+    let state = match (one.state, entry.hold().map(|hold| hold.reason)) {
+        (State::Undeleting, _) => "It is being undeleted.".to_owned(),
+        (State::Deleting, _) => "Its data is being deleted.".to_owned(),
+        (_, Some(HoldReason::LastSnapshot)) => {
+            "It is the last snapshot of its source, so it does not expire without approval.".to_owned()
+        }
+        (_, Some(HoldReason::ThresholdExceeded)) => {
+            "Too many days would lose their last snapshot, so it does not expire without approval.".to_owned()
+        }
+        (_, None) => format!("Its data is deleted after {expiry}."),
+    };
+    let mut text = format!(
+        "{} has been in the recycle bin since {}, as DeletedSnapshot {}, with the cause {}.\n{state}\n\n",
+        style.strong(&format!("Snapshot {}/{}", one.snapshot_namespace, one.snapshot)),
+        ago(spec.snapshot.deleted_at, now),
+        one.name,
+        one.cause,
+    );
+    if !matches!(one.state, State::Undeleting | State::Deleting) {
+        text.push_str(&commands(&one, style));
     }
-    text.push_str(&format!(
-        "  or remove this Snapshot but keep its data:\n    {}\n\n",
-        style.strong(&format!(
-            "kubectl -n {} annotate {} {}=\"\"",
-            metadata.namespace.as_deref().unwrap_or_default(),
-            kubectl_argument(
-                "Snapshot",
-                names::GROUP,
-                metadata.name.as_deref().unwrap_or_default(),
-                None
-            ),
-            names::SKIP_SNAPSHOT_CLEANUP
-        ))
-    ));
-    text
+    text + &status
+        .deletion
+        .map_or_else(String::new, |deletion| attempts(&deletion, now))
 }
 
-/// The `approve` command for the Snapshot's recorded repository.
-fn approve(snapshot: &Snapshot) -> Option<String> {
-    let recorded = snapshot.status.as_ref()?.resolved.as_ref()?.repository.as_ref()?;
-    let own = snapshot.metadata.namespace.as_ref();
-    let scope = match recorded.kind {
-        RepositoryKind::Repository => format!(" -n {}", recorded.namespace.as_ref().or(own)?),
-        RepositoryKind::ClusterRepository => String::new(),
-        RepositoryKind::Unknown => return None,
-    };
-    Some(format!(
-        "kubectl holdfast approve {}/{}{scope}",
-        recorded.kind.as_str().to_lowercase(),
-        recorded.name
-    ))
+/// Formats the commands that undelete the snapshot and, if it is held, approve its deletion.
+fn commands(one: &Deletion, style: Style) -> String {
+    let undelete = format!(
+        "kubectl holdfast undelete {}/{} -n {}",
+        one.kind.to_lowercase(),
+        one.name,
+        one.namespace
+    );
+    let mut text = format!("To get the Snapshot back:\n    {}\n", style.strong(&undelete));
+    if let Some(key) = one.repository.as_ref().filter(|_| one.state.is_held()) {
+        let approve = style.strong(&format!("kubectl holdfast approve {}", argument(key)));
+        text.push_str(&format!(
+            "To review and approve all deletions held on its repository:\n    {approve}\n"
+        ));
+    }
+    text + "\n"
 }
 
 /// Formats the results of previous delete Jobs.

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_api::{SnapshotPolicy, SnapshotSchedule, conditions as c, names};
+use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, conditions as c, names};
 use holdfast_core::reasons::{self, Reason};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::Deployment;
@@ -19,6 +19,7 @@ use super::fixes::{self, Fixes};
 use crate::inventory::{Inventory, conditions_of};
 use crate::kinds::{Kind, kubectl_argument};
 use crate::read::{DEPLOYMENT, is_paused};
+use crate::snapshots;
 
 /// How long the operator may take to reconcile an object, or a pod to start.
 const GRACE: SignedDuration = SignedDuration::from_mins(2);
@@ -88,8 +89,43 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
                 .command(format!("kubectl edit {object}  # or raise the limit")),
         );
     }
+    findings.extend(unmanaged(inventory));
     findings.sort_by_key(|finding| finding.severity);
     findings
+}
+
+/// One finding for each source with restore points that belong to no policy.
+fn unmanaged(inventory: &Inventory) -> Vec<Finding> {
+    let all = inventory.typed::<Snapshot>();
+    let mut sources = BTreeMap::<_, Vec<&Snapshot>>::new();
+    for snapshot in all
+        .iter()
+        .filter(|s| snapshots::policy(s).is_none() && snapshots::is_restore_point(s))
+    {
+        let source = (
+            snapshot.namespace(),
+            snapshots::repository(snapshot),
+            snapshots::path(snapshot),
+        );
+        sources.entry(source).or_default().push(snapshot);
+    }
+    let findings = sources.into_iter().map(|((namespace, _, path), found)| {
+        let object = kubectl_argument("Snapshot", names::GROUP, &found[0].name_any(), namespace.as_deref());
+        let message = format!(
+            "No policy manages {} restore points of {}, so retention never prunes them and they count against any \
+             quota. A policy with the same identity adopts them, unless a user chose to retain them.",
+            found.len(),
+            path.unwrap_or("an unknown path"),
+        );
+        let namespace = namespace.unwrap_or_default();
+        Finding {
+            similar: found.len() - 1,
+            ..Finding::new(Warning, &object, Reason::UnmanagedSnapshots, &message)
+        }
+        .command(format!("kubectl holdfast snapshots -n {namespace}  # lists them without a policy"))
+        .command(format!("kubectl holdfast purge NAME -n {namespace}  # {} deletes one", fixes::DELETES))
+    });
+    findings.collect()
 }
 
 /// Whether the schedule creates Snapshots for the policy.
@@ -215,7 +251,8 @@ fn of_object(
     let is_old = object
         .creation_timestamp()
         .is_some_and(|created| now.duration_since(created.0) > GRACE);
-    if object.data["status"].is_null() && is_old {
+    // An entry of the bin has no status until it is held or expires.
+    if object.data["status"].is_null() && is_old && kind.name != "DeletedSnapshot" {
         let reason = Reason::NotReconciled;
         let finding = Finding::new(Error, &argument, reason, &reason.message());
         return vec![fixes.add(finding, Some(reason), kind, object)];
@@ -252,7 +289,8 @@ fn of_object(
 /// The operator skips an object that it cannot decode, so its conditions may be stale.
 fn decoding_error(kind: &Kind, object: &DynamicObject) -> Option<String> {
     let error = match kind.name.as_str() {
-        "Snapshot" => from_value::<holdfast_api::Snapshot>(json!(object)).err(),
+        "Snapshot" => from_value::<Snapshot>(json!(object)).err(),
+        "DeletedSnapshot" => from_value::<holdfast_api::DeletedSnapshot>(json!(object)).err(),
         "SnapshotPolicy" => from_value::<SnapshotPolicy>(json!(object)).err(),
         "SnapshotSchedule" => from_value::<SnapshotSchedule>(json!(object)).err(),
         "Restore" => from_value::<holdfast_api::Restore>(json!(object)).err(),
@@ -320,7 +358,7 @@ mod tests {
                 )),
             ),
             ("Ready", "False", "Running", "Job x is running.", None),
-            ("MassPruneHeld", "False", "None", "", None),
+            ("SourceShrank", "False", "None", "", None),
             (
                 "Ready",
                 "False",
@@ -346,16 +384,6 @@ mod tests {
                 )),
             ),
             (
-                "MassPruneHeld",
-                "True",
-                "MassPruneHeld",
-                "Run: kubectl annotate x --overwrite. Or",
-                Some((
-                    Error,
-                    "kubectl edit snapshotpolicy.kopiur.home-operations.com/app -n shop",
-                )),
-            ),
-            (
                 "Verified",
                 "False",
                 "SnapshotsDamaged",
@@ -378,6 +406,21 @@ mod tests {
                 (found, _) => panic!("{kind}={status} {reason}: {found:?}"),
             }
         }
+    }
+
+    #[test]
+    fn restore_points_without_a_policy_are_reported_but_the_bin_is_not() {
+        let mut inventory = Inventory::default();
+        let entry = crate::deletions::tests::entry("x", 1, |_| {});
+        inventory.insert("DeletedSnapshot", "x", 1, json!(entry.spec), json!(null));
+        inventory.insert_backup("db", 1, true);
+        inventory.insert_discovered("db", 2);
+        inventory.insert_discovered("db", 3);
+        let found = all(&inventory, "ops", now());
+        assert_eq!(
+            Vec::from_iter(found.iter().map(|f| f.headline(Style::PLAIN))),
+            ["WARNING snapshot/found-2 -n shop (and 1 more): UnmanagedSnapshots"]
+        );
     }
 
     #[test]

@@ -18,10 +18,9 @@ use super::Finding;
 use crate::inventory::Inventory;
 use crate::kinds::{Kind, kubectl_argument};
 use crate::read::DEPLOYMENT;
-use crate::waves::without_commands;
 
 /// Starts the comment of a command that deletes backups or approves their deletion. Such a command is never first.
-const DELETES: &str = "DELETES DATA:";
+pub const DELETES: &str = "DELETES DATA:";
 
 /// An annotation value that differs on every use.
 const NOW: &str = "$(date -u +%FT%TZ)";
@@ -78,16 +77,6 @@ impl<'a> Fixes<'a> {
         } else {
             problem.commands(reason)
         };
-        // The commands above replace those in these messages.
-        if let Some(
-            Reason::ThresholdExceeded
-            | Reason::SlidingWindowExceeded
-            | Reason::MassDeletionBreaker
-            | Reason::QuotaExceeded,
-        ) = reason
-        {
-            finding.message = without_commands(&finding.message).to_owned();
-        }
         finding
     }
 
@@ -182,14 +171,6 @@ impl Problem<'_> {
     fn remedy(&self, remedy: Remedy) -> Vec<String> {
         let (this, namespace) = (self.this, self.namespace);
         let upgrade = |flags: &str, note: &str| helm(self.fixes.operator_namespace, flags, note);
-        let approve = |object: &str, key, effect| {
-            annotate(
-                object,
-                key,
-                "VALUE",
-                &format!("{DELETES} {effect}; VALUE is in the condition's message"),
-            )
-        };
         let grant = |approval: Approval, prefix: &str| {
             format!(
                 "kubectl holdfast approve {this}  # {prefix} {}",
@@ -289,12 +270,8 @@ impl Problem<'_> {
                 grant(Approval::EmptyVolume, "or"),
             ],
             Remedy::DecideDeletions => vec![
-                format!("kubectl holdfast reject {this}   # keeps the data"),
+                format!("kubectl holdfast undelete {this}  # gets the held snapshots back"),
                 format!("kubectl holdfast approve {this}  # {DELETES} approves the held deletions"),
-            ],
-            Remedy::DecidePrune => vec![
-                edit(this, "keeps the data if you raise spec.retention"),
-                approve(this, names::ALLOW_MASS_PRUNE, "approves the held prune"),
             ],
             Remedy::DecideJournal => vec![
                 self.scan(),
@@ -520,20 +497,9 @@ mod tests {
     }
 
     #[test]
-    fn quota_command_is_not_repeated_in_the_message() {
-        let message = "Raise the limit. For details: kubectl holdfast quota -n shop";
-        let found = finding("Snapshot", Reason::QuotaExceeded, message, json!({}), json!({}));
-        assert_eq!(found.message, "Raise the limit.");
-        assert!(
-            found.commands[0].starts_with("kubectl holdfast quota -n shop"),
-            "{found:?}"
-        );
-    }
-
-    #[test]
     fn approvals_are_marked_and_never_first() {
         for reason in [
-            Reason::MassPruneHeld,
+            Reason::ExpiryHeld,
             Reason::JournalIncomplete,
             Reason::SourceSnapshotsMissing,
         ] {

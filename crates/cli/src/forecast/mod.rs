@@ -31,7 +31,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Preview which backups would be deleted, kept or held for approval if an object were deleted now.
+    /// Preview which backups would be deleted, binned, kept or held for approval if an object were deleted now.
     Delete(Delete),
     /// Preview which Snapshots a policy's retention would prune, with its current or different settings.
     Retention(retention::Args),

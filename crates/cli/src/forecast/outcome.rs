@@ -1,13 +1,15 @@
-//! Maps a deletion decision to the outcome that the CLI shows: deleted, held, kept, waiting or unknown.
+//! Maps a deletion decision to the outcome that the CLI shows: deleted, binned, held, kept, waiting or unknown.
 
 use holdfast_cache::facts::ANNOTATION_KEYS;
 use holdfast_core::deletion::messages::describe;
 use holdfast_core::deletion::{
-    Decision, DeleteReason, MemberFacts, RepositoryKey, RepositoryPlan, Verdict, Wait,
+    Decision, DeleteReason, MemberFacts, RepositoryKey, RepositoryPlan, RetainReason, Rule, Verdict, Wait,
 };
 use serde::Serialize;
 
-use crate::waves::without_commands;
+use crate::cluster::Prediction;
+use crate::deletions::argument;
+use crate::style::span;
 
 /// The effect of a deletion on a Snapshot's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -15,7 +17,9 @@ use crate::waves::without_commands;
 pub enum Outcome {
     /// Deleted from the repository.
     Deleted,
-    /// Held until a user approves or rejects the deletion.
+    /// Moved to the recycle bin, and deleted when the recovery window ends.
+    Binned,
+    /// Held until a user approves the deletion or undeletes the Snapshot.
     Held,
     /// The object is removed and any data is kept.
     Kept,
@@ -27,12 +31,20 @@ pub enum Outcome {
 
 impl Outcome {
     /// Every outcome, in the order of tables.
-    pub const ALL: [Self; 5] = [Self::Deleted, Self::Held, Self::Kept, Self::Waits, Self::Unknown];
+    pub const ALL: [Self; 6] = [
+        Self::Deleted,
+        Self::Binned,
+        Self::Held,
+        Self::Kept,
+        Self::Waits,
+        Self::Unknown,
+    ];
 
     /// The name used in table and JSON output.
     pub fn word(self) -> &'static str {
         match self {
             Self::Deleted => "deleted",
+            Self::Binned => "binned",
             Self::Held => "held",
             Self::Kept => "kept",
             Self::Waits => "waits",
@@ -53,7 +65,7 @@ pub struct DecisionSummary {
     pub rule_name: &'static str,
     /// The condition reason.
     pub reason: &'static str,
-    /// The condition message.
+    /// The explanation. Unlike a condition's message, it has no command that is valid only for a real hold.
     pub message: String,
 }
 
@@ -62,13 +74,21 @@ impl DecisionSummary {
     pub fn of(
         decision: &Decision,
         member: &MemberFacts,
-        plan: Option<&RepositoryPlan>,
+        prediction: &Prediction,
         partial_view: bool,
     ) -> Self {
-        let outcome = outcome(decision, partial_view);
-        let by_count = decision.verdict == Verdict::Delete(DeleteReason::BelowThreshold);
+        let (outcome, plan) = (outcome(decision, partial_view), prediction.plan_of(decision));
         let message = match (outcome, plan) {
-            (Outcome::Unknown, Some(plan)) if by_count => uncertain_message(plan),
+            (Outcome::Unknown, Some(plan)) if partial_view && is_below_threshold(decision) => {
+                uncertain_message(plan)
+            }
+            (Outcome::Held, Some(plan)) => held_message(plan),
+            (Outcome::Binned, _) => format!(
+                "The snapshot moves to the recycle bin, where it can be undeleted for {}{}. Its data is deleted \
+                 after that.",
+                if member.pruned_at.is_some() { "up to " } else { "" },
+                span(prediction.window)
+            ),
             // Omit waits that end automatically.
             (Outcome::Deleted, _) => {
                 let now = Decision {
@@ -78,7 +98,7 @@ impl DecisionSummary {
                 describe(ANNOTATION_KEYS, member, &now, plan)
             }
             (Outcome::Held | Outcome::Kept | Outcome::Waits | Outcome::Unknown, _) => {
-                without_commands(&describe(ANNOTATION_KEYS, member, decision, plan)).to_owned()
+                describe(ANNOTATION_KEYS, member, decision, plan)
             }
         };
         Self {
@@ -93,15 +113,17 @@ impl DecisionSummary {
 
 /// Classifies `decision`. `partial_view` means that unreadable Snapshots may count toward the threshold.
 pub fn outcome(decision: &Decision, partial_view: bool) -> Outcome {
+    let binned = decision.verdict == Verdict::Retain(RetainReason::MovedToBin);
+    let done = if binned { Outcome::Binned } else { Outcome::Deleted };
     let wait = match decision.verdict {
         Verdict::InFlight => return Outcome::Deleted,
         Verdict::Held(_) => return Outcome::Held,
-        Verdict::NoData(_) | Verdict::Orphan(_) | Verdict::Retain(_) => return Outcome::Kept,
-        Verdict::Delete(DeleteReason::BelowThreshold) if partial_view => return Outcome::Unknown,
-        Verdict::Delete(_) => match decision.deferred_by {
+        _ if partial_view && is_below_threshold(decision) => return Outcome::Unknown,
+        Verdict::Delete(_) | Verdict::Retain(RetainReason::MovedToBin) => match decision.deferred_by {
             Some(wait) => wait,
-            None => return Outcome::Deleted,
+            None => return done,
         },
+        Verdict::NoData(_) | Verdict::Orphan(_) | Verdict::Retain(_) => return Outcome::Kept,
         Verdict::Wait(wait) => wait,
     };
     match wait {
@@ -117,7 +139,7 @@ pub fn outcome(decision: &Decision, partial_view: bool) -> Outcome {
         | Wait::NextBatch
         | Wait::BatchIsolated
         | Wait::BackingOff(_)
-        | Wait::RepositoryBackingOff(_) => Outcome::Deleted,
+        | Wait::RepositoryBackingOff(_) => done,
         Wait::CacheNotSynced
         | Wait::BackupJobUnknown
         | Wait::JobNamespaceUnknown
@@ -137,7 +159,6 @@ pub fn outcome(decision: &Decision, partial_view: bool) -> Outcome {
         | Wait::RepositorySuspended
         | Wait::RepositoryReadOnly
         | Wait::DeletionsPaused
-        | Wait::MinimumAge(_)
         | Wait::MetadataTooLarge => Outcome::Waits,
     }
 }
@@ -145,15 +166,35 @@ pub fn outcome(decision: &Decision, partial_view: bool) -> Outcome {
 /// The reason to show, ignoring waits that end automatically.
 pub fn reason(decision: &Decision, outcome: Outcome) -> &'static str {
     match outcome {
-        Outcome::Deleted => decision.verdict.reason().as_str(),
+        Outcome::Deleted | Outcome::Binned => decision.verdict.reason().as_str(),
         Outcome::Held | Outcome::Kept | Outcome::Waits | Outcome::Unknown => decision.reason().as_str(),
     }
 }
 
+/// Whether the deletion proceeds only because too few others are pending.
+fn is_below_threshold(decision: &Decision) -> bool {
+    decision.verdict == Verdict::Delete(DeleteReason::BelowThreshold)
+        || (decision.verdict == Verdict::Retain(RetainReason::MovedToBin) && decision.rule == Rule::Breaker)
+}
+
+fn held_message(plan: &RepositoryPlan) -> String {
+    let cause = if plan.is_at_threshold() {
+        ""
+    } else {
+        ", but these are part of an earlier hold"
+    };
+    format!(
+        "{} deletions are pending on {}, the threshold is {}{cause}. No backup data is deleted without approval.",
+        plan.count,
+        plan.key,
+        plan.threshold.unwrap_or_default()
+    )
+}
+
 fn uncertain_message(plan: &RepositoryPlan) -> String {
     format!(
-        "{} pending deletions are visible and the threshold is {}: the data is deleted if fewer than \
-         {} others are pending in namespaces that you cannot read; otherwise the deletion is held for \
+        "{} pending deletions are visible and the threshold is {}: the deletion proceeds if fewer than \
+         {} others are pending in namespaces that you cannot read; otherwise it is held for \
          approval.",
         plan.count,
         plan.threshold.unwrap_or_default(),
@@ -161,16 +202,11 @@ fn uncertain_message(plan: &RepositoryPlan) -> String {
     )
 }
 
-/// Instructions for approving or rejecting held deletions.
+/// Instructions for approving or undeleting held deletions.
 pub fn to_approve(key: &RepositoryKey) -> String {
-    let scope = key
-        .namespace()
-        .map(|namespace| format!(" -n {namespace}"))
-        .unwrap_or_default();
-    let object = format!("{}/{}", key.kind().to_lowercase(), key.name());
+    let object = argument(key);
     format!(
-        "To approve, a user with the verb acknowledge on {key} would run `kubectl holdfast approve \
-         {object}{scope}`. To remove the Snapshots but keep their data, run `kubectl holdfast reject \
-         {object}{scope}`."
+        "To approve, a user with the verb acknowledge on {key} would run `kubectl holdfast approve {object}`. To get \
+         the Snapshots back, run `kubectl holdfast undelete {object}`."
     )
 }

@@ -48,6 +48,7 @@ pub fn table(forecast: &Forecast, style: Style) -> String {
 fn outcome_label(outcome: Outcome) -> &'static str {
     match outcome {
         Outcome::Deleted => "with data deleted",
+        Outcome::Binned => "moved to the recycle bin",
         Outcome::Held => "held",
         Outcome::Kept => "with data kept",
         Outcome::Waits => "waiting",
@@ -58,7 +59,7 @@ fn outcome_label(outcome: Outcome) -> &'static str {
 fn paint(style: Style, outcome: Outcome, text: &str) -> String {
     match outcome {
         Outcome::Deleted => style.bad(text),
-        Outcome::Held | Outcome::Waits | Outcome::Unknown => style.waits(text),
+        Outcome::Binned | Outcome::Held | Outcome::Waits | Outcome::Unknown => style.waits(text),
         Outcome::Kept => style.good(text),
     }
 }

@@ -1,9 +1,8 @@
 //! `kubectl holdfast forecast retention`: previews which Snapshots a policy would prune, and which rule keeps
 //! the others.
 //!
-//! `--keep-*` flags simulate replacing `spec.retention`, including the approval that a large prune after an
-//! edit needs (`docs/design/retention.md#mass-prunes`). The cluster is not changed. The preview assumes that
-//! no backup finishes meanwhile, and does not know about the prunes of the last 24 hours.
+//! `--keep-*` flags simulate replacing `spec.retention`. The cluster is not changed. The preview assumes that no backup
+//! finishes meanwhile.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,20 +10,22 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use comfy_table::{CellAlignment, Table, presets};
 use holdfast_api::SnapshotPolicy;
+use holdfast_api::bin::Cause;
 use holdfast_api::policy::Retention;
+use holdfast_cache::facts::deletes_data;
 use holdfast_cache::keys::ObjectKey;
-use holdfast_cache::retention::{completed, decide, history, observe};
+use holdfast_cache::retention::{completed, decide, observe};
+use holdfast_core::bin::{Class, expiry};
 use holdfast_core::retention::KeepReason;
 use jiff::Timestamp;
 use serde::Serialize;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, recovery_window};
 use crate::connect::Connection;
-use crate::output::Output;
+use crate::output::{Output, cell};
 use crate::read;
 use crate::style::{Style, bytes};
 use crate::target::Target;
-use crate::waves::without_commands;
 
 /// Arguments of `forecast retention`.
 #[derive(Debug, clap::Args)]
@@ -90,8 +91,6 @@ pub enum RetentionOutcome {
     Kept,
     /// The Snapshot would be pruned.
     Pruned,
-    /// Pruning would need user approval.
-    Held,
 }
 
 impl RetentionOutcome {
@@ -99,7 +98,6 @@ impl RetentionOutcome {
         match self {
             Self::Kept => "kept",
             Self::Pruned => "pruned",
-            Self::Held => "held",
         }
     }
 }
@@ -114,10 +112,12 @@ pub struct Row {
     pub ended_at: Timestamp,
     /// Logical bytes, if recorded.
     pub size_bytes: Option<i64>,
-    /// Kept, pruned or held.
+    /// Kept or pruned.
     pub outcome: RetentionOutcome,
-    /// The reasons for keeping the Snapshot.
+    /// The reasons for keeping the Snapshot, or the cause of its prune.
     pub because: Vec<&'static str>,
+    /// Until when a pruned snapshot could be undeleted; `None` if it would not enter the recycle bin.
+    pub recoverable_until: Option<Timestamp>,
 }
 
 /// The result of `forecast retention`.
@@ -130,17 +130,10 @@ pub struct Forecast {
     pub retention: Option<Retention>,
     /// The counts are from the command line.
     pub as_if_edited: bool,
-    /// The strictest threshold of the repositories concerned; 0: off.
-    pub threshold: u32,
     /// Number of Snapshots kept.
     pub kept: usize,
-    /// Number of Snapshots pruned without approval.
+    /// Number of Snapshots pruned.
     pub pruned: usize,
-    /// Number of prunes that need approval.
-    pub held: usize,
-    /// Instructions for approving the held prunes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub to_prune: Option<String>,
     /// Why retention does not run: the policy is suspended, invalid or has no repository.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stopped: Option<String>,
@@ -176,20 +169,17 @@ pub fn forecast(
             key.name, key.namespace, key.namespace, holdfast_api::names::GROUP
         )
     })?;
-    let histories = history::estimate(observe(&cache, key, Arc::clone(&policy)), now);
-    // The operator's own message has the valid approval value.
-    let conditions = policy.status.iter().flat_map(|status| &status.conditions);
-    let current_hold = conditions
-        .filter(|c| c.type_ == holdfast_api::conditions::MASS_PRUNE_HELD && c.status == "True")
-        .find_map(|c| edited.is_none().then(|| c.message.clone()));
     let policy = match &edited {
         Some(retention) => Arc::new(edit(&policy, retention)),
         None => policy,
     };
-    let mut facts = observe(&cache, key, policy);
-    facts.histories = histories;
-    let mut decision = decide(&facts, now);
-    decision.held = current_hold.or(decision.held);
+    let facts = observe(&cache, key, policy);
+    let decision = decide(&facts, now);
+    let causes: BTreeMap<&str, Cause> = decision
+        .prune
+        .iter()
+        .map(|prune| (prune.view.uid(), prune.cause))
+        .collect();
     let sizes: BTreeMap<&str, i64> = cluster
         .snapshots
         .iter()
@@ -208,17 +198,32 @@ pub fn forecast(
         let why = decision.retained.why.get(view.uid());
         let outcome = match (why, decision.retained.prune.iter().any(|uid| uid == view.uid())) {
             (Some(_), _) => RetentionOutcome::Kept,
-            (None, true) if decision.held.is_some() => RetentionOutcome::Held,
             (None, true) => RetentionOutcome::Pruned,
             // Terminating, failed and discovered Snapshots are not subject to retention.
             (None, false) => continue,
         };
+        let cause = causes.get(view.uid()).copied();
+        let repository = view.recorded_repository().filter(|_| deletes_data(view));
+        let window = repository.map(|key| recovery_window(&cache, &cache.queue_of(&key)));
+        let recoverable_until =
+            cause
+                .zip(window.filter(|window| window.is_positive()))
+                .map(|(cause, window)| {
+                    let class = if cause == Cause::Routine {
+                        Class::Routine
+                    } else {
+                        Class::Unusual
+                    };
+                    expiry(class, now, window)
+                });
+        let kept_by = why.into_iter().flatten().copied().map(KeepReason::word);
         histories.entry(snapshot.group).or_default().push(Row {
             snapshot: view.key().name,
             ended_at: snapshot.ended_at,
             size_bytes: sizes.get(view.uid()).copied(),
             outcome,
-            because: why.into_iter().flatten().copied().map(KeepReason::word).collect(),
+            because: kept_by.chain(cause.map(Cause::as_str)).collect(),
+            recoverable_until,
         });
     }
     let mut histories: Vec<Vec<Row>> = histories.into_values().collect();
@@ -233,11 +238,8 @@ pub fn forecast(
         policy: format!("{}/{}", key.namespace, key.name),
         retention: facts.policy.spec.retention.clone(),
         as_if_edited: edited.is_some(),
-        threshold: facts.threshold,
         kept: count(RetentionOutcome::Kept),
         pruned: count(RetentionOutcome::Pruned),
-        held: count(RetentionOutcome::Held),
-        to_prune: decision.held.clone(),
         stopped: (!decision.evaluated).then(|| decision.message.clone()),
         histories,
         notes: cluster.notes.clone(),
@@ -269,27 +271,14 @@ fn table(found: &Forecast, style: Style) -> String {
         text.push_str(&format!("{} {why}\n", style.waits("nothing is pruned:")));
     } else {
         text.push_str(&format!(
-            "if it ran now, {} would stay and {} would be pruned",
+            "if it ran now, {} would stay and {} would be pruned.\n",
             style.good(&found.kept.to_string()),
             style.bad(&found.pruned.to_string())
         ));
-        text.push_str(&match found.held {
-            0 => ".\n".to_owned(),
-            held => format!("; {}.\n", style.waits(&format!("{held} more would be held"))),
-        });
     }
     for history in &found.histories {
         text.push('\n');
         text.push_str(&rows(history));
-    }
-    if let Some(why) = &found.to_prune {
-        // The approval command is not valid until the edit is made.
-        let why = if found.as_if_edited {
-            without_commands(why)
-        } else {
-            why
-        };
-        text.push_str(&format!("\n{} {why}\n", style.waits("held:")));
     }
     for note in &found.notes {
         text.push_str(&format!("\n{} {note}\n", style.waits("note:")));
@@ -314,9 +303,14 @@ fn counts(retention: &Retention) -> String {
 
 fn rows(history: &[Row]) -> String {
     let mut table = Table::new();
-    table
-        .load_style(presets::NOTHING)
-        .set_header(["SNAPSHOT", "ENDED", "SIZE", "OUTCOME", "BECAUSE"]);
+    table.load_style(presets::NOTHING).set_header([
+        "SNAPSHOT",
+        "ENDED",
+        "SIZE",
+        "OUTCOME",
+        "BECAUSE",
+        "RECOVERABLE UNTIL",
+    ]);
     for row in history {
         table.add_row([
             row.snapshot.clone(),
@@ -324,6 +318,7 @@ fn rows(history: &[Row]) -> String {
             row.size_bytes.map_or_else(|| "?".to_owned(), bytes),
             row.outcome.word().to_owned(),
             row.because.join(", "),
+            cell(row.recoverable_until.map(|time| time.strftime("%Y-%m-%d %H:%MZ"))),
         ]);
     }
     if let Some(column) = table.column_mut(2) {
@@ -347,10 +342,10 @@ mod tests {
     /// `count` daily Snapshots of policy `p`, one of them pinned.
     fn dailies(count: i64, retention: Option<Retention>) -> Cluster {
         let mut all = cluster();
+        let applied = json!({ "retention": { "completedGeneration": 4, "appliedRules": retention } });
         all.policies[0].spec.retention = retention;
         all.policies[0].metadata.generation = Some(4);
-        all.policies[0].status =
-            Some(serde_json::from_value(json!({ "retention": { "completedGeneration": 4 } })).unwrap());
+        all.policies[0].status = Some(serde_json::from_value(applied).unwrap());
         all.snapshots = (0..count)
             .map(|n| {
                 let end = Timestamp::from_second(now().as_second() - n * DAY).unwrap();
@@ -385,7 +380,7 @@ mod tests {
     #[test]
     fn forecast_shows_keep_reasons() {
         let found = forecast(&dailies(30, Some(keep(14))), &key(), None, now()).unwrap();
-        assert_eq!((found.kept, found.pruned, found.held), (15, 15, 0));
+        assert_eq!((found.kept, found.pruned), (15, 15));
         let rows = &found.histories[0];
         assert_eq!(rows[0].because, ["keepLatest", "keepDaily"]);
         assert_eq!(rows[20].because, ["pinned"]);
@@ -407,20 +402,31 @@ mod tests {
     }
 
     #[test]
-    fn simulated_edit_shows_mass_prune_hold() {
-        let all = dailies(30, Some(keep(30)));
-        assert_eq!(forecast(&all, &key(), None, now()).unwrap().pruned, 0);
-        let found = forecast(&all, &key(), Some(keep(14)), now()).unwrap();
-        assert_eq!((found.kept, found.pruned, found.held), (15, 0, 15));
-        let text = table(&found, Style::PLAIN);
-        assert!(text.contains("15 more would be held"), "{text}");
-        assert!(text.contains("the threshold is 10"), "{text}");
-        // Unchanged counts do not count as an edit.
-        let same = forecast(&all, &key(), Some(keep(30)), now()).unwrap();
-        assert_eq!((same.held, same.kept), (0, 30));
+    fn simulated_edit_shows_how_long_prunes_are_recoverable() {
+        let with_bin = |daily| {
+            let mut all = dailies(30, Some(keep(daily)));
+            all.repositories[0].status.deletion_protection =
+                serde_json::from_value(json!({ "recoveryWindow": "168h" })).unwrap();
+            all
+        };
+        let oldest = |found: &Forecast| {
+            let row = &found.histories[0][29];
+            (
+                row.because.clone(),
+                row.recoverable_until
+                    .map(|until| (until.as_second() - now().as_second()) / DAY),
+            )
+        };
+        let routine = forecast(&with_bin(14), &key(), None, now()).unwrap();
+        assert_eq!(oldest(&routine), (vec!["Routine"], Some(1)));
+        let found = forecast(&with_bin(30), &key(), Some(keep(14)), now()).unwrap();
+        assert_eq!((found.kept, found.pruned), (15, 15));
+        assert_eq!(oldest(&found), (vec!["RetentionChange"], Some(7)));
+        let without = forecast(&dailies(30, Some(keep(30))), &key(), Some(keep(14)), now()).unwrap();
+        assert_eq!(oldest(&without).1, None);
         let json = serde_json::to_value(&found).unwrap();
         assert_eq!(json["asIfEdited"], true);
-        assert_eq!(json["histories"][0][29]["outcome"], "held");
+        assert_eq!(json["histories"][0][29]["outcome"], "pruned");
         assert_eq!(json["retention"]["keepDaily"], 14);
     }
 

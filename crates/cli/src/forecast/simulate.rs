@@ -105,7 +105,7 @@ fn directly_deleted(cluster: &mut Cluster, target: &Target, now: Timestamp) -> R
             })?;
         if found.deletion_timestamp.is_some() {
             bail!(
-                "{target} is already being deleted: check progress with `kubectl holdfast waves` or \
+                "{target} is already being deleted: check progress with `kubectl holdfast deletions` or \
              `kubectl holdfast why`"
             );
         }
@@ -138,7 +138,7 @@ fn directly_deleted(cluster: &mut Cluster, target: &Target, now: Timestamp) -> R
         Target::Namespace(name) => {
             match cluster.namespaces.get(name) {
                 Some(true) => bail!(
-                    "{target} is already being deleted: check progress with `kubectl holdfast waves \
+                    "{target} is already being deleted: check progress with `kubectl holdfast deletions \
                      -n {name}`"
                 ),
                 Some(false) => {}
@@ -180,7 +180,12 @@ fn children(cluster: &mut Cluster, namespace: &str, name: &str, now: Timestamp) 
         }
         uids.push(uid(meta).to_owned());
         let annotations = meta.annotations.get_or_insert_default();
-        for mark in [names::PRUNED_BY, names::PRUNED_AT, names::KEPT_SNAPSHOT_IDS] {
+        for mark in [
+            names::PRUNED_BY,
+            names::PRUNED_AT,
+            names::PRUNE_CAUSE,
+            names::KEPT_SNAPSHOT_IDS,
+        ] {
             annotations.remove(mark);
         }
         if !deletes {

@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use anyhow::Result;
+use holdfast_api::conditions;
 use holdfast_core::deletion::RepositoryKey;
+use holdfast_core::reasons::Reason;
 use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
 
@@ -79,6 +81,7 @@ pub struct Forecast {
 pub fn forecast(mut cluster: Cluster, target: &Target, now: Timestamp) -> Result<Forecast> {
     let after = after(&mut cluster, target, now)?;
     let mut summary = SummaryBuilder::new(&cluster, &after, now)?;
+    summary.destroyed = destroyed(&cluster, target);
     for prediction in after.cluster.predict(now)? {
         summary.queue(&after.cluster, &prediction);
     }
@@ -121,6 +124,8 @@ struct SummaryBuilder<'a> {
     baseline: HashMap<String, (Outcome, &'static str)>,
     /// UIDs that have no decision yet.
     undecided: BTreeSet<String>,
+    /// Repositories whose volume the deletion destroys.
+    destroyed: BTreeSet<RepositoryKey>,
 }
 
 #[derive(Default)]
@@ -152,6 +157,7 @@ impl<'a> SummaryBuilder<'a> {
             parts: BTreeMap::new(),
             baseline,
             undecided: after.asked.clone(),
+            destroyed: BTreeSet::new(),
             after,
         })
     }
@@ -171,7 +177,16 @@ impl<'a> SummaryBuilder<'a> {
                 continue;
             };
             let plan = prediction.plan_of(decision);
-            let summary = DecisionSummary::of(decision, member, plan, partial_view);
+            let mut summary = DecisionSummary::of(decision, member, prediction, partial_view);
+            if member.snapshot.is_some()
+                && member
+                    .pin
+                    .as_ref()
+                    .is_some_and(|key| self.destroyed.contains(key))
+            {
+                (summary.outcome, summary.reason) = (Outcome::Deleted, Reason::ReclaimPolicyDelete.as_str());
+                summary.message = Reason::ReclaimPolicyDelete.message();
+            }
             let (outcome, reason) = (summary.outcome, summary.reason);
             let asked = self.after.asked.contains(&decision.uid);
             // Show already terminating Snapshots only if this deletion affects them.
@@ -276,6 +291,15 @@ fn warnings(
         ));
     }
     notes
+}
+
+/// The Repositories whose PersistentVolume is known to be deleted with the target namespace.
+fn destroyed(before: &Cluster, target: &Target) -> BTreeSet<RepositoryKey> {
+    let lost = before.repositories.iter().filter(|view| {
+        matches!(target, Target::Namespace(name) if view.key.namespace() == Some(name.as_str()))
+            && conditions::is_true(&view.status.conditions, conditions::STORAGE_AT_RISK)
+    });
+    lost.map(|view| view.key.clone()).collect()
 }
 
 /// Warns about repositories on a PVC in the deleted namespace, because Holdfast does not protect volumes.

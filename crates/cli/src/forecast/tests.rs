@@ -180,6 +180,40 @@ fn schedule_with_delete_is_held_only_at_threshold() {
 }
 
 #[test]
+fn unapproved_deletion_goes_to_the_bin_if_the_repository_reports_a_window() {
+    let with_bin = |count| {
+        let mut all = nightly(count, "Delete");
+        all.repositories = vec![repository("main", |r| {
+            r["status"]["phase"] = json!("Ready");
+            r["status"]["deletionProtection"] = json!({ "recoveryWindow": "168h" });
+        })];
+        forecast_for(all, "kopiasched/nightly")
+    };
+    let found = with_bin(9);
+    assert_eq!(rows(&found), [(Outcome::Binned, 9, "MovedToBin", 9)]);
+    let text = render::table(&found, Style::PLAIN);
+    assert!(
+        text.contains("9 moved to the recycle bin") && text.contains("undeleted for 7 d"),
+        "{text}"
+    );
+    assert_eq!(rows(&with_bin(10))[0].0, Outcome::Held);
+}
+
+#[test]
+fn data_on_a_volume_that_is_deleted_with_the_namespace_is_not_reported_as_kept() {
+    let mut all = nightly(3, "Retain");
+    all.repositories = vec![repository("main", |r| {
+        let at_risk = crate::inventory::tests::condition("StorageAtRisk", "True", "ReclaimPolicyDelete", "");
+        r["status"]["conditions"] = json!([at_risk]);
+    })];
+    assert_eq!(forecast_for(all.clone(), "kopiasched/nightly").totals["kept"], 3);
+    assert_eq!(
+        rows(&forecast_for(all, "ns/a")),
+        [(Outcome::Deleted, 3, "ReclaimPolicyDelete", 4)]
+    );
+}
+
+#[test]
 fn manual_deletion_counts_with_pending_deletions() {
     let found = forecast_for(nightly(12, "Delete"), "snapshot/s00");
     assert_eq!(rows(&found), [(Outcome::Deleted, 1, "BelowThreshold", 9)]);

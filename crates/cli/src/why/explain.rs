@@ -70,7 +70,7 @@ pub fn explain(mut cluster: Cluster, snapshot: &Snapshot, now: Timestamp) -> Res
         let member = prediction.queue.members.iter().find(|m| m.uid == view.uid());
         if let (Some(decision), Some(member)) = (decision, member) {
             let plan = prediction.plan_of(decision);
-            let summary = DecisionSummary::of(decision, member, plan, partial_view);
+            let summary = DecisionSummary::of(decision, member, &prediction, partial_view);
             explanation.facts = facts(
                 member,
                 plan,
@@ -216,7 +216,7 @@ impl Explanation {
         self.decision
             .as_ref()
             .is_some_and(|summary| match summary.outcome {
-                Outcome::Deleted | Outcome::Kept => true,
+                Outcome::Deleted | Outcome::Binned | Outcome::Kept => true,
                 Outcome::Held | Outcome::Waits | Outcome::Unknown => false,
             })
     }
@@ -232,6 +232,7 @@ impl Explanation {
             };
             let outcome = match summary.outcome {
                 Outcome::Deleted => style.bad("its data is deleted"),
+                Outcome::Binned => style.waits("its data moves to the recycle bin"),
                 Outcome::Held => style.waits("the deletion is held"),
                 Outcome::Kept => style.good("the object is removed and its data is kept"),
                 Outcome::Waits => style.waits("the deletion is blocked"),

@@ -43,9 +43,10 @@ fn non_terminating_snapshot_shows_summary() {
 
 #[test]
 fn held_snapshot_shows_reason_age_and_both_commands() {
-    let message =
-        "12 are pending. To delete: kubectl -n a annotate repository/main k=\"v\" --overwrite. Done.";
-    let status = json!({ "conditions": [condition("DeletionHeld", "True", "MassDeletionBreaker", message)] });
+    let status = json!({
+        "resolved": { "repository": { "name": "main" } },
+        "conditions": [condition("DeletionHeld", "True", "MassDeletionBreaker", "12 are pending.")],
+    });
     let text = output(&deleted(), &status);
     assert!(text.contains("Deletion was requested 5 min ago"), "{text}");
     assert!(
@@ -54,15 +55,29 @@ fn held_snapshot_shows_reason_age_and_both_commands() {
         ),
         "{text}"
     );
+    for command in ["undelete snapshot/x -n a", "approve repository/main -n a"] {
+        assert!(
+            text.contains(&format!("\n    kubectl holdfast {command}\n")),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn binned_snapshot_shows_its_expiry_or_hold() {
+    use crate::deletions::tests::{entry, hold};
+    let text = |entry| render_entry(&entry, at("2026-01-02T03:04:05Z"), Style::PLAIN);
+    let plain = text(entry("x", 1, |_| {}));
+    for part in [
+        "deleted after 2026-01-08T03:04:05Z (in 6 d)",
+        "undelete deletedsnapshot/x-0a1b2c3d -n a",
+    ] {
+        assert!(plain.contains(part), "{plain}");
+    }
+    let held = text(entry("x", 1, hold));
     assert!(
-        text.contains("\n    kubectl -n a annotate repository/main k=\"v\" --overwrite\n"),
-        "{text}"
-    );
-    assert!(
-        text.contains(
-            "\n    kubectl -n a annotate snapshot.kopiur.home-operations.com/x kopiur.home-operations.com/skip-snapshot-cleanup=\"\"\n"
-        ),
-        "{text}"
+        held.contains("does not expire") && held.contains("holdfast approve"),
+        "{held}"
     );
 }
 

@@ -1,0 +1,172 @@
+//! Formats deletions as tables: the list of `deletions`, and the review that precedes a permanent deletion.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_api::Snapshot;
+use jiff::Timestamp;
+
+use super::{Deletion, State, argument};
+use crate::output::{cell, table};
+use crate::snapshots::is_restore_point;
+use crate::style::{Style, ago, bytes};
+
+/// Lists deletions by policy, followed by the commands that apply. With `each`, every snapshot has its own row.
+pub fn list(all: &[Deletion], namespace: Option<&str>, each: bool, now: Timestamp, style: Style) -> String {
+    if all.is_empty() {
+        let scope = namespace.map_or_else(
+            || "in any namespace".to_owned(),
+            |namespace| format!("in namespace {namespace} (use -A for all namespaces)"),
+        );
+        return format!("{} {scope}.\n", style.good("No deletion is held or recoverable"));
+    }
+    let mut groups: BTreeMap<_, Vec<&Deletion>> = BTreeMap::new();
+    for (index, one) in all.iter().enumerate() {
+        let source = (&one.namespace, &one.policy, &one.pvc);
+        let key = (
+            source,
+            each.then_some(index),
+            &one.repository,
+            one.state,
+            &one.cause,
+        );
+        groups.entry(key).or_default().push(one);
+    }
+    let rows = groups.values().map(|group| {
+        let first = group[0];
+        let expires = match group.iter().filter_map(|one| one.expires_at).min() {
+            _ if first.state.is_held() => "needs approval".to_owned(),
+            Some(at) if first.state == State::Recoverable => format!("{} ({})", minute(at), ago(at, now)),
+            Some(_) | None => "-".to_owned(),
+        };
+        [
+            first.namespace.clone(),
+            first.name.clone(),
+            cell(first.policy.as_ref()),
+            cell(first.pvc.as_ref()),
+            group.len().to_string(),
+            dates(group.iter().copied()),
+            size(group),
+            first.cause.clone(),
+            format!("{:?}", first.state),
+            expires,
+        ]
+    });
+    let columns = [
+        ("NAMESPACE", namespace.is_none()),
+        ("NAME", each),
+        ("POLICY", true),
+        ("PVC", true),
+        ("SNAPSHOTS", !each),
+        ("TAKEN", true),
+        ("SIZE", true),
+        ("CAUSE", true),
+        ("STATE", true),
+        (if each { "EXPIRES" } else { "NEXT EXPIRY" }, true),
+    ];
+    table(columns, rows) + &commands(all, namespace, style)
+}
+
+fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
+    let command = |arguments: String| style.strong(&format!("kubectl holdfast {arguments}"));
+    let mut text = format!(
+        "\nTo get back one snapshot, or those of a policy except routine prunes:\n    {}\n",
+        command(format!(
+            "undelete NAME|POLICY -n {}",
+            namespace.unwrap_or("NAMESPACE")
+        ))
+    );
+    let held = all.iter().filter(|one| one.state.is_held());
+    for key in held
+        .filter_map(|one| one.repository.as_ref())
+        .collect::<BTreeSet<_>>()
+    {
+        text.push_str(&format!(
+            "\n{} To get all held snapshots back, or to review and approve their deletion:\n    {}\n    {}\n",
+            style.bad(&format!("Deletions are held on {key}.")),
+            command(format!("undelete {}", argument(key))),
+            command(format!("approve {}", argument(key))),
+        ));
+    }
+    text
+}
+
+/// Shows for each PVC which snapshots will be deleted, and which of `snapshots` remain in the same repository.
+pub fn review(deleted: &[Deletion], snapshots: &[Snapshot], style: Style) -> String {
+    let source = |one: &Deletion| {
+        (
+            one.snapshot_namespace.clone(),
+            one.pvc.clone(),
+            one.repository.clone(),
+        )
+    };
+    let uids: BTreeSet<&str> = deleted.iter().map(|one| one.uid.as_str()).collect();
+    let mut remaining: BTreeMap<_, Vec<Deletion>> = BTreeMap::new();
+    for one in snapshots
+        .iter()
+        .filter(|s| is_restore_point(s))
+        .map(Deletion::of_snapshot)
+    {
+        if !uids.contains(one.uid.as_str()) {
+            remaining.entry(source(&one)).or_default().push(one);
+        }
+    }
+    let mut groups: BTreeMap<_, Vec<&Deletion>> = BTreeMap::new();
+    for one in deleted {
+        groups.entry((source(one), &one.policy)).or_default().push(one);
+    }
+    let rows = groups.iter().map(|((source, policy), group)| {
+        let left = remaining.get(source).map_or(&[][..], Vec::as_slice);
+        [
+            source.0.clone(),
+            cell(policy.as_ref()),
+            cell(source.1.as_ref()),
+            group.len().to_string(),
+            dates(group.iter().copied()),
+            size(group),
+            left.len().to_string(),
+            dates(left.iter()),
+        ]
+    });
+    let headings = [
+        "NAMESPACE",
+        "POLICY",
+        "PVC",
+        "DELETED",
+        "TAKEN",
+        "SIZE",
+        "REMAINING",
+        "TAKEN",
+    ];
+    let mut text = table(headings.map(|heading| (heading, true)), rows);
+    let sources: BTreeSet<_> = groups.keys().map(|(source, _)| source).collect();
+    let emptied = sources
+        .iter()
+        .filter(|source| !remaining.contains_key(**source))
+        .count();
+    if emptied > 0 {
+        let warning = format!("No Snapshot remains for {emptied} of {} PVCs.", sources.len());
+        text.push_str(&format!("{}\n", style.bad(&warning)));
+    }
+    text
+}
+
+fn size(group: &[&Deletion]) -> String {
+    bytes(
+        group
+            .iter()
+            .fold(0, |sum: i64, one| sum.saturating_add(one.size_bytes)),
+    )
+}
+
+/// The time of one backup, or the first and last of several, in UTC.
+fn dates<'a>(group: impl Iterator<Item = &'a Deletion>) -> String {
+    let times: BTreeSet<String> = group.filter_map(|one| one.started_at).map(minute).collect();
+    match (times.first(), times.last()) {
+        (Some(first), Some(last)) if first != last => format!("{first} to {last}"),
+        (first, _) => cell(first),
+    }
+}
+
+fn minute(time: Timestamp) -> String {
+    time.strftime("%Y-%m-%d %H:%MZ").to_string()
+}

@@ -1,0 +1,138 @@
+//! `kubectl holdfast purge`: deletes the data of named binned or discovered snapshots now, by setting the
+//! `delete-now` annotation. Retained snapshots are discovered ones.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, bail, ensure};
+use holdfast_api::names;
+use kube::ResourceExt as _;
+use serde_json::json;
+
+use crate::cluster::view_of;
+use crate::connect::Connection;
+use crate::deletions::{Deletion, Listing, State, render};
+use crate::output::Output;
+use crate::style::Style;
+use crate::target::Target;
+use crate::{approve, prompt};
+
+const HELP: &str =
+    "Needs the verb acknowledge on the repository. Pinned snapshots are refused. The operator also refuses
+snapshots of another cluster that is not in the repository's replaces-clusters annotation.";
+
+/// Arguments of `purge`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP)]
+pub struct Args {
+    /// DeletedSnapshots, as `deletions -o wide` lists them, or discovered Snapshots.
+    #[arg(value_name = "NAME", required = true)]
+    object: Vec<String>,
+    /// Skip the confirmation prompt.
+    #[arg(short, long)]
+    yes: bool,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+/// Runs `purge`. Nothing is requested unless every name is acceptable.
+pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    let namespace = connection.namespace.as_str();
+    let listing = Listing::read(connection, Some(namespace)).await?;
+    let named = args
+        .object
+        .iter()
+        .map(|object| Target::any_snapshot(object, namespace));
+    let named = named.collect::<Result<BTreeSet<_>>>()?;
+    let selected = named
+        .iter()
+        .map(|name| select(&listing, name))
+        .collect::<Result<Vec<_>>>()?;
+    for key in selected
+        .iter()
+        .filter_map(|one| one.repository.as_ref())
+        .collect::<BTreeSet<_>>()
+    {
+        approve::require(connection, key, &["acknowledge"]).await?;
+    }
+    eprint!(
+        "{}",
+        render::review(&selected, &listing.snapshots, Style::of(&std::io::stderr()))
+    );
+    let question = format!(
+        "This permanently deletes the data of {} snapshots.",
+        selected.len()
+    );
+    prompt::confirm(&question, args.yes)?;
+    for one in &selected {
+        one.annotate(connection, names::DELETE_NOW).await?;
+        eprintln!("{}/{} marked for deletion", one.kind.to_lowercase(), one.name);
+    }
+    if args.output.is_structured() {
+        return args.output.serialize(&json!({ "deletions": selected }));
+    }
+    Ok(format!(
+        "The next delete Job deletes the data. To watch it, and to see any snapshot that the operator refuses:\n    \
+         kubectl holdfast deletions -n {namespace}\n    \
+         kubectl get events -n {namespace} --field-selector reason=PruneCancelled\n"
+    ))
+}
+
+/// Finds an object by its exact name, and checks that it may be deleted.
+fn select(listing: &Listing, name: &str) -> Result<Deletion> {
+    let entry = listing.entries.iter().find(|entry| entry.name_any() == name);
+    let snapshot = listing
+        .snapshots
+        .iter()
+        .find(|snapshot| snapshot.name_any() == name);
+    let found = match (entry, snapshot) {
+        (Some(entry), None) => Deletion::of_entry(entry),
+        (None, Some(snapshot)) if view_of(snapshot)?.is_discovered() => Deletion::of_snapshot(snapshot),
+        (None, Some(_)) => {
+            bail!("Snapshot {name} belongs to a policy: delete it with kubectl, then purge it from the bin")
+        }
+        (Some(_), Some(_)) => bail!(
+            "{name} is both a Snapshot and a DeletedSnapshot: annotate one of them with {}",
+            names::DELETE_NOW
+        ),
+        (None, None) => bail!(
+            "there is no DeletedSnapshot or Snapshot {name}: list them with `kubectl holdfast deletions -o wide` and \
+             `kubectl holdfast snapshots`"
+        ),
+    };
+    ensure!(
+        !found.pinned,
+        "{name} is pinned: remove the pin first, after undeleting the snapshot if it is in the bin"
+    );
+    ensure!(found.state != State::Undeleting, "{name} is being undeleted");
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::deletions::tests::{entry, listing};
+    use crate::forecast::tests::snapshot;
+
+    #[test]
+    fn only_unpinned_binned_and_discovered_snapshots_are_accepted() {
+        let mut listing = listing();
+        listing
+            .entries
+            .push(entry("pin", 5, |e| e["spec"]["snapshot"]["pinned"] = json!(true)));
+        listing.snapshots.push(snapshot("found", |s| {
+            s["metadata"]["labels"][names::ORIGIN_LABEL] = json!("discovered");
+            s["status"]["origin"] = json!("discovered");
+        }));
+        assert_eq!(select(&listing, "one-0a1b2c3d").unwrap().kind, "DeletedSnapshot");
+        assert_eq!(select(&listing, "found").unwrap().kind, "Snapshot");
+        for (name, expected) in [
+            ("pin-0a1b2c3d", "is pinned"),
+            ("live", "belongs to a policy"),
+            ("one", "there is no"),
+        ] {
+            let error = select(&listing, name).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}
