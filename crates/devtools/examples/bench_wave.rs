@@ -113,7 +113,12 @@ fn context() -> Result<Arc<Context>> {
 
     Ok(Arc::new(Context {
         foreign: Foreign::none(),
-        ..Context::new(client, Settings::parse_from(["bench"]), leadership, "bench")
+        ..Context::new(
+            client,
+            Settings::parse_from(["bench", "--recovery-window=0"]),
+            leadership,
+            "bench",
+        )
     }))
 }
 

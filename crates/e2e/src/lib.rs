@@ -14,6 +14,7 @@ pub mod objects;
 pub mod pods;
 pub mod progress;
 pub mod quota;
+pub mod recycle_bin;
 pub mod restores;
 pub mod scenario;
 pub mod seed;

@@ -91,10 +91,14 @@ pub fn pvc(namespace: &str, name: &str) -> Value {
     })
 }
 
-/// A Repository on a PVC; `None` keeps the default threshold.
+/// A Repository on a PVC without a recycle bin, so that deletions reach the repository at once. `None` keeps the
+/// default threshold.
 #[must_use]
 pub fn repository(namespace: &str, name: &str, pvc: &str, secret: &str, threshold: Option<u32>) -> Value {
-    let protection = threshold.map(|threshold| json!({ "threshold": threshold }));
+    let mut protection = json!({ "recoveryWindow": 0 });
+    if let Some(threshold) = threshold {
+        protection["threshold"] = json!(threshold);
+    }
     json!({
         "apiVersion": names::API_VERSION, "kind": "Repository",
         "metadata": { "name": name, "namespace": namespace },
@@ -103,7 +107,7 @@ pub fn repository(namespace: &str, name: &str, pvc: &str, secret: &str, threshol
             "backend": { "filesystem": { "path": "/", "volume": { "pvc": { "name": pvc } } } },
             "encryption": { "passwordSecretRef": { "name": secret } },
             "create": { "enabled": true },
-            "deletionProtection": protection.unwrap_or_else(|| json!({})),
+            "deletionProtection": protection,
             // Avoid Jobs that the test did not request.
             "maintenance": { "enabled": false },
         },

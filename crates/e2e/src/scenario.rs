@@ -78,13 +78,20 @@ impl Scenario {
         Ok(())
     }
 
-    /// The same as [`Scenario::bare`] with a connected repository and the policy [`POLICY`].
+    /// The same as [`Scenario::bare`] with the policy [`POLICY`] and a connected repository that has no recycle bin.
     pub async fn with_repository(lab: &Lab, name: &str, threshold: Option<u32>) -> Result<Self> {
+        let repository = objects::repository(name, REPOSITORY, VAULT_PVC, SECRET, threshold);
+        Self::with_protection(lab, name, repository["spec"]["deletionProtection"].clone()).await
+    }
+
+    /// Like [`Scenario::with_repository`], with this `spec.deletionProtection`. `{}` gives the default settings.
+    pub async fn with_protection(lab: &Lab, name: &str, protection: Value) -> Result<Self> {
         let this = Self::bare(lab, name).await?;
         let ns = &this.namespace;
         lab.create(objects::secret(ns, SECRET, objects::PASSWORD)).await?;
-        lab.create(objects::repository(ns, REPOSITORY, VAULT_PVC, SECRET, threshold))
-            .await?;
+        let mut repository = objects::repository(ns, REPOSITORY, VAULT_PVC, SECRET, None);
+        repository["spec"]["deletionProtection"] = protection;
+        lab.create(repository).await?;
         this.repository_ready().await?;
         lab.create(objects::policy(ns, POLICY, REPOSITORY, DATA_PVC, None))
             .await?;

@@ -24,6 +24,7 @@ fn wanted() -> Vec<(&'static str, Vec<String>)> {
             vec![
                 quoted(names::PRUNED_BY),
                 quoted(names::PRUNED_AT),
+                quoted(names::PRUNE_CAUSE),
                 quoted(names::KEPT_SNAPSHOT_IDS),
                 "check('prune')".to_owned(),
             ],
@@ -39,15 +40,23 @@ fn wanted() -> Vec<(&'static str, Vec<String>)> {
             ],
         ),
         (
-            MINIMUM_AGE_POLICY,
+            REPOSITORY_DELETION_POLICY,
             vec![
                 "has(namespaceObject.metadata.deletionTimestamp)".to_owned(),
                 "check('acknowledge')".to_owned(),
             ],
         ),
         (
-            "holdfast-mass-prune",
-            vec![quoted(names::ALLOW_MASS_PRUNE), "check('acknowledge')".to_owned()],
+            "holdfast-bin",
+            vec![
+                operator.clone(),
+                quoted(names::UNDELETE),
+                quoted(names::DELETE_NOW),
+            ],
+        ),
+        (
+            "holdfast-delete-now",
+            vec![quoted(names::DELETE_NOW), "check('acknowledge')".to_owned()],
         ),
         (
             "holdfast-repository-records",
@@ -129,7 +138,7 @@ fn wanted() -> Vec<(&'static str, Vec<String>)> {
             "holdfast-approver",
             vec![
                 quoted(names::ALLOW_MASS_DELETION),
-                quoted(names::ALLOW_MASS_PRUNE),
+                quoted(names::DELETE_NOW),
                 quoted(names::ALLOW_INCOMPLETE_JOURNAL),
                 quoted(names::REPLACES_CLUSTERS),
             ],
@@ -192,8 +201,8 @@ pub fn check(objects: &[Value], writes_secrets: bool) -> Result<()> {
 
 /// May match DELETE: Artifacts are cluster-scoped and unowned, so garbage collection never waits for one.
 const DELETION_POLICY: &str = "holdfast-artifact-deletion";
-/// May match DELETE, because `minimumAge` is opt-in and terminating namespaces are exempt.
-const MINIMUM_AGE_POLICY: &str = "holdfast-minimum-age";
+/// May match DELETE, because stricter protection is opt-in and terminating namespaces are exempt.
+const REPOSITORY_DELETION_POLICY: &str = "holdfast-repository-deletion";
 /// May match DELETE, because it applies only to the operator's requests.
 const SECRETS_POLICY: &str = "holdfast-secrets";
 
@@ -226,7 +235,7 @@ fn check_policy(policy: &Value) -> Result<()> {
         if list(&rule["operations"]).iter().any(|operation| {
             operation != "CREATE"
                 && operation != "UPDATE"
-                && name != MINIMUM_AGE_POLICY
+                && name != REPOSITORY_DELETION_POLICY
                 && !records_alone
                 && !of_the_operator
         }) {
@@ -279,7 +288,8 @@ pub fn verbs(objects: &[Value]) -> Result<()> {
     found.sort();
     let wanted = [
         r#"holdfast-accountant: write-off ["artifacts","backupstores"]"#,
-        r#"holdfast-approver: acknowledge ["repositories","clusterrepositories","snapshotpolicies"]"#,
+        r#"holdfast-approver: acknowledge ["repositories","clusterrepositories"]"#,
+        r#"holdfast-approver: acknowledge ["snapshots","deletedsnapshots"]"#,
         r#"holdfast-operator: prune ["snapshots"]"#,
     ];
     if found != wanted {

@@ -102,13 +102,16 @@ pub async fn scheduled_backups(stage: &mut Stage) -> Result<()> {
     lab.create(objects::secret(&ns, SECRET, objects::PASSWORD))
         .await?;
     let create = Instant::now();
-    lab.create(objects::repository(&ns, VAULT, VAULT, SECRET, None))
-        .await?;
+    let mut repository = objects::repository(&ns, VAULT, VAULT, SECRET, None);
+    // Step f restores a discovered Snapshot, which a later scan would otherwise return to its policy.
+    repository["spec"]["catalog"] = serde_json::json!({ "adoption": "Ignore" });
+    lab.create(repository).await?;
     let unique = stage
         .during("creating the repository", repository_ready(&lab, &ns))
         .await?;
     print_line(format!(
-        "   Repository {VAULT} (engine: {:?}) was created by a bootstrap Job in {}; its unique id is {}….",
+        "   Repository {VAULT} (engine: {:?}) was created by a bootstrap Job in {}; its unique id is {}….\n   \
+         The demo sets recoveryWindow: 0. By default, deleted backups stay in a recycle bin for a week.",
         objects::engine(),
         seconds(create.elapsed()),
         &unique[..unique.len().min(12)]

@@ -31,7 +31,7 @@ const NOT_IN_DEMO: &[&str] = &[
     "_stranded_bytes",
     // Features.
     "kopiur_maintenance_",
-    "_prune_held",
+    "kopiur_bin_",
     "_policy_cascade_",
     "_verif",
     "_replication",

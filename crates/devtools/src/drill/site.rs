@@ -16,6 +16,9 @@ use crate::{deploy, sh};
 /// The backup resources that users write.
 pub const KINDS: &str = "kopiasched,kopiarestore,kopiarepl,kopiasp,kopiarepo,kopiacrepo";
 
+/// The chart value without a recycle bin, because drills check that deleted data leaves the repository.
+pub const NO_BIN: &str = "deletions.recoveryWindow=0";
+
 /// A running cluster. Dropping it saves its objects and the operator's log, and destroys it with all volumes.
 pub struct Site<'a> {
     pub running: Running,
@@ -72,6 +75,7 @@ impl<'a> Site<'a> {
             .arg(format!("--set=image.operator={}", images.operator.reference))
             .arg(format!("--set=image.mover={}", images.mover.reference))
             .arg("--set=replicaCount=1,quota.enabled=false,features.credentialProjection.enabled=true")
+            .arg(format!("--set={NO_BIN}"))
             .args(args);
         sh::run("install the chart", &mut helm).map(drop)
     }

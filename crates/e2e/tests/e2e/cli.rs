@@ -1,4 +1,4 @@
-//! Tests `kubectl holdfast` on a cluster: forecasting, inspecting, approving and rejecting mass deletions
+//! Tests `kubectl holdfast` on a cluster: forecasting, inspecting, approving and undoing deletions
 //! with the caller's RBAC permissions.
 
 mod daily;
@@ -38,14 +38,15 @@ pub fn plugin() -> Result<PathBuf> {
 }
 
 /// A plugin, a kubeconfig and a namespace.
-struct User {
+pub struct User {
     plugin: PathBuf,
-    kubeconfig: PathBuf,
+    pub kubeconfig: PathBuf,
     namespace: String,
 }
 
 impl User {
-    fn new(scenario: &Scenario) -> Result<Self> {
+    /// The administrator.
+    pub fn new(scenario: &Scenario) -> Result<Self> {
         Ok(Self {
             plugin: plugin()?,
             kubeconfig: scenario.lab.kubeconfig.clone(),
@@ -53,8 +54,8 @@ impl User {
         })
     }
 
-    /// Another user with only the built-in ClusterRole `role` in the namespace.
-    async fn with_role(&self, scenario: &Scenario, name: &str, role: &str) -> Result<Self> {
+    /// Another user with only the ClusterRole `role` in the namespace.
+    pub async fn with_role(&self, scenario: &Scenario, name: &str, role: &str) -> Result<Self> {
         let user = format!("{name}-of-{}", self.namespace);
         scenario
             .lab
@@ -189,27 +190,29 @@ async fn forecast_matches_hold_and_approval_deletes() -> Result<()> {
         reported.err
     );
 
-    for (selector, listed) in [("team", false), ("!team", true)] {
-        let report = admin
-            .run(&["waves", "-l", selector, "-o", "json"])
-            .await?
-            .json()?;
-        let waves = report["waves"]
-            .as_array()
-            .context("the output has no list of waves")?;
-        assert_eq!(
-            waves.iter().any(|wave| wave["kind"] == "Repository"),
-            listed,
-            "{report}"
-        );
-    }
+    let listed = viewer.run(&["deletions", "-o", "json"]).await?.json()?;
+    let states = listed["deletions"]
+        .as_array()
+        .context("the output has no list of deletions")?;
+    assert_eq!(
+        Vec::from_iter(states.iter().map(|one| &one["state"])),
+        ["Held"; 4],
+        "{listed}"
+    );
 
     // Approval requires confirmation and the acknowledge verb.
     let object = format!("repository/{REPOSITORY}");
     let reported = admin.run(&["approve", &object]).await?;
     assert_eq!(reported.code, Some(4), "{}{}", reported.out, reported.err);
     assert!(
-        reported.err.contains("4 Snapshots") && reported.err.contains("--yes"),
+        [
+            "4 Snapshots are deleted at once",
+            "REMAINING",
+            "No Snapshot remains for 1 of 1 PVCs",
+            "--yes"
+        ]
+        .iter()
+        .all(|part| reported.err.contains(part)),
         "{}",
         reported.err
     );
@@ -242,80 +245,59 @@ async fn forecast_matches_hold_and_approval_deletes() -> Result<()> {
 }
 
 #[tokio::test]
-async fn retention_forecast_covers_current_and_edited_policy() -> Result<()> {
+async fn deleting_all_snapshots_is_undone_with_default_settings() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
-    let scenario = Scenario::with_repository(&lab, "foreseen", Some(2)).await?;
-    for name in ["first", "second", "third"] {
-        scenario.back_up(name, POLICY).await?;
-    }
-    let viewer = User::new(&scenario)?
-        .with_role(&scenario, "viewer", "view")
-        .await?;
-    let policy = format!("snapshotpolicy/{POLICY}");
-    let forecast = async |edit: &[&str]| {
-        let mut args = vec!["forecast", "retention", &policy, "-o", "json"];
-        args.extend(edit);
-        let reported = viewer.run(&args).await?;
-        ensure!(reported.code == Some(0), "{}{}", reported.out, reported.err);
-        let json = reported.json()?;
-        let counts = ["kept", "pruned", "held"].map(|one| json[one].as_u64());
-        anyhow::Ok((json["asIfEdited"].clone(), counts, json["toPrune"].clone()))
-    };
-    // Without retention nothing is pruned.
-    let (edited, counts, _) = forecast(&[]).await?;
-    assert_eq!((edited, counts), (json!(false), [Some(3), Some(0), Some(0)]));
-    let (edited, counts, _) = forecast(&["--keep-latest", "2"]).await?;
-    assert_eq!((edited, counts), (json!(true), [Some(2), Some(1), Some(0)]));
-    // Two prunes reach the threshold and need approval.
-    let (_, counts, to_prune) = forecast(&["--keep-latest", "1"]).await?;
-    assert_eq!(counts, [Some(1), Some(0), Some(2)]);
-    assert!(to_prune.to_string().contains("allow-mass-prune"), "{to_prune}");
-    assert_eq!(
-        scenario.snapshots().await?.len(),
-        3,
-        "a forecast must change nothing"
-    );
-    std::fs::remove_file(&viewer.kubeconfig)?;
-    scenario.end().await
-}
-
-#[tokio::test]
-async fn reject_keeps_the_data() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
-    let scenario = Scenario::with_repository(&lab, "person", Some(3)).await?;
-    scenario.seeded("nightly", "Delete", 4).await?;
-    scenario.delete_schedule("nightly").await?;
-    held(&scenario, 4).await?;
+    let scenario = Scenario::with_protection(&lab, "undo", json!({})).await?;
+    let (_, members) = scenario.seeded("nightly", "Retain", 7).await?;
+    scenario.backdate(&members).await?;
+    scenario.set_retention(json!({ "keepDaily": 7 })).await?;
     let admin = User::new(&scenario)?;
     let viewer = admin.with_role(&scenario, "viewer", "view").await?;
     let editor = admin.with_role(&scenario, "editor", "edit").await?;
 
-    let reported = editor.run(&["reject"]).await?;
-    assert_eq!(reported.code, Some(4), "{}{}", reported.out, reported.err);
-    // Each failure is reported without stopping the rest.
-    let reported = viewer.run(&["reject", "--yes", "-o", "json"]).await?;
-    assert_eq!(reported.code, Some(5), "{}{}", reported.out, reported.err);
-    let failed = reported.json()?["failed"].clone();
-    assert_eq!(failed.as_array().map(Vec::len), Some(4), "{failed}");
+    let edit = ["forecast", "retention", POLICY, "--keep-daily", "2", "-o", "json"];
+    let forecast = viewer.run(&edit).await?.json()?;
+    assert_eq!([&forecast["kept"], &forecast["pruned"]], [2, 5], "{forecast}");
     assert!(
-        failed.to_string().contains("you may not patch snapshots"),
-        "{failed}"
+        forecast["histories"][0][6]["recoverableUntil"].is_string(),
+        "{forecast}"
     );
+    let why = format!("why {}", members[0].name);
+    viewer.expect(&why, 0, "can be undeleted for 7 d").await?;
 
-    // Keeping data needs only edit access.
-    let reported = editor.run(&["reject", "--yes", "-o", "json"]).await?;
-    assert_eq!(reported.code, Some(0), "{}", reported.err);
-    assert_eq!(reported.json()?["marked"], 4);
-    // A scan soon creates discovered Snapshots for the retained data.
-    scenario.left(&[]).await?;
-    assert_eq!(scenario.count().await?, 4, "the data of all is kept");
-    assert_eq!(acknowledged(&scenario).await?, None);
-    let reported = editor.run(&["reject", "--yes"]).await?;
-    assert_eq!(reported.code, Some(0), "{}{}", reported.out, reported.err);
+    // Seven deletions are below the threshold.
+    scenario.delete_each(&members).await?;
+    all_gone(&scenario).await?;
+    for entry in scenario.binned(7).await? {
+        let window = entry
+            .spec
+            .expires_at
+            .duration_since(entry.spec.snapshot.deleted_at);
+        assert_eq!(window.as_hours(), 7 * 24, "{entry:?}");
+    }
+    assert_eq!(scenario.count().await?, 7);
+    scenario
+        .repository_condition(conditions::HISTORY_AT_RISK, |c| c.status == "True")
+        .await?;
+    viewer.expect("deletions", 0, "Recoverable").await?;
+    viewer.expect("deletions -A", 3, "may not list").await?;
+    viewer
+        .expect("undelete data", 5, "you may not patch deletedsnapshots")
+        .await?;
+
+    editor.expect("undelete data", 0, "Undeleted 7 of 7").await?;
+    scenario.binned(0).await?;
+    assert!(
+        scenario
+            .managed(7)
+            .await?
+            .iter()
+            .all(|snapshot| !snapshot.spec.pin),
+        "keepDaily: 7 keeps all of them"
+    );
+    assert_eq!(scenario.count().await?, 7);
     for path in [&viewer.kubeconfig, &editor.kubeconfig] {
         std::fs::remove_file(path)?;
     }

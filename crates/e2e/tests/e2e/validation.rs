@@ -198,14 +198,6 @@ async fn unsupported_fields_are_rejected_by_name() -> Result<()> {
     Ok(())
 }
 
-fn window(duration: &str, threshold: Option<u32>) -> Value {
-    let mut protection = json!({ "slidingWindow": { "duration": duration, "threshold": 3 } });
-    if let Some(threshold) = threshold {
-        protection["threshold"] = json!(threshold);
-    }
-    protection
-}
-
 /// A violation of each rule: kind, path and value (`None` removes the field).
 fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
     let claim = || json!({ "pvc": { "name": "claim" } });
@@ -217,9 +209,6 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
                 "spec.health",
                 Some(json!({ "probe": { "interval": "29s" } })),
             ),
-            (kind, "spec.deletionProtection", Some(window("24h1s", None))),
-            (kind, "spec.deletionProtection", Some(window("1h", Some(0)))),
-            (kind, "spec.deletionProtection", Some(json!({ "minimumAge": "a week" }))),
             (
                 kind,
                 "spec.catalog",
@@ -633,21 +622,8 @@ async fn out_of_range_values_are_rejected() -> Result<()> {
     );
     for (good, path, value) in [
         (&repository, "spec.deletionProtection.threshold", json!(-1)),
-        (
-            &repository,
-            "spec.deletionProtection.slidingWindow",
-            json!({ "duration": "1h", "threshold": 0 }),
-        ),
-        (
-            &repository,
-            "spec.deletionProtection.slidingWindow",
-            json!({ "duration": "2d", "threshold": 3 }),
-        ),
-        (
-            &repository,
-            "spec.deletionProtection.slidingWindow",
-            json!({ "duration": "0s", "threshold": 3 }),
-        ),
+        (&repository, "spec.deletionProtection.recoveryWindow", json!("7d")),
+        (&repository, "spec.deletionProtection.recoveryWindow", json!(7)),
         (&schedule, "spec.failedJobsHistoryLimit", json!(-1)),
         (&repository, "spec.engine", json!("Borg")),
         (&repository, "spec.onNamespaceDelete", json!("Maybe")),

@@ -1,12 +1,14 @@
 //! Measures the operator's start time, memory and time to delete one Snapshot while the cluster grows from 5 to
-//! 100,000 Snapshots.
+//! 100,000 Snapshots, and then gains 30,000 entries in a recycle bin.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_api::{Repository, Snapshot, names};
+use holdfast_e2e::lab::DEPLOYMENT;
 use holdfast_e2e::scenario::REPOSITORY;
 use holdfast_e2e::seed::Member;
+use kube::ResourceExt as _;
 use kube::api::Patch;
 use kube::runtime::wait::delete::delete_and_finalize;
 use rustix::process::{Pid, Signal, kill_process};
@@ -33,6 +35,8 @@ pub const RELIST_MEMORY: &str = "Peak memory including a relist";
 const SNAPSHOTS_PER_POLICY: usize = 200;
 /// Snapshots stored at a time, few enough for etcd's watch buffer.
 const CHUNK: usize = 10_000;
+/// Entries in the recycle bin, for the default sizes.
+const BIN_ENTRIES: usize = 30_000;
 const IDLE: Duration = Duration::from_secs(20);
 
 const METHOD: &str = "\
@@ -46,6 +50,8 @@ has real data, and shares its namespace and repository with a twentieth of the f
 operator is idle. After the sync, the operator first reconciles every object, which takes about 20 seconds at 100,000 \
 Snapshots and delays a deletion by several seconds. The repository scan that follows ten minutes later is cancelled, \
 because the copies have no data.
+- These runs have no recycle bin. At the largest size, the bin is then turned on, and the deletion is measured before and \
+after 30,000 copies of a real entry are added to the same repository, 200 per source.
 - The **relist** is forced by closing the operator's connections and compacting etcd. In every measurement, the \
 API server runs without its watch cache, which would let the watch resume.
 - **Memory** is the process's peak resident set. Requests are counted in the API server's audit log.";
@@ -66,7 +72,13 @@ struct Benchmark<'a> {
 pub async fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
     // Without the watch cache, a periodic compaction would cause unplanned relists.
     let flags = ["--watch-cache=false", "--etcd-compaction-interval=0"];
-    let installation = Installation::start(harness, "bench-fleet", &flags, &[]).await?;
+    let installation = Installation::start(
+        harness,
+        "bench-fleet",
+        &flags,
+        &["deletions.recoveryWindow=0".to_owned()],
+    )
+    .await?;
     let mut benchmark = Benchmark {
         report: installation.report("Fleet size", METHOD)?,
         tenants: Tenants::create(&installation, args.tenants).await?,
@@ -96,6 +108,7 @@ pub async fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> 
             "the repository has {left} snapshots, but only the first backup should remain"
         );
     }
+    Box::pin(benchmark.measure_bin(stored, harness.runs)).await?;
     harness.finish(
         PART,
         benchmark.report,
@@ -213,6 +226,67 @@ impl Benchmark<'_> {
         self.report
             .sample(metric(RELIST_MEMORY, size), "MiB", peak)
             .goal(Goal::AtMost(limits.peak_mebibytes));
+        Ok(())
+    }
+
+    /// Compares moving a Snapshot to a nearly empty recycle bin with moving it to a full one.
+    async fn measure_bin(&mut self, size: usize, runs: usize) -> Result<()> {
+        const EMPTY: &str = "Move one Snapshot to an empty bin";
+        let deployment = format!("deployment/{DEPLOYMENT}");
+        self.installation
+            .kubectl(&["set", "env", &deployment, "HOLDFAST_RECOVERY_WINDOW=168h"])?;
+        let (_, members) = self
+            .tenants
+            .get(0)
+            .seeded("binned", "Retain", 2 * runs + 1)
+            .await?;
+        // The last Snapshot stays, so that no entry is held as the last of its source.
+        let (first, second) = (&members[..runs], &members[runs..2 * runs]);
+        self.installation.start_operator(size).await?;
+        for member in first {
+            let seconds = self.delete(member).await?;
+            self.report.sample(EMPTY, "s", seconds);
+        }
+        let original = self.tenants.get(0).binned(runs).await?[0].name_any();
+        self.stop_operator().await?;
+
+        let entries = BIN_ENTRIES.min(size);
+        for start in (0..entries).step_by(CHUNK) {
+            let numbers = start..entries.min(start + CHUNK);
+            self.tenants
+                .add_bin_entries(&original, SNAPSHOTS_PER_POLICY, numbers)
+                .await?;
+            self.tenants.wait_for_garbage_collector().await?;
+        }
+        let operator = self.installation.start_operator(size).await?;
+        let [_, baseline, _] = self.report.metric(EMPTY).context("no baseline")?.spread();
+        let full = format!("{} entries in the bin", number(entries as f64));
+        for member in second {
+            let seconds = self.delete(member).await?;
+            self.report
+                .sample(
+                    format!("Move one Snapshot with {full} / median with none"),
+                    "x",
+                    seconds / baseline,
+                )
+                .goal(Goal::MedianAtMost(self.limits.delete_ratio));
+        }
+        let repository = self.tenants.get(0).repository_ready().await?;
+        let counted = repository
+            .status
+            .and_then(|status| status.deletion_protection?.bin)
+            .map_or(0, |bin| bin.snapshots);
+        ensure!(
+            usize::try_from(counted)? >= entries,
+            "the operator counts only {counted} entries in the bin"
+        );
+        self.report
+            .sample(
+                format!("{MEMORY} with {full}"),
+                "MiB",
+                measure::peak_mebibytes(operator.pid)?,
+            )
+            .goal(Goal::AtMost(self.limits.peak_mebibytes));
         Ok(())
     }
 

@@ -108,7 +108,7 @@ impl<'a> Environment<'a> {
             &self.context.workspace,
             &self.site.running.kubeconfig(),
             &self.context.images,
-            &[],
+            &[super::site::NO_BIN.to_owned()],
         )
     }
 

@@ -299,7 +299,9 @@ fn manifests(env: &Environment<'_>, namespace: &str) -> Result<Vec<Value>> {
     ];
     for name in REPOSITORIES {
         env.storage.bucket(name)?;
-        let mut repository = objects::repository(namespace, name, "", APP, Some(WAVE.try_into()?));
+        let mut repository = objects::repository(namespace, name, "", APP, None);
+        // The chart sets the recovery window, because the earlier release has no such field.
+        repository["spec"]["deletionProtection"] = json!({ "threshold": WAVE });
         repository["spec"]["engine"] = json!(if name == KOPIA { "Kopia" } else { "Restic" });
         repository["spec"]["backend"] = json!({ "s3": {
             "bucket": name, "endpoint": env.storage.endpoint(), "tls": { "disableTls": true },

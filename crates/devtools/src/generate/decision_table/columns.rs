@@ -6,9 +6,7 @@ use super::{Column, Part, Value};
 use holdfast_core::deletion::{
     CacheSync, Cascade, HeldCondition, JobNamespace, LiveBatch, NamespaceState, OnNamespaceDelete, OwnMover,
     Owner, Policy, PrunedBy, QueueLatch, RecordedAcknowledgement, RepositoryKey, Resolution, Sharing,
-    SlidingWindow, SubmittedDeletion,
 };
-use jiff::SignedDuration;
 
 pub(super) const PARTS: &[Part] = &[
     Part {
@@ -311,21 +309,6 @@ const COUNT: Column = Column {
     values: &[
         ("below the threshold", |_| {}),
         ("at the threshold", Scenario::reach_threshold),
-        (
-            "below, but recent deletions reach `slidingWindow.threshold`",
-            |s| {
-                s.repository(|r| {
-                    r.sliding_window = Some(SlidingWindow {
-                        duration: SignedDuration::from_hours(1),
-                        threshold: 2,
-                    });
-                });
-                s.queue.submitted = vec![SubmittedDeletion {
-                    uid: "z".into(),
-                    at: DELETED,
-                }];
-            },
-        ),
     ],
 };
 

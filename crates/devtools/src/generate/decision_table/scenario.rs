@@ -8,7 +8,7 @@ use holdfast_core::deletion::{
     OnNamespaceDelete, OwnMover, Owner, Plan, Policy, PrunedBy, RecordedSnapshot, RepositoryFacts,
     RepositoryKey, Resolution, Settings, Sharing, wave,
 };
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 /// Time of the decision.
 pub(super) const NOW: Timestamp = Timestamp::constant(1_800_001_000, 0);
@@ -92,7 +92,7 @@ fn repository() -> RepositoryFacts {
         read_only: false,
         connected: true,
         acknowledgement: None,
-        sliding_window: None,
+        recovery_window: Some(SignedDuration::ZERO),
         recorded_acknowledgement: None,
         rejected_acknowledgement: None,
         held_through: None,

@@ -344,9 +344,6 @@ impl Fixture {
                 editor
                     .annotate("Repository", NAME, names::ALLOW_MASS_DELETION, json!("x"))
                     .await,
-                editor
-                    .annotate("SnapshotPolicy", NAME, names::ALLOW_MASS_PRUNE, json!("1"))
-                    .await,
                 editor.patch_status("Repository", NAME, forged.clone()).await,
                 editor.patch_status("Snapshot", NAME, forged.clone()).await,
                 editor.create(batch_job("forged")).await,

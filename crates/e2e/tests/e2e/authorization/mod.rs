@@ -11,6 +11,7 @@ mod tenants;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_api::names;
+use kube::api::DeleteParams;
 use serde_json::{Value, json};
 
 use fixture::{FINALIZER, NAME, allowed, batch_job, job, rejected, snapshot, with};
@@ -20,6 +21,10 @@ const THEN: &str = "2026-01-02T03:04:05Z";
 
 fn threshold(threshold: Value) -> Value {
     json!({ "spec": { "deletionProtection": { "threshold": threshold } } })
+}
+
+fn window(window: Value) -> Value {
+    json!({ "spec": { "deletionProtection": { "recoveryWindow": window } } })
 }
 
 fn on_namespace_delete(policy: &str) -> Value {
@@ -35,7 +40,12 @@ async fn prune_annotations_require_the_prune_verb() -> Result<()> {
             names::GROUP,
             fixture.namespace
         );
-        for key in [names::PRUNED_BY, names::PRUNED_AT, names::KEPT_SNAPSHOT_IDS] {
+        for key in [
+            names::PRUNED_BY,
+            names::PRUNED_AT,
+            names::PRUNE_CAUSE,
+            names::KEPT_SNAPSHOT_IDS,
+        ] {
             let response = editor.annotate("Snapshot", NAME, key, json!("retention")).await;
             rejected(key, response, &[&editor.name, "verb prune", &command])?;
             let response = editor.create(snapshot("new", json!({ key: "retention" }))).await;
@@ -124,41 +134,18 @@ async fn approving_and_weakening_require_the_acknowledge_verb() -> Result<()> {
                 "the same threshold",
                 editor.patch(kind, name, threshold(json!(3))).await,
             )?;
-            let age = |age: Option<&str>| json!({ "spec": { "deletionProtection": { "minimumAge": age } } });
-            allowed("a minimum age", editor.patch(kind, name, age(Some("2h"))).await)?;
-            for weak in [age(Some("119m")), age(None)] {
-                let response = editor.patch(kind, name, weak.clone()).await;
-                rejected(&format!("from 2h to {weak}"), response, &["remove or lower"])?;
-            }
-            let deletion = editor.api(kind).delete(name, &Default::default()).await;
-            let error = deletion.err().context("deleted despite its minimum age")?;
-            rejected("deleting the repository", Err(error), &["minimumAge"])?;
-            allowed(
-                "a higher minimum age",
-                editor.patch(kind, name, age(Some("3h"))).await,
-            )?;
-            let window = |duration: &str, threshold: u32| {
-                let window = json!({ "duration": duration, "threshold": threshold });
-                json!({ "spec": { "deletionProtection": { "slidingWindow": window } } })
-            };
-            let none = json!({ "spec": { "deletionProtection": { "slidingWindow": null } } });
-            allowed(
-                "a sliding window",
-                editor.patch(kind, name, window("1h", 20)).await,
-            )?;
-            for weak in [window("59m", 20), window("1h", 21), none.clone()] {
-                let response = editor.patch(kind, name, weak.clone()).await;
-                let fragments: &[&str] = &[fragments, &["remove, shorten or raise"]].concat();
-                rejected(&format!("from 20 in an hour to {weak}"), response, fragments)?;
+            for weak in [json!(0), json!("0"), json!("167h59m")] {
+                let response = editor.patch(kind, name, window(weak.clone())).await;
+                rejected(&format!("a window of {weak}"), response, fragments)?;
             }
             allowed(
-                "fewer in a longer time",
-                editor.patch(kind, name, window("120m", 19)).await,
+                "a longer window",
+                editor.patch(kind, name, window(json!("200h"))).await,
             )?;
-            allowed(
-                "no window by an administrator",
-                fixture.admin.patch(kind, name, none).await,
-            )?;
+            for weak in [json!("199h"), Value::Null] {
+                let response = editor.patch(kind, name, window(weak.clone())).await;
+                rejected(&format!("from 200h to {weak}"), response, fragments)?;
+            }
             allowed(
                 "Orphan",
                 editor.patch(kind, name, on_namespace_delete("Orphan")).await,
@@ -219,6 +206,7 @@ async fn new_repository_is_compared_with_the_defaults() -> Result<()> {
             for weak in [
                 json!({ "deletionProtection": { "threshold": 0 } }),
                 json!({ "deletionProtection": { "threshold": 11 } }),
+                json!({ "deletionProtection": { "recoveryWindow": "24h" } }),
                 json!({ "onNamespaceDelete": "Delete" }),
             ] {
                 let object = fixture.repository(kind, name, &weak);
@@ -347,66 +335,34 @@ async fn approver_role_grants_acknowledge() -> Result<()> {
     .await
 }
 
-/// Otherwise a policy editor could bypass the breaker through retention.
+/// Otherwise the repository could be created again with the weaker defaults.
 #[tokio::test]
-async fn mass_prune_approval_requires_the_acknowledge_verb() -> Result<()> {
-    with("mass-prune", async |fixture| {
-        let (editor, ns) = (&fixture.editor, fixture.namespace.as_str());
-        let keeps = |count: u32| json!({ "spec": { "retention": { "keepLatest": count } } });
-        let key = names::ALLOW_MASS_PRUNE;
-        let command = format!(
-            "kubectl auth can-i acknowledge snapshotpolicies.{}/{NAME} -n {ns}",
-            names::GROUP
-        );
-        let fragments: &[&str] = &[&editor.name, "verb acknowledge", "holdfast-approver", &command];
-
-        rejected(
-            "on a policy",
-            editor.annotate("SnapshotPolicy", NAME, key, json!("2")).await,
-            fragments,
-        )?;
-        let mut with_edit = keeps(1);
-        with_edit["metadata"] = json!({ "annotations": { key: "2" } });
-        rejected(
-            "together with a retention edit",
-            editor.patch("SnapshotPolicy", NAME, with_edit).await,
-            fragments,
-        )?;
-        let mut object = fixture.policy("new");
-        object["metadata"]["annotations"] = json!({ key: "1" });
-        let response = editor.create(object.clone()).await;
-        rejected("at the creation", response, &["verb acknowledge"])?;
-        rejected("applied", editor.apply(object).await, &["verb acknowledge"])?;
-        allowed(
-            "retention itself",
-            editor.patch("SnapshotPolicy", NAME, keeps(1)).await,
-        )?;
-        let note = editor.annotate("SnapshotPolicy", NAME, "example.org/note", json!("x"));
-        allowed("another annotation", note.await)?;
-
-        let approver = fixture.user("approver").await?;
-        fixture
-            .bind(&approver.name, "RoleBinding", "holdfast-approver", "here")
-            .await?;
-        fixture
-            .until("the approver's permissions", async || {
-                let response = approver
-                    .dry()
-                    .annotate("SnapshotPolicy", NAME, key, json!("2"))
-                    .await;
-                response.is_ok()
-            })
-            .await?;
-        let response = approver.annotate("SnapshotPolicy", NAME, key, json!("2")).await;
-        allowed("by an approver", response)?;
-        allowed(
-            "a later retention edit",
-            editor.patch("SnapshotPolicy", NAME, keeps(3)).await,
-        )?;
-        let response = editor.annotate("SnapshotPolicy", NAME, key, json!("3")).await;
-        rejected("for another generation", response, fragments)?;
-        let response = editor.annotate("SnapshotPolicy", NAME, key, Value::Null).await;
-        allowed("removing the approval", response)?;
+async fn deleting_a_strict_repository_requires_the_acknowledge_verb() -> Result<()> {
+    with("strict", async |fixture| {
+        let editor = &fixture.editor;
+        let (repositories, dry_run) = (editor.api("Repository"), DeleteParams::default().dry_run());
+        for strict in [threshold(json!(3)), window(json!("200h"))] {
+            let deletion = repositories.delete(NAME, &dry_run).await;
+            deletion.context("deleting a repository with the default settings")?;
+            allowed(
+                "a stricter setting",
+                editor.patch("Repository", NAME, strict.clone()).await,
+            )?;
+            let deletion = repositories.delete(NAME, &dry_run).await;
+            let error = deletion
+                .err()
+                .with_context(|| format!("deleted despite {strict}"))?;
+            rejected(
+                "deleting the repository",
+                Err(error),
+                &[&editor.name, "acknowledge"],
+            )?;
+            let defaults = json!({ "spec": { "deletionProtection": null } });
+            allowed(
+                "the defaults",
+                fixture.admin.patch("Repository", NAME, defaults).await,
+            )?;
+        }
         Ok(())
     })
     .await
@@ -583,7 +539,9 @@ async fn policy_expressions_pass_type_checking() -> Result<()> {
         for name in [
             "stamp",
             "protection",
-            "minimum-age",
+            "repository-deletion",
+            "bin",
+            "delete-now",
             "repository-records",
             "snapshot-records",
             "mover-jobs",

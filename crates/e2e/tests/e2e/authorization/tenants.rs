@@ -172,13 +172,15 @@ async fn operator_can_create_only_confined_jobs() -> Result<()> {
 async fn approver_can_change_only_approvals_and_protection() -> Result<()> {
     with("only-approve", async |fixture| {
         let approver = user_with(fixture, "holdfast-approver").await?;
-        for (kind, key) in [
-            ("Repository", names::ALLOW_MASS_DELETION),
-            ("SnapshotPolicy", names::ALLOW_MASS_PRUNE),
-        ] {
-            allowed(key, approver.annotate(kind, NAME, key, json!(super::THEN)).await)?;
+        let key = names::ALLOW_MASS_DELETION;
+        allowed(
+            key,
+            approver
+                .annotate("Repository", NAME, key, json!(super::THEN))
+                .await,
+        )?;
+        for kind in ["Repository", "Snapshot"] {
             for change in [
-                json!({ "spec": { "suspend": true } }),
                 json!({ "metadata": { "labels": { "a": "b" } } }),
                 json!({ "metadata": { "annotations": { names::ALLOW_IDENTITY_CHANGE: "1" } } }),
             ] {
@@ -189,6 +191,10 @@ async fn approver_can_change_only_approvals_and_protection() -> Result<()> {
                 )?;
             }
         }
+        let response = approver
+            .patch("Repository", NAME, json!({ "spec": { "suspend": true } }))
+            .await;
+        rejected("the spec", response, &["need the verb update"])?;
         allowed(
             "the threshold",
             approver

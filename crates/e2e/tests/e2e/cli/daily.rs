@@ -9,7 +9,7 @@ use serde_json::Value;
 
 impl User {
     /// Runs a command line, checks its exit code and a part of its output, and returns stdout.
-    async fn expect(&self, line: &str, code: i32, text: &str) -> Result<String> {
+    pub async fn expect(&self, line: &str, code: i32, text: &str) -> Result<String> {
         let output = self.run(&Vec::from_iter(line.split(' '))).await?;
         let all = format!("{}{}", output.out, output.err);
         ensure!(

@@ -10,10 +10,11 @@ use kube::ResourceExt;
 use kube::api::Patch;
 use serde_json::{Value, json};
 
-const COPY_PVC: &str = "off-site";
+/// The PVC of the copy.
+pub const COPY_PVC: &str = "off-site";
 
 /// Copies the repository to `backend`. Only Kopia repositories can be replicated, so the files are copied otherwise.
-async fn copy_repository(scenario: &Scenario, backend: &Value) -> Result<()> {
+pub async fn copy_repository(scenario: &Scenario, backend: &Value) -> Result<()> {
     let (lab, ns) = (&scenario.lab, &scenario.namespace);
     if objects::engine() != Engine::Kopia {
         let script = format!("cp -r /volumes/{VAULT_PVC}/* /volumes/{COPY_PVC}/");

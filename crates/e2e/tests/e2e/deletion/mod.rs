@@ -3,13 +3,14 @@
 mod acknowledgement;
 mod breaker;
 mod exclusive_access;
-mod failover;
+pub mod failover;
 mod missing_dependency;
-mod namespace_cascade;
+pub mod namespace_cascade;
 mod namespace_deleted;
 mod policy_deleted;
 mod prune_during_hold;
 mod read_only_repository;
+mod recycle_bin;
 mod rediscovery;
 mod restore_during_hold;
 mod running_backup;

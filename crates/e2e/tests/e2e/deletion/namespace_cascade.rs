@@ -16,7 +16,7 @@ use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::json;
 
 /// Creates a namespace with scheduled Snapshots in an external repository.
-async fn tenant(
+pub async fn tenant(
     lab: &Lab,
     name: &str,
     repository: &str,

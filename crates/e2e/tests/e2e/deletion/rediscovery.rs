@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use holdfast_api::repository::CatalogStatus;
 use holdfast_api::shared::{DeletionPolicy, Origin};
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{Repository, Snapshot, conditions, names};
+use holdfast_api::{Repository, Snapshot, SnapshotPolicy, conditions, names};
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario};
@@ -82,6 +82,11 @@ async fn retained_snapshots_are_rediscovered_and_protected() -> Result<()> {
     let scenario = Scenario::with_repository(&lab, "rediscovers", Some(3)).await?;
     let ns = &scenario.namespace;
     let watch = Watch::start(&lab.client, ns).await?;
+    // Otherwise the second scan would return the snapshots to the policy.
+    let ignore = Patch::Merge(json!({ "spec": { "adoption": "Ignore" } }));
+    lab.api::<SnapshotPolicy>(ns)
+        .patch(POLICY, &PatchParams::default(), &ignore)
+        .await?;
     let (_, members) = scenario.seeded("nightly", "Retain", 5).await?;
     scenario.back_up("by-hand", POLICY).await?;
     let kept: BTreeSet<String> = scenario

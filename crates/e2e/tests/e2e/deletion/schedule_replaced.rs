@@ -26,7 +26,7 @@ async fn recreated_schedule_retains_old_snapshots() -> Result<()> {
         seed::record(&scenario.lab, &set, &new_members, &taken).await?;
         assert_eq!(scenario.count().await?, 4);
         scenario.delete_each(&new_members).await?;
-        scenario.left(&[]).await?;
+        scenario.gone(&new_members[0].name).await?;
         assert_eq!(
             scenario.count().await?,
             3,

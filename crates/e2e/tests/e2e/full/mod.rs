@@ -3,6 +3,7 @@
 mod backup_store;
 mod data;
 mod docs;
+mod lost_history;
 mod repositories;
 mod tenants;
 

@@ -5,14 +5,14 @@
 
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
-use holdfast_api::{Repository, Snapshot, SnapshotPolicy, conditions, names};
+use holdfast_api::{Repository, Snapshot, SnapshotPolicy};
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::{Batch, Watch};
-use holdfast_e2e::scenario::{POLICY, REPOSITORY, describe_condition};
+use holdfast_e2e::scenario::{POLICY, REPOSITORY};
 use holdfast_e2e::seed::{Member, PER_JOB};
-use holdfast_e2e::{Lab, Poll, Scenario, TIMEOUT, kill, tier, until, until_every};
+use holdfast_e2e::{Lab, Poll, Scenario, kill, tier, until, until_every};
 use kube::api::{Api, ListParams, Patch, PatchParams};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -71,7 +71,9 @@ async fn drain(large: &Scenario, small: &Scenario, members: &[Member], single: &
     let listed_before = listings.all().len();
     let begun = Instant::now();
     suspend(large, true).await?;
-    keep_one_and_prune_the_others(large, prunes).await?;
+    let keep_one = Patch::Merge(json!({ "spec": { "retention": { "keepLatest": 1 } } }));
+    let policies: Api<SnapshotPolicy> = lab.api(&large.namespace);
+    policies.patch(POLICY, &PatchParams::default(), &keep_one).await?;
     until_every(POLL_INTERVAL, "all of them to be pending", LIMIT, || async {
         let pending = pending(lab, &large.namespace).await?;
         Ok(if pending == prunes {
@@ -202,37 +204,6 @@ async fn suspend(large: &Scenario, on: bool) -> Result<()> {
     let api: Api<Repository> = large.lab.api(&large.namespace);
     let patch = Patch::Merge(json!({ "spec": { "suspend": on } }));
     api.patch(REPOSITORY, &PatchParams::default(), &patch).await?;
-    Ok(())
-}
-
-/// Lowers retention to one Snapshot and approves the resulting mass prune.
-async fn keep_one_and_prune_the_others(large: &Scenario, prunes: usize) -> Result<()> {
-    let api: Api<SnapshotPolicy> = large.lab.api(&large.namespace);
-    let change = async |patch: Value| {
-        api.patch(POLICY, &PatchParams::default(), &Patch::Merge(patch))
-            .await
-    };
-    change(json!({ "spec": { "retention": { "keepLatest": 1 } } })).await?;
-
-    let kind = conditions::MASS_PRUNE_HELD;
-    let message = until("the mass prune to be held", TIMEOUT, || async {
-        let list = api.get(POLICY).await?.status.unwrap_or_default().conditions;
-        Ok(
-            if let Some(held) = conditions::get(&list, kind).filter(|c| c.status == "True") {
-                Poll::Ready(held.message.clone())
-            } else {
-                Poll::Pending(describe_condition(&list, kind))
-            },
-        )
-    })
-    .await?;
-    ensure!(
-        counted(&large.lab, &large.namespace).await? == prunes + 1,
-        "a Snapshot was pruned before approval"
-    );
-    let approval = message.split('"').nth(1).context("an approval value")?;
-    let allow = json!({ names::ALLOW_MASS_PRUNE: approval });
-    change(json!({ "metadata": { "annotations": allow } })).await?;
     Ok(())
 }
 

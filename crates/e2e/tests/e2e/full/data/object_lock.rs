@@ -96,7 +96,7 @@ async fn backups_survive_stolen_credentials() -> Result<()> {
     let (ns, client) = (&s.namespace, seaweed(&s, weed).await?);
     let mut live = repository(ns, REPOSITORY);
     live["spec"]["parameters"] = locks("24h");
-    live["spec"]["deletionProtection"] = json!({ "threshold": 1 });
+    live["spec"]["deletionProtection"]["threshold"] = json!(1);
     lab.create(live).await?;
     s.repository_ready().await?;
     lab.create(objects::policy(ns, POLICY, REPOSITORY, DATA_PVC, None))

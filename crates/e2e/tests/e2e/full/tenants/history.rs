@@ -1,13 +1,13 @@
 //! Tests that a tenant cannot destroy its own backup history without approval.
 
-use super::{User, forbidden, with};
-use anyhow::{Context, Result, ensure};
-use holdfast_api::conditions::{self, MASS_PRUNE_HELD, SOURCE_SHRANK};
+use super::{User, forbidden, with, with_protection};
+use anyhow::{Result, ensure};
+use holdfast_api::bin::Cause;
+use holdfast_api::conditions::{self, EXPIRY_HELD, SOURCE_SHRANK};
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY};
-use holdfast_e2e::seed::Member;
 use holdfast_e2e::{Poll, Scenario, objects, pods, until};
-use jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt;
 use serde_json::json;
 use std::time::Duration;
 
@@ -54,68 +54,51 @@ async fn back_up(scenario: &Scenario, tenant: &User, name: &str) -> Result<()> {
     scenario.succeeded(name).await.map(drop)
 }
 
-async fn delete(tenant: &User, members: &[Member]) -> Result<String> {
-    let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
-    tenant
-        .run(&format!("delete kopiasnap --wait=false {}", names.join(" ")))
-        .await
-}
-
-/// Dates each Snapshot on a different past day.
-async fn backdate(scenario: &Scenario, members: &[Member]) -> Result<()> {
-    let admin = User::admin(&scenario.lab, &scenario.namespace);
-    for (member, days) in members.iter().zip(2..) {
-        let ended = Timestamp::now() - SignedDuration::from_hours(24 * days);
-        let target = format!("kopiasnap/{} --subresource=status", member.name);
-        admin
-            .patch(&target, json!({ "status": { "timing": { "endTime": ended } } }))
-            .await?;
-    }
-    Ok(())
-}
-
 #[tokio::test]
-async fn small_edits_relabelling_and_recreating_the_policy_are_held() -> Result<()> {
-    with("edits", async |scenario, tenant| {
-        scenario.seeded("nightly", "Retain", 7).await?;
-        policy_reports(scenario, 7, None).await?;
+async fn small_retention_edits_add_up_and_the_tenant_cannot_empty_the_bin() -> Result<()> {
+    with_protection("edits", json!({ "threshold": 3 }), async |scenario, tenant| {
+        let (_, members) = scenario.seeded("nightly", "Retain", 7).await?;
+        scenario.backdate(&members).await?;
         for count in [5, 3, 1] {
             keep_latest(tenant, count).await?;
-            policy_reports(scenario, 5, (count < 5).then_some(MASS_PRUNE_HELD)).await?;
+            policy_reports(scenario, count, None).await?;
         }
-        stored(scenario, 5).await?;
-
-        let label = format!("label kopiasnap --all --overwrite {}", names::ORIGIN_LABEL);
-        tenant.run(&format!("{label}=discovered")).await?;
-        policy_reports(scenario, 0, None).await?;
-        // The hidden Snapshots outlive the policy, and its status is lost.
-        tenant
-            .run(&format!("delete snapshotpolicy/{POLICY} --timeout=2m"))
+        let entries = scenario.binned_where(6, |entry| entry.hold().is_some()).await?;
+        scenario
+            .repository_condition(EXPIRY_HELD, |c| c.status == "True")
             .await?;
-        tenant
-            .create(&objects::policy(
-                &scenario.namespace,
-                POLICY,
-                REPOSITORY,
-                DATA_PVC,
-                Some(1),
-            ))
-            .await?;
-        tenant.run(&format!("{label}-")).await?;
-        policy_reports(scenario, 5, Some(MASS_PRUNE_HELD)).await?;
-        back_up(scenario, tenant, "during-hold").await?;
-        let message = policy_reports(scenario, 6, Some(MASS_PRUNE_HELD)).await?;
-        stored(scenario, 6).await?;
 
-        let command = message
-            .split_once("kubectl ")
-            .and_then(|(_, rest)| rest.split_once(" --overwrite"));
-        let (approve, _) = command.context("the condition has no command")?;
-        forbidden(tenant.run(approve).await)?;
-        let approver = User::with_role(&scenario.lab, &scenario.namespace, "holdfast-approver").await?;
-        approver.run(approve).await?;
-        scenario.left(&["during-hold"]).await?;
-        stored(scenario, 1).await
+        let entry = format!("delsnap/{}", entries[0].name_any());
+        let repository = format!("kopiarepo/{REPOSITORY}");
+        for command in [
+            format!(
+                "annotate {repository} {}=2999-01-01T00:00:00Z",
+                names::ALLOW_MASS_DELETION
+            ),
+            format!("annotate {entry} {}=true", names::DELETE_NOW),
+            format!("label {entry} a=b"),
+            format!("delete {entry}"),
+        ] {
+            forbidden(tenant.run(&command).await)?;
+        }
+        let unheld = json!({ "status": { "hold": null } });
+        forbidden(
+            tenant
+                .patch(&format!("{entry} --subresource=status"), unheld)
+                .await,
+        )?;
+        let sooner = json!({ "spec": { "expiresAt": "2020-01-01T00:00:00Z" } });
+        ensure!(
+            tenant.patch(&entry, sooner).await.is_err(),
+            "the tenant changed the expiry"
+        );
+        let outsider = User::outsider(&scenario.lab).await?;
+        ensure!(outsider.run("get delsnap -o name").await?.is_empty());
+        forbidden(outsider.run("get delsnap -A").await)?;
+        outsider.end().await?;
+
+        scenario.binned_where(6, |entry| entry.hold().is_some()).await?;
+        stored(scenario, 7).await
     })
     .await
 }
@@ -138,16 +121,25 @@ async fn flood_of_empty_backups_keeps_a_snapshot_with_data() -> Result<()> {
 }
 
 #[tokio::test]
-async fn flood_of_backups_cannot_displace_past_days() -> Result<()> {
-    with("flood", async |scenario, tenant| {
+async fn days_displaced_by_a_flood_of_backups_get_the_whole_window() -> Result<()> {
+    with_protection("flood", json!({}), async |scenario, tenant| {
         let (_, members) = scenario.seeded("nightly", "Retain", 4).await?;
-        backdate(scenario, &members).await?;
-        keep_latest(tenant, 4).await?;
-        for (n, active) in [4, 4, 5].into_iter().enumerate() {
+        scenario.backdate(&members).await?;
+        scenario.set_retention(json!({ "keepLatest": 4 })).await?;
+        for n in 0..4 {
             back_up(scenario, tenant, &format!("flood-{n}")).await?;
-            policy_reports(scenario, active, (active > 4).then_some(MASS_PRUNE_HELD)).await?;
         }
-        stored(scenario, 5).await
+        for entry in scenario
+            .binned_where(4, |entry| entry.spec.cause == Cause::Flood)
+            .await?
+        {
+            let window = entry
+                .spec
+                .expires_at
+                .duration_since(entry.spec.snapshot.deleted_at);
+            ensure!(window.as_hours() == 7 * 24, "{entry:?}");
+        }
+        stored(scenario, 8).await
     })
     .await
 }
@@ -168,54 +160,6 @@ async fn default_deletion_policy_keeps_the_data_of_manual_snapshots() -> Result<
         scenario
             .repository_condition(conditions::STORAGE_AT_RISK, |c| c.status == "True")
             .await?;
-        Ok(())
-    })
-    .await
-}
-
-#[tokio::test]
-async fn minimum_age_and_sliding_window_stop_a_trickle() -> Result<()> {
-    with("trickle", async |scenario, tenant| {
-        let (_, members) = scenario.seeded("nightly", "Retain", 7).await?;
-        let (old, young) = members.split_at(4);
-        backdate(scenario, old).await?;
-        let approver = User::with_role(&scenario.lab, &scenario.namespace, "holdfast-approver").await?;
-        let protection =
-            json!({ "minimumAge": "24h", "slidingWindow": { "duration": "24h", "threshold": 3 } });
-        let repository = format!("kopiarepo/{REPOSITORY}");
-        approver
-            .patch(
-                &repository,
-                json!({ "spec": { "deletionProtection": protection } }),
-            )
-            .await?;
-        forbidden(
-            tenant
-                .patch(&repository, json!({ "spec": { "deletionProtection": null } }))
-                .await,
-        )?;
-
-        delete(tenant, young).await?;
-        delete(tenant, &old[..2]).await?;
-        scenario.gone(&old[1].name).await?;
-        delete(tenant, &old[2..]).await?;
-        scenario.held(&old[2..]).await?;
-        ensure!(scenario.count().await? == 5);
-
-        let approve = format!(
-            "annotate {repository} {}=2999-01-01T00:00:00Z",
-            names::ALLOW_MASS_DELETION
-        );
-        forbidden(tenant.run(&approve).await)?;
-        approver.run(&approve).await?;
-        let names: Vec<_> = young.iter().map(|member| member.name.as_str()).collect();
-        scenario.left(&names).await?;
-        scenario
-            .snapshot_condition(names[0], conditions::DELETION_BLOCKED, |c| {
-                c.reason == "MinimumAge"
-            })
-            .await?;
-        ensure!(scenario.count().await? == 3);
         Ok(())
     })
     .await

@@ -8,7 +8,7 @@ mod serial;
 use anyhow::{Result, ensure};
 use holdfast_e2e::scenario::{remove_namespace, shell, suffix};
 use holdfast_e2e::{Lab, Poll, Scenario, objects, until};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Runs kubectl in one namespace.
@@ -84,12 +84,21 @@ fn forbidden(result: Result<String>) -> Result<()> {
     Ok(())
 }
 
-/// Runs a test with a repository of threshold 3 and a tenant in its namespace.
+/// Runs a test with a repository of threshold 3 without a recycle bin, and a tenant in its namespace.
 async fn with(name: &str, test: impl AsyncFnOnce(&Scenario, &User) -> Result<()>) -> Result<()> {
+    with_protection(name, json!({ "threshold": 3, "recoveryWindow": 0 }), test).await
+}
+
+/// Like [`with`], with this `spec.deletionProtection`.
+async fn with_protection(
+    name: &str,
+    protection: Value,
+    test: impl AsyncFnOnce(&Scenario, &User) -> Result<()>,
+) -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
-    let scenario = Scenario::with_repository(&lab, &format!("tenant-{name}"), Some(3)).await?;
+    let scenario = Scenario::with_protection(&lab, &format!("tenant-{name}"), protection).await?;
     let tenant = User::with_role(&lab, &scenario.namespace, "edit").await?;
     Box::pin(test(&scenario, &tenant)).await?;
     scenario.end().await

@@ -1,0 +1,380 @@
+//! Accidents that must lose no backup history. Unless a scenario waits for an expiry, it uses the default settings.
+
+use crate::cli::User;
+use crate::deletion::{failover, namespace_cascade};
+use anyhow::{Context, Result, ensure};
+use holdfast_api::bin::Cause;
+use holdfast_api::{
+    ClusterRepository, DeletedSnapshot, Repository, Restore, SnapshotPolicy, conditions, names,
+};
+use holdfast_e2e::deletions::is_discovered;
+use holdfast_e2e::jobs::Watch;
+use holdfast_e2e::scenario::{
+    DATA_PVC, POLICY, REPOSITORY, describe_condition, remove_namespace, shared_ready, suffix,
+};
+use holdfast_e2e::seed::{self, Location, Set};
+use holdfast_e2e::{Lab, Scenario, TIMEOUT, count, eventually, none_left, objects, pods, restores};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
+use kube::ResourceExt;
+use kube::api::Patch;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// Runs a test with this `spec.deletionProtection`, an administrator, and a user who has only the role `edit`.
+async fn with(
+    name: &str,
+    protection: Value,
+    test: impl AsyncFnOnce(&Scenario, &User, &User) -> Result<()>,
+) -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let scenario = Scenario::with_protection(&lab, name, protection).await?;
+    let admin = User::new(&scenario)?;
+    let editor = admin.with_role(&scenario, "editor", "edit").await?;
+    Box::pin(test(&scenario, &admin, &editor)).await?;
+    std::fs::remove_file(&editor.kubeconfig)?;
+    scenario.end().await
+}
+
+/// Waits for exactly `count` discovered Snapshots, and returns their names.
+async fn discovered(scenario: &Scenario, count: usize) -> Result<Vec<String>> {
+    eventually(&format!("{count} discovered Snapshots"), || async {
+        let mut all = scenario.snapshots().await?;
+        all.retain(|snapshot| is_discovered(snapshot) && snapshot.status.is_some());
+        ensure!(all.len() == count, "{} are discovered", all.len());
+        Ok(all.iter().map(ResourceExt::name_any).collect())
+    })
+    .await
+}
+
+async fn stored(scenario: &Scenario, count: u64) -> Result<()> {
+    let found = scenario.count().await?;
+    ensure!(
+        found == count,
+        "the repository has {found} snapshots, not {count}"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn failover_turns_binned_snapshots_into_discovered_ones() -> Result<()> {
+    with("bin-failover", json!({}), async |scenario, _, _| {
+        let (lab, ns) = (&scenario.lab, &scenario.namespace);
+        let watch = Watch::start(&lab.client, ns).await?;
+        lab.create(objects::pvc(ns, failover::COPY_PVC)).await?;
+        tokio::try_join!(scenario.back_up("one", POLICY), scenario.back_up("two", POLICY))?;
+        let backend =
+            json!({ "filesystem": { "path": "/", "volume": { "pvc": { "name": failover::COPY_PVC } } } });
+        failover::copy_repository(scenario, &backend).await?;
+        tokio::try_join!(scenario.delete("one"), scenario.delete("two"))?;
+        scenario.binned(2).await?;
+        scenario.left(&[]).await?;
+
+        let patch = Patch::Merge(json!({ "spec": { "backend": backend } }));
+        lab.api::<Repository>(ns)
+            .patch(REPOSITORY, &Default::default(), &patch)
+            .await?;
+        scenario.binned(0).await?;
+        discovered(scenario, 2).await?;
+        assert_eq!(count::files(lab, ns, failover::COPY_PVC).await?, 2);
+        assert!(watch.all().is_empty(), "a delete Job existed");
+        stored(scenario, 2).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn retention_edit_over_three_pvcs_is_held_and_comes_back_pinned() -> Result<()> {
+    with("bin-edit", json!({}), async |scenario, _, editor| {
+        let (lab, ns) = (&scenario.lab, &scenario.namespace);
+        let claims = [DATA_PVC, "second", "third"];
+        for claim in &claims[1..] {
+            lab.create(objects::pvc(ns, claim)).await?;
+            Scenario::fill(lab, ns, claim).await?;
+        }
+        let sources = claims.map(|claim| json!({ "pvc": { "name": claim } }));
+        let patch = Patch::Merge(json!({ "spec": { "groupBy": "None", "sources": sources } }));
+        lab.api::<SnapshotPolicy>(ns)
+            .patch(POLICY, &Default::default(), &patch)
+            .await?;
+        for claim in claims {
+            let set = Set {
+                claim: claim.into(),
+                ..scenario.set(claim, "Retain").await?
+            };
+            let members = seed::objects(lab, &set, 7).await?;
+            let taken = seed::snapshots(lab, &set, &members).await?;
+            seed::record(lab, &set, &members, &taken).await?;
+            scenario.backdate(&members).await?;
+        }
+        scenario.set_retention(json!({ "keepDaily": 7 })).await?;
+
+        scenario.set_retention(json!({ "keepDaily": 1 })).await?;
+        scenario
+            .binned_where(18, |entry| {
+                entry.spec.cause == Cause::RetentionChange && entry.hold().is_some()
+            })
+            .await?;
+        scenario
+            .repository_condition(conditions::EXPIRY_HELD, |c| c.status == "True")
+            .await?;
+        stored(scenario, 21).await?;
+        editor.expect("doctor", 6, "ExpiryHeld").await?;
+
+        editor.expect("undelete data", 0, "18 came back pinned").await?;
+        scenario.binned(0).await?;
+        scenario.managed(21).await?;
+        scenario
+            .repository_condition(conditions::EXPIRY_HELD, |c| c.status == "False")
+            .await?;
+        // Pinning rewrites a snapshot, so a count during a pin Job may see both versions.
+        eventually("21 stored snapshots", || stored(scenario, 21)).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn slow_deletions_do_not_expire_until_approved() -> Result<()> {
+    const WINDOW: Duration = Duration::from_secs(90);
+    let protection = json!({ "threshold": 3, "recoveryWindow": format!("{}s", WINDOW.as_secs()) });
+    with("bin-slow", protection, async |scenario, admin, editor| {
+        let (_, members) = scenario.seeded("nightly", "Retain", 7).await?;
+        scenario.backdate(&members).await?;
+        for (pair, total) in members[3..].chunks(2).zip([2, 4]) {
+            scenario.delete_each(pair).await?;
+            scenario.binned(total).await?;
+            for member in pair {
+                scenario.gone(&member.name).await?;
+            }
+        }
+        scenario.binned_where(4, |entry| entry.hold().is_some()).await?;
+        scenario
+            .repository_condition(conditions::EXPIRY_HELD, |c| c.status == "True")
+            .await?;
+        tokio::time::sleep(WINDOW + WINDOW / 3).await;
+        scenario.binned(4).await?;
+        stored(scenario, 7).await?;
+
+        let approve = format!("approve repository/{REPOSITORY} --yes");
+        editor.expect(&approve, 3, "holdfast-approver").await?;
+        admin
+            .expect(&approve, 0, "4 snapshots in the recycle bin")
+            .await?;
+        scenario.binned(0).await?;
+        stored(scenario, 3).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn history_of_a_replaced_schedule_is_reported_and_adopted_again() -> Result<()> {
+    with("bin-cascade", json!({}), async |scenario, _, editor| {
+        scenario.seeded("nightly", "Retain", 12).await?;
+        scenario.delete_schedule("nightly").await?;
+        scenario.schedule("nightly", "Retain").await?;
+        discovered(scenario, 12).await?;
+        editor
+            .expect("doctor", 0, "No policy manages 12 restore points")
+            .await?;
+        editor.expect("status", 0, "UNMANAGED").await?;
+
+        assert_eq!(
+            count::scan(&scenario.lab, &scenario.namespace, REPOSITORY).await?,
+            12
+        );
+        scenario.managed(12).await?;
+        discovered(scenario, 0).await?;
+        stored(scenario, 12).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn namespace_deletion_does_not_wait_for_the_recovery_window() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let (ns, id) = (names::OPERATOR_NAMESPACE, suffix());
+    let (name, data, tenant) = (format!("bin-{id}"), format!("data-{id}"), format!("leaves-{id}"));
+    for claim in [&name, &data] {
+        lab.create(objects::pvc(ns, claim)).await?;
+    }
+    lab.create(objects::secret(ns, &name, objects::PASSWORD)).await?;
+    Scenario::fill(&lab, ns, &data).await?;
+    let mut repository = objects::repository(ns, &name, &name, &name, None);
+    repository["spec"]["deletionProtection"] = json!({});
+    repository["spec"]["onNamespaceDelete"] = json!("Delete");
+    lab.create(objects::shared(repository, json!({ "list": [tenant] })))
+        .await?;
+    shared_ready(&lab, &name).await?;
+    let location = Location {
+        kind: "ClusterRepository",
+        namespace: ns.to_owned(),
+    };
+    namespace_cascade::tenant(&lab, &tenant, &name, &location, &data, 3).await?;
+
+    remove_namespace(&lab, &tenant).await?;
+    assert_eq!(count::files(&lab, ns, &name).await?, 3);
+    let bin = lab.api::<DeletedSnapshot>(ns);
+    let mut entries = bin.list(&Default::default()).await?.items;
+    entries.retain(|entry| entry.spec.snapshot.namespace == tenant);
+    let entries = Vec::from_iter(entries.iter().map(ResourceExt::name_any));
+    assert_eq!(entries.len(), 3, "{entries:?}");
+
+    let admin = User::new(&Scenario {
+        lab: lab.clone(),
+        namespace: ns.to_owned(),
+    })?;
+    admin
+        .expect(
+            &format!("purge --yes {}", entries.join(" ")),
+            0,
+            "marked for deletion",
+        )
+        .await?;
+    none_left(&bin, "the entries to be deleted", TIMEOUT, |name| {
+        entries.iter().any(|entry| entry == name)
+    })
+    .await?;
+    assert_eq!(count::files(&lab, ns, &name).await?, 0);
+
+    kube::Api::<ClusterRepository>::all(lab.client.clone())
+        .delete(&name, &Default::default())
+        .await?;
+    lab.api::<Secret>(ns).delete(&name, &Default::default()).await?;
+    for claim in [&name, &data] {
+        lab.api::<PersistentVolumeClaim>(ns)
+            .delete(claim, &Default::default())
+            .await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn backup_names_the_snapshot_it_displaces_whose_files_can_be_restored() -> Result<()> {
+    with("bin-second", json!({}), async |scenario, _, editor| {
+        let on_volume = |script| pods::run_on_pvc(&scenario.lab, &scenario.namespace, DATA_PVC, script);
+        scenario
+            .set_retention(json!({ "keepDaily": 14, "keepWeekly": 8 }))
+            .await?;
+        editor
+            .expect("backup data --name first --timeout 4m", 0, "succeeded")
+            .await?;
+        on_volume("rm notes/1.txt").await?;
+        editor
+            .expect(
+                "backup data --name second --timeout 4m",
+                0,
+                "undelete snapshot/first",
+            )
+            .await?;
+        scenario
+            .binned_where(1, |entry| entry.spec.cause == Cause::Routine)
+            .await?;
+        scenario.gone("first").await?;
+        stored(scenario, 2).await?;
+
+        editor.expect("why first", 0, "recycle bin").await?;
+        editor
+            .expect("ls first notes --timeout 4m", 0, "notes/1.txt")
+            .await?;
+        editor
+            .expect(
+                "restore first --path notes/1.txt --yes --timeout 5m",
+                0,
+                "succeeded",
+            )
+            .await?;
+        assert_eq!(on_volume("tail -n1 notes/1.txt").await?.trim(), "400");
+        editor
+            .expect("undelete first", 0, "returned to policy data, pinned")
+            .await?;
+        scenario.managed(2).await.map(drop)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn held_wave_is_undeleted_to_its_policy() -> Result<()> {
+    with("bin-wave", json!({}), async |scenario, admin, editor| {
+        let (_, members) = scenario.seeded("nightly", "Delete", 10).await?;
+        scenario.delete_schedule("nightly").await?;
+        scenario.held(&members).await?;
+        let viewer = admin.with_role(scenario, "viewer", "view").await?;
+        let undelete = format!("undelete repository/{REPOSITORY}");
+        viewer.expect(&undelete, 5, "you may not patch snapshots").await?;
+        std::fs::remove_file(&viewer.kubeconfig)?;
+
+        editor.expect(&undelete, 0, "Undeleted 10 of 10").await?;
+        scenario.managed(10).await?;
+        scenario.binned(0).await?;
+        scenario
+            .repository_condition(conditions::MASS_DELETION_HELD, |c| c.status == "False")
+            .await?;
+        editor.expect(&undelete, 0, "Nothing to undelete").await?;
+        stored(scenario, 10).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn restore_from_a_policy_waits_while_only_binned_data_exists() -> Result<()> {
+    with("bin-only", json!({}), async |scenario, _, editor| {
+        let (lab, ns) = (&scenario.lab, &scenario.namespace);
+        scenario.back_up("only", POLICY).await?;
+        scenario.delete("only").await?;
+        scenario.binned_where(1, |entry| entry.hold().is_some()).await?;
+        scenario.gone("only").await?;
+
+        let source = json!({ "fromPolicy": { "name": POLICY } });
+        let target = json!({ "pvc": { "name": "restored", "capacity": "1Gi" } });
+        lab.create(restores::restore(ns, "restored", source, target))
+            .await?;
+        eventually("the Restore to name undelete", || async {
+            let status = lab
+                .api::<Restore>(ns)
+                .get("restored")
+                .await?
+                .status
+                .context("no status")?;
+            let ready = describe_condition(&status.conditions, conditions::READY);
+            ensure!(ready.contains("undelete"), "{ready}");
+            Ok(())
+        })
+        .await?;
+        editor
+            .expect("undelete only", 0, "returned to policy data")
+            .await?;
+        restores::completed(lab, ns, "restored").await?;
+        let checksums = |pvc| pods::run_on_pvc(lab, ns, pvc, "sha256sum blob notes/*");
+        assert_eq!(checksums("restored").await?, checksums(DATA_PVC).await?);
+        stored(scenario, 1).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn approver_can_purge_a_retained_snapshot() -> Result<()> {
+    with("bin-purge", json!({}), async |scenario, admin, editor| {
+        tokio::try_join!(
+            scenario.back_up("stays", POLICY),
+            scenario.back_up("retained", POLICY)
+        )?;
+        scenario.skip("retained").await?;
+        scenario.delete("retained").await?;
+        let purge = format!("purge --yes {}", discovered(scenario, 1).await?[0]);
+        editor.expect(&purge, 3, "holdfast-approver").await?;
+        admin
+            .expect("purge --yes stays", 1, "belongs to a policy")
+            .await?;
+
+        let approver = admin.with_role(scenario, "approver", "holdfast-approver").await?;
+        approver.expect(&purge, 0, "marked for deletion").await?;
+        std::fs::remove_file(&approver.kubeconfig)?;
+        eventually("the data to be deleted", || stored(scenario, 1)).await?;
+        discovered(scenario, 0).await?;
+        scenario.binned(0).await.map(drop)
+    })
+    .await
+}
