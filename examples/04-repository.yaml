@@ -21,7 +21,5 @@ spec:
     enabled: true
   deletionProtection:
     threshold: 10
-    # Also holds deletions that arrive a few at a time.
-    slidingWindow:
-      duration: 24h
-      threshold: 20
+    # How long a deleted backup can be undeleted. Its storage is freed after that.
+    recoveryWindow: 168h

@@ -22,10 +22,8 @@ spec:
   create: { enabled: true }
   deletionProtection:
     threshold: 10
-    # Also holds deletions that arrive a few at a time.
-    slidingWindow: { duration: 24h, threshold: 20 }
-    # Neither the team nor a flood of backups can delete a younger snapshot.
-    minimumAge: 72h
+    # The team can undelete a backup for two weeks, and cannot destroy it sooner.
+    recoveryWindow: 336h
 ---
 apiVersion: v1
 kind: ResourceQuota

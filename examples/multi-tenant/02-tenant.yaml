@@ -7,7 +7,7 @@ spec:
   repository: { name: offsite }
   sources:
     - pvc: { name: data }
-  retention: { keepDaily: 14, keepWeekly: 8 }
+  retention: { keepLatest: 3, keepDaily: 14, keepWeekly: 8 }
 ---
 apiVersion: kopiur.home-operations.com/v1alpha1
 kind: SnapshotSchedule

@@ -20,10 +20,6 @@ spec:
   encryption:
     passwordSecretRef: { name: offsite }
   create: { enabled: true }
-  deletionProtection:
-    threshold: 10
-    # Also holds deletions that arrive a few at a time.
-    slidingWindow: { duration: 24h, threshold: 20 }
 ---
 apiVersion: kopiur.home-operations.com/v1alpha1
 kind: SnapshotPolicy
@@ -37,6 +33,7 @@ spec:
   # Reads a crash-consistent CSI VolumeSnapshot instead of the live volume.
   copyMethod: Snapshot
   retention:
+    keepLatest: 3
     keepHourly: 24
     keepDaily: 14
     keepWeekly: 8
