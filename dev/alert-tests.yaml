@@ -54,16 +54,19 @@ tests:
         expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
         exp_samples:
           - { labels: '{alertname="ObjectLockExpiring", namespace="a", repo_kind="Repository", repo_name="never-locked"}', value: 1 }
-  - name: SnapshotPrunesHeld fires for the duration of a hold
+  - name: The alerts of the recycle bin fire while their cause lasts
     interval: 1m
     input_series:
-      - series: kopiur_policy_prune_held{namespace="a", policy="p"}
+      - series: kopiur_bin_sources_at_risk{namespace="a", repo_kind="Repository", repo_name="r"}
+        values: 1x9 stale
+      - series: kopiur_bin_snapshots_held{namespace="a", repo_kind="Repository", repo_name="r"}
         values: 1x9 stale
     promql_expr_test:
       - eval_time: 2m
         expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
         exp_samples:
-          - { labels: '{alertname="SnapshotPrunesHeld", namespace="a", policy="p"}', value: 1 }
+          - { labels: '{alertname="BackupHistoryAtRisk", namespace="a", repo_kind="Repository", repo_name="r"}', value: 1 }
+          - { labels: '{alertname="SnapshotExpiryHeld", namespace="a", repo_kind="Repository", repo_name="r"}', value: 1 }
       - eval_time: 11m
         expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
         exp_samples: []

@@ -21,6 +21,7 @@ maxConcurrentDeleteJobs: 0
 
 deletions:
   paused: false
+  recoveryWindow: 168h
 
 trustedLeaseNamespaces: [kopiur-system, holdfast-system]
 

@@ -9,18 +9,28 @@
     annotations:
       summary: '{{ $value }} deletions are held in {{ $labels.repo_kind }} {{ $labels.repo_name }}'
       description: Pending snapshot deletions reached the repository's threshold (MassDeletionBreaker). Their data
-        is kept until a user approves or rejects the deletions.
+        is kept until a user approves the deletions or undeletes the Snapshots.
       runbook_url: docs/runbooks/deletions-held.md
-  - alert: SnapshotPrunesHeld
-    expr: max by (namespace, policy) (kopiur_policy_prune_held) > 0
+  - alert: SnapshotExpiryHeld
+    expr: max by (namespace, repo_kind, repo_name) (kopiur_bin_snapshots_held) > 0
     for: 1m
     labels:
       severity: warning
     annotations:
-      summary: Pruning is held for SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }}
-      description: Retention would delete an unusual amount of backup history (MassPruneHeld). Backups continue, and
-        the snapshots are kept until a user approves the prune.
-      runbook_url: docs/runbooks/held-prune.md
+      summary: '{{ $value }} snapshots are held in the recycle bin of {{ $labels.repo_kind }} {{ $labels.repo_name }}'
+      description: Emptying the recycle bin would lose too many days of history, or a source's last snapshot
+        (ExpiryHeld). The data is kept until a user approves its expiry or undeletes it.
+      runbook_url: docs/runbooks/expiry-held.md
+  - alert: BackupHistoryAtRisk
+    expr: max by (namespace, repo_kind, repo_name) (kopiur_bin_sources_at_risk) > 0
+    for: 1m
+    labels:
+      severity: warning
+    annotations:
+      summary: '{{ $value }} sources are about to lose history in {{ $labels.repo_kind }} {{ $labels.repo_name }}'
+      description: More than half of a source's days of history are in the recycle bin (HistoryAtRisk). Undelete the
+        snapshots before they expire if their deletion was a mistake.
+      runbook_url: docs/runbooks/history-at-risk.md
   - alert: SnapshotDeletionsStuck
     expr: max by (namespace, repo_kind, repo_name) (kopiur_snapshot_deletions_pending_external) - max by (namespace, repo_kind, repo_name)
       (kopiur_snapshot_deletions_held) > 0

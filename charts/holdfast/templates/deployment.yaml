@@ -104,6 +104,8 @@ spec:
               value: {{ prepend .Values.trustedLeaseNamespaces .Release.Namespace | join "," | quote }}
             - name: HOLDFAST_DELETIONS_PAUSED
               value: {{ .Values.deletions.paused | quote }}
+            - name: HOLDFAST_RECOVERY_WINDOW
+              value: {{ .Values.deletions.recoveryWindow | quote }}
             - name: HOLDFAST_KOPIA_UI
               value: {{ .Values.features.kopiaUi.enabled | quote }}
             - name: HOLDFAST_CREDENTIAL_PROJECTION

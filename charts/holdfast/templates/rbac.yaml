@@ -27,6 +27,9 @@ rules:
     resources: [snapshots]
     # The custom verb prune allows setting the prune annotations (see policies/).
     verbs: [get, list, watch, create, patch, delete, prune]
+  - apiGroups: [kopiur.home-operations.com]
+    resources: [deletedsnapshots]
+    verbs: [get, list, watch, create, patch, delete]
   # The operator writes only the status of these kinds.
   - apiGroups: [kopiur.home-operations.com]
     resources: [restores, repositoryreplications]
@@ -42,6 +45,7 @@ rules:
       - snapshotpolicies/status
       - snapshotschedules/status
       - snapshots/status
+      - deletedsnapshots/status
       - restores/status
       - maintenances/status
       - repositoryreplications/status
@@ -120,6 +124,7 @@ rules:
     resources: [customresourcedefinitions]
     resourceNames:
       - clusterrepositories.kopiur.home-operations.com
+      - deletedsnapshots.kopiur.home-operations.com
       - maintenances.kopiur.home-operations.com
       - repositories.kopiur.home-operations.com
       - repositoryreplications.kopiur.home-operations.com

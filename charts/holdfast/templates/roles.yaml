@@ -1,5 +1,5 @@
 {{- if .Values.backup.enabled }}
-# Bind this role to users who may approve mass deletions and mass prunes. The admission policies check the verb
+# Bind this role to users who may approve the deletion of backup data. The admission policies check the verb
 # acknowledge; the write itself needs patch.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -9,8 +9,12 @@ metadata:
     {{- include "holdfast.labels" . | nindent 4 }}
 rules:
   - apiGroups: [kopiur.home-operations.com]
-    resources: [repositories, clusterrepositories, snapshotpolicies]
+    resources: [repositories, clusterrepositories]
     verbs: [acknowledge, get, patch]
+  # Review what an approval deletes, and set the annotation delete-now.
+  - apiGroups: [kopiur.home-operations.com]
+    resources: [snapshots, deletedsnapshots]
+    verbs: [acknowledge, get, list, patch]
 ---
 # Aggregated into view, edit and admin. Reading ClusterRepositories needs a ClusterRoleBinding.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -25,7 +29,7 @@ metadata:
 rules:
   - apiGroups: [kopiur.home-operations.com]
     resources: [repositories, clusterrepositories, snapshotpolicies, snapshotschedules, snapshots, restores, maintenances,
-      repositoryreplications]
+      repositoryreplications, deletedsnapshots]
     verbs: [get, list, watch]
 ---
 # Aggregated into edit and admin. Repositories are excluded because they configure deletion protection.
@@ -41,4 +45,8 @@ rules:
   - apiGroups: [kopiur.home-operations.com]
     resources: [snapshotpolicies, snapshotschedules, snapshots, restores]
     verbs: [create, update, patch, delete, deletecollection]
+  # Set the annotation undelete. policies/bin.yaml rejects other changes.
+  - apiGroups: [kopiur.home-operations.com]
+    resources: [deletedsnapshots]
+    verbs: [patch]
 {{- end }}

@@ -46,7 +46,9 @@ impl Approval {
     #[must_use]
     pub const fn effect(self) -> &'static str {
         match self {
-            Self::MassDeletion => "permanently deletes the data of the held Snapshots",
+            Self::MassDeletion => {
+                "permanently deletes the data of the held Snapshots, and lets the held snapshots in the recycle bin expire"
+            }
             Self::IncompleteJournal => {
                 "lets policies adopt and prune snapshots that may have been retained on purpose"
             }

@@ -283,6 +283,15 @@ impl<'a> Storage<'a> {
         }
     }
 
+    /// The parts of the address that [`Self::location`] does not display: the endpoint, or the path on the volume.
+    #[must_use]
+    pub fn address_details(self) -> Option<&'a str> {
+        match self {
+            Self::Filesystem(filesystem) => Some(&filesystem.path),
+            Self::S3(_) | Self::Invalid => self.remote()?.endpoint,
+        }
+    }
+
     /// Whether both use the same PVC, or one's NFS export or key prefix contains the other's. PVC names are assumed
     /// to be in the same namespace.
     #[must_use]

@@ -61,6 +61,8 @@ types! {
     BOOTSTRAPPED: "Bootstrapped", REPOSITORIES, None, None, "The repository was connected or created, and its unique ID is known.";
     BACKEND_REACHABLE: "BackendReachable", REPOSITORIES, Some(false), None, "The last health probe succeeded. After `spec.health.probe.failureThreshold` consecutive failures, the repository is Degraded.";
     MASS_DELETION_HELD: "MassDeletionHeld", REPOSITORIES, Some(true), None, "Deletions need approval, and the message has the command. The repository stays Ready.";
+    EXPIRY_HELD: "ExpiryHeld", REPOSITORIES, Some(true), None, "Snapshots in the recycle bin cannot expire without approval, and the message has the command.";
+    HISTORY_AT_RISK: "HistoryAtRisk", REPOSITORIES, Some(true), None, "A source will lose more than half of its days of history when the recycle bin is emptied.";
     DELETION_JOBS_FAILING: "DeletionJobsFailing", REPOSITORIES, Some(true), Some(Severity::Error), "Delete Jobs cannot start or connect. They are retried, and the failures do not count against individual Snapshots.";
     JOURNAL_INCOMPLETE: "JournalIncomplete", REPOSITORIES, Some(true), None, "Adoption is paused because the record of retained snapshots is incomplete.";
     STORAGE_AT_RISK: "StorageAtRisk", REPOSITORIES, Some(true), None, "Deleting the namespace would delete the volume that stores the backups.";
@@ -71,7 +73,6 @@ types! {
     MAINTENANCE_CONFIGURED: "MaintenanceConfigured", REPOSITORIES, Some(false), Some(Severity::Warning), "A Maintenance refers to the repository. Without one, deleting snapshots never frees storage.";
     SERVER_READY: "ServerReady", REPOSITORIES, Some(false), Some(Severity::Warning), "kopia's web UI is running.";
     SERVER_UNPROTECTED: "ServerUnprotected", REPOSITORIES, Some(true), None, "kopia's web UI is writable or has no login.";
-    MASS_PRUNE_HELD: "MassPruneHeld", "SnapshotPolicy", Some(true), None, "Retention would delete too much history within a day and needs approval.";
     SOURCE_SHRANK: "SourceShrank", "SnapshotPolicy", Some(true), None, "Retention keeps a snapshot because a later backup was much smaller.";
     IDENTITY_CHANGE_HELD: "IdentityChangeHeld", "SnapshotPolicy", Some(true), None, "A change of username, hostname or path needs approval.";
     ADOPTION_CONFLICT: "AdoptionConflict", "SnapshotPolicy", Some(true), None, "Another policy has the same identity, so neither adopts snapshots.";

@@ -1,6 +1,8 @@
 //! References to the objects that Kubernetes events are about.
 
-use crate::{Maintenance, RepositoryReplication, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule};
+use crate::{
+    DeletedSnapshot, Maintenance, RepositoryReplication, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule,
+};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::sync::Arc;
@@ -33,6 +35,7 @@ macro_rules! subjects {
     )+};
 }
 subjects!(
+    DeletedSnapshot,
     Maintenance,
     RepositoryReplication,
     Restore,

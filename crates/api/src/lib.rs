@@ -11,6 +11,7 @@
 pub mod approval;
 pub mod backend;
 pub mod backups;
+pub mod bin;
 pub mod catalog;
 pub mod conditions;
 pub mod crd;
@@ -39,6 +40,7 @@ pub mod validate;
 pub mod verification;
 
 pub use backups::{Backup, BackupClass, BackupJob, Plan, RestoreJob};
+pub use bin::DeletedSnapshot;
 pub use ledger::{Artifact, BackupStore};
 pub use maintenance::{Maintenance, MaintenanceSpec};
 pub use policy::{SnapshotPolicy, SnapshotPolicySpec};

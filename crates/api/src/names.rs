@@ -18,8 +18,14 @@ pub const PRUNED_BY: &str = "kopiur.home-operations.com/pruned-by";
 pub const PRUNED_AT: &str = "kopiur.home-operations.com/pruned-at";
 /// Annotation on a pruned Snapshot: comma-separated IDs of the snapshots that retention kept instead.
 pub const KEPT_SNAPSHOT_IDS: &str = "kopiur.home-operations.com/kept-snapshot-ids";
-/// Annotation on a SnapshotPolicy: approves the held prune whose `MassPruneHeld` condition shows this value.
-pub const ALLOW_MASS_PRUNE: &str = "kopiur.home-operations.com/allow-mass-prune";
+/// Annotation on a pruned Snapshot: the cause for its bin entry. Without it, the prune is not routine.
+pub const PRUNE_CAUSE: &str = "kopiur.home-operations.com/prune-cause";
+/// Annotation on a DeletedSnapshot or a terminating Snapshot: return the snapshot to its policy.
+pub const UNDELETE: &str = "kopiur.home-operations.com/undelete";
+/// Annotation on an undeleted Snapshot: UID of the Snapshot that was deleted.
+pub const UNDELETED_FROM: &str = "kopiur.home-operations.com/undeleted-from";
+/// Annotation on a DeletedSnapshot or a discovered Snapshot: delete the data without a recovery window.
+pub const DELETE_NOW: &str = "kopiur.home-operations.com/delete-now";
 /// Annotation on a SnapshotPolicy or repository: each new value approves one change of snapshot identity.
 pub const ALLOW_IDENTITY_CHANGE: &str = "kopiur.home-operations.com/allow-identity-change";
 /// Annotation on a repository: approves the held deletions that were requested up to this time, RFC 3339

@@ -332,9 +332,6 @@ pub struct AdoptionStatus {
     /// With `spec.repositories`, the repositories from which snapshots are being adopted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repositories: Vec<String>,
-    /// Whether the last adoption was incomplete, in which case pruning requires approval.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub partial: bool,
     /// Time a snapshot was last adopted.
     pub last_adopted_at: Option<Timestamp>,
     /// Identity and repository for which the initial scan has been requested or was not needed.
@@ -360,6 +357,40 @@ pub struct RetentionStatus {
     /// again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pruned_names: Vec<PrunedName>,
+    /// The rules with which retention last ran to completion. A prune is routine if these would make it too.
+    pub applied_rules: Option<Retention>,
+    /// Recent backup sizes of each source, from which retention detects that a source shrank.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sizes: Vec<SourceSizes>,
+}
+
+/// Recent backup sizes of one source in one repository.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SourceSizes {
+    /// The repository and the source path.
+    pub source: String,
+    /// The last ten backups, oldest first, including pruned ones.
+    #[serde(default)]
+    pub recent: Vec<BackupSize>,
+    /// The backups that retention keeps because a later one was much smaller.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exempt: Vec<BackupSize>,
+}
+
+/// The size of one backup.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupSize {
+    /// Snapshot ID in the repository.
+    pub id: String,
+    /// End of the backup.
+    pub ended_at: Timestamp,
+    /// Logical size in bytes.
+    pub bytes: i64,
+    /// For an exempt backup, since when later backups have been at least half its size.
+    pub recovered_at: Option<Timestamp>,
 }
 
 /// A Snapshot that was pruned.

@@ -8,8 +8,9 @@ use crate::maintenance::RepositoryMaintenance;
 use crate::mover::MoverDefaults;
 use crate::server::{Server, ServerStatus};
 use crate::shared::{LabelSelector, NamespaceDeletePolicy, SecretKeyRef, UnsupportedValue};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -272,32 +273,51 @@ pub enum OnProbeFailure {
     Unknown,
 }
 
-/// Settings of the mass-deletion breaker (`docs/design/deletion.md#breaker`).
+/// Settings of the mass-deletion breaker and the recycle bin.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletionProtection {
     /// Number of pending snapshot deletions at which all are held for acknowledgement. The operator's own
-    /// pruning does not count. Defaults to 10. 0 disables protection.
+    /// pruning does not count. Also the number of lost days of history at which the bin needs approval to be emptied.
+    /// Defaults to 10. 0 disables both checks.
     #[schemars(range(min = 0))]
     pub threshold: Option<u32>,
-    /// Also counts recently completed deletions, to catch slow mass deletions. Off by default.
-    pub sliding_window: Option<SlidingWindow>,
-    /// Age, such as `168h`, below which retention keeps a snapshot and a deletion of its data waits. Off by default.
-    #[schemars(length(max = 32))]
-    pub minimum_age: Option<String>,
+    /// How long a deleted backup can be undeleted, such as `168h`. Routine prunes are kept for at most 24h. 0 deletes
+    /// data at once. Defaults to the Helm value `deletions.recoveryWindow`, which defaults to `168h`.
+    #[serde(default)]
+    #[schemars(schema_with = "window_schema")]
+    pub recovery_window: Option<IntOrString>,
 }
 
-/// Limit on pending plus recently completed, unacknowledged deletions.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct SlidingWindow {
-    /// Length of the window, such as `12h`. At most 24h.
-    #[schemars(length(max = 32))]
-    pub duration: String,
-    /// Number of pending plus completed deletions at which the pending ones are held.
-    #[schemars(range(min = 1))]
-    pub threshold: u32,
+/// Accepts the number 0, so that `recoveryWindow: 0` needs no quotes.
+fn window_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    schemars::json_schema!({
+        "x-kubernetes-int-or-string": true,
+        "pattern": "^(0|([0-9]{1,5}(h|m|s)){1,3})$",
+        "minimum": 0,
+        "maximum": 0,
+    })
+}
+
+/// Parses a recovery window: `0`, or a duration in whole `h`, `m` and `s` units.
+#[must_use]
+pub fn parse_window(text: &str) -> Option<SignedDuration> {
+    match text {
+        "0" => Some(SignedDuration::ZERO),
+        _ => crate::shared::duration(text),
+    }
+}
+
+impl DeletionProtection {
+    /// `recoveryWindow`, or `None` if the default applies because the field is unset or malformed.
+    #[must_use]
+    pub fn window(&self) -> Option<SignedDuration> {
+        match self.recovery_window.as_ref()? {
+            IntOrString::Int(number) => (*number == 0).then_some(SignedDuration::ZERO),
+            IntOrString::String(text) => parse_window(text),
+        }
+    }
 }
 
 /// Access mode.
@@ -413,6 +433,29 @@ pub struct DeletionProtectionStatus {
     pub invalid_acknowledgement: Option<String>,
     /// Recent failures of delete Jobs.
     pub jobs: Option<DeletionJobsStatus>,
+    /// The recovery window in force. Unset if it is 0.
+    pub recovery_window: Option<String>,
+    /// The recycle bin. Unset if it is empty.
+    pub bin: Option<BinStatus>,
+}
+
+/// Summary of a repository's recycle bin.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BinStatus {
+    /// Number of DeletedSnapshots.
+    #[serde(default)]
+    pub snapshots: i64,
+    /// Sum of their logical sizes in bytes.
+    #[serde(default)]
+    pub size_bytes: i64,
+    /// Earliest expiry of an entry that is not held.
+    pub next_expiry_at: Option<Timestamp>,
+    /// Time of the last check for expired entries.
+    pub checked_at: Option<Timestamp>,
+    /// No entry expires before this time, because the bin is new or was not checked for two hours.
+    pub paused_until: Option<Timestamp>,
 }
 
 /// Delete Job failures attributed to the repository rather than to a Snapshot

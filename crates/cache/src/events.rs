@@ -6,7 +6,13 @@ use k8s_openapi::api::core::v1::ObjectReference;
 
 impl Subject for SnapshotView {
     fn reference(&self) -> ObjectReference {
-        reference("Snapshot", &self.metadata)
+        match &self.spec.bin_entry {
+            None => reference("Snapshot", &self.metadata),
+            Some(entry) => ObjectReference {
+                namespace: Some(entry.namespace.clone()),
+                ..reference("DeletedSnapshot", &self.metadata)
+            },
+        }
     }
 }
 

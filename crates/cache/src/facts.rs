@@ -8,15 +8,15 @@ use crate::CachedNamespace;
 use crate::foreign_writes::paused_until;
 use crate::keys::QueueKey;
 use crate::views::{JobView, RepositoryView, ScheduleView, SnapshotView};
-use holdfast_api::repository::{AcknowledgementRecord, DeletionProtection, DeletionProtectionStatus};
-use holdfast_api::shared::{CascadePolicy, DeletionPolicy, NamespaceDeletePolicy, Origin, duration};
+use holdfast_api::repository::{AcknowledgementRecord, DeletionProtectionStatus};
+use holdfast_api::shared::{CascadePolicy, DeletionPolicy, NamespaceDeletePolicy, Origin};
 use holdfast_api::{conditions, names};
 use holdfast_core::deletion::guard::{self, effective_cascade, effective_policy};
 use holdfast_core::deletion::messages::AnnotationKeys;
 use holdfast_core::deletion::{
     AcknowledgementChange, Cascade, HeldCondition, JobNamespace, LatchChange, MemberFacts, NamespaceState,
     OnNamespaceDelete, OwnMover, Owner, Policy, PrunedBy, RecordedAcknowledgement, RecordedSnapshot,
-    RepositoryFacts, RepositoryPlan, Resolution, RetainReason, Sharing, SlidingWindow,
+    RepositoryFacts, RepositoryPlan, Resolution, RetainReason, Sharing,
 };
 use holdfast_protocol::result_codes::ResultCode;
 use holdfast_protocol::work::BatchMember;
@@ -186,25 +186,6 @@ pub fn deletes_data(view: &SnapshotView) -> bool {
     !matches!(policy(view), Policy::Retain | Policy::Orphan)
 }
 
-/// The Snapshot's UID and the time at which it reaches the longest `minimumAge` of these repository objects.
-pub fn protected_until<'a>(
-    view: &SnapshotView,
-    repositories: impl IntoIterator<Item = &'a Arc<RepositoryView>>,
-) -> Option<(String, Timestamp)> {
-    let ages = repositories
-        .into_iter()
-        .filter_map(|r| r.spec.deletion_protection.as_ref()?.minimum_age.as_deref());
-    let age = ages
-        .map(|age| duration(age).unwrap_or(jiff::SignedDuration::MAX))
-        .max()?;
-    let ended = view.status.as_ref().and_then(|s| s.timing.as_ref()?.end_time);
-    let ended = ended.or(view.metadata.creation_timestamp.as_ref().map(|t| t.0))?;
-    Some((
-        view.uid().to_owned(),
-        ended.checked_add(age).unwrap_or(Timestamp::MAX),
-    ))
-}
-
 /// The acknowledgement of an object that has no status yet, if it is dated after the object's creation.
 #[must_use]
 pub fn initial_future_acknowledgement(view: &RepositoryView) -> Option<String> {
@@ -218,14 +199,11 @@ pub fn initial_future_acknowledgement(view: &RepositoryView) -> Option<String> {
 #[must_use]
 pub fn repository(view: &RepositoryView) -> RepositoryFacts {
     let protection = view.protection();
-    let DeletionProtection {
-        threshold,
-        sliding_window,
-        minimum_age: _, // Read by `protected_until`.
-    } = view.spec.deletion_protection.clone().unwrap_or_default();
+    let settings = view.spec.deletion_protection.clone().unwrap_or_default();
     RepositoryFacts {
         key: view.key.clone(),
-        threshold,
+        threshold: settings.threshold,
+        recovery_window: settings.window(),
         on_namespace_delete: match view.spec.on_namespace_delete {
             NamespaceDeletePolicy::Orphan => OnNamespaceDelete::Orphan,
             NamespaceDeletePolicy::Delete => OnNamespaceDelete::Delete,
@@ -240,17 +218,6 @@ pub fn repository(view: &RepositoryView) -> RepositoryFacts {
             value: a.value,
             effective: a.effective,
             seen_at: a.seen_at,
-        }),
-        // An unparsable duration fails validation, which already blocks deletions.
-        sliding_window: sliding_window.and_then(|window| {
-            let holdfast_api::repository::SlidingWindow {
-                duration: length,
-                threshold,
-            } = window;
-            Some(SlidingWindow {
-                duration: duration(&length)?,
-                threshold,
-            })
         }),
         rejected_acknowledgement: initial_future_acknowledgement(view).or(protection.invalid_acknowledgement),
         held_through: protection.held_through,

@@ -16,6 +16,7 @@ pub mod identity;
 pub mod keys;
 pub mod naming;
 pub mod queue;
+pub mod recycle_bin;
 pub mod retention;
 mod state;
 mod store;
@@ -25,7 +26,9 @@ mod tests;
 pub mod views;
 
 use holdfast_api::shared::LabelSelector;
-use holdfast_api::{Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule};
+use holdfast_api::{
+    DeletedSnapshot, Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule,
+};
 use jiff::Timestamp;
 use keys::{ObjectKey, QueueKey, RepositoryKey};
 use parking_lot::{RwLock, RwLockReadGuard};
@@ -108,10 +111,19 @@ impl Cache {
     }
 
     /// Whether the cache has exactly this version of the Snapshot, and therefore every earlier change to any Snapshot.
-    /// False during a relist, which delivers objects in the order of their names.
+    /// False during a relist, which delivers objects in the order of their names. For a bin entry, the same holds for
+    /// the changes to any entry.
     #[must_use]
     pub fn has_caught_up_with(&self, written: &SnapshotView) -> bool {
         let state = self.read();
+        if let Some(key) = &written.spec.bin_entry {
+            let version = state
+                .bin
+                .get(key)
+                .and_then(|entry| entry.metadata.resource_version.clone());
+            return !state.listing.contains_key(&Kind::DeletedSnapshot)
+                && version == written.metadata.resource_version;
+        }
         let cached = state.snapshots.get(&written.key());
         !state.listing.contains_key(&Kind::Snapshot)
             && cached.is_some_and(|view| view.metadata.resource_version == written.metadata.resource_version)
@@ -206,6 +218,24 @@ impl Cache {
     #[must_use]
     pub fn snapshot(&self, key: &ObjectKey) -> Option<Arc<SnapshotView>> {
         self.read().snapshots.get(key)
+    }
+
+    /// An entry of a recycle bin.
+    #[must_use]
+    pub fn bin_entry(&self, key: &ObjectKey) -> Option<Arc<DeletedSnapshot>> {
+        self.read().bin.get(key)
+    }
+
+    /// The bin entries that are stored in a namespace, sorted by name.
+    #[must_use]
+    pub fn bin_entries_in(&self, namespace: &str) -> Vec<Arc<DeletedSnapshot>> {
+        self.read().bin.in_namespace(namespace)
+    }
+
+    /// Whether the bin of the repository with this unique ID has entries.
+    #[must_use]
+    pub fn has_bin_entries(&self, unique_id: &str) -> bool {
+        self.read().bin.has(unique_id)
     }
 
     /// A Restore.

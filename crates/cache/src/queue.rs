@@ -5,13 +5,14 @@
 
 use crate::facts::{self, Related};
 use crate::keys::{ObjectKey, QueueKey, RepositoryKey};
+use crate::recycle_bin::{self, Expired};
 use crate::state::is_excluded;
 use crate::views::{JobView, RepositoryView, ScheduleView, SnapshotView};
 use crate::{Cache, CachedNamespace, NamespaceView, Pending, ResolvedTo};
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::deletion::{
-    CacheSync, Cascade, DeletionQueue, LiveBatch, MemberFacts, OwnMover, Owner, Policy, QueueLatch,
-    Resolution, Sharing, SubmittedDeletion, exclusive::Writers,
+    CacheSync, Cascade, DeletionQueue, LiveBatch, MemberFacts, NamespaceState, OwnMover, Owner, Policy,
+    QueueLatch, Resolution, Sharing, exclusive::Writers,
 };
 use jiff::Timestamp;
 use kube::core::ObjectMeta;
@@ -33,8 +34,8 @@ pub struct CacheMisses {
     pub absent_jobs: BTreeSet<ObjectKey>,
     /// The mass-deletion hold persisted for the physical repository.
     pub latch: Option<QueueLatch>,
-    /// Recently submitted deletions. Read only if a sliding window is configured.
-    pub submitted: Vec<SubmittedDeletion>,
+    /// The bin entries that join the queue.
+    pub expired: Vec<Expired>,
     /// Backup Jobs that exist but are not cached.
     pub present_jobs: BTreeMap<ObjectKey, Arc<JobView>>,
 }
@@ -256,6 +257,12 @@ pub fn queue(
     let (done, pending): (Vec<Pending>, Vec<Pending>) = cache
         .pending(key)
         .into_iter()
+        .chain(
+            misses
+                .expired
+                .iter()
+                .filter_map(|entry| expired(cache, entry, jobs)),
+        )
         .partition(|p| facts::is_confirmed(&p.snapshot) && !is_in_batch(jobs, p.snapshot.uid()));
     let mut repositories: BTreeMap<RepositoryKey, Arc<RepositoryView>> = cache
         .repositories_of(key)
@@ -283,6 +290,10 @@ pub fn queue(
             .iter()
             .map(|p| sources.undecodable(p)),
     );
+    let uids = |wanted: fn(&SnapshotView) -> bool| {
+        let views = pending.iter().map(|p| &p.snapshot).filter(|view| wanted(view));
+        views.map(|view| view.uid().to_owned()).collect()
+    };
     let queue = DeletionQueue {
         repositories: repositories
             .values()
@@ -291,11 +302,8 @@ pub fn queue(
         members,
         unplaced,
         latch: misses.latch.clone(),
-        submitted: misses.submitted.clone(),
-        protected_until: pending
-            .iter()
-            .filter_map(|p| facts::protected_until(&p.snapshot, repositories.values()))
-            .collect(),
+        undelete: uids(|view| view.annotation(names::UNDELETE).is_some()),
+        expired: uids(|view| view.spec.bin_entry.is_some()),
         live: live_batch(jobs),
         cache: if cache.is_synced() {
             CacheSync::Synced
@@ -326,6 +334,29 @@ pub fn queue(
         done: done.into_iter().map(|p| p.snapshot).collect(),
         index,
     }
+}
+
+/// Presents an expired entry as a pending prune. Reads the cache again, so that the last check before a delete Job sees
+/// a request to undelete.
+fn expired(cache: &Cache, expired: &Expired, jobs: &[BatchJob]) -> Option<Pending> {
+    let entry = cache.bin_entry(&expired.key)?;
+    let uid = entry.metadata.uid.as_ref()?;
+    if entry.is_undelete_requested() && !jobs.iter().any(|job| job.started && job.members.contains(uid)) {
+        return None;
+    }
+    let mut view = recycle_bin::as_snapshot(&entry);
+    let annotations = view.metadata.annotations.get_or_insert_default();
+    annotations.insert(names::KEPT_SNAPSHOT_IDS.to_owned(), expired.kept.join(","));
+    let resolved = view
+        .status
+        .get_or_insert_default()
+        .resolved
+        .get_or_insert_default();
+    resolved.repository = Some(crate::keys::reference_to(&expired.repository));
+    Some(Pending {
+        snapshot: Arc::new(view),
+        first_seen: entry.spec.snapshot.deleted_at,
+    })
 }
 
 /// Drops objects that were deleted or repointed, so that nothing is deleted through them.
@@ -415,7 +446,11 @@ impl Sources<'_> {
             first_seen: pending.first_seen,
             owner,
             schedule_cascade,
-            namespace: facts::namespace(self.uncached.namespace(cache, &own.namespace)),
+            namespace: match view.spec.bin_entry {
+                // An entry can outlive the namespace of its Snapshot.
+                Some(_) => NamespaceState::Live,
+                None => facts::namespace(self.uncached.namespace(cache, &own.namespace)),
+            },
             sharing,
             mover: self.mover(view),
             job_namespace: facts::job_namespace(job_namespace, self.uncached.namespace(cache, job_namespace)),

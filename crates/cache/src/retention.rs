@@ -3,21 +3,20 @@
 //! This module applies the rules in `holdfast_core::retention` to cached objects. The policy controller
 //! carries out the decision, and the kubectl plugin previews it.
 
-pub mod history;
+mod shrink;
 
 use super::identity::{IdentityError, Resolved};
-use crate::facts::{deletes_data, protected_until};
-use crate::keys::{ObjectKey, RepositoryKey};
+use crate::facts::deletes_data;
+use crate::keys::ObjectKey;
 use crate::targets::{self, Target};
 use crate::views::SnapshotView;
 use crate::{Cache, identity};
-use history::Histories;
 use holdfast_api::approval::Approval;
-use holdfast_api::policy::Retention;
+use holdfast_api::bin::Cause;
+use holdfast_api::policy::{Retention, SourceSizes};
 use holdfast_api::shared::{DeletionPolicy, Origin};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, conditions, names};
-use holdfast_core::deletion::breaker::strictest;
 use holdfast_core::identity::InForce;
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::{self, Completed, Keep, KeepReason, Retained, ended, justify, pruned_by};
@@ -32,16 +31,8 @@ pub struct Facts {
     pub policy: Arc<SnapshotPolicy>,
     /// One entry for each combination of a source and a repository.
     pub targets: Vec<TargetFacts>,
-    /// The strictest mass-deletion threshold of the repositories involved. 0 disables the check.
-    pub threshold: u32,
-    /// The threshold of each repository that a Snapshot records, which takes precedence.
-    pub thresholds: BTreeMap<RepositoryKey, u32>,
     /// Every Snapshot that names this policy.
     pub snapshots: Vec<Arc<SnapshotView>>,
-    /// When each Snapshot, by UID, reaches its repository's minimum age.
-    pub protected_until: BTreeMap<String, Timestamp>,
-    /// The stored state of the Snapshots' sources. It is not cached, so the caller fills it in.
-    pub histories: Histories,
 }
 
 /// Facts about one source of a policy in one repository.
@@ -137,15 +128,13 @@ pub struct Decision {
     pub evaluated: bool,
     /// The `IdentityChangeHeld` message, if the requested identity needs approval.
     pub identity_held: Option<String>,
-    /// The `MassPruneHeld` message, if pruning needs approval.
-    pub held: Option<String>,
     /// The `SourceShrank` message, if a Snapshot is kept because later backups are much smaller.
     pub shrank: Option<String>,
-    /// The updated state, which must be stored before anything is pruned.
-    pub histories: Histories,
-    /// When the next postponed prune becomes due.
-    pub requeue_at: Option<Timestamp>,
-    /// The retention result for each Snapshot, regardless of any hold.
+    /// The updated `status.retention.sizes`.
+    pub sizes: Vec<SourceSizes>,
+    /// Whether `prune` lacks some of the Snapshots that the rules no longer keep, because they have to wait.
+    pub postponed: bool,
+    /// The retention result for each Snapshot.
     pub retained: Retained,
     /// Snapshots whose stale prune annotations must be removed.
     pub stale_prunes: Vec<Arc<SnapshotView>>,
@@ -158,51 +147,21 @@ pub struct Prune {
     pub view: Arc<SnapshotView>,
     /// Comma-separated IDs of the snapshots kept in its place. The delete Job verifies that they exist.
     pub kept: String,
+    /// Decides how long the snapshot stays in the bin.
+    pub cause: Cause,
 }
 
 /// Collects the inputs of [`decide`] from the cache.
 #[must_use]
 pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> Facts {
-    let repository = policy.spec.repository.as_ref();
-    let repository = repository.and_then(|r| crate::keys::resolve(r, &key.namespace));
-    let snapshots = cache.snapshots_of_policy(key);
-    let mut thresholds = BTreeMap::new();
-    for key in snapshots
-        .iter()
-        .filter_map(|s| s.recorded_repository())
-        .chain(repository.clone())
-    {
-        thresholds
-            .entry(key)
-            .or_insert_with_key(|key| threshold(cache, key));
-    }
     Facts {
         targets: targets::of(&policy)
             .into_iter()
             .map(|target| TargetFacts::observe(cache, key, target))
             .collect(),
-        protected_until: snapshots
-            .iter()
-            .filter_map(|snapshot| {
-                let key = snapshot.recorded_repository().or_else(|| repository.clone())?;
-                protected_until(snapshot, &cache.repositories_of(&cache.queue_of(&key)))
-            })
-            .collect(),
-        histories: Histories::new(),
-        threshold: strictest(thresholds.values().copied().map(Some), names::DEFAULT_THRESHOLD),
-        thresholds,
-        snapshots,
+        snapshots: cache.snapshots_of_policy(key),
         policy,
     }
-}
-
-/// The strictest threshold among the objects that point to the same storage.
-fn threshold(cache: &Cache, repository: &RepositoryKey) -> u32 {
-    let objects = cache.repositories_of(&cache.queue_of(repository));
-    let configured = objects
-        .iter()
-        .map(|r| r.spec.deletion_protection.as_ref()?.threshold);
-    strictest(configured, names::DEFAULT_THRESHOLD)
 }
 
 /// Evaluates the policy at `now`.
@@ -214,6 +173,10 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Decision {
         let own = active.iter().filter(|s| facts.target.covers(s));
         own.filter_map(|s| ended_at(s, now)).max()
     };
+    let stored = policy
+        .status
+        .as_ref()
+        .and_then(|status| status.retention.as_ref());
     let mut decision = Decision {
         ready: true,
         stalled: false,
@@ -225,10 +188,9 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Decision {
         inherited_prunes: Vec::new(),
         evaluated: false,
         identity_held: None,
-        held: None,
         shrank: None,
-        histories: facts.histories.clone(),
-        requeue_at: None,
+        sizes: stored.map(|status| status.sizes.clone()).unwrap_or_default(),
+        postponed: false,
         retained: Retained::default(),
         stale_prunes: facts
             .snapshots
@@ -281,13 +243,13 @@ pub fn missing_deletion_policy(policy: &SnapshotPolicy, view: &SnapshotView) -> 
 
 fn plan_prunes(facts: &Facts, active: &[&Arc<SnapshotView>], decision: &mut Decision, now: Timestamp) {
     if is_adopting(&facts.policy) {
-        // The safeguards must see all adopted Snapshots at once.
+        // Retention must see all adopted Snapshots at once.
         decision.message =
             "The policy is active. Retention is paused while existing snapshots are being adopted.".into();
         return;
     }
     let keep = facts.policy.spec.retention.as_ref().map(keep);
-    let exempt = history::exempt_after_shrink(facts, decision, now);
+    let exempt = shrink::exempt(facts, decision, now);
     let mut completed: Vec<Completed> = active.iter().filter_map(|s| completed(s, now)).collect();
     completed
         .iter_mut()
@@ -299,6 +261,7 @@ fn plan_prunes(facts: &Facts, active: &[&Arc<SnapshotView>], decision: &mut Deci
         reasons.insert(KeepReason::SourceShrank);
     }
     let kept = justify::kept_ids(&completed, &retained);
+    let causes = Causes::new(&facts.policy, &completed);
     let by_uid: BTreeMap<&str, &Arc<SnapshotView>> = active.iter().map(|s| (s.uid(), *s)).collect();
     decision.prune = retained
         .prune
@@ -306,8 +269,8 @@ fn plan_prunes(facts: &Facts, active: &[&Arc<SnapshotView>], decision: &mut Deci
         .filter_map(|uid| by_uid.get(uid.as_str()))
         .filter_map(|view| {
             let kept = kept.get(&group(view)?)?.join(",");
-            let view = Arc::clone(view);
-            Some(Prune { view, kept })
+            let (cause, view) = (causes.of(view), Arc::clone(view));
+            Some(Prune { view, kept, cause })
         })
         .collect();
     decision.inherited_prunes = inherited_prunes(facts, &completed, keep.as_ref(), now);
@@ -320,8 +283,48 @@ fn plan_prunes(facts: &Facts, active: &[&Arc<SnapshotView>], decision: &mut Deci
         // These are pruned once the controller has written their deletion policy.
         prunes.retain(|p| missing_deletion_policy(&facts.policy, &p.view).is_none());
     }
-    history::limit_loss(facts, decision, now);
-    history::spare_young(facts, decision, now);
+    decision.postponed = decision.prune.len() < decision.retained.prune.len();
+}
+
+/// Tells routine prunes from those that follow a change (`docs/design/bin.md#causes`).
+struct Causes {
+    /// UIDs that the rules of the last complete run would prune too.
+    routine: BTreeSet<String>,
+    otherwise: Cause,
+}
+
+impl Causes {
+    fn new(policy: &SnapshotPolicy, completed: &[Completed]) -> Self {
+        let status = policy.status.as_ref();
+        let stored = status.and_then(|status| status.retention.as_ref());
+        // An adoption clears the generation, because the earlier rules never kept the adopted snapshots.
+        let stored = stored.filter(|stored| stored.completed_generation.is_some());
+        let adopted =
+            status.is_some_and(|s| s.adoption.as_ref().is_some_and(|a| a.last_adopted_at.is_some()));
+        let applied = stored.and_then(|stored| stored.applied_rules.as_ref()).map(keep);
+        Self {
+            routine: retention::retain(completed, applied.as_ref())
+                .prune
+                .into_iter()
+                .collect(),
+            otherwise: if adopted && stored.is_none() {
+                Cause::Adoption
+            } else {
+                Cause::RetentionChange
+            },
+        }
+    }
+
+    fn of(&self, view: &SnapshotView) -> Cause {
+        // The condition exists only if the snapshot was pinned once, in which case the pin may have kept it last.
+        let list = view.status.as_ref().map(|status| status.conditions.as_slice());
+        let was_pinned = conditions::get(list.unwrap_or_default(), conditions::PINNED).is_some();
+        if self.routine.contains(view.uid()) && !was_pinned {
+            Cause::Routine
+        } else {
+            self.otherwise
+        }
+    }
 }
 
 fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String> {
@@ -413,6 +416,7 @@ fn inherited_prunes(facts: &Facts, live: &[Completed], keep: Option<&Keep>, now:
             (!ids.is_empty()).then(|| Prune {
                 view: Arc::clone(view),
                 kept: ids.join(","),
+                cause: Cause::Adoption,
             })
         })
         .collect()

@@ -4,11 +4,12 @@
 use super::keys::{self, ObjectKey, QueueKey, RepositoryKey};
 use super::store::{Store, Stored, Term};
 use super::views::{JobView, RepositoryView, SnapshotView, allows};
-use super::{Dirty, Pending, ResolvedTo, targets};
+use super::{Dirty, Pending, ResolvedTo, recycle_bin, targets};
 use holdfast_api::repository::AllowedNamespaces;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{
-    Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule, conditions, names,
+    DeletedSnapshot, Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule,
+    conditions, names,
 };
 use jiff::Timestamp;
 use kube::core::ObjectMeta;
@@ -29,6 +30,8 @@ pub enum Kind {
     Schedule,
     /// Snapshot.
     Snapshot,
+    /// DeletedSnapshot.
+    DeletedSnapshot,
     /// Restore.
     Restore,
     /// Maintenance.
@@ -43,12 +46,13 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Kind; 10] = [
+    pub const ALL: [Kind; 11] = [
         Kind::Repository,
         Kind::ClusterRepository,
         Kind::Policy,
         Kind::Schedule,
         Kind::Snapshot,
+        Kind::DeletedSnapshot,
         Kind::Restore,
         Kind::Maintenance,
         Kind::Replication,
@@ -68,6 +72,8 @@ pub enum Observed {
     Schedule(Box<SnapshotSchedule>),
     /// A Snapshot.
     Snapshot(Box<SnapshotView>),
+    /// An entry of a recycle bin.
+    DeletedSnapshot(Box<DeletedSnapshot>),
     /// A Restore.
     Restore(Box<Restore>),
     /// A Maintenance.
@@ -108,7 +114,7 @@ pub enum Change {
     /// Deleted.
     Gone(Observed),
     /// The object exists but cannot be decoded. The cache keeps its last decodable version, except that of a
-    /// terminating Snapshot.
+    /// terminating Snapshot or a bin entry.
     Unreadable(Kind, Box<ObjectMeta>),
     /// An object that cannot be decoded was deleted.
     GoneUnreadable(Kind, ObjectKey),
@@ -125,6 +131,7 @@ pub(super) enum AnyKey {
     Policy(ObjectKey),
     Schedule(ObjectKey),
     Snapshot(ObjectKey),
+    DeletedSnapshot(ObjectKey),
     Restore(ObjectKey),
     Maintenance(ObjectKey),
     Replication(ObjectKey),
@@ -140,6 +147,7 @@ pub struct State {
     pub(super) policies: BTreeMap<ObjectKey, Arc<SnapshotPolicy>>,
     pub(super) schedules: HashMap<ObjectKey, Arc<SnapshotSchedule>>,
     pub(super) snapshots: Store,
+    pub(super) bin: recycle_bin::Index,
     pub(super) restores: HashMap<ObjectKey, Arc<Restore>>,
     pub(super) maintenances: HashMap<ObjectKey, Arc<Maintenance>>,
     pub(super) replications: HashMap<ObjectKey, Arc<RepositoryReplication>>,
@@ -174,6 +182,10 @@ fn unlink<K: Eq + Hash, V: Ord>(map: &mut HashMap<K, BTreeSet<V>>, key: &K, valu
             map.remove(key);
         }
     }
+}
+
+fn bin_queue(unique_id: &str) -> Dirty {
+    Dirty::DeletionQueue(QueueKey::Physical(unique_id.to_owned()))
 }
 
 impl State {
@@ -223,6 +235,9 @@ impl State {
         if let Some(seen) = self.listing.get_mut(&kind) {
             seen.insert(Self::key_of(kind, key.clone()));
         }
+        if kind == Kind::DeletedSnapshot {
+            self.remove(&AnyKey::DeletedSnapshot(key.clone()), dirty);
+        }
         if kind != Kind::Snapshot {
             return;
         }
@@ -257,6 +272,10 @@ impl State {
             Observed::Policy(p) => (Kind::Policy, AnyKey::Policy(ObjectKey::of(p.as_ref()))),
             Observed::Schedule(s) => (Kind::Schedule, AnyKey::Schedule(ObjectKey::of(s.as_ref()))),
             Observed::Snapshot(s) => (Kind::Snapshot, AnyKey::Snapshot(s.key())),
+            Observed::DeletedSnapshot(e) => (
+                Kind::DeletedSnapshot,
+                AnyKey::DeletedSnapshot(ObjectKey::of(e.as_ref())),
+            ),
             Observed::Restore(r) => (Kind::Restore, AnyKey::Restore(ObjectKey::of(r.as_ref()))),
             Observed::Maintenance(m) => (Kind::Maintenance, AnyKey::Maintenance(ObjectKey::of(m.as_ref()))),
             Observed::Replication(r) => (Kind::Replication, AnyKey::Replication(ObjectKey::of(r.as_ref()))),
@@ -273,6 +292,7 @@ impl State {
             Kind::Policy => AnyKey::Policy(key),
             Kind::Schedule => AnyKey::Schedule(key),
             Kind::Snapshot => AnyKey::Snapshot(key),
+            Kind::DeletedSnapshot => AnyKey::DeletedSnapshot(key),
             Kind::Restore => AnyKey::Restore(key),
             Kind::Maintenance => AnyKey::Maintenance(key),
             Kind::Replication => AnyKey::Replication(key),
@@ -305,6 +325,7 @@ impl State {
                     .chain(self.undecodable_deletions.keys());
                 keys.cloned().map(AnyKey::Snapshot).collect()
             }
+            Kind::DeletedSnapshot => self.bin.keys().cloned().map(AnyKey::DeletedSnapshot).collect(),
             Kind::Restore => self.restores.keys().cloned().map(AnyKey::Restore).collect(),
             Kind::Maintenance => self
                 .maintenances
@@ -329,6 +350,14 @@ impl State {
             Observed::Policy(new) => self.set_policy(Arc::new(*new), dirty),
             Observed::Schedule(new) => self.set_schedule(Arc::new(*new), dirty),
             Observed::Snapshot(new) => self.set_snapshot(Arc::new(*new), now, dirty),
+            Observed::DeletedSnapshot(new) => {
+                self.remove(&AnyKey::DeletedSnapshot(ObjectKey::of(new.as_ref())), dirty);
+                // An entry that a foreign finalizer keeps has left the bin.
+                if new.metadata.deletion_timestamp.is_none() {
+                    dirty.insert(bin_queue(&new.spec.snapshot.unique_id));
+                    self.bin.insert(Arc::new(*new));
+                }
+            }
             Observed::Restore(new) => {
                 let key = ObjectKey::of(new.as_ref());
                 self.restores.insert(key.clone(), Arc::new(*new));
@@ -345,6 +374,7 @@ impl State {
                 let before = self.namespaces.insert(name.clone(), view.clone());
                 if before.as_ref() != Some(&view) {
                     self.namespace_changed(&name, dirty);
+                    dirty.extend(self.bin.touch_namespace(&name).iter().map(|id| bin_queue(id)));
                 }
             }
         }
@@ -376,7 +406,15 @@ impl State {
                     self.snapshot_changed(&old, dirty);
                     self.unlink_snapshot(&old);
                     self.first_seen.remove(old.uid());
+                    self.source_changed(&old, dirty);
                 }
+            }
+            AnyKey::DeletedSnapshot(key) => {
+                dirty.extend(
+                    self.bin
+                        .remove(key)
+                        .map(|old| bin_queue(&old.spec.snapshot.unique_id)),
+                );
             }
             AnyKey::Restore(key) => {
                 self.restores.remove(key);
@@ -661,6 +699,16 @@ impl State {
             }
         }
         self.snapshot_changed(&new, dirty);
+        self.source_changed(&new, dirty);
+    }
+
+    /// The holds in a bin depend on the snapshots that each source keeps.
+    fn source_changed(&mut self, view: &SnapshotView, dirty: &mut BTreeSet<Dirty>) {
+        if let QueueKey::Physical(id) = self.queue_of_snapshot(view)
+            && self.bin.touch_source_of(&id, view)
+        {
+            dirty.insert(bin_queue(&id));
+        }
     }
 
     fn unlink_snapshot(&mut self, old: &SnapshotView) {
@@ -1005,6 +1053,7 @@ impl State {
                 .map(|k| Dirty::DeletionQueue(self.queue_of(k))),
         );
         dirty.insert(Dirty::DeletionQueue(QueueKey::Unresolved));
+        dirty.extend(self.bin.unique_ids().map(|id| bin_queue(id)));
         dirty.extend(self.policies.keys().cloned().map(Dirty::Policy));
         dirty.extend(self.schedules.keys().cloned().map(Dirty::Schedule));
         let live = self.snapshots.iter().filter(|(_, stored)| match stored {

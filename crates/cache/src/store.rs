@@ -14,7 +14,7 @@ use zstd::bulk::{Compressor, Decompressor};
 
 /// Below this number of Snapshots, the memory saved is not worth the decoding.
 const COMPRESS_FROM: usize = 5_000;
-const TERMS: usize = 7;
+const TERMS: usize = 8;
 /// The compression dictionary. Its contents affect only the compression ratio.
 const TYPICAL: &str = include_str!("store/typical.json");
 
@@ -46,10 +46,17 @@ pub enum Term<'a> {
     StartSecond(i64),
     /// The recorded unique ID of the repository. `None` matches the Snapshots that record none.
     UniqueId(Option<&'a str>),
+    /// The namespace, and the username, hostname and path of the recorded snapshot.
+    Source([&'a str; 4]),
 }
 
 fn terms(view: &SnapshotView) -> [Option<Term<'_>>; TERMS] {
     let start = view.status.as_ref().and_then(|s| s.timing.as_ref()?.start_time);
+    let identity = view
+        .status
+        .as_ref()
+        .and_then(|s| s.snapshot.as_ref()?.identity.as_ref());
+    let namespace = view.metadata.namespace.as_deref().unwrap_or_default();
     [
         view.metadata.namespace.as_deref().map(Term::Namespace),
         Some(Term::Uid(view.uid())),
@@ -58,6 +65,14 @@ fn terms(view: &SnapshotView) -> [Option<Term<'_>>; TERMS] {
         view.snapshot_id().map(Term::SnapshotId),
         start.map(|at| Term::StartSecond(at.as_second())),
         Some(Term::UniqueId(view.pinned_unique_id())),
+        identity.map(|i| {
+            Term::Source([
+                namespace,
+                i.username.as_str(),
+                i.hostname.as_str(),
+                i.source_path.as_str(),
+            ])
+        }),
     ]
 }
 

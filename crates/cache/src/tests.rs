@@ -120,6 +120,7 @@ fn cache() -> std::sync::Arc<Cache> {
             Kind::Schedule => Some(schedule("sched-1")),
             Kind::ClusterRepository
             | Kind::Snapshot
+            | Kind::DeletedSnapshot
             | Kind::Restore
             | Kind::Maintenance
             | Kind::Replication

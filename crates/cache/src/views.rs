@@ -58,6 +58,9 @@ pub struct SnapshotSpecView {
     /// Selects one of the policy's repositories.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repository: Option<Box<RepositoryRef>>,
+    /// Set if the view stands for this DeletedSnapshot ([`crate::recycle_bin::as_snapshot`]). Never read from an object.
+    #[serde(skip)]
+    pub bin_entry: Option<Box<ObjectKey>>,
 }
 
 /// The part of a Snapshot's status that decisions read.
@@ -435,6 +438,14 @@ impl RepositoryView {
     #[must_use]
     pub fn protection(&self) -> DeletionProtectionStatus {
         self.status.deletion_protection.clone().unwrap_or_default()
+    }
+
+    /// The recovery window that the operator reports in the status, or 0.
+    #[must_use]
+    pub fn reported_window(&self) -> jiff::SignedDuration {
+        let text = self.protection().recovery_window;
+        text.and_then(|text| holdfast_api::repository::parse_window(&text))
+            .unwrap_or_default()
     }
 
     /// The namespace for repository-wide Jobs: the Repository's own, or the operator's for a

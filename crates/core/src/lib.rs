@@ -6,6 +6,7 @@
 //! Callers pass an explicit unknown value for anything they cannot read, never a default.
 
 pub mod backoff;
+pub mod bin;
 pub mod deletion;
 pub mod hash;
 pub mod health;

@@ -8,7 +8,10 @@ use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{
     EXAMPLE_LENGTH, NAMES_LIMIT, ResolvedSnapshot, RestoreResult, SnapshotQuery,
 };
+use holdfast_protocol::work::short_id;
 
+/// Completes the sentence "snapshots exist for".
+const IN_BIN: &str = "it in the recycle bin (run kubectl holdfast undelete)";
 /// Maximum paths reported for an ambiguous query.
 const MAX_PATHS: usize = 10;
 
@@ -62,7 +65,10 @@ pub(crate) fn resolve_in(
         return Ok(to_result(found, all.len(), Vec::new(), Vec::new()));
     }
     all_readable(listing)?;
-    let candidates: Vec<Candidate> = listing.snapshots.iter().map(candidate).collect();
+    let is_binned =
+        |info: &&SnapshotInfo| of_identity(info) && wanted.binned.iter().any(|id| id == short_id(&info.id));
+    let (binned, stored): (Vec<_>, Vec<_>) = listing.snapshots.iter().partition(is_binned);
+    let candidates: Vec<Candidate> = stored.into_iter().map(candidate).collect();
     let scope = wanted.others.as_ref().map(|others| SearchScope {
         namespace: others.namespace.clone(),
         cluster: others.cluster.clone(),
@@ -81,7 +87,10 @@ pub(crate) fn resolve_in(
         Choice::Nothing { of_identity } => {
             let names = scope.map(|scope| other_names(&candidates, &wanted, &scope));
             let truncate = |name: String| name.chars().take(EXAMPLE_LENGTH).collect();
-            let names = names.into_iter().flatten().take(NAMES_LIMIT).map(truncate);
+            // Like the snapshots of other identities, these keep a restore from leaving its volume empty.
+            let in_bin = (!binned.is_empty()).then(|| IN_BIN.to_owned());
+            let names = in_bin.into_iter().chain(names.into_iter().flatten());
+            let names = names.take(NAMES_LIMIT).map(truncate);
             to_result(None, of_identity, Vec::new(), names.collect())
         }
         Choice::Ambiguous(paths) => {

@@ -439,6 +439,7 @@ mod tests {
         };
         let reported = |username: &str, others: Option<IdentityScope>| {
             let wanted = SnapshotQuery {
+                binned: Vec::new(),
                 username: username.to_owned(),
                 hostname: "n".to_owned(),
                 path: Some("/a".to_owned()),
@@ -481,6 +482,7 @@ mod tests {
             unreadable: vec!["bad".to_owned()],
         };
         let wanted = |id: Option<&str>| SnapshotQuery {
+            binned: Vec::new(),
             username: "p".to_owned(),
             hostname: "n".to_owned(),
             path: Some("/a".to_owned()),

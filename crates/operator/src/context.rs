@@ -1,6 +1,7 @@
 //! The state shared by all backup controllers: API client, cache, settings and work queues.
 
 use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
+use crate::cache::recycle_bin::Review;
 use crate::cache::{Cache, Dirty};
 use crate::metrics::BackupMetrics;
 use crate::repository::lock::Locks;
@@ -17,8 +18,8 @@ use holdfast_runtime::review::{KubeReviewer, Reviews};
 use holdfast_runtime::store::{Record, Store};
 use holdfast_runtime::write::{Namespaced, Writer};
 
-use parking_lot::RwLock;
-use std::collections::BTreeSet;
+use parking_lot::{Mutex, RwLock};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -58,6 +59,8 @@ pub struct Context {
     pub waiting_backups: crate::jobs::limits::WaitList,
     /// Quota accounting, if it is enabled.
     pub quota: OnceLock<Arc<dyn SnapshotQuota>>,
+    /// What earlier reconciles found in each recycle bin, by the repository's unique ID.
+    pub bin_reviews: Mutex<HashMap<String, Review>>,
     /// The backup hooks that this process is running.
     pub hooks: crate::jobs::exec::HookRunner,
 }
@@ -86,6 +89,7 @@ impl Context {
             locks: Locks::default(),
             waiting_backups: Default::default(),
             quota: OnceLock::new(),
+            bin_reviews: Mutex::default(),
             hooks: Default::default(),
             client,
             settings,

@@ -47,6 +47,9 @@ pub struct Settings {
     /// Stops every deletion from every repository (for use after restoring etcd or a bucket).
     #[arg(long, env = "HOLDFAST_DELETIONS_PAUSED", default_value_t = false, action = clap::ArgAction::Set)]
     pub deletions_paused: bool,
+    /// How long a deleted backup can be undeleted if its repository sets no `recoveryWindow`. 0 deletes data at once.
+    #[arg(long, env = "HOLDFAST_RECOVERY_WINDOW", default_value = "168h", value_parser = parse_window)]
+    pub recovery_window: jiff::SignedDuration,
     /// Runs kopia's web UI for repositories with `spec.server`. Requires the matching RBAC permissions.
     #[arg(long, env = "HOLDFAST_KOPIA_UI", default_value_t = false, action = clap::ArgAction::Set)]
     pub kopia_ui: bool,
@@ -91,6 +94,10 @@ pub struct Settings {
     /// Leader election.
     #[command(flatten)]
     pub leader: holdfast_runtime::leader::LeaderArgs,
+}
+
+fn parse_window(text: &str) -> Result<jiff::SignedDuration, &'static str> {
+    holdfast_api::repository::parse_window(text).ok_or("use 0, or a duration in h, m and s such as 168h")
 }
 
 impl From<&Settings> for QuotaSettings {

@@ -46,9 +46,9 @@ fn scrape() -> String {
     let repository = holdfast_operator::cache::keys::RepositoryKey::ClusterRepository { name: "a".into() };
     metrics.reappeared(&repository, 1);
     metrics.wave(Some(&repository), 1, 1);
+    metrics.bin(&repository, 1, 1, 1);
     metrics.backup(BackupResult::Failed, "a", "b");
     metrics.restored(BackupResult::Failed, 1.0);
-    metrics.prune_held("a", "b", true);
     metrics.last_backup("a", "b", Some(jiff::Timestamp::UNIX_EPOCH));
     metrics.scheduled();
     metrics.replication("a", "b", Some(jiff::Timestamp::UNIX_EPOCH), true);

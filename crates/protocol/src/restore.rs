@@ -38,6 +38,9 @@ pub struct SnapshotQuery {
     /// Where to look for other identities with this path if the identity has no snapshots. Absent disables
     /// the search.
     pub others: Option<IdentityScope>,
+    /// IDs, shortened by [`crate::work::short_id`], of snapshots in the recycle bin. These are not selected.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub binned: Vec<String>,
 }
 
 /// Limits which other identities a result may reveal.

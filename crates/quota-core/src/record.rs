@@ -59,6 +59,8 @@ string_enum! {
         ReferencedBySnapshot => "ReferencedBySnapshot",
         /// Retained: the snapshot is still in its repository, but no Snapshot object owns it.
         SnapshotRetained => "SnapshotRetained",
+        /// Retained: the snapshot is in the recycle bin after a routine prune, and uses no count.
+        SnapshotPruned => "SnapshotPruned",
         /// Released: another record charges the same snapshot.
         ChargedToOtherArtifact => "ChargedToOtherArtifact",
         /// PendingPurge: the driver was asked to delete the data.
@@ -111,6 +113,9 @@ impl Reason {
             Self::JobDeleted => "the BackupJob was deleted, but the backup driver may still be writing data",
             Self::ReferencedByBackup => "the data is referenced by a Backup and counts against the quota",
             Self::ReferencedBySnapshot => "the data belongs to a Snapshot and counts against the quota",
+            Self::SnapshotPruned => {
+                "retention pruned the snapshot, and its size counts until it expires from the recycle bin"
+            }
             Self::SnapshotRetained => {
                 "no Snapshot manages the data, but it counts against the quota until a repository scan \
                  shows that it is no longer there"
@@ -489,6 +494,9 @@ impl Record {
     /// Whether the record is exempt from the count limit: a directory, or the measured leftovers of a failed run.
     #[must_use]
     pub fn is_size_only(&self) -> bool {
+        if self.reason == Reason::SnapshotPruned {
+            return true;
+        }
         self.is_prefix() || (self.reason == Reason::FailedRun && self.size.source == SizeSource::Measured)
     }
 

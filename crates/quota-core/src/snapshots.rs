@@ -87,8 +87,10 @@ pub enum Stage {
     Running,
     /// Deleting the object can delete this data.
     Owns(Stored),
-    /// The object only shows data that a scan found.
+    /// The object only shows data that a scan found, or that is in the recycle bin.
     Discovered(Stored),
+    /// The data is in the recycle bin after a routine prune, so only its size is charged.
+    Pruned(Stored),
 }
 
 /// An observed Snapshot object.
@@ -132,7 +134,7 @@ impl Tenant<'_> {
             .flat_map(|name| ledger.referenced_by(self.namespace, name))
             .collect();
         for fact in self.snapshots {
-            if let Stage::Owns(stored) | Stage::Discovered(stored) = &fact.stage {
+            if let Stage::Owns(stored) | Stage::Discovered(stored) | Stage::Pruned(stored) = &fact.stage {
                 records.extend(record_at(ledger, self.namespace, &stored.at));
             }
         }
@@ -177,7 +179,9 @@ fn new_record(namespace: &str, policy: &str, stored: &Stored, now: Timestamp) ->
 
 /// The record in the charged state that its references imply.
 fn charged(record: &Record) -> Record {
-    let mut next = if record.backups.is_empty() {
+    let mut next = if record.backups.is_empty() && record.reason == Reason::SnapshotPruned {
+        record.moved(State::Retained, Reason::SnapshotPruned)
+    } else if record.backups.is_empty() {
         record.moved(State::Retained, Reason::SnapshotRetained)
     } else {
         record.moved(State::Attributed, Reason::ReferencedBySnapshot)
@@ -227,7 +231,7 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
     }
     let mut renamed = BTreeSet::new();
     for fact in tenant.snapshots {
-        let (Stage::Owns(stored) | Stage::Discovered(stored)) = &fact.stage else {
+        let (Stage::Owns(stored) | Stage::Discovered(stored) | Stage::Pruned(stored)) = &fact.stage else {
             continue;
         };
         // Pinning gives a snapshot a new ID.
@@ -252,6 +256,14 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
             });
             let inherited = previous.iter().map(|r| r.size).find(|size| size.bytes.is_some());
             record.size = inherited.or(reported).unwrap_or(Size::UNKNOWN);
+        }
+        if record.state.is_charged() {
+            let pruned = matches!(fact.stage, Stage::Pruned(_));
+            record.reason = if pruned {
+                Reason::SnapshotPruned
+            } else {
+                Reason::SnapshotRetained
+            };
         }
         if matches!(fact.stage, Stage::Owns(_)) {
             let entry = BackupEntry {

@@ -14,13 +14,16 @@ spec:
       - apiGroups: [kopiur.home-operations.com]
         apiVersions: [v1alpha1]
         operations: [UPDATE]
-        resources: [repositories, clusterrepositories, snapshotpolicies]
+        resources: [repositories, clusterrepositories, snapshots]
+  matchConditions:
+    - name: not-the-operator
+      expression: request.userInfo.username != '{{ include "holdfast.operatorUser" . }}'
   variables:
     - name: sameSpec
       expression: >-
-        [dyn(object.spec), dyn(oldObject.spec)].all(spec, spec.all(field,
+        [dyn(object).?spec.orValue({}), dyn(oldObject).?spec.orValue({})].all(spec, spec.all(field,
         field in ['deletionProtection', 'onNamespaceDelete']
-        || dyn(object.spec)[?field] == dyn(oldObject.spec)[?field]))
+        || dyn(object).?spec[?field] == dyn(oldObject).?spec[?field]))
     - name: sameMetadata
       expression: >-
         ['labels', 'finalizers', 'ownerReferences']
@@ -28,7 +31,8 @@ spec:
     - name: sameAnnotations
       expression: >-
         [[object, oldObject], [oldObject, object]].all(pair, pair[0].metadata.?annotations.orValue({}).all(key,
-        key in ['kopiur.home-operations.com/allow-mass-deletion', 'kopiur.home-operations.com/allow-mass-prune',
+        key in ['kopiur.home-operations.com/allow-mass-deletion', 'kopiur.home-operations.com/delete-now',
+        'kopiur.home-operations.com/undelete',
         'kopiur.home-operations.com/allow-incomplete-journal', 'kopiur.home-operations.com/replaces-clusters']
         || pair[0].metadata.?annotations[?key] == pair[1].metadata.?annotations[?key]))
     - name: mayUpdate

@@ -69,16 +69,16 @@ spec:
       expression: >-
         variables.protectionBefore == null || variables.protectionBefore.?threshold.orValue(null) == null
         ? 10 : int(variables.protectionBefore.threshold)
-    # The sliding window is off by default.
+    - name: defaultWindow
+      expression: "'{{ .Values.deletions.recoveryWindow }}'"
     - name: window
-      expression: "variables.protection == null ? null : variables.protection.?slidingWindow.orValue(null)"
-    - name: windowBefore
-      expression: "variables.protectionBefore == null ? null : variables.protectionBefore.?slidingWindow.orValue(null)"
-    - name: minimumAge
-      expression: "variables.protection == null ? '0s' : string(variables.protection.?minimumAge.orValue('0s'))"
-    - name: minimumAgeBefore
       expression: >-
-        variables.protectionBefore == null ? '0s' : string(variables.protectionBefore.?minimumAge.orValue('0s'))
+        variables.protection == null || variables.protection.?recoveryWindow.orValue(null) == null
+        ? variables.defaultWindow : string(variables.protection.recoveryWindow)
+    - name: windowBefore
+      expression: >-
+        variables.protectionBefore == null || variables.protectionBefore.?recoveryWindow.orValue(null) == null
+        ? variables.defaultWindow : string(variables.protectionBefore.recoveryWindow)
     - name: onNamespaceDelete
       expression: object.spec.?onNamespaceDelete.orValue('Orphan')
     - name: onNamespaceDeleteBefore
@@ -115,17 +115,14 @@ spec:
         + ' with the threshold ' + string(variables.threshold) + ', which protects less than '
         + (oldObject == null ? 'the default ' : '') + string(variables.thresholdBefore)
         + ' (0 disables protection): weakening spec.deletionProtection needs the verb acknowledge.' + variables.hint
-    - expression: >-
-        variables.windowBefore == null
-        || (variables.window != null
-        && int(variables.window.threshold) <= int(variables.windowBefore.threshold)
-        && duration(string(variables.window.duration)) >= duration(string(variables.windowBefore.duration)))
-        || variables.authorized
+    - expression: duration(variables.window) >= duration(variables.windowBefore) || variables.authorized
       reason: Forbidden
-      message: a weaker slidingWindow on a repository needs the verb acknowledge
+      message: a shorter recoveryWindow on a repository needs the verb acknowledge
       messageExpression: >-
-        request.userInfo.username + ' may not remove, shorten or raise spec.deletionProtection.slidingWindow of '
-        + variables.repository + ': weakening spec.deletionProtection needs the verb acknowledge.' + variables.hint
+        request.userInfo.username + (oldObject == null ? ' may not create ' : ' may not update ') + variables.repository
+        + ' with the recoveryWindow ' + variables.window + ', which is shorter than '
+        + (oldObject == null ? 'the default ' : '') + variables.windowBefore
+        + ': weakening spec.deletionProtection needs the verb acknowledge.' + variables.hint
     - expression: variables.replaces == '' || variables.replaces == variables.replacesBefore || variables.authorized
       reason: Forbidden
       message: taking over the snapshots of another cluster needs the verb acknowledge
@@ -133,12 +130,6 @@ spec:
         request.userInfo.username + ' may not take over the snapshots of another cluster in ' + variables.repository
         + ': the annotation kopiur.home-operations.com/replaces-clusters lets retention delete them, so it needs '
         + 'the verb acknowledge.' + variables.hint
-    - expression: duration(variables.minimumAge) >= duration(variables.minimumAgeBefore) || variables.authorized
-      reason: Forbidden
-      message: a lower minimumAge on a repository needs the verb acknowledge
-      messageExpression: >-
-        request.userInfo.username + ' may not remove or lower spec.deletionProtection.minimumAge of '
-        + variables.repository + ': weakening spec.deletionProtection needs the verb acknowledge.' + variables.hint
     - expression: >-
         variables.onNamespaceDelete != 'Delete' || variables.onNamespaceDeleteBefore == 'Delete' || variables.authorized
       reason: Forbidden

@@ -21,7 +21,7 @@ spec:
       expression: >-
         has(object.metadata.annotations)
         && ['kopiur.home-operations.com/pruned-by', 'kopiur.home-operations.com/pruned-at',
-        'kopiur.home-operations.com/kept-snapshot-ids']
+        'kopiur.home-operations.com/kept-snapshot-ids', 'kopiur.home-operations.com/prune-cause']
         .exists(key, key in object.metadata.annotations)
   variables:
     - name: annotations
@@ -33,7 +33,7 @@ spec:
   validations:
     - expression: >-
         ['kopiur.home-operations.com/pruned-by', 'kopiur.home-operations.com/pruned-at',
-        'kopiur.home-operations.com/kept-snapshot-ids'].all(key,
+        'kopiur.home-operations.com/kept-snapshot-ids', 'kopiur.home-operations.com/prune-cause'].all(key,
         !(key in variables.annotations)
         || (key in variables.before && variables.before[key] == variables.annotations[key]))
         || authorizer.group('kopiur.home-operations.com').resource('snapshots')
@@ -42,8 +42,9 @@ spec:
       message: setting the prune annotations on a Snapshot needs the verb prune
       messageExpression: >-
         request.userInfo.username + ' may not mark Snapshot ' + request.namespace + '/' + variables.name
-        + ' as pruned by Holdfast: the annotations kopiur.home-operations.com/pruned-by, pruned-at and kept-snapshot-ids '
-        + 'bypass mass-deletion protection, so setting them needs the verb prune. Delete the Snapshot without them.'
+        + ' as pruned by Holdfast: the annotations kopiur.home-operations.com/pruned-by, pruned-at, prune-cause and '
+        + 'kept-snapshot-ids bypass mass-deletion protection, so setting them needs the verb prune.'
+        + ' Delete the Snapshot without them.'
         + ' Check your access with: kubectl auth can-i prune snapshots.kopiur.home-operations.com/' + variables.name
         + ' -n ' + request.namespace
 {{ include "holdfast.binding" (list . "holdfast-stamp") }}

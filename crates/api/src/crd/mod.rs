@@ -42,6 +42,7 @@ pub fn all() -> Vec<CustomResourceDefinition> {
         restore(),
         maintenance(),
         replication(),
+        with_validations(crate::DeletedSnapshot::crd(), &[], rules::DELETED_SNAPSHOT),
         with_validations(Artifact::crd(), &[], rules::ARTIFACT),
         with_validations(BackupStore::crd(), &[], rules::STORE),
     ]
@@ -168,8 +169,11 @@ fn with_validations(
 ) -> CustomResourceDefinition {
     let mut value = serde_json::to_value(&crd).expect("a CRD serializes");
     // With cluster-scoped kinds, `kubectl get holdfast` would fail for tenants, and `kubectl delete` would reach
-    // beyond the namespace.
-    if crd.spec.group == crate::names::GROUP && crd.spec.scope == "Namespaced" {
+    // beyond the namespace. Nor should that command delete the entries of the recycle bin.
+    if crd.spec.group == crate::names::GROUP
+        && crd.spec.scope == "Namespaced"
+        && crd.spec.names.kind != "DeletedSnapshot"
+    {
         value["spec"]["names"]["categories"] = json!(["holdfast"]);
     }
     for version in value["spec"]["versions"].as_array_mut().into_iter().flatten() {
@@ -400,7 +404,7 @@ mod tests {
             .filter(|names| !names.categories.iter().flatten().any(|name| name == "holdfast"));
         assert_eq!(
             Vec::from_iter(others.map(|names| names.kind)),
-            ["ClusterRepository", "Artifact", "BackupStore"]
+            ["ClusterRepository", "DeletedSnapshot", "Artifact", "BackupStore"]
         );
     }
 

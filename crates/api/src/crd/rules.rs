@@ -82,18 +82,6 @@ macro_rules! rules {
 /// Rules for both Repository and ClusterRepository.
 pub const REPOSITORY: &[Rule] = rules! {
     mover: "spec.moverDefaults", "spec.maintenance.mover";
-    "spec.deletionProtection.slidingWindow" {
-        r"self.duration.matches('^([0-9]+(h|m|s))+$') && duration(self.duration) > duration('0s') && duration(self.duration) <= duration('24h')"
-            => "spec.deletionProtection.slidingWindow.duration must be a positive duration of at most 24h, such as \
-                90m or 12h",
-    }
-    "spec.deletionProtection" {
-        r"!has(self.minimumAge) || self.minimumAge.matches('^([0-9]{1,5}(h|m|s)){1,3}$')"
-            => "spec.deletionProtection.minimumAge must be a duration such as 90m or 168h",
-        "!has(self.slidingWindow) || !has(self.threshold) || self.threshold != 0"
-            => "spec.deletionProtection.slidingWindow has no effect with threshold: 0, which disables deletion \
-                protection: remove one of them",
-    }
     "spec.catalog" {
         r"!has(self.refreshInterval) || (self.refreshInterval.matches('^([0-9]+(h|m|s))+$') && duration(self.refreshInterval) >= duration('30s'))"
             => "spec.catalog.refreshInterval must be a duration of at least 30s, such as 45m or 6h",
@@ -344,6 +332,19 @@ pub const SCHEDULE: &[Rule] = rules! {
     "spec.schedule" {
         CRON => "spec.schedule.cron needs five fields: minute hour day month weekday",
         JITTER => "spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m",
+    }
+};
+
+/// Rules for DeletedSnapshot. Users who may undelete can patch the object, so no edit may bring a deletion forward.
+pub const DELETED_SNAPSHOT: &[Rule] = rules! {
+    "spec.snapshot" {
+        "self == oldSelf" => "spec.snapshot is immutable",
+    }
+    "spec.expiresAt" {
+        "self >= oldSelf" => "spec.expiresAt can only be postponed",
+    }
+    "spec.cause" {
+        "self == oldSelf || (oldSelf == 'Routine' && self == 'Flood')" => "spec.cause can change only from Routine to Flood",
     }
 };
 

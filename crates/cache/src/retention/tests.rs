@@ -4,7 +4,7 @@ use super::identity::{IdentityError, Resolved};
 use super::{Facts, TargetFacts, decide};
 use crate::keys::ObjectKey;
 use crate::views::SnapshotView;
-use holdfast_api::names;
+use holdfast_api::bin::Cause;
 use holdfast_core::identity::{InForce, SourceIdentity};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -62,10 +62,6 @@ fn facts(spec: Value, snapshots: Vec<Arc<SnapshotView>>) -> Facts {
             }),
         }],
         policy,
-        threshold: 10,
-        thresholds: Default::default(),
-        protected_until: Default::default(),
-        histories: Default::default(),
         snapshots,
     }
 }
@@ -233,42 +229,11 @@ fn ignores_vanished_snapshots() {
 }
 
 #[test]
-fn mass_prune_after_edit_is_held_and_message_gives_the_command() {
-    let mut facts = facts(
-        json!({ "retention": { "keepLatest": 1 } }),
-        (0..11).map(|n| snapshot(n, |_| {})).collect(),
-    );
-    let held = decide(&facts, now());
-    assert!(held.prune.is_empty() && held.evaluated);
-    let message = held.held.unwrap();
-    assert!(
-        message.contains(
-            "kubectl -n a annotate snapshotpolicy/p kopiur.home-operations.com/allow-mass-prune=\""
-        ),
-        "{message}"
-    );
-    assert!(
-        message.contains("10 Snapshots") && message.contains("threshold is 10"),
-        "{message}"
-    );
-    facts.threshold = 0;
-    assert_eq!(pruned(&facts).len(), 10);
-    facts.threshold = 10;
-    let mut policy = facts.policy.as_ref().clone();
-    for (value, count) in [("3", 0), (message.split('"').nth(1).unwrap(), 10)] {
-        policy.metadata.annotations = Some([(names::ALLOW_MASS_PRUNE.to_owned(), value.to_owned())].into());
-        facts.policy = Arc::new(policy.clone());
-        assert_eq!(pruned(&facts).len(), count, "{value}");
-    }
-}
-
-#[test]
 fn every_retention_field_takes_effect() {
     // One an hour for sixty days.
     let all: Vec<Arc<SnapshotView>> = (0..60 * 24).map(|n| snapshot(n * 3600, |_| {})).collect();
     let kept = |retention: Value| {
-        let mut facts = facts(json!({ "retention": retention }), all.clone());
-        facts.threshold = 0;
+        let facts = facts(json!({ "retention": retention }), all.clone());
         all.len() - pruned(&facts).len()
     };
     assert_eq!(kept(json!({ "keepLatest": 5 })), 5);
@@ -314,29 +279,34 @@ fn snapshot_pinned_in_repository_is_never_pruned() {
 }
 
 #[test]
-fn mass_prune_is_held_after_editing_any_retention_field() {
-    let day = 24 * 3600;
-    let all: Vec<Arc<SnapshotView>> = (0..30).map(|n| snapshot(n * day, |_| {})).collect();
-    for (keep, count) in [
-        (json!({ "keepDaily": 14 }), 16),
-        (json!({ "keepDaily": 7, "keepWeekly": 4 }), 21),
-        (json!({ "keepAnnual": 1 }), 29),
+fn prune_is_routine_only_if_the_applied_rules_agree() {
+    use Cause::{Adoption, RetentionChange, Routine};
+    let applied = |keep: u32| json!({ "completedGeneration": 2, "appliedRules": { "keepLatest": keep } });
+    let adopted = json!({ "lastAdoptedAt": now() });
+    for (status, expected) in [
+        (json!({ "retention": applied(2) }), [Routine; 3]),
+        (
+            json!({ "retention": applied(4) }),
+            [Routine, RetentionChange, RetentionChange],
+        ),
+        (
+            json!({ "retention": { "completedGeneration": 2 } }),
+            [RetentionChange; 3],
+        ),
+        (json!({}), [RetentionChange; 3]),
+        (
+            json!({ "adoption": adopted, "retention": applied(2) }),
+            [Routine; 3],
+        ),
+        (
+            json!({ "adoption": adopted, "retention": { "appliedRules": { "keepLatest": 2 } } }),
+            [Adoption; 3],
+        ),
     ] {
-        let mut facts = facts(json!({ "retention": keep }), all.clone());
-        let held = decide(&facts, now());
-        assert!(held.prune.is_empty(), "{keep}");
-        assert_eq!(held.retained.prune.len(), count, "{keep}");
-        let message = held.held.unwrap();
-        assert!(
-            message.contains(&format!("would prune {count} Snapshots"))
-                && message.contains("allow-mass-prune="),
-            "{message}"
-        );
-        let mut policy = facts.policy.as_ref().clone();
-        policy.status =
-            Some(serde_json::from_value(json!({ "retention": { "completedGeneration": 3 } })).unwrap());
-        facts.policy = Arc::new(policy);
-        assert!(pruned(&facts).is_empty(), "the cause of the loss does not matter");
+        let mut facts = facts(json!({ "retention": { "keepLatest": 2 } }), five());
+        Arc::make_mut(&mut facts.policy).status = Some(serde_json::from_value(status.clone()).unwrap());
+        let causes: Vec<Cause> = decide(&facts, now()).prune.iter().map(|p| p.cause).collect();
+        assert_eq!(causes, expected, "{status}");
     }
 }
 

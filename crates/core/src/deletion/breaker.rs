@@ -2,12 +2,12 @@
 //! (`docs/design/deletion.md#breaker`).
 //!
 //! An unacknowledged deletion is held if the threshold is not 0 and the pending count reaches the threshold,
-//! a sliding window is exceeded, or the deletion is latched (was already part of a hold). A lower count, a
+//! or the deletion is latched (was already part of a hold). A lower count, a
 //! higher threshold or deleting a repository object never ends a hold.
 //!
 //! Only deletions that would destroy data and were not requested by retention reach this rule.
 
-use super::facts::{HeldCondition, MemberFacts, RepositoryFacts, SlidingWindow, SubmittedDeletion};
+use super::facts::{HeldCondition, MemberFacts, RepositoryFacts};
 use super::guard::is_own_prune;
 use super::settings::Settings;
 use super::verdict::{DeleteReason, HeldReason, Verdict};
@@ -23,38 +23,6 @@ pub struct Breaker {
     /// Threshold for latched deletions. Includes repository objects deleted during the hold; 0 disables the
     /// latch.
     pub latch_threshold: u32,
-    /// The exceeded sliding window, if any.
-    pub window: Option<Reached>,
-}
-
-/// A sliding window whose threshold is reached.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Reached {
-    /// The window's configuration.
-    pub window: SlidingWindow,
-    /// Unacknowledged external deletions submitted within the window.
-    pub submitted: usize,
-}
-
-/// Returns the first sliding window that pending and submitted deletions reach together, counting each UID
-/// once.
-#[must_use]
-pub fn reached(
-    windows: impl IntoIterator<Item = SlidingWindow>,
-    submitted: &[SubmittedDeletion],
-    is_pending: impl Fn(&str) -> bool,
-    count: usize,
-    now: Timestamp,
-) -> Option<Reached> {
-    windows.into_iter().find_map(|window| {
-        let submitted = submitted
-            .iter()
-            .filter(|deletion| {
-                now.duration_since(deletion.at) < window.duration && !is_pending(&deletion.uid)
-            })
-            .count();
-        is_at(count.saturating_add(submitted), window.threshold).then_some(Reached { window, submitted })
-    })
 }
 
 /// Returns the smallest non-zero threshold, 0 if all are 0, or the default if there are no repository
@@ -97,10 +65,10 @@ pub fn judge(breaker: Breaker, covered: bool, latched: bool) -> Verdict {
     Verdict::Delete(DeleteReason::BelowThreshold)
 }
 
-/// Whether the pending count or a sliding window has reached its threshold.
+/// Whether the pending count has reached the threshold.
 #[must_use]
 pub fn is_tripped(breaker: Breaker) -> bool {
-    breaker.threshold != 0 && (is_at(breaker.count, breaker.threshold) || breaker.window.is_some())
+    breaker.threshold != 0 && is_at(breaker.count, breaker.threshold)
 }
 
 /// A count that overflows `u32` reaches every threshold.

@@ -5,7 +5,7 @@
 //! Deletion timestamps come from the API server in whole seconds; other times use the operator's clock.
 
 use jiff::{SignedDuration, Timestamp};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The pending deletions (members) of one physical repository, and the repository objects that point to it
@@ -24,11 +24,10 @@ pub struct DeletionQueue {
     pub live: Option<LiveBatch>,
     /// Hold state stored independently of the repository objects.
     pub latch: Option<QueueLatch>,
-    /// Unacknowledged external deletions submitted in the last day, without duplicates. Used only by
-    /// [`SlidingWindow`].
-    pub submitted: Vec<SubmittedDeletion>,
-    /// When each member, by UID, reaches `spec.deletionProtection.minimumAge`. Empty if that is not set.
-    pub protected_until: BTreeMap<String, Timestamp>,
+    /// UIDs of the members with the annotation `…/undelete`.
+    pub undelete: BTreeSet<String>,
+    /// UIDs of the members that stand for expired bin entries. They appear as prunes and do not enter the bin again.
+    pub expired: BTreeSet<String>,
     /// Whether the caches behind these facts have synced.
     pub cache: CacheSync,
     /// Another operator manages this API group, so nothing is decided
@@ -54,25 +53,6 @@ pub struct QueueLatch {
     pub held_through: Option<Timestamp>,
     /// Threshold of each repository object, including deleted ones.
     pub thresholds: BTreeMap<RepositoryKey, u32>,
-}
-
-/// An external deletion that was submitted to a delete Job.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SubmittedDeletion {
-    /// UID of the Snapshot.
-    pub uid: String,
-    /// When the Job was created, by the operator's clock.
-    pub at: Timestamp,
-}
-
-/// `spec.deletionProtection.slidingWindow`: makes recent deletions count too
-/// (`docs/design/deletion.md#sliding-window-and-minimum-age`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SlidingWindow {
-    /// Length of the window. At most one day, after which deletion records expire.
-    pub duration: SignedDuration,
-    /// Number of pending plus submitted deletions that starts a hold; at least 1.
-    pub threshold: u32,
 }
 
 /// Cache sync state. An unsynced cache is treated as unknown, never as empty
@@ -148,8 +128,9 @@ pub struct RepositoryFacts {
     /// `spec.deletionProtection.threshold`; `None` means [`crate::deletion::Settings::default_threshold`].
     /// The breaker is disabled only if every object of the queue sets 0.
     pub threshold: Option<u32>,
-    /// `spec.deletionProtection.slidingWindow`.
-    pub sliding_window: Option<SlidingWindow>,
+    /// `spec.deletionProtection.recoveryWindow`; `None` means
+    /// [`crate::deletion::Settings::default_recovery_window`].
+    pub recovery_window: Option<SignedDuration>,
     /// `spec.onNamespaceDelete`.
     pub on_namespace_delete: OnNamespaceDelete,
     /// `spec.suspend`. One suspended object stops the whole queue, because they share storage.

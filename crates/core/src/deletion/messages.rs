@@ -56,7 +56,7 @@ pub fn held(keys: AnnotationKeys<'_>, repository: &RepositoryPlan, member: &Memb
     let hold = repository.hold.as_ref()?;
     Some(format!(
         "{}. No backup data is deleted without approval. To approve all deletions held so far on {}: \
-         {}. To remove this Snapshot but keep its data: {}",
+         {}. To get this Snapshot back, use kubectl holdfast undelete. To remove it but keep its data: {}",
         hold_cause(repository),
         repository.key,
         acknowledge_command(keys, &repository.key, hold.newest),
@@ -93,8 +93,8 @@ pub fn mass_deletion(keys: AnnotationKeys<'_>, repository: &RepositoryPlan) -> O
         list.push(format!("{} more", namespaces.len() - LISTED_NAMESPACES));
     }
     Some(format!(
-        "{}. {} held for approval since {}, in namespaces: {}. To delete all of them: {}. To remove a \
-         Snapshot but keep its data, annotate it with {}.",
+        "{}. {} held for approval since {}, in namespaces: {}. To delete all of them: {}. To get them \
+         back, use kubectl holdfast undelete. To remove a Snapshot but keep its data, annotate it with {}.",
         hold_cause(repository),
         hold.held,
         render(hold.since),
@@ -110,15 +110,6 @@ fn hold_cause(repository: &RepositoryPlan) -> String {
         format!(
             "{} deletions are pending on {}, the threshold is {threshold}",
             repository.count, repository.key
-        )
-    } else if let Some(reached) = repository.window {
-        format!(
-            "{} deletions are pending on {} and {} were carried out in the last {:#} without an acknowledgement; slidingWindow.threshold is {}",
-            repository.count,
-            repository.key,
-            reached.submitted,
-            reached.window.duration,
-            reached.window.threshold
         )
     } else {
         format!(
@@ -234,7 +225,7 @@ pub fn retained(member: &MemberFacts, reason: RetainReason) -> String {
                 Owner::None | Owner::Alive | Owner::Gone | Owner::Unknown => "is gone",
             };
             format!(
-                "The SnapshotSchedule that owns this Snapshot {schedule}, and onScheduleDelete is Retain: the snapshot was kept in the repository. {next_step}. To delete data with a schedule, set spec.deletion.onScheduleDelete: Delete on it first."
+                "The SnapshotSchedule that owns this Snapshot {schedule}, and onScheduleDelete is Retain: the snapshot was kept in the repository. {next_step}, and its policy then adopts it again. To delete data with a schedule, set spec.deletion.onScheduleDelete: Delete on it first."
             )
         }
         RetainReason::PolicyDelete => format!(
@@ -253,6 +244,9 @@ pub fn retained(member: &MemberFacts, reason: RetainReason) -> String {
         RetainReason::ReplacedRun => format!(
             "The run was cancelled by concurrencyPolicy Replace but had completed its snapshot, which was kept in the repository. {next_step}."
         ),
+        RetainReason::MovedToBin => {
+            "The snapshot was moved to the recycle bin. To list it and get it back: kubectl holdfast deletions".to_owned()
+        }
         RetainReason::SharedSnapshot => match &member.sharing {
             Sharing::WithLive(other) => {
                 format!("The snapshot was kept in the repository: Snapshot {other} still refers to it.")
@@ -349,13 +343,6 @@ pub fn waiting(wait: Wait) -> String {
         Wait::BackingOff(until) => {
             return format!(
                 "the last deletion attempt failed, see status.deletion.lastError; retrying at {}",
-                render(until)
-            );
-        }
-        Wait::MinimumAge(until) => {
-            return format!(
-                "the snapshot is younger than the repository's spec.deletionProtection.minimumAge; the \
-                 deletion continues at {}",
                 render(until)
             );
         }

@@ -10,7 +10,7 @@
 //!    create.
 //! 4. Clear latches that are no longer needed and update the repositories' conditions.
 
-use super::breaker::{Reached, is_at};
+use super::breaker::is_at;
 use super::facts::{QueueLatch, RecordedAcknowledgement, RepositoryKey};
 use super::verdict::{DeleteReason, Rule, Verdict, Wait, Withdraw};
 use crate::reasons::Reason;
@@ -148,8 +148,6 @@ pub struct RepositoryPlan {
     /// The queue's strictest threshold; 0 if the breaker is disabled. `None` while caches are unsynced or
     /// another operator is running, in which case no condition is written.
     pub threshold: Option<u32>,
-    /// The exceeded sliding window, if any.
-    pub window: Option<Reached>,
     /// Number of pending deletions in the queue that count toward the threshold.
     pub count: usize,
     /// The deletions held on this object; `None` means `MassDeletionHeld` is False.
@@ -174,10 +172,9 @@ impl RepositoryPlan {
     #[must_use]
     pub fn condition(&self) -> Option<(bool, Reason)> {
         self.threshold?;
-        Some(match (&self.hold, self.window) {
-            (Some(_), Some(_)) if !self.is_at_threshold() => (true, Reason::SlidingWindowExceeded),
-            (Some(_), _) => (true, Reason::ThresholdExceeded),
-            (None, _) => (false, Reason::BelowThreshold),
+        Some(match self.hold {
+            Some(_) => (true, Reason::ThresholdExceeded),
+            None => (false, Reason::BelowThreshold),
         })
     }
 }

@@ -36,7 +36,6 @@ pub(super) fn undecided(
         invalid_acknowledgement: None,
         held_through: LatchChange::Keep,
         threshold: None,
-        window: None,
         count: 0,
         hold: None,
     };
@@ -106,7 +105,6 @@ impl QueueFacts<'_> {
                     (Some(_), 0) => breaker.latch_threshold,
                     (_, threshold) => threshold,
                 }),
-                window: breaker.window,
                 count: breaker.count,
                 hold,
             })

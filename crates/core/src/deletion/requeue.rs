@@ -34,12 +34,7 @@ impl Requeue {
 
     pub(crate) fn waits(&mut self, verdict: Verdict, deferred_by: Option<Wait>) {
         match verdict.wait().or(deferred_by) {
-            Some(
-                Wait::QuietWindow(until)
-                | Wait::MinimumAge(until)
-                | Wait::BackingOff(until)
-                | Wait::RepositoryBackingOff(until),
-            ) => {
+            Some(Wait::QuietWindow(until) | Wait::BackingOff(until) | Wait::RepositoryBackingOff(until)) => {
                 self.at(until);
             }
             // A finishing backup Job does not trigger a reconcile of this queue.

@@ -1,5 +1,6 @@
 //! Operator-wide settings for snapshot deletion: batch limits, timers and the pause switch.
 
+use super::facts::RepositoryFacts;
 use jiff::SignedDuration;
 
 /// Deletion settings. [`Default`] gives the values of `docs/design/deletion.md#batches`.
@@ -17,10 +18,22 @@ pub struct Settings {
     pub paused: bool,
     /// Threshold for repositories that do not set one.
     pub default_threshold: u32,
+    /// Recovery window for repositories that do not set one. 0 disables the bin.
+    pub default_recovery_window: SignedDuration,
     /// How long a Job may take to start before it is cancelled.
     pub start_within: SignedDuration,
     /// Requeue interval while an input is unknown.
     pub recheck: SignedDuration,
+}
+
+impl Settings {
+    /// The longest recovery window of the objects that share a repository, or 0 if there are none.
+    #[must_use]
+    pub fn recovery_window(&self, repositories: &[RepositoryFacts]) -> SignedDuration {
+        let windows = repositories.iter().map(|repository| repository.recovery_window);
+        let windows = windows.map(|window| window.unwrap_or(self.default_recovery_window));
+        windows.max().unwrap_or_default()
+    }
 }
 
 impl Default for Settings {
@@ -33,6 +46,7 @@ impl Default for Settings {
             max_jobs: 0,
             paused: false,
             default_threshold: 10,
+            default_recovery_window: crate::bin::DEFAULT_WINDOW,
             start_within: SignedDuration::from_mins(5),
             recheck: SignedDuration::from_secs(15),
         }

@@ -12,7 +12,7 @@ pub enum Verdict {
     NoData(NoDataReason),
     /// Remove the finalizer without contacting the repository.
     Orphan(OrphanReason),
-    /// Remove the finalizer and keep the data, which the next scan rediscovers.
+    /// Remove the finalizer and keep the data. Unless it is shared or in the bin, the next scan rediscovers it.
     Retain(RetainReason),
     /// No decision is possible yet.
     Wait(Wait),
@@ -143,6 +143,8 @@ crate::causes! {
         ReplacedRun => SnapshotRetained,
         /// Another non-terminating Snapshot records the same snapshot ID.
         SharedSnapshot => SharedSnapshot,
+        /// The data stays in the bin until its recovery window ends, or is undeleted from there.
+        MovedToBin => MovedToBin,
     }
 }
 crate::causes! {
@@ -222,8 +224,6 @@ pub enum Wait {
     BackingOff(Timestamp),
     /// This Snapshot alone exceeds the job spec's size limit.
     MetadataTooLarge,
-    /// The snapshot is younger than the repository's `minimumAge` until this time.
-    MinimumAge(Timestamp),
     /// Collecting further deletions until this time.
     QuietWindow(Timestamp),
     /// The queue already has an active delete Job.
@@ -270,7 +270,6 @@ impl Wait {
             Self::RepositoryReadOnly => Reason::RepositoryReadOnly,
             Self::DeletionsPaused => Reason::DeletionsPaused,
             Self::RepositoryBackingOff(_) | Self::BackingOff(_) => Reason::BackOff,
-            Self::MinimumAge(_) => Reason::MinimumAge,
             Self::QuietWindow(_) => Reason::QuietWindow,
             Self::BatchRunning | Self::NextBatch => Reason::WaitingForDeleteJob,
             Self::JobNotStarted => Reason::PodNotStarted,

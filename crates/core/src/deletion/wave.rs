@@ -18,7 +18,7 @@ use super::plan::{Batch, Plan};
 use super::report::undecided;
 use super::requeue::Requeue;
 use super::settings::Settings;
-use super::verdict::{DeleteReason, HeldReason, Rule, Verdict, Wait, Withdraw};
+use super::verdict::{DeleteReason, HeldReason, RetainReason, Rule, Verdict, Wait, Withdraw};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, HashSet};
 
@@ -50,15 +50,13 @@ pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan 
     let facts = QueueFacts::new(queue, repositories, settings);
     let mut evaluations: Vec<Evaluation<'_>> =
         members.into_iter().map(|member| facts.guard(member)).collect();
-    for member in &mut evaluations {
-        member.apply_minimum_age(queue, now);
-    }
     let acknowledgements = facts.acknowledgements(&evaluations, now);
-    let breaker = facts.count(&mut evaluations, &acknowledgements, queue, now);
+    let breaker = facts.count(&mut evaluations, &acknowledgements, queue);
     for member in &mut evaluations {
         member.apply_breaker(breaker);
     }
     block_shared_ids(&mut evaluations, &queue.unplaced);
+    facts.divert_to_bin(&mut evaluations, queue, now);
     let mut requeue = Requeue::new(now, after(now, settings.recheck));
     let withdraw = facts.live_batch(&mut evaluations, now, &mut requeue);
     let submit = facts.select_batch(&mut evaluations, now);
@@ -66,9 +64,7 @@ pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan 
     for member in &evaluations {
         requeue.waits(member.verdict, member.deferred_by);
     }
-    let latch_needed = evaluations
-        .iter()
-        .any(|m| m.latched && m.could_be_destructive && !m.is_too_young());
+    let latch_needed = evaluations.iter().any(|m| m.latched && m.could_be_destructive);
     let plans = facts.repository_plans(&evaluations, acknowledgements, breaker, latch_needed, now);
     let latch = facts.queue_latch(&plans, latch_needed, queue.latch.as_ref());
     Plan {
@@ -242,9 +238,8 @@ impl<'a> QueueFacts<'a> {
         evaluations: &mut [Evaluation<'_>],
         acknowledgements: &[Acknowledgement],
         queue: &DeletionQueue,
-        now: Timestamp,
     ) -> Breaker {
-        let (mut count, mut too_young, mut came_of_age) = (0, 0, false);
+        let mut count = 0;
         for member in evaluations.iter_mut() {
             // An acknowledgement does not cover a Snapshot that records another repository object.
             let recorded_here = match (&member.member.pin, &member.member.repository) {
@@ -257,21 +252,7 @@ impl<'a> QueueFacts<'a> {
                 .filter(|_| recorded_here)
                 .and_then(|index| acknowledgements[index].in_force)
                 .is_some_and(|effective| member.member.deleted_at <= effective);
-            if !member.could_be_destructive || member.covered {
-                continue;
-            }
-            if member.is_too_young() {
-                too_young += 1;
-            } else {
-                count += 1;
-                let until = queue.protected_until.get(&member.member.uid);
-                came_of_age |= until.is_some_and(|until| member.member.deleted_at < *until && *until <= now);
-            }
-        }
-        // Deletions below the minimum age hold nothing while they wait. They all count once the first is old enough,
-        // or they would pass the breaker one at a time. They also count in a hold, because its approval covers them.
-        if came_of_age || breaker::is_at(count, self.threshold) {
-            count += too_young;
+            count += usize::from(member.could_be_destructive && !member.covered);
         }
         // Count unresolved Snapshots under the queue's least protective setting.
         let opted_in = self
@@ -290,7 +271,6 @@ impl<'a> QueueFacts<'a> {
             };
             count += usize::from(guard::could_be_destructive(member, &context));
         }
-        let pending: HashSet<&str> = evaluations.iter().map(|m| m.member.uid.as_str()).collect();
         Breaker {
             threshold: self.threshold,
             count,
@@ -298,13 +278,46 @@ impl<'a> QueueFacts<'a> {
                 self.thresholds.values().map(|threshold| Some(*threshold)),
                 self.settings.default_threshold,
             ),
-            window: breaker::reached(
-                self.repositories.iter().filter_map(|r| r.sliding_window),
-                &queue.submitted,
-                |uid| pending.contains(uid),
-                count,
-                now,
-            ),
+        }
+    }
+
+    /// Sends unapproved deletions to the bin after the quiet window, and undeleted ones at once
+    /// (`docs/design/bin.md#entering-the-bin`). No Job is needed, so other Jobs and backoffs do not delay them.
+    fn divert_to_bin(&self, evaluations: &mut [Evaluation<'a>], queue: &DeletionQueue, now: Timestamp) {
+        let enabled = self.settings.recovery_window(&queue.repositories).is_positive();
+        let (mut waiting, mut candidates) = (Vec::new(), Vec::new());
+        for evaluation in evaluations {
+            let member = evaluation.member;
+            let own = evaluation.repository.map(|index| self.repositories[index]);
+            let Some(own) = own.filter(|_| !queue.expired.contains(&member.uid)) else {
+                continue;
+            };
+            let verdict = evaluation.verdict;
+            if queue.undelete.contains(&member.uid) && (verdict.deletes() || verdict.is_held()) {
+                evaluation.verdict = Verdict::Retain(RetainReason::MovedToBin);
+                let unconnected = (!own.connected).then_some(Wait::RepositoryNotConnected);
+                evaluation.deferred_by = batch::uncertainty(member).or(unconnected);
+            } else if let Verdict::Delete(reason) = verdict
+                && enabled
+                && reason != DeleteReason::Acknowledged
+            {
+                evaluation.verdict = Verdict::Retain(RetainReason::MovedToBin);
+                let stopped = batch::stopped(&self.repositories, own, self.settings);
+                evaluation.deferred_by = evaluation.deferred_by.or(stopped);
+                if evaluation.deferred_by.is_none() {
+                    waiting.push(evaluation);
+                    let repository = &own.key;
+                    candidates.push(Candidate {
+                        member,
+                        repository,
+                        reason,
+                    });
+                }
+            }
+        }
+        let windows = batch::quiet_window(&candidates, self.settings, now);
+        for (evaluation, until) in waiting.into_iter().zip(windows) {
+            evaluation.deferred_by = until.map(Wait::QuietWindow);
         }
     }
 
@@ -410,19 +423,6 @@ impl<'a> QueueFacts<'a> {
 }
 
 impl Evaluation<'_> {
-    /// Makes an external deletion wait, even if acknowledged, until the snapshot has the minimum age.
-    fn apply_minimum_age(&mut self, queue: &DeletionQueue, now: Timestamp) {
-        let until = queue.protected_until.get(&self.member.uid);
-        if let (Guarded::External, Some(until)) = (self.guarded, until.filter(|until| **until > now)) {
-            self.verdict = Verdict::Wait(Wait::MinimumAge(*until));
-            self.guarded = Guarded::Decided(self.verdict, self.rule);
-        }
-    }
-
-    fn is_too_young(&self) -> bool {
-        matches!(self.verdict, Verdict::Wait(Wait::MinimumAge(_)))
-    }
-
     /// Applies rule 9 if no earlier rule matched.
     fn apply_breaker(&mut self, breaker: Breaker) {
         match self.guarded {

@@ -92,10 +92,8 @@ pub enum Remedy {
     DecideIdentity,
     /// Correct the policy's identity, or accept an empty volume.
     DecideEmptyVolume,
-    /// Reject or approve held deletions.
+    /// Undelete or approve held deletions.
     DecideDeletions,
-    /// Raise the retention, or approve the held prune.
-    DecidePrune,
     /// Scan again, or accept the incomplete journal.
     DecideJournal,
     /// Suspend the replication, or approve removing the copies.

@@ -149,10 +149,10 @@ reasons! {
         IdentityConflict: Error, Edit(Policy, "change spec.identity, or set spec.adoption to Ignore on all but one policy"),
             "Another policy uses the same repository, username, hostname and path, which would merge their histories. Change `spec.identity` on one of them.";
         IdentityChangeHeld: Error, DecideIdentity, "A spec change would alter the snapshot identity. Backups keep the old identity until a user runs the command in the message.";
-        MassPruneHeld: Error, DecidePrune, "Retention would delete too much history within a day. Raise the retention, or run the approval command in the message.";
         SourceShrank: Warning, Run(&["kubectl holdfast ls {this}  # check that no files were lost"]),
             "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps.";
         AdoptionScanRequested: Normal, NoCommand, "The policy requested a repository scan to find snapshots to adopt.";
+        UnmanagedSnapshots: Warning, NoCommand, "A PVC has restore points that no policy manages, so retention never prunes them.";
         SnapshotsAdopted: Normal, NoCommand, "The policy adopted existing snapshots of its source.";
         AdoptionSkippedByRetention: Normal, NoCommand, "Matching snapshots were not adopted, because retention would prune them at once.";
         AdoptionHeld: Error, Scan, "Adoption is paused because the record of retained snapshots is incomplete, or a Snapshot cannot be matched to its data. Fix the cause in the message, and request a scan.";
@@ -196,14 +196,17 @@ reasons! {
         MassDeletionBreaker: Error, WHY, "Pending deletions reached the repository's `spec.deletionProtection.threshold`. The hold ends when a user runs the approval command in the message, the Snapshot gets the annotation `kopiur.home-operations.com/skip-snapshot-cleanup`, its deletion policy no longer deletes data, or every affected repository object has `threshold: 0`. Raising the threshold does not end the hold.";
         SnapshotDeletionHeld: Error, WHY, "The event for a Snapshot that [`MassDeletionBreaker`](#massdeletionbreaker) holds.";
         ThresholdExceeded: Error, DecideDeletions, "The deletions in a repository, or the backups missing from a BackupStore, reached a threshold and need approval.";
-        SlidingWindowExceeded: Error, DecideDeletions, "Pending and recent deletions reached `slidingWindow.threshold` and need approval.";
         BelowThreshold: Normal, NoCommand, "The count is below its threshold, or the threshold is 0.";
         Acknowledged: Normal, NoCommand, "A user approved the deletion, or accepted an incomplete journal.";
         InvalidMassDeletionAck: Warning, NoCommand, "The value of the approval annotation is ignored. Use the timestamp from the `MassDeletionHeld` condition.";
         Pruned: Normal, NoCommand, "The operator pruned the Snapshot, for retention or a history limit.";
+        MovedToBin: Normal, NoCommand, "The snapshot is in the recycle bin, as a DeletedSnapshot, until its recovery window ends.";
+        Undeleted: Normal, NoCommand, "The snapshot was returned from the recycle bin.";
+        ExpiryHeld: Error, DecideDeletions, "Emptying the recycle bin would leave at least `spec.deletionProtection.threshold` days without a snapshot, or delete the last snapshot of a source. Undelete the snapshots, or run the approval command in the message.";
+        HistoryAtRisk: Warning, Run(&["kubectl holdfast deletions -A  # undelete what you need before it expires"]),
+            "A source will lose more than half of its days of history when its snapshots in the recycle bin expire.";
         DeletionsPaused: Warning, ResumeDeletions, "The Helm value `deletions.paused` is set, which pauses deletions and maintenance that reclaims space.";
         QuietWindow: Normal, NoCommand, "The operator waits briefly to group this deletion with others.";
-        MinimumAge: Normal, NoCommand, "The snapshot is younger than `spec.deletionProtection.minimumAge`.";
         WaitingForDeleteJob: Normal, NoCommand, "The deletion is queued for a later delete Job of this repository.";
         BatchIsolated: Normal, NoCommand, "The deletion waits for its own Job, because the Snapshot has no recorded repository or every delete Job that included it exited without a result.";
         DeletionJobsFailing: Warning, NoCommand, "The event for the first of consecutive delete Jobs that cannot start or connect. The condition of this name has the cause.";

@@ -86,8 +86,6 @@ pub enum KeepReason {
     SameSnapshot,
     /// A later backup is much smaller ([`super::shrink`]).
     SourceShrank,
-    /// Younger than the repository's `minimumAge`.
-    MinimumAge,
 }
 
 impl KeepReason {
@@ -105,7 +103,6 @@ impl KeepReason {
             Self::Pinned => "pinned",
             Self::SameSnapshot => "sameSnapshot",
             Self::SourceShrank => "sourceShrank",
-            Self::MinimumAge => "minimumAge",
         }
     }
 }

@@ -9,7 +9,6 @@ pub mod ended;
 pub mod gfs;
 pub mod history;
 pub mod justify;
-pub mod mass;
 pub mod pruned_by;
 pub mod recreated;
 pub mod shrink;

@@ -3,7 +3,6 @@
 //! (`docs/design/retention.md#sources-that-shrink`).
 
 use jiff::{SignedDuration, Timestamp};
-use serde::{Deserialize, Serialize};
 
 /// Number of earlier backups that a new backup is compared with.
 const LOOKBACK: usize = 10;
@@ -11,8 +10,7 @@ const LOOKBACK: usize = 10;
 const RECOVERY: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// A successful backup of known size.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backup {
     /// The snapshot's ID in the repository, which survives re-adoption.
     pub id: String,
@@ -22,21 +20,22 @@ pub struct Backup {
     pub bytes: u64,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Exemption {
-    backup: Backup,
-    recovered_at: Option<Timestamp>,
+/// A backup that retention keeps.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Exemption {
+    /// The larger backup.
+    pub backup: Backup,
+    /// Since when later backups have been at least half its size.
+    pub recovered_at: Option<Timestamp>,
 }
 
 /// The stored state for one source in one repository.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SizeHistory {
     /// The last backups, oldest first, including pruned ones.
-    recent: Vec<Backup>,
+    pub recent: Vec<Backup>,
     /// At most two: the largest and the most recent.
-    exempt: Vec<Exemption>,
+    pub exempt: Vec<Exemption>,
 }
 
 impl SizeHistory {

@@ -103,7 +103,7 @@ fn repository(index: usize, facts: &Repository) -> RepositoryFacts {
         read_only: false,
         connected: true,
         acknowledgement: note(facts.note),
-        sliding_window: None,
+        recovery_window: Some(jiff::SignedDuration::ZERO),
         rejected_acknowledgement: None,
         recorded_acknowledgement: facts.record.map(|record| RecordedAcknowledgement {
             value: ack::render(time(record.value)),

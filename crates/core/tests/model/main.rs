@@ -8,6 +8,7 @@
 
 #![allow(clippy::disallowed_types, reason = "the model check reports its duration")]
 
+mod bin;
 mod bugs;
 mod drain;
 mod facts;

@@ -23,6 +23,7 @@ fn wanted(offset: u32) -> Operation {
     let source = source();
     Operation::Resolve {
         wanted: SnapshotQuery {
+            binned: Vec::new(),
             username: source.username,
             hostname: source.hostname,
             path: None,

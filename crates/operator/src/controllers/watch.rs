@@ -41,6 +41,7 @@ pub fn start(ctx: &Arc<Context>, sink: Sink) -> Tasks {
     feed(Kind::Policy).start(&mut tasks, Observed::Policy);
     feed(Kind::Schedule).start(&mut tasks, Observed::Schedule);
     feed(Kind::Snapshot).start(&mut tasks, Observed::Snapshot);
+    feed(Kind::DeletedSnapshot).start(&mut tasks, Observed::DeletedSnapshot);
     feed(Kind::Restore).start(&mut tasks, Observed::Restore);
     feed(Kind::Maintenance).start(&mut tasks, Observed::Maintenance);
     feed(Kind::Replication).start(&mut tasks, Observed::Replication);
@@ -137,6 +138,12 @@ fn update_cache(ctx: &Context, change: Change) -> BTreeSet<Dirty> {
     let mut key = None;
     if let Change::Set(Observed::Snapshot(view)) | Change::Gone(Observed::Snapshot(view)) = &change {
         key = Some(view.key());
+    }
+    if let Change::Set(Observed::DeletedSnapshot(entry)) = &change {
+        key = Some(ObjectKey::new(
+            &entry.spec.snapshot.namespace,
+            &entry.spec.snapshot.name,
+        ));
     }
     let dirty = ctx.cache.apply(change, ctx.clock.now());
     if let Some(quota) = ctx.quota.get().filter(|_| relisted || key.is_some()) {

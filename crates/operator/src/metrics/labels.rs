@@ -8,6 +8,8 @@ label! {
     DeletionOutcome {
         /// Deleted and verified.
         Deleted = "deleted",
+        /// Moved to the recycle bin. Counted again as `deleted` when it expires.
+        Binned = "binned",
         /// The policy keeps the data.
         Retained = "retained",
         /// Left behind without contacting the repository.

@@ -149,7 +149,9 @@ pub struct BackupMetrics {
     pending: Family<ByRepository, Gauge>,
     held: Family<ByRepository, Gauge>,
     completed: Family<Completed, Counter>,
-    prune_held: Family<ByPolicy, Gauge>,
+    bin_entries: Family<ByRepository, Gauge>,
+    bin_held: Family<ByRepository, Gauge>,
+    bin_at_risk: Family<ByRepository, Gauge>,
     last_backup: Family<ByPolicy, Gauge>,
     restores: Family<ByResult, Histogram, fn() -> Histogram>,
     scheduled: Counter,
@@ -211,8 +213,10 @@ impl BackupMetrics {
                 "Snapshot deletions held by mass-deletion protection",
             ),
             completed: runtime.metric("kopiur_snapshots_completed", "Finished backups, by result"),
-            prune_held: runtime.leader_gauge("kopiur_policy_prune_held", "1 while a policy's pruning awaits approval"),
-last_backup: runtime.leader_gauge(
+            bin_entries: runtime.leader_gauge("kopiur_bin_snapshots", "Snapshots in a repository's recycle bin"),
+            bin_held: runtime.leader_gauge("kopiur_bin_snapshots_held", "Snapshots in the recycle bin that cannot expire without approval"),
+            bin_at_risk: runtime.leader_gauge("kopiur_bin_sources_at_risk", "Sources that lose more than half of their days when the recycle bin is emptied"),
+            last_backup: runtime.leader_gauge(
                 "kopiur_policy_last_backup_success_timestamp_seconds",
                 "Unix time at which a policy's last successful backup finished",
             ),
@@ -311,7 +315,7 @@ maintenance_configured: runtime.leader_gauge(
             namespace: namespace.to_owned(),
         };
         match outcome {
-            DeletionOutcome::Deleted | DeletionOutcome::Retained => {}
+            DeletionOutcome::Deleted | DeletionOutcome::Retained | DeletionOutcome::Binned => {}
             DeletionOutcome::Orphaned => _ = self.orphaned.get_or_create(&labels).inc(),
             DeletionOutcome::CascadeRetained => _ = self.cascade_retained.get_or_create(&labels).inc(),
             DeletionOutcome::PolicyCascadeRetained => {
@@ -371,9 +375,26 @@ maintenance_configured: runtime.leader_gauge(
         self.held.get_or_create(&labels).set(value(held));
     }
 
+    /// Sets the numbers of entries and of held entries in a repository's recycle bin, and of sources at risk.
+    pub fn bin(&self, repository: &RepositoryKey, entries: usize, held: usize, at_risk: usize) {
+        let labels = ByRepository::of(repository);
+        for (family, value) in [
+            (&self.bin_entries, entries),
+            (&self.bin_held, held),
+            (&self.bin_at_risk, at_risk),
+        ] {
+            family
+                .get_or_create(&labels)
+                .set(i64::try_from(value).unwrap_or(i64::MAX));
+        }
+    }
+
     /// Removes the series of a deleted repository object.
     pub fn forget_repository(&self, repository: &RepositoryKey) {
         let labels = ByRepository::of(repository);
+        for family in [&self.bin_entries, &self.bin_held, &self.bin_at_risk] {
+            family.remove(&labels);
+        }
         self.pending.remove(&labels);
         self.held.remove(&labels);
         self.reappeared.remove(&labels);
@@ -450,16 +471,6 @@ maintenance_configured: runtime.leader_gauge(
                 policy: policy.to_owned(),
             })
             .inc();
-    }
-
-    /// Reports whether a policy's pruning awaits approval. The series exists only while it does.
-    pub fn prune_held(&self, namespace: &str, policy: &str, held: bool) {
-        let labels = ByPolicy::of(namespace, policy);
-        if held {
-            self.prune_held.get_or_create(&labels).set(1);
-        } else {
-            self.prune_held.remove(&labels);
-        }
     }
 
     /// Sets the time of a policy's last successful backup. `None` removes the series.

@@ -2,7 +2,7 @@
 //! the policy adopts, so that retention never evaluates only some of them (`docs/design/retention.md#adoption`).
 //!
 //! The pause is recorded in the policy's status before the first object is created. It ends when all objects are in the
-//! cache, or after an hour; in that case the next prune needs a user's approval.
+//! cache, or after an hour.
 
 use super::status::CONFLICT_ATTEMPTS;
 use crate::cache::keys::{ObjectKey, RepositoryKey};
@@ -22,10 +22,8 @@ pub const TIMEOUT: SignedDuration = SignedDuration::from_hours(1);
 /// How an adoption ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// All objects were created.
-    Complete,
-    /// Some objects may be missing.
-    Partial,
+    /// Objects may have been created.
+    Created,
     /// No object was created, so retention continues unchanged.
     NothingCreated,
 }
@@ -93,8 +91,6 @@ pub async fn finish(
             return;
         }
         if was_paused && outcome != Outcome::NothingCreated {
-            // A complete adoption from one repository does not make up for a partial one from another.
-            adoption.partial = outcome == Outcome::Partial || (count > 0 && adoption.partial);
             adoption.last_adopted_at = Some(ctx.clock.now());
             if let Some(retention) = &mut status.retention {
                 retention.completed_generation = None;

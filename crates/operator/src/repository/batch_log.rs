@@ -1,19 +1,18 @@
 //! Logs which snapshots each delete Job (a batch) was given and which it deleted, in ConfigMaps that are kept for
 //! 24 hours in the operator's namespace (`docs/design/deletion.md#verification-scans`).
 //!
-//! The log is used to count recent deletions and to detect deleted snapshots that reappear. A batch is logged before
+//! The log is used to replicate deletions and to detect deleted snapshots that reappear. A batch is logged before
 //! its Job is created, and its result before any finalizer is removed.
 
 use crate::cache::keys::ObjectKey;
 use crate::cache::naming::name_repository;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use holdfast_core::deletion::{DeleteReason, SubmittedDeletion};
 use holdfast_protocol::work::Source;
 use holdfast_runtime::store::{Key, Record};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 /// How long records are kept.
 pub const TTL: SignedDuration = SignedDuration::from_hours(24);
@@ -37,9 +36,6 @@ pub struct LogEntry {
     /// When the backup started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_time: Option<Timestamp>,
-    /// The [`DeleteReason`] that allowed the deletion.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reason: Option<String>,
 }
 
 /// One delete Job, stored under the repository's unique ID and the Job's name.
@@ -72,26 +68,6 @@ impl BatchLog {
     pub async fn load(ctx: &Context, unique_id: &str) -> Result<Self, Error> {
         let records = ctx.store::<Batch>().list(unique_id).await?;
         Ok(Self(records.into_iter().map(|record| record.value).collect()))
-    }
-
-    /// The deletions that count towards the sliding window: all but prunes and approved deletions, each once.
-    #[must_use]
-    pub fn unapproved_deletions(&self) -> Vec<SubmittedDeletion> {
-        let exempt =
-            [DeleteReason::OperatorPrune, DeleteReason::Acknowledged].map(|r| Some(r.reason().as_str()));
-        let mut latest = BTreeMap::new();
-        for record in &self.0 {
-            for entry in &record.entries {
-                if !exempt.contains(&entry.reason.as_deref()) {
-                    let at = latest.entry(entry.uid.clone()).or_insert(record.submitted_at);
-                    *at = record.submitted_at.max(*at);
-                }
-            }
-        }
-        latest
-            .into_iter()
-            .map(|(uid, at)| SubmittedDeletion { uid, at })
-            .collect()
     }
 
     /// IDs that a Job may have deleted after `since`. A scan started then says nothing reliable about them.

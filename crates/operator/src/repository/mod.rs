@@ -6,7 +6,6 @@ pub mod acknowledgement;
 pub mod adoption;
 pub mod backups;
 pub mod batch_log;
-pub mod history;
 pub mod journal;
 pub mod lease;
 pub mod lock;

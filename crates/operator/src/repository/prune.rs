@@ -3,22 +3,25 @@
 //! Mass-deletion protection uses the annotation to distinguish these deletions from external ones
 //! (`docs/design/retention.md#prune-annotations`).
 
+use crate::cache::retention::Prune;
 use crate::cache::views::SnapshotView;
 use crate::context::Context;
-use holdfast_api::names::{KEPT_SNAPSHOT_IDS, PRUNED_AT, PRUNED_BY};
+use holdfast_api::names::{KEPT_SNAPSHOT_IDS, PRUNE_CAUSE, PRUNED_AT, PRUNED_BY};
 use holdfast_runtime::write::WriteError;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-/// The patch that sets the prune annotations. `kept` lists the snapshot IDs that retention keeps instead.
+/// The patch that sets the prune annotations. `retention` has the details of a prune by retention.
 #[must_use]
-pub fn annotations(cause: &str, kept: Option<&str>, at: Timestamp) -> Value {
-    json!({ "metadata": { "annotations": { PRUNED_BY: cause, PRUNED_AT: at, KEPT_SNAPSHOT_IDS: kept } } })
+pub fn annotations(by: &str, retention: Option<&Prune>, at: Timestamp) -> Value {
+    let (kept, cause) = retention.map(|prune| (&prune.kept, prune.cause)).unzip();
+    let annotations = json!({ PRUNED_BY: by, PRUNED_AT: at, KEPT_SNAPSHOT_IDS: kept, PRUNE_CAUSE: cause });
+    json!({ "metadata": { "annotations": annotations } })
 }
 
 /// Removes the prune annotations.
 pub async fn unmark(ctx: &Context, view: &SnapshotView) -> Result<SnapshotView, WriteError> {
-    let annotations = json!({ PRUNED_BY: null, PRUNED_AT: null, KEPT_SNAPSHOT_IDS: null });
+    let annotations = json!({ PRUNED_BY: null, PRUNED_AT: null, KEPT_SNAPSHOT_IDS: null, PRUNE_CAUSE: null });
     let patch = json!({ "metadata": { "annotations": annotations } });
     ctx.writer.update(view, patch).await
 }
@@ -27,14 +30,14 @@ pub async fn unmark(ctx: &Context, view: &SnapshotView) -> Result<SnapshotView, 
 pub async fn delete(
     ctx: &Context,
     view: &SnapshotView,
-    cause: &str,
-    kept: Option<&str>,
+    by: &str,
+    retention: Option<&Prune>,
 ) -> Result<(), WriteError> {
     // The annotation expires, so read the clock for each Snapshot rather than once per reconcile.
-    let mut patch = annotations(cause, kept, ctx.clock.now());
-    // Retention did not count this prune as a loss. Without the time, switching the terminating Snapshot to
-    // `deletionPolicy: Delete` makes it an external deletion instead of bypassing both checks.
-    if cause == "retention" && !crate::cache::facts::deletes_data(view) {
+    let mut patch = annotations(by, retention, ctx.clock.now());
+    // This prune keeps the data. Without the time, switching the terminating Snapshot to
+    // `deletionPolicy: Delete` makes it an external deletion instead of bypassing the breaker.
+    if retention.is_some() && !crate::cache::facts::deletes_data(view) {
         patch["metadata"]["annotations"][PRUNED_AT] = Value::Null;
     }
     let annotated = ctx.writer.update(view, patch).await?;

@@ -56,8 +56,8 @@ pub fn keeps_data(verdict: Verdict) -> bool {
             | RetainReason::PolicyDelete
             | RetainReason::PruneCancelled
             | RetainReason::ReplacedRun => true,
-            // Another Snapshot still refers to the data.
-            RetainReason::SharedSnapshot => false,
+            // Another Snapshot or a bin entry still refers to the data.
+            RetainReason::SharedSnapshot | RetainReason::MovedToBin => false,
         },
         Verdict::Orphan(reason) => match reason {
             OrphanReason::Skip
@@ -280,7 +280,7 @@ mod tests {
     #[test]
     fn retaining_data_requests_a_scan() {
         for reason in RetainReason::ALL {
-            let expected = *reason != RetainReason::SharedSnapshot;
+            let expected = !matches!(reason, RetainReason::SharedSnapshot | RetainReason::MovedToBin);
             assert_eq!(keeps_data(Verdict::Retain(*reason)), expected, "{reason:?}");
         }
         assert!(keeps_data(Verdict::Orphan(OrphanReason::Skip)));

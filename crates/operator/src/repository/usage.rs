@@ -1,13 +1,14 @@
 //! Reports Snapshots, confirmed deletions and repository listings to quota accounting
 //! (`docs/design/quota.md#holdfast-snapshots`). Does nothing if quota is disabled.
 
-use crate::cache::Cache;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::cache::{Cache, recycle_bin};
 use crate::context::{Context, Error};
-use holdfast_api::conditions;
+use holdfast_api::bin::Cause;
 use holdfast_api::shared::Origin;
 use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::{DeletedSnapshot, conditions};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_quota::snapshot_quota::SnapshotQuota;
@@ -28,7 +29,18 @@ pub fn connect(ctx: &Context, quota: Arc<dyn SnapshotQuota>) {
                     .filter_map(|name| cache.snapshot(&ObjectKey::new(namespace, name)))
                     .collect(),
             };
-            views.iter().map(|view| fact(&cache, view)).collect()
+            let entries = match only {
+                None => cache.bin_entries_in(namespace),
+                Some(names) => {
+                    let named = |name: &String| recycle_bin::entries_named(&cache, namespace, name);
+                    names.iter().flat_map(named).collect()
+                }
+            };
+            let own = entries
+                .iter()
+                .filter(|entry| entry.spec.snapshot.namespace == namespace);
+            let facts = views.iter().map(|view| fact(&cache, view));
+            facts.chain(own.map(|entry| binned(&cache, entry))).collect()
         })
     }));
     ctx.quota.get_or_init(|| quota);
@@ -56,6 +68,19 @@ pub fn fact(cache: &Cache, view: &SnapshotView) -> SnapshotFact {
             None => Stage::NoData,
         },
     }
+}
+
+/// Describes a bin entry under the name of its Snapshot, so that a change to either makes quota accounting read both.
+fn binned(cache: &Cache, entry: &DeletedSnapshot) -> SnapshotFact {
+    let mut fact = fact(cache, &recycle_bin::as_snapshot(entry));
+    fact.name.clone_from(&entry.spec.snapshot.name);
+    if let Stage::Owns(stored) = fact.stage {
+        fact.stage = match entry.spec.cause {
+            Cause::Routine => Stage::Pruned(stored),
+            _ => Stage::Discovered(stored),
+        };
+    }
+    fact
 }
 
 /// The data that a Snapshot records, unless it has vanished.

@@ -159,7 +159,7 @@ async fn every_source_adopts_and_retention_waits_for_every_repository() {
     assert_eq!(Vec::from_iter(pvcs), ["data", "logs"]);
     assert_eq!(fixture.events_with_reason("SnapshotsAdopted").len(), 1);
     assert!(fixture.get_adopter()["status"]["adoption"]["inProgressSince"].is_string());
-    finish(&fixture.ctx, &key, Some(&far), Outcome::Complete)
+    finish(&fixture.ctx, &key, Some(&far), Outcome::Created)
         .await
         .unwrap();
     assert!(fixture.get_adopter()["status"]["adoption"]["inProgressSince"].is_null());
@@ -203,26 +203,6 @@ async fn thousands_of_snapshots_are_adopted_in_one_scan() {
         warnings.iter().all(|e| e.body["type"] == "Normal"),
         "nothing warns on the happy path"
     );
-
-    // This edit would prune almost all of them, so it needs approval.
-    fixture.server.edit(&policy_path(), |p| {
-        p["metadata"]["generation"] = json!(2);
-        p["spec"]["retention"] = json!({ "keepDaily": 14 });
-    });
-    fixture.reconcile_adopter().await;
-    fixture.reconcile_adopter().await;
-    let policy = fixture.get_adopter();
-    let (status, _, message) = fixture.condition(&policy, "MassPruneHeld");
-    assert_eq!(status, "True");
-    assert!(message.contains("4884"), "{message}");
-    let annotated = fixture.of_origin("adopted").into_iter();
-    let by = "kopiur.home-operations.com/pruned-by";
-    assert_eq!(
-        annotated
-            .filter(|s| !s["metadata"]["annotations"][by].is_null())
-            .count(),
-        0
-    );
 }
 
 #[tokio::test]
@@ -251,7 +231,7 @@ async fn assert_only_kept_are_adopted(deletion_policy: &str) {
     let policy = fixture.get_adopter();
     assert_eq!(policy["status"]["adoption"]["skippedByRetention"], 4_884);
     assert_eq!(fixture.events_with_reason("AdoptionSkippedByRetention").len(), 1);
-    assert!(fixture.events_with_reason("MassPruneHeld").is_empty());
+    assert_eq!(fixture.prune_writes(), 0);
 }
 
 #[tokio::test]
@@ -485,7 +465,7 @@ impl Fixture {
     fn full_policy(&self) {
         self.adopter(json!({ "retention": { "keepLatest": 12 }, "defaultDeletionPolicy": "Delete" }));
         self.server.edit(&policy_path(), |p| {
-            p["status"] = json!({ "retention": { "completedGeneration": 1 } });
+            p["status"] = json!({ "retention": { "completedGeneration": 1, "appliedRules": { "keepLatest": 12 } } });
         });
         for n in 0..12 {
             self.own(&format!("own-{n}"), 24 * (n + 40));
@@ -499,10 +479,10 @@ impl Fixture {
     }
 }
 
-/// Each adopted snapshot displaces a kept one. Evaluated one at a time, twelve would be pruned without
-/// approval despite the threshold of ten.
+/// Each adopted snapshot displaces a kept one. However the adoption is interrupted, none of these prunes may count as
+/// routine.
 #[tokio::test]
-async fn retention_evaluates_an_adoption_as_a_whole() {
+async fn prunes_after_an_adoption_are_not_routine() {
     let all = listing(12);
     for cut in 0..=26 {
         let fixture = Fixture::new(10);
@@ -519,35 +499,14 @@ async fn retention_evaluates_an_adoption_as_a_whole() {
         for _ in 0..3 {
             fixture.reconcile_adopter().await;
         }
-        assert_eq!(fixture.prune_writes(), 0, "after {cut} writes");
         for _ in 0..2 {
             fixture.scanned(&all).await;
             fixture.reconcile_adopter().await;
         }
-        assert_eq!(fixture.prune_writes(), 0, "{cut}: after adoption completes");
+        assert_eq!(fixture.pruned_as("Adoption"), 12, "{cut}");
         assert_eq!(fixture.of_origin("adopted").len(), 12, "{cut}");
         let policy = fixture.get_adopter();
         assert!(policy["status"]["adoption"]["inProgressSince"].is_null(), "{cut}");
-        let (status, _, message) = fixture.condition(&policy, "MassPruneHeld");
-        assert_eq!(status, "True", "{cut}");
-        assert!(message.contains("12 Snapshots"), "{cut}: {message}");
-        if cut < 26 {
-            continue;
-        }
-        // The bare generation does not approve the prune; the value from the condition does.
-        let key = "kopiur.home-operations.com/allow-mass-prune";
-        let allow = |value: String| {
-            fixture.server.edit(&policy_path(), |p| {
-                p["metadata"]["annotations"][key] = json!(value);
-            });
-        };
-        allow("1".to_owned());
-        fixture.reconcile_adopter().await;
-        assert_eq!(fixture.prune_writes(), 0);
-        let value = message.split(&format!("{key}=\"")).nth(1).unwrap();
-        allow(value.split('"').next().unwrap().to_owned());
-        fixture.reconcile_adopter().await;
-        assert_eq!(fixture.prune_writes(), 12);
     }
 }
 

@@ -1,5 +1,4 @@
-//! Tests deletion events, delete Job settings, the pause switch, the sliding window and the last-backup
-//! metric.
+//! Tests deletion events, delete Job settings, the pause switch and the last-backup metric.
 
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use crate::projection::policy_path;
@@ -7,18 +6,6 @@ use axum::http::Method;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::policy;
 use serde_json::{Value, json};
-
-impl Fixture {
-    /// Completes all pending deletions with one Job.
-    async fn drain(&self) {
-        self.reconcile().await;
-        let (path, job) = self.job().unwrap();
-        let members = job["metadata"]["annotations"]["kopiur.home-operations.com/delete-members"].as_str();
-        let count = members.unwrap().split(',').count();
-        self.finish(&path, Some(&"D".repeat(count)), None);
-        self.reconcile().await;
-    }
-}
 
 #[tokio::test]
 async fn third_deletion_failure_emits_one_event() {
@@ -117,58 +104,6 @@ async fn paused_deletions_create_no_job_and_report_reason() {
     fixture.ctx.settings.deletions_paused = false;
     fixture.reconcile().await;
     assert!(fixture.job().is_some());
-}
-
-/// Nine sequential deletions, a restart, then a tenth that reaches the window's threshold.
-#[tokio::test]
-async fn sliding_window_survives_restart() {
-    let fixture = Fixture::new(100);
-    fixture.server.edit(&repository_path(), |r| {
-        r["spec"]["deletionProtection"]["slidingWindow"] = json!({ "duration": "24h", "threshold": 10 });
-    });
-    for n in 0..9 {
-        fixture.snapshot(&format!("s{n}"), json!({}));
-        fixture.drain().await;
-    }
-    assert_eq!(fixture.journals().len(), 9, "one record per batch");
-    let fixture = fixture.restarted();
-    fixture.snapshot("s9", json!({}));
-    fixture.reconcile().await;
-    fixture.reconcile().await;
-    assert!(fixture.job().is_none());
-    let s9 = fixture.server.get(&snapshot_path("s9")).unwrap();
-    assert_eq!(fixture.condition(&s9, "DeletionHeld").0, "True");
-    let repository = fixture.server.get(&repository_path()).unwrap();
-    let (status, reason, message) = fixture.condition(&repository, "MassDeletionHeld");
-    assert_eq!(
-        (status.as_str(), reason.as_str()),
-        ("True", "SlidingWindowExceeded")
-    );
-    assert!(message.contains("9 were carried out"), "{message}");
-    // Removing the window does not end the hold.
-    fixture.server.edit(&repository_path(), |r| {
-        r["spec"]["deletionProtection"]["slidingWindow"] = Value::Null;
-    });
-    fixture.reconcile().await;
-    assert!(fixture.job().is_none(), "a hold latches");
-}
-
-#[tokio::test]
-async fn sliding_window_duration_takes_effect() {
-    for (duration, submitted) in [("24h", false), ("1s", true)] {
-        let fixture = Fixture::new(100);
-        fixture.server.edit(&repository_path(), |r| {
-            r["spec"]["deletionProtection"]["slidingWindow"] =
-                json!({ "duration": duration, "threshold": 2 });
-        });
-        fixture.snapshot("s0", json!({}));
-        fixture.drain().await;
-        tokio::time::sleep(std::time::Duration::from_millis(2_500)).await;
-        fixture.snapshot("s1", json!({}));
-        fixture.reconcile().await;
-        fixture.reconcile().await;
-        assert_eq!(fixture.job().is_some(), submitted, "{duration}");
-    }
 }
 
 #[tokio::test]

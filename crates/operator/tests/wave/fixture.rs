@@ -87,7 +87,13 @@ impl Fixture {
 
     /// Builds the context of a newly started operator.
     fn context(server: &Server, cache: Arc<Cache>) -> Context {
-        let settings = Settings::parse_from(["holdfast-operator", "--namespace", "holdfast-system"]);
+        let settings = Settings::parse_from([
+            "holdfast-operator",
+            "--namespace",
+            "holdfast-system",
+            "--recovery-window",
+            "0",
+        ]);
         Context {
             cache,
             identity: "me".to_owned(),

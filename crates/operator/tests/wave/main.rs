@@ -40,6 +40,7 @@ mod prunes;
 mod quota;
 mod quota_first_start;
 mod reappeared;
+mod recycle_bin;
 mod regressions;
 mod replication;
 mod restore_user;

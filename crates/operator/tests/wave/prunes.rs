@@ -320,6 +320,15 @@ impl Fixture {
         policy::reconcile(&self.ctx, &key).await.expect("reconcile");
     }
 
+    /// Number of Snapshots that are annotated with this cause.
+    pub fn pruned_as(&self, cause: &str) -> usize {
+        let snapshots = self.server.under(snapshot_path("x").trim_end_matches("/x"));
+        let annotations = snapshots.iter().map(|(_, s)| &s["metadata"]["annotations"]);
+        annotations
+            .filter(|a| a[holdfast_api::names::PRUNE_CAUSE] == cause)
+            .count()
+    }
+
     pub fn pruned_count(&self) -> usize {
         let snapshots = self.server.under(snapshot_path("x").trim_end_matches("/x"));
         snapshots
@@ -330,7 +339,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn mass_prune_after_edit_needs_approval_but_routine_prune_does_not() {
+async fn prunes_after_an_edit_are_not_routine() {
     let fixture = Fixture::new(10);
     for n in 0..30 {
         fixture.kept(&format!("s{n:02}"));
@@ -345,38 +354,18 @@ async fn mass_prune_after_edit_needs_approval_but_routine_prune_does_not() {
         p["spec"]["retention"]["keepLatest"] = json!(10);
     });
     fixture.retention().await;
-    fixture.retention().await;
-    assert_eq!(fixture.pruned_count(), 0);
+    assert_eq!(fixture.pruned_as("RetentionChange"), 20);
     let policy = fixture.server.get(&policy_path()).unwrap();
-    let (status, reason, message) = fixture.condition(&policy, "MassPruneHeld");
-    assert_eq!((status.as_str(), reason.as_str()), ("True", "ThresholdExceeded"));
-    assert!(
-        message.contains("20 Snapshots") && message.contains("allow-mass-prune="),
-        "{message}"
-    );
-    assert_eq!(policy["status"]["retention"]["completedGeneration"], 1);
-    assert_eq!(fixture.events_with_reason("MassPruneHeld").len(), 1);
-    fixture.server.edit(&policy_path(), |p| {
-        p["metadata"]["annotations"]["kopiur.home-operations.com/allow-mass-prune"] =
-            json!(message.split('"').nth(1));
-    });
-    fixture.retention().await;
-    assert_eq!(fixture.pruned_count(), 20);
-    let policy = fixture.server.get(&policy_path()).unwrap();
-    assert_eq!(fixture.condition(&policy, "MassPruneHeld").0, "False");
     assert_eq!(policy["status"]["retention"]["completedGeneration"], 2);
     let one = fixture.server.writes(&Method::PATCH, "/snapshots/").remove(0);
     let kept = one.body["metadata"]["annotations"][KEPT].as_str().unwrap();
     assert_eq!(kept.split(',').count(), 10);
     // Prunes that new backups replace are routine, regardless of their number.
-    fixture.server.edit(&policy_path(), |p| {
-        p["metadata"]["annotations"] = json!({});
-    });
     for n in 30..60 {
         fixture.kept(&format!("s{n:02}"));
     }
     fixture.retention().await;
-    assert_eq!(fixture.pruned_count(), 50);
+    assert_eq!(fixture.pruned_as("Routine"), 30);
 }
 
 #[tokio::test]

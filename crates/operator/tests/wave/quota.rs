@@ -217,23 +217,43 @@ async fn policy_that_exactly_fits_keeps_running() {
 
 #[tokio::test(start_paused = true)]
 async fn prunes_that_delete_nothing_make_no_room() {
-    for case in ["held", "retained", "skipped", "pinned", "young", "paused"] {
+    for case in ["retained", "skipped", "pinned", "paused"] {
         let mut cluster = Cluster::new(5, json!({ QUOTA_COUNT: "5" })).await;
         let (server, oldest) = (cluster.fixture.server.clone(), snapshot_path("s0"));
         match case {
-            "held" => cluster.keep = 1,
             "retained" => server.edit(&oldest, |s| s["spec"]["deletionPolicy"] = json!("Retain")),
             "skipped" => server.edit(&oldest, |s| {
                 s["metadata"]["annotations"][names::SKIP_SNAPSHOT_CLEANUP] = json!("")
             }),
             "pinned" => server.edit(&oldest, |s| s["spec"]["pin"] = json!(true)),
-            "young" => server.edit(&repository_path(), |r| {
-                r["spec"]["deletionProtection"]["minimumAge"] = json!("48h")
-            }),
             _ => cluster.fixture.ctx.settings.deletions_paused = true,
         }
         assert_eq!(cluster.request("a").await, "QuotaExceeded", "{case}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn binned_snapshots_stay_charged_and_routine_prunes_free_their_count() {
+    let cluster = Cluster::new(2, json!({ QUOTA_COUNT: "2" })).await;
+    cluster.fixture.set_window("48h");
+    assert_eq!(cluster.request("a").await, "Running");
+    cluster.succeed("a").await;
+    cluster.fixture.retention().await;
+    cluster.fixture.reconcile().await;
+    assert_eq!(cluster.fixture.causes(), ["Routine"]);
+    assert_eq!(cluster.used().await, (300, 2));
+
+    cluster.delete("s1");
+    cluster.fixture.reconcile().await;
+    assert_eq!(cluster.fixture.causes(), ["Routine", "External"]);
+    cluster.scan(&[(0, 100), (1, 100)]).await;
+    let cluster = cluster.restarted();
+    assert_eq!(cluster.used().await, (300, 2));
+    assert_eq!(cluster.request("b").await, "QuotaExceeded");
+    let waiting = cluster.fixture.server.get(&snapshot_path("b")).unwrap();
+    cluster
+        .fixture
+        .assert_cause(&waiting, "Ready", "QuotaExceeded", "recycle bin");
 }
 
 #[tokio::test(start_paused = true)]

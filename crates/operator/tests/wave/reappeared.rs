@@ -274,19 +274,6 @@ async fn corrupt_record_fails_the_scan_until_its_config_map_is_deleted() {
     }
 }
 
-#[tokio::test]
-async fn corrupt_batch_record_does_not_reset_the_sliding_window() {
-    let (fixture, _) = deleted(10, 2).await;
-    fixture.server.edit(&repository_path(), |r| {
-        r["spec"]["deletionProtection"]["slidingWindow"] = json!({ "duration": "24h", "threshold": 3 });
-    });
-    corrupt(&fixture, "holdfast-batch-");
-    fixture.snapshot("third", json!({}));
-    let error = fixture.try_reconcile().await.unwrap_err().to_string();
-    assert!(error.contains("holdfast-system/holdfast-batch-"), "{error}");
-    assert!(fixture.job().is_none());
-}
-
 // Cleanup after a crash.
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/holdfast-system/leases";

@@ -207,7 +207,7 @@ async fn keep_one(fixture: &Fixture) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn retention_and_mass_prune_hold_apply_per_target() {
+async fn retention_applies_per_target() {
     let fixture = two_by_two();
     for (repository, pvc, count) in [
         ("nas", "data", 3),
@@ -217,14 +217,12 @@ async fn retention_and_mass_prune_hold_apply_per_target() {
     ] {
         backups(&fixture, repository, pvc, count);
     }
-    // Backups that retention sees for the first time would make up for the prunes.
-    fixture.retention().await;
+    let pruned = keep_one(&fixture).await;
+    let count = |prefix: &str| pruned.iter().filter(|name| name.starts_with(prefix)).count();
     assert_eq!(
-        keep_one(&fixture).await,
-        ["far-logs-1", "nas-data-1", "nas-data-2"]
+        ["nas-data", "nas-logs", "far-data", "far-logs"].map(count),
+        [2, 0, 7, 1]
     );
-    let policy = fixture.server.get(&policy_path()).unwrap();
-    assert_eq!(fixture.condition(&policy, "MassPruneHeld").0, "True");
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Tests mass-deletion protection: counting, the threshold, the sliding window and the persistence of a hold.
+//! Tests mass-deletion protection: counting, the threshold and the persistence of a hold.
 
 use crate::deletion::support::*;
 use holdfast_core::deletion::*;
@@ -424,89 +424,6 @@ fn namespaces_of_a_hold_are_counted() {
     );
     assert_eq!(hold.held, 10);
     assert_eq!(hold.since, now());
-}
-
-fn window(threshold: u32) -> Option<SlidingWindow> {
-    Some(SlidingWindow {
-        duration: jiff::SignedDuration::from_secs(600),
-        threshold,
-    })
-}
-
-fn past_deletions(count: usize, seconds_ago: i64) -> Vec<SubmittedDeletion> {
-    let deletion = |n| SubmittedDeletion {
-        uid: format!("uid-before-{n}"),
-        at: t(1000 - seconds_ago),
-    };
-    (0..count).map(deletion).collect()
-}
-
-/// Many deletions in sequence are a mass deletion even if few are pending at once.
-#[test]
-fn sliding_window_holds_gradual_deletions() {
-    let mut queue = queue(members(1, 100));
-    queue.submitted = past_deletions(11, 60);
-    assert_eq!(submitted(&decide(&queue)).len(), 1, "off by default");
-    queue.repositories[0].sliding_window = window(13);
-    assert_eq!(submitted(&decide(&queue)).len(), 1, "12 of 13");
-    queue.repositories[0].sliding_window = window(12);
-    let plan = decide(&queue);
-    assert_eq!((held(&plan), &plan.submit), (1, &None));
-    assert_eq!(
-        plan.repositories[0].condition(),
-        Some((true, Reason::SlidingWindowExceeded))
-    );
-    let text = messages::mass_deletion(crate::deletion::message_text::KEYS, &plan.repositories[0]).unwrap();
-    assert!(text.contains("11 were carried out in the last 10m"), "{text}");
-    assert!(text.contains("slidingWindow.threshold is 12"), "{text}");
-    assert_eq!(plan.repositories[0].held_through, LatchChange::Raise(t(100)));
-    // The plain threshold takes precedence as the reason.
-    queue.members = members(10, 100);
-    assert_eq!(
-        decide(&queue).repositories[0].condition(),
-        Some((true, Reason::ThresholdExceeded))
-    );
-}
-
-#[test]
-fn sliding_window_ignores_expired_and_duplicate_deletions() {
-    let mut queue = queue(members(2, 100));
-    queue.repositories[0].sliding_window = window(4);
-    queue.submitted = past_deletions(3, 600);
-    assert_eq!(held(&decide(&queue)), 0, "600 s ago is no longer within 600 s");
-    queue.submitted = past_deletions(3, 599);
-    assert_eq!(held(&decide(&queue)), 2);
-    // Submitted, failed and pending again.
-    queue.submitted = queue
-        .members
-        .iter()
-        .map(|m| SubmittedDeletion {
-            uid: m.uid.clone(),
-            at: t(990),
-        })
-        .collect();
-    assert_eq!(held(&decide(&queue)), 0);
-}
-
-#[test]
-fn sliding_window_hold_remains_until_acknowledged() {
-    let mut queue = queue(members(1, 100));
-    queue.repositories[0].sliding_window = window(2);
-    queue.submitted = past_deletions(1, 60);
-    assert_eq!(held(&decide(&queue)), 1);
-    queue.repositories[0].held_through = Some(t(100));
-    queue.submitted.clear();
-    assert_eq!(held(&decide(&queue)), 1, "the window moved on, the hold did not");
-    acknowledge(&mut queue.repositories[0], 100);
-    assert_eq!(submitted(&decide(&queue)).len(), 1);
-}
-
-#[test]
-fn prunes_are_not_held_by_a_sliding_window() {
-    let mut queue = queue(vec![prune("p", 100)]);
-    queue.repositories[0].sliding_window = window(1);
-    queue.submitted = past_deletions(5, 60);
-    assert_eq!(submitted(&decide(&queue)).len(), 1);
 }
 
 /// Two objects share a bucket, and the one with the stricter threshold is deleted.

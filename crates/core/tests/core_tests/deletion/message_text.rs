@@ -150,7 +150,6 @@ fn waits() -> Vec<Wait> {
         Wait::RepositoryBackingOff(t(0)),
         Wait::BackingOff(t(0)),
         Wait::MetadataTooLarge,
-        Wait::MinimumAge(t(0)),
         Wait::QuietWindow(t(0)),
         Wait::BatchRunning,
         Wait::JobNotStarted,

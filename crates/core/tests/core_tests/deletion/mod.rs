@@ -5,6 +5,7 @@
 mod ack;
 mod active_job;
 mod batch;
+mod bin;
 mod breaker;
 mod exclusive;
 mod exhaustive;

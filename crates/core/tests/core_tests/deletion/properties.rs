@@ -1,5 +1,7 @@
 //! Property tests of the snapshot deletion invariants (`docs/design.md#invariants`) on random inputs.
 
+mod bin;
+
 use crate::deletion::support::*;
 use holdfast_core::deletion::*;
 use proptest::collection::vec;
@@ -145,20 +147,9 @@ fn any_repository(key: RepositoryKey) -> impl Strategy<Value = RepositoryFacts> 
         any::<bool>(),
         select(vec![None, None, Some(t(510)), Some(t(530))]),
         select(vec![None, None, None, Some(t(1200))]),
-        prop::option::weighted(0.2, 1_u32..12),
     )
         .prop_map(
-            move |(
-                threshold,
-                on_namespace_delete,
-                suspend,
-                connected,
-                ack,
-                recorded,
-                through,
-                backoff,
-                window,
-            )| {
+            move |(threshold, on_namespace_delete, suspend, connected, ack, recorded, through, backoff)| {
                 let recorded = ack
                     .as_ref()
                     .filter(|_| recorded)
@@ -175,10 +166,7 @@ fn any_repository(key: RepositoryKey) -> impl Strategy<Value = RepositoryFacts> 
                     read_only: false,
                     connected,
                     acknowledgement: ack,
-                    sliding_window: window.map(|threshold| SlidingWindow {
-                        duration: jiff::SignedDuration::from_secs(300),
-                        threshold,
-                    }),
+                    recovery_window: Some(jiff::SignedDuration::ZERO),
                     rejected_acknowledgement: None,
                     recorded_acknowledgement: recorded,
                     held_through: through,
@@ -203,10 +191,9 @@ fn any_queue() -> impl Strategy<Value = DeletionQueue> {
         prop::bool::weighted(0.02),
         prop::bool::weighted(0.02),
         prop::option::weighted(0.15, (select(vec![None, Some(t(515))]), 0_u32..9)),
-        vec(0_i64..600, 0..6),
     )
         .prop_map(
-            |(first, second, mut members, mut unplaced, live_batch, cold, foreign, latch, submitted)| {
+            |(first, second, mut members, mut unplaced, live_batch, cold, foreign, latch)| {
                 for (n, member) in members.iter_mut().enumerate() {
                     member.uid = format!("uid-m{n}");
                     member.name = format!("m{n}");
@@ -224,15 +211,8 @@ fn any_queue() -> impl Strategy<Value = DeletionQueue> {
                         held_through,
                         thresholds: [(gone(), threshold)].into(),
                     }),
-                    protected_until: Default::default(),
-                    submitted: submitted
-                        .into_iter()
-                        .enumerate()
-                        .map(|(n, ago)| SubmittedDeletion {
-                            uid: format!("uid-f{n}"),
-                            at: t(1000 - ago),
-                        })
-                        .collect(),
+                    undelete: Default::default(),
+                    expired: Default::default(),
                     repositories: std::iter::once(first).chain(second).collect(),
                     members,
                     unplaced,
@@ -286,11 +266,6 @@ fn latch_is_off(queue: &DeletionQueue) -> bool {
         && remembered
             .filter(|(key, _)| **key == gone())
             .all(|(_, n)| *n == 0)
-}
-
-fn recent_deletions(queue: &DeletionQueue) -> usize {
-    let since = now() - jiff::SignedDuration::from_secs(300);
-    queue.submitted.iter().filter(|f| f.at > since).count()
 }
 
 /// Applies the plan, assuming that its delete Job succeeds.
@@ -376,12 +351,6 @@ proptest! {
             let below = plan.repositories[0].count < plan.repositories[0].threshold.unwrap() as usize;
             let off = if is_latched(&queue, m) { latch_is_off(&queue) } else { breaker_is_off(&queue) };
             prop_assert!(prune || off || is_covered(&queue, m) || (below && !is_latched(&queue, m)));
-            if !prune && !off && !is_covered(&queue, m) {
-                for window in queue.repositories.iter().filter_map(|r| r.sliding_window) {
-                    let all = plan.repositories[0].count + recent_deletions(&queue);
-                    prop_assert!(all < window.threshold as usize, "the sliding window is exceeded");
-                }
-            }
         }
     }
 

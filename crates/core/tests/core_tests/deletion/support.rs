@@ -40,7 +40,7 @@ pub fn repository(key: RepositoryKey) -> RepositoryFacts {
         read_only: false,
         connected: true,
         acknowledgement: None,
-        sliding_window: None,
+        recovery_window: Some(jiff::SignedDuration::ZERO),
         recorded_acknowledgement: None,
         rejected_acknowledgement: None,
         held_through: None,

@@ -6,8 +6,7 @@
 use holdfast_core::deletion::{
     CacheSync, Cascade, DeletionQueue, HeldCondition, JobNamespace, LiveBatch, MemberFacts, NamespaceState,
     OnNamespaceDelete, OwnMover, Owner, Policy, PrunedBy, QueueLatch, RecordedAcknowledgement,
-    RecordedSnapshot, RepositoryFacts, RepositoryKey, Resolution, Settings, Sharing, SlidingWindow,
-    SubmittedDeletion,
+    RecordedSnapshot, RepositoryFacts, RepositoryKey, Resolution, Settings, Sharing,
 };
 use jiff::{SignedDuration, Timestamp};
 
@@ -81,9 +80,6 @@ axes! {
     /// The queue's latch: none; at or just before the deletion; with a deleted object's threshold; with an
     /// outdated threshold.
     StoredLatch: 5,
-    /// Sliding window: none; not reached; reached; reached at its edge; entries expired; the only entry is
-    /// pending again; reached on the second object.
-    Window: 7,
     /// A Snapshot with an unresolved repository: none, counting, in a terminating namespace.
     Unplaced: 3,
 }
@@ -199,7 +195,7 @@ fn repository(namespace: &str, threshold: Option<u32>) -> RepositoryFacts {
         read_only: false,
         connected: true,
         acknowledgement: None,
-        sliding_window: None,
+        recovery_window: Some(SignedDuration::ZERO),
         recorded_acknowledgement: None,
         rejected_acknowledgement: None,
         held_through: None,
@@ -367,33 +363,7 @@ pub fn build(point: &Point) -> (DeletionQueue, Settings) {
         started,
         created_at: t(990),
     };
-    let mut repositories = repositories(at);
-    let window = |threshold| {
-        Some(SlidingWindow {
-            duration: SignedDuration::from_secs(100),
-            threshold,
-        })
-    };
-    let submitted = |uid: &str, seconds_ago: i64| SubmittedDeletion {
-        uid: uid.into(),
-        at: t(1000 - seconds_ago),
-    };
-    let mut recent = Vec::new();
-    match at(Axis::Window) {
-        0 => {}
-        choice => {
-            let object = usize::from(choice == 6).min(repositories.len().saturating_sub(1));
-            if let Some(repository) = repositories.get_mut(object) {
-                repository.sliding_window = window(if choice == 1 { 9 } else { 2 });
-            }
-            recent = match choice {
-                1 | 2 | 6 => vec![submitted("uid-x", 50), submitted("uid-y", 60)],
-                3 => vec![submitted("uid-x", 99)],
-                4 => vec![submitted("uid-x", 100), submitted("uid-y", 101)],
-                _ => vec![submitted(MEMBER, 50)],
-            };
-        }
-    }
+    let repositories = repositories(at);
     let stored_latch = |through: i64, thresholds: &[(&str, u32)]| QueueLatch {
         held_through: Some(t(through)),
         thresholds: thresholds.iter().map(|(name, n)| (key(name), *n)).collect(),
@@ -410,8 +380,8 @@ pub fn build(point: &Point) -> (DeletionQueue, Settings) {
             3 => Some(stored_latch(DELETED, &[("own", 0), ("gone", 2)])),
             _ => Some(stored_latch(DELETED, &[("own", 2)])),
         },
-        submitted: recent,
-        protected_until: Default::default(),
+        undelete: Default::default(),
+        expired: Default::default(),
         members,
         unplaced: match at(Axis::Unplaced) {
             0 => Vec::new(),
@@ -443,6 +413,7 @@ pub fn build(point: &Point) -> (DeletionQueue, Settings) {
         max_jobs: [0, 3, 3][at(Axis::Cap)],
         paused: at(Axis::Paused) == 1,
         default_threshold: 4,
+        default_recovery_window: SignedDuration::ZERO,
         ..Settings::default()
     };
     (queue, settings)

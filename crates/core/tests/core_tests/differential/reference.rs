@@ -37,7 +37,7 @@ pub fn expect(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> (Ve
             let verdict = match row.outcome {
                 Outcome::Is(verdict) => verdict,
                 Outcome::Prune => Verdict::Delete(DeleteReason::OperatorPrune),
-                Outcome::AskBreaker => breaker(member, queue, settings, count, now),
+                Outcome::AskBreaker => breaker(member, queue, settings, count),
             };
             Expected {
                 verdict,
@@ -150,30 +150,7 @@ fn latch_applies(queue: &DeletionQueue, settings: &Settings) -> bool {
         })
 }
 
-/// Whether pending and recently submitted deletions reach a sliding window's threshold.
-fn window_is_full(queue: &DeletionQueue, count: usize, now: Timestamp) -> bool {
-    let pending = |uid: &str| queue.members.iter().any(|member| member.uid == uid);
-    queue
-        .repositories
-        .iter()
-        .filter_map(|repository| repository.sliding_window)
-        .any(|window| {
-            let since = now.as_second() - window.duration.as_secs();
-            let submitted = queue
-                .submitted
-                .iter()
-                .filter(|f| f.at.as_second() > since && !pending(&f.uid));
-            submitted.count() + count >= window.threshold as usize
-        })
-}
-
-fn breaker(
-    member: &MemberFacts,
-    queue: &DeletionQueue,
-    settings: &Settings,
-    count: usize,
-    now: Timestamp,
-) -> Verdict {
+fn breaker(member: &MemberFacts, queue: &DeletionQueue, settings: &Settings, count: usize) -> Verdict {
     let threshold = threshold(queue, settings);
     if covered(member, queue) {
         Verdict::Delete(DeleteReason::Acknowledged)
@@ -181,7 +158,7 @@ fn breaker(
         Verdict::Held(HeldReason::MassDeletionBreaker)
     } else if threshold == 0 {
         Verdict::Delete(DeleteReason::BreakerDisabled)
-    } else if count >= threshold || window_is_full(queue, count, now) {
+    } else if count >= threshold {
         Verdict::Held(HeldReason::MassDeletionBreaker)
     } else {
         Verdict::Delete(DeleteReason::BelowThreshold)

@@ -80,10 +80,9 @@ pub const BLOCKS: &[Block] = &[
         ],
     },
     Block {
-        name: "rule 9: stored latch and sliding window",
+        name: "rule 9: stored latch",
         axes: &[
             (Axis::StoredLatch, ALL),
-            (Axis::Window, ALL),
             (Axis::Threshold, ALL),
             (Axis::Second, ALL),
             (Axis::Others, ALL),

@@ -2,9 +2,9 @@
 //! why is emitted first, so a crash can duplicate the event but not lose it.
 
 use super::snapshot_status::{Written, deletion_status};
-use super::{RETRY_DELAY, Reconciler};
-use crate::cache::facts;
+use super::{RETRY_DELAY, Reconciler, bin};
 use crate::cache::views::SnapshotView;
+use crate::cache::{facts, recycle_bin};
 use crate::context::{Context, Error};
 use crate::metrics::DeletionOutcome;
 use holdfast_api::names;
@@ -27,6 +27,7 @@ impl Reconciler<'_> {
         let (mut views, mut removals) = (Vec::new(), Vec::new());
         for decision in &plan.decisions {
             if decision.finalizes()
+                && !bin::enters_bin(decision)
                 && !keep.contains(&decision.uid)
                 && let Some(view) = self.observed.views.get(&decision.uid)
             {
@@ -92,7 +93,10 @@ fn event(view: &SnapshotView, verdict: Verdict, message: String) -> Option<(Even
             RetainReason::ScheduleDelete => (Warning, Reason::SnapshotRetainedOnScheduleDelete, message),
             RetainReason::PolicyDelete => (Warning, Reason::SnapshotRetainedOnPolicyDelete, message),
             RetainReason::PruneCancelled => (Warning, Reason::PruneCancelled, format!("{message} {error}")),
-            RetainReason::Policy | RetainReason::ReplacedRun | RetainReason::SharedSnapshot => return None,
+            RetainReason::Policy
+            | RetainReason::ReplacedRun
+            | RetainReason::SharedSnapshot
+            | RetainReason::MovedToBin => return None,
         },
         Verdict::NoData(_) | Verdict::InFlight | Verdict::Wait(_) | Verdict::Held(_) | Verdict::Delete(_) => {
             return None;
@@ -112,7 +116,18 @@ fn metric(verdict: Verdict) -> Option<DeletionOutcome> {
     }
 }
 
+/// Removes the finalizer of a Snapshot that does not enter the bin, or deletes an expired entry.
 pub async fn remove(ctx: &Context, view: &SnapshotView) -> Result<Written, Error> {
+    if let Some(entry) = &view.spec.bin_entry {
+        return Written::classify(view, bin::delete_by_uid(ctx, entry, view.uid()).await);
+    }
+    // An interrupted move to the bin may have left an entry, which would later delete data that must stay.
+    if let Some(entry) = recycle_bin::entry_of(&ctx.cache, &ctx.settings.namespace, view) {
+        match Written::classify(view, bin::delete_entry(ctx, &entry).await)? {
+            Written::Yes => {}
+            failed @ (Written::Conflict | Written::Rejected) => return Ok(failed),
+        }
+    }
     Written::classify(view, ctx.writer.remove_finalizer(view, names::FINALIZER).await)
 }
 
@@ -120,6 +135,9 @@ pub async fn remove(ctx: &Context, view: &SnapshotView) -> Result<Written, Error
 pub async fn wait_until_removed(ctx: &Context, views: &[&Arc<SnapshotView>]) {
     wait_until(3, || {
         !views.iter().any(|view| {
+            if let Some(entry) = &view.spec.bin_entry {
+                return ctx.cache.bin_entry(entry).is_some();
+            }
             let cached = ctx.cache.snapshot(&view.key());
             cached.is_some_and(|cached| cached.uid() == view.uid() && cached.is_pending_deletion())
         })

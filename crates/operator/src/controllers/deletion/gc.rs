@@ -6,7 +6,7 @@
 use crate::cache::keys::QueueKey;
 use crate::context::{Context, Error};
 use crate::repository::lease::DeletionLease;
-use crate::repository::{backups, batch_log, history, lock};
+use crate::repository::{backups, batch_log, lock};
 use holdfast_api::names;
 use holdfast_runtime::read;
 use holdfast_runtime::write::{Namespaced, WriteError};
@@ -32,7 +32,6 @@ pub async fn collect_garbage(ctx: &Context, now: Timestamp) -> Result<(), Error>
         return Ok(());
     }
     batch_log::expire(ctx, now).await?;
-    history::expire(ctx, now).await?;
     for job in ctx.cache.batch_jobs() {
         let age = job.creation_timestamp().map(|t| now.duration_since(t.0));
         if age > Some(batch_log::TTL) && job.is_terminal() && job.metadata.deletion_timestamp.is_none() {
@@ -56,6 +55,7 @@ pub async fn collect_garbage(ctx: &Context, now: Timestamp) -> Result<(), Error>
 async fn is_in_use(ctx: &Context, lease: &DeletionLease) -> Result<bool, Error> {
     let (id, jobs) = (&lease.unique_id, ctx.cache.batch_jobs());
     let in_use = lease.has_durable_state()
+        || ctx.cache.has_bin_entries(id)
         || !ctx.cache.pending(&QueueKey::Physical(id.clone())).is_empty()
         || jobs
             .iter()

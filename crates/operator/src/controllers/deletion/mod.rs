@@ -1,5 +1,5 @@
-//! The deletion controller decides whether the data of each terminating Snapshot is deleted, retained or held for
-//! approval, runs the delete Jobs, and removes the finalizers (`docs/design/deletion.md`).
+//! The deletion controller decides whether the data of each terminating Snapshot is deleted, moved to the recycle
+//! bin, retained or held for approval, runs the delete Jobs, and removes the finalizers (`docs/design/deletion.md`).
 //!
 //! One reconcile covers all terminating Snapshots of one repository (its deletion queue), so that a mass deletion is seen
 //! as a whole. The decision is the pure function [`wave`]; it runs on the cache, and again on uncached reads before a
@@ -7,6 +7,8 @@
 //! interrupted at any point. The order of writes matters for safety and is mirrored by the model check in
 //! `holdfast-core`.
 
+mod bin;
+mod bin_status;
 mod finalizers;
 pub mod gc;
 mod legacy_jobs;
@@ -21,13 +23,16 @@ mod snapshot_status;
 mod submit;
 mod waiting;
 
+pub use bin::delete_discovered;
+
 use crate::cache::keys::{QueueKey, RepositoryKey};
 use crate::cache::queue::{CacheMisses, Observed, Uncached, queue};
+use crate::cache::recycle_bin::Findings;
 use crate::context::{Context, Error};
 use crate::repository::backups::Backups;
 use crate::repository::lease::DeletionLease;
 use holdfast_api::names;
-use holdfast_core::deletion::{Plan, QueueLatchChange, Settings, Wait, exclusive, messages, wave};
+use holdfast_core::deletion::{Plan, QueueLatchChange, Settings, exclusive, messages, wave};
 use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
 use snapshot_status::StatusUpdate;
@@ -58,6 +63,8 @@ struct Reconciler<'a> {
     proven: CacheMisses,
     /// Status updates replace the repository objects here, so that later updates have the current resourceVersion.
     observed: Observed,
+    /// The review of the recycle bin. Its expired entries are part of `observed`.
+    bin: Findings,
     requeue: Option<Duration>,
 }
 
@@ -84,6 +91,7 @@ pub async fn reconcile(ctx: &Context, key: &QueueKey) -> Result<Next, Error> {
     reconciler.write_statuses(remaining).await?;
     submitted?;
     reconciler.report(&plan).await?;
+    Box::pin(reconciler.report_bin()).await?;
     reconciler.export_metrics(&plan);
     Ok(reconciler.requeue.map_or(Next::Settled, Next::After))
 }
@@ -124,6 +132,8 @@ impl Reconciler<'_> {
         self.request_scans(plan).await?;
         let unrecorded = self.record_retained(plan).await?;
         self.remove_finalizers(plan, &unrecorded).await?;
+        Box::pin(self.move_to_bin(plan)).await?;
+        Box::pin(self.update_entries()).await?;
         Ok(remaining)
     }
 
@@ -174,8 +184,6 @@ impl Reconciler<'_> {
     fn export_metrics(&self, plan: &Plan) {
         let export = |key: Option<&RepositoryKey>| {
             let pending = plan.decisions.iter().filter(|d| d.repository.as_ref() == key);
-            // Waiting for the minimum age must not trigger the alert for stuck deletions.
-            let pending = pending.filter(|d| !matches!(d.waits_for(), Some(Wait::MinimumAge(_))));
             let held = pending.clone().filter(|d| d.verdict.is_held()).count();
             self.ctx.metrics.wave(key, pending.count(), held);
         };
@@ -233,6 +241,7 @@ fn settings(ctx: &Context) -> Settings {
         paused: ctx.settings.deletions_paused,
         quiet_window: SignedDuration::from_secs(ctx.settings.batch_window_seconds.into()),
         start_within: SignedDuration::from_secs(ctx.settings.delete_start_timeout_seconds.into()),
+        default_recovery_window: ctx.settings.recovery_window,
         default_threshold: names::DEFAULT_THRESHOLD,
         ..Settings::default()
     }

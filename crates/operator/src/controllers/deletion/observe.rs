@@ -1,9 +1,9 @@
 //! Gathers the inputs for deciding about a repository's terminating Snapshots: its Lease, its delete Jobs and the
 //! related objects. Most come from the cache, but an object counts as absent only after the API server confirms it.
 
-use super::Reconciler;
 use super::results::release_repository;
 use super::snapshot_status::assigned_job;
+use super::{Reconciler, bin};
 use crate::cache::keys::{ObjectKey, QueueKey};
 use crate::cache::naming::parse_repository;
 use crate::cache::queue::{BatchJob, CacheMisses, Uncached, missing_job, queue};
@@ -12,7 +12,6 @@ use crate::cache::{Pending, ResolvedTo, facts};
 use crate::context::{Context, Error};
 use crate::jobs;
 use crate::repository::backups::Backups;
-use crate::repository::batch_log::BatchLog;
 use crate::repository::lease::DeletionLease;
 use crate::repository::{acknowledgement, lock};
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, names};
@@ -31,18 +30,26 @@ impl<'a> Reconciler<'a> {
         let now = ctx.clock.now();
         let pending = ctx.cache.pending(key);
         let repositories = ctx.cache.repositories_of(key);
-        let has_deletions = !pending.is_empty();
         let has_state = repositories.iter().any(|view| needs_lease(view));
         let mut lease = None;
         if let QueueKey::Physical(id) = key
-            && (has_deletions || has_state || !ctx.cache.batch_jobs().is_empty())
+            && (!pending.is_empty()
+                || has_state
+                || ctx.cache.has_bin_entries(id)
+                || !ctx.cache.batch_jobs().is_empty())
         {
             // First, so that a former leader cannot submit anything from here on.
             lease = Some(DeletionLease::acquire(ctx, id).await?);
         }
         let jobs = delete_jobs(ctx, key, lease.as_ref(), &pending).await?;
+        // Without the Lease, a delete Job that the cache lacks would go unnoticed.
+        if matches!(key, QueueKey::Physical(id) if lease.is_none() && ctx.cache.has_bin_entries(id)) {
+            return Err(Error::Conflict);
+        }
+        let mut bin = bin::review(ctx, key, &jobs, now);
+        let has_deletions = !pending.is_empty() || !bin.expired.is_empty();
         let mut proven = CacheMisses::default();
-        if !pending.is_empty() {
+        if has_deletions {
             let crds: Api<PartialObjectMeta<CustomResourceDefinition>> = Api::all(ctx.client.clone());
             let Some(crd) = crds.get_opt(Snapshot::crd_name()).await? else {
                 return Ok(None);
@@ -50,13 +57,7 @@ impl<'a> Reconciler<'a> {
             proven = confirm_absent(ctx, &pending).await?;
             proven.crd_terminating = crd.metadata.deletion_timestamp.is_some();
         }
-        let has_window = repositories
-            .iter()
-            .filter_map(|r| r.spec.deletion_protection.as_ref())
-            .any(|p| p.sliding_window.is_some());
-        if let (QueueKey::Physical(id), true) = (key, has_window) {
-            proven.submitted = BatchLog::load(ctx, id).await?.unapproved_deletions();
-        }
+        proven.expired = std::mem::take(&mut bin.expired);
         let mut uncached = Uncached::default();
         if let Some(lease) = &mut lease {
             proven.latch = lease.latch();
@@ -96,6 +97,7 @@ impl<'a> Reconciler<'a> {
             lease,
             proven,
             observed,
+            bin,
             requeue: None,
         }))
     }

@@ -88,8 +88,14 @@ pub async fn synchronize_snapshots(
     written: &[Arc<SnapshotView>],
     uncached: &mut Uncached,
 ) -> Result<(), Error> {
+    // Whether an entry may expire depends on the Snapshots that the Job finds in the repository, not on their count.
+    let needs_barrier = members.iter().any(|view| view.spec.bin_entry.is_none());
+    let written: Vec<_> = written
+        .iter()
+        .filter(|view| view.spec.bin_entry.is_none())
+        .collect();
     let caught_up = || written.iter().any(|view| ctx.cache.has_caught_up_with(view));
-    if written.is_empty() || !wait_until(BARRIER_SECONDS, caught_up).await {
+    if needs_barrier && (written.is_empty() || !wait_until(BARRIER_SECONDS, caught_up).await) {
         tracing::info!(queue = %key, "cannot prove that the cache is current; listing all Snapshots");
         return read_snapshots(ctx, key, members, uncached).await;
     }
@@ -101,6 +107,16 @@ pub async fn synchronize_snapshots(
         }
     }
     Ok(())
+}
+
+/// Waits until the cache shows one of the assignments to bin entries among `written`. Returns false if it does not.
+pub async fn synchronize_entries(ctx: &Context, written: &[Arc<SnapshotView>]) -> bool {
+    let entries: Vec<_> = written
+        .iter()
+        .filter(|view| view.spec.bin_entry.is_some())
+        .collect();
+    let caught_up = || entries.iter().any(|view| ctx.cache.has_caught_up_with(view));
+    entries.is_empty() || wait_until(BARRIER_SECONDS, caught_up).await
 }
 
 /// The snapshot ID that this object protects from deletion through another object.

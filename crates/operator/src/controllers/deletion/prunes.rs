@@ -57,15 +57,22 @@ impl Justifications {
         bytes: usize,
     ) -> Admission {
         let (mut index, mut new_group) = (None, None);
-        if reason == DeleteReason::OperatorPrune
+        let shorten = |id: &str| short_id(id).to_owned();
+        let ids: Vec<String> = if view.spec.bin_entry.is_some() {
+            // The review of the bin has just chosen these, and its holds protect the last snapshot.
+            kept_when_pruned(view).into_iter().map(shorten).collect()
+        } else if reason == DeleteReason::OperatorPrune
             && PrunedBy::parse(view.annotation(names::PRUNED_BY)) == PrunedBy::Retention
         {
-            let ids: Vec<String> =
-                match evaluate(ctx, queue, view, self.last_policy.currently_kept(ctx, view)) {
-                    Justified::By(ids) => ids.iter().map(|id| short_id(id).to_owned()).collect(),
-                    Justified::Later(_) => return Admission::Postponed,
-                    Justified::Void(missing) => return Admission::Cancelled(cancellation_message(&missing)),
-                };
+            match evaluate(ctx, queue, view, self.last_policy.currently_kept(ctx, view)) {
+                Justified::By(ids) => ids.iter().map(|id| shorten(id)).collect(),
+                Justified::Later(_) => return Admission::Postponed,
+                Justified::Void(missing) => return Admission::Cancelled(cancellation_message(&missing)),
+            }
+        } else {
+            Vec::new()
+        };
+        if !ids.is_empty() {
             let existing = self.groups.iter().position(|group| *group == ids);
             index = Some(u32::try_from(existing.unwrap_or(self.groups.len())).unwrap_or(u32::MAX));
             new_group = existing.is_none().then_some(ids);

@@ -158,6 +158,18 @@ impl Reconciler<'_> {
         let (code, error) = (result.code, &result.explanation);
         let update = StatusUpdate::new(view, self.now);
         if code.confirms() {
+            let entry = view
+                .spec
+                .bin_entry
+                .as_ref()
+                .and_then(|key| ctx.cache.bin_entry(key));
+            if entry.is_some_and(|entry| entry.is_undelete_requested()) {
+                let note =
+                    "Cannot undelete the snapshot: it had expired, and a delete Job had already started.";
+                ctx.events
+                    .warn(view, Reason::OperationFailed, note, "Undelete")
+                    .await;
+            }
             remove_deleted(ctx, update.deleted(code.reason())).await?;
             ctx.metrics.deletion(&namespace, DeletionOutcome::Deleted);
             ctx.metrics.batch_members(MemberOutcome::Deleted, 1);
@@ -169,6 +181,11 @@ impl Reconciler<'_> {
         }
         let (update, will_retry) = match (code, cancelled) {
             (ResultCode::Pinned, _) => (update.prune_cancelled(error), false),
+            // Users cannot skip the cleanup of a bin entry, so it must not retry what can never succeed.
+            (ResultCode::Mismatch | ResultCode::OtherCluster, _) if view.spec.bin_entry.is_some() => (
+                update.prune_cancelled(error.split(" To remove").next().unwrap_or(error)),
+                false,
+            ),
             (_, Some(message)) => (update.prune_cancelled(message), false),
             (ResultCode::NeverSeen, None) => (update.not_deleted(code.reason(), error), false),
             (_, None) => (update.failed(code.reason(), error), true),

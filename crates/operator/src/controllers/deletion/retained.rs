@@ -88,6 +88,7 @@ impl Reconciler<'_> {
                 policy: recorded_policy(self.observed.member(&decision.uid)?.policy, decision.verdict),
                 pinned: view.spec.pin,
                 policy_uid: policy.and_then(|policy| policy.metadata.uid.clone()),
+                cascade: decision.verdict == Verdict::Retain(RetainReason::ScheduleDelete),
                 snapshot_uid: view.uid().to_owned(),
                 at: Some(self.ctx.clock.now()),
                 fingerprint: journal::fingerprint_of(view),
@@ -214,7 +215,7 @@ mod tests {
     #[test]
     fn every_snapshot_left_without_an_object_is_recorded() {
         for reason in RetainReason::ALL {
-            let expected = *reason != RetainReason::SharedSnapshot;
+            let expected = !matches!(reason, RetainReason::SharedSnapshot | RetainReason::MovedToBin);
             assert_eq!(needs_entry(Verdict::Retain(*reason)), expected, "{reason:?}");
         }
         for reason in OrphanReason::ALL {

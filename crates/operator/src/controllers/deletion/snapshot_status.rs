@@ -3,14 +3,16 @@
 
 use crate::cache::facts::NO_RESULT;
 use crate::cache::keys::{self, RepositoryKey};
+use crate::cache::recycle_bin;
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use holdfast_api::conditions::{self, DELETION_BLOCKED, DELETION_HELD};
-use holdfast_api::diff;
 use holdfast_api::snapshot::{DeletionStatus, SnapshotPhase};
+use holdfast_api::{DeletedSnapshot, diff};
 use holdfast_core::backoff;
 use holdfast_core::deletion::DeleteReason;
 use holdfast_core::reasons::Reason;
+use holdfast_runtime::write::WriteError;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -179,18 +181,28 @@ impl StatusUpdate {
     /// Also returns the stored Snapshot if the write succeeded.
     pub async fn write_assignment(&self, ctx: &Context) -> Result<(Written, Option<SnapshotView>), Error> {
         let unchanged = json!({ "deletion": { "job": assigned_job(&self.view) } });
-        match ctx
-            .writer
-            .update_status(&*self.view, self.patch().unwrap_or(unchanged))
-            .await
-        {
+        match self.store(ctx, self.patch().unwrap_or(unchanged)).await {
             Ok(stored) => Ok((Written::Yes, Some(stored))),
             failed => Ok((Written::classify(&self.view, failed)?, None)),
         }
     }
 
     async fn send(&self, ctx: &Context, patch: Value) -> Result<Written, Error> {
-        Written::classify(&self.view, ctx.writer.update_status(&*self.view, patch).await)
+        Written::classify(&self.view, self.store(ctx, patch).await)
+    }
+
+    /// Patches the Snapshot, or the bin entry that the view stands for.
+    async fn store(&self, ctx: &Context, patch: Value) -> Result<SnapshotView, WriteError> {
+        let Some(key) = &self.view.spec.bin_entry else {
+            return ctx.writer.update_status(&*self.view, patch).await;
+        };
+        let version = self.view.metadata.resource_version.as_deref().unwrap_or_default();
+        let patch = patch
+            .get("deletion")
+            .map_or_else(|| json!({}), |deletion| json!({ "deletion": deletion }));
+        let api = ctx.api::<DeletedSnapshot>(&key.namespace);
+        let entry = ctx.writer.patch_status(&api, &key.name, version, patch).await?;
+        Ok(recycle_bin::as_snapshot(&entry))
     }
 }
 

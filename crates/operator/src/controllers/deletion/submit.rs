@@ -132,7 +132,11 @@ impl Reconciler<'_> {
     }
 
     /// Reads the objects related to the batch and plans again.
-    async fn replan(&self, batch: &Batch, uncached: &mut Uncached) -> Result<(Observed, Plan), Error> {
+    pub(super) async fn replan(
+        &self,
+        batch: &Batch,
+        uncached: &mut Uncached,
+    ) -> Result<(Observed, Plan), Error> {
         let ctx = self.ctx;
         preflight::read_related(ctx, &self.observed, batch, uncached).await?;
         let (namespace, jobs) = (&ctx.settings.namespace, &self.observed.jobs);
@@ -163,7 +167,9 @@ impl Reconciler<'_> {
         preflight::synchronize_snapshots(ctx, key, &members, &assigned.changed, uncached).await?;
         if let Some(deletion) = &uncached.unseen_deletion {
             self.report_stale_cache(deletion).await?;
-        } else if self.is_still_deletable(submission, uncached).await? {
+        } else if preflight::synchronize_entries(ctx, &assigned.changed).await
+            && self.is_still_deletable(submission, uncached).await?
+        {
             return Ok(true);
         }
         tracing::info!(queue = %key, "the final check did not confirm the planned deletions; requeueing");
@@ -206,7 +212,10 @@ impl Reconciler<'_> {
         uncached: &mut Uncached,
     ) -> Result<(), Error> {
         let ctx = self.ctx;
-        let version = || ctx.cache.snapshot(&outdated.key())?.resource_version();
+        let version = || match &outdated.spec.bin_entry {
+            Some(entry) => ctx.cache.bin_entry(entry)?.resource_version(),
+            None => ctx.cache.snapshot(&outdated.key())?.resource_version(),
+        };
         if wait_until(2, || version() != outdated.metadata.resource_version).await {
             return Err(Error::Conflict);
         }
@@ -254,7 +263,6 @@ impl Reconciler<'_> {
                         snapshot: spec.snapshot_id.clone(),
                         source: spec.source.clone(),
                         start_time: spec.start_time,
-                        reason: Some(reason.reason().to_string()),
                     };
                     let was_held = member.held != HeldCondition::NotHeld;
                     let assignment = update.assigned(&repository.key, &job_name, reason, was_held);

@@ -74,6 +74,10 @@ impl Reconciler<'_> {
         if assigned_job(view).is_some() && !self.observed.is_in_batch(&decision.uid) {
             update = update.unassigned();
         }
+        // The repository reports why expired entries wait.
+        if view.spec.bin_entry.is_some() {
+            return Some(update);
+        }
         if decision.held_change == HeldChange::Set {
             return Some(update.held(decision.verdict.reason(), &message(), decision.repository.clone()));
         }

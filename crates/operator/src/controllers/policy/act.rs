@@ -6,11 +6,9 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::retention::{Decision, Facts, Prune, is_adopting, missing_deletion_policy};
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
-use crate::repository::history::Stored;
 use crate::repository::prune;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::policy::PrunedName;
-use holdfast_core::reasons::Reason;
 use holdfast_core::retention::recreated::{self, Pruned};
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read;
@@ -51,8 +49,7 @@ impl Progress {
 pub async fn apply(
     ctx: &Context,
     mut facts: Facts,
-    mut decision: Decision,
-    stored: &Stored,
+    decision: Decision,
     now: Timestamp,
 ) -> Result<Next, Error> {
     let mut progress = Progress::default();
@@ -61,18 +58,14 @@ pub async fn apply(
     if prunes && !is_current(ctx, &facts.policy).await? {
         return Ok(REQUEUE_SOON);
     }
-    if !save_histories(ctx, &facts.policy, &decision, stored).await? {
-        progress.rejected = true;
-        decision.prune.clear();
-        decision.inherited_prunes.clear();
-    }
     record_pruned_names(ctx, &mut facts.policy, &decision).await?;
-    for (index, Prune { view, kept }) in decision
+    for (index, planned) in decision
         .prune
         .iter()
         .chain(&decision.inherited_prunes)
         .enumerate()
     {
+        let view = &planned.view;
         let recheck = (index > 0 && index % RECHECK_EVERY == 0) || index == decision.prune.len();
         if recheck && !is_current(ctx, &facts.policy).await? {
             progress.conflict = true;
@@ -82,13 +75,13 @@ pub async fn apply(
             // The patch above may have been rejected, and pruning would then delete data that must be kept.
             progress.conflict |= !progress.rejected;
         } else if index < decision.prune.len() {
-            let result = prune::delete(ctx, view, "retention", Some(kept)).await;
+            let result = prune::delete(ctx, view, "retention", Some(planned)).await;
             progress.pruned += usize::from(progress.record(view, result)?);
         } else {
-            progress.record(view, annotate_terminating(ctx, view, kept).await)?;
+            progress.record(view, annotate_terminating(ctx, planned).await)?;
         }
     }
-    let completed = decision.evaluated && decision.held.is_none() && !progress.conflict && !progress.rejected;
+    let completed = decision.evaluated && !decision.postponed && !progress.conflict && !progress.rejected;
     report::update(ctx, &facts, &decision, progress.pruned, completed, now).await?;
     Ok(if progress.conflict {
         REQUEUE_SOON
@@ -99,12 +92,6 @@ pub async fn apply(
         REQUEUE_LATER
     } else if is_adopting(&facts.policy) {
         REQUEUE_WHILE_ADOPTING
-    } else if let Some(at) = decision.requeue_at {
-        Next::After(
-            at.duration_since(now)
-                .unsigned_abs()
-                .min(Duration::from_secs(3600)),
-        )
     } else {
         Next::Settled
     })
@@ -131,28 +118,6 @@ async fn repair_snapshots(
     Ok(())
 }
 
-/// Returns false if the API server rejects the state, in which case nothing may be pruned.
-async fn save_histories(
-    ctx: &Context,
-    policy: &SnapshotPolicy,
-    decision: &Decision,
-    stored: &Stored,
-) -> Result<bool, Error> {
-    match stored.save(ctx, &decision.histories).await {
-        Err(error) if error.is_rejection() => {
-            let note = format!(
-                "Pruning is paused: cannot write a holdfast-history-* ConfigMap in the operator's namespace. \
-                 Check for a ResourceQuota or admission webhook. {error}"
-            );
-            ctx.events
-                .warn(policy, Reason::ApiRequestRejected, &note, "Prune")
-                .await;
-            Ok(false)
-        }
-        result => result.map(|()| true),
-    }
-}
-
 /// Records the names of unscheduled Snapshots before pruning, so that no backup runs if a GitOps tool re-creates them.
 async fn record_pruned_names(
     ctx: &Context,
@@ -177,7 +142,7 @@ async fn record_pruned_names(
 }
 
 /// Confirms with an uncached read that the decision still applies. The policy watch can lag behind the Snapshot watch, and
-/// newly adopted Snapshots would then bypass the mass-prune check.
+/// the prunes after an adoption would then pass as routine.
 async fn is_current(ctx: &Context, policy: &SnapshotPolicy) -> Result<bool, Error> {
     let key = ObjectKey::of(policy);
     let cached = ctx.cache.policy(&key);
@@ -200,10 +165,10 @@ async fn is_current(ctx: &Context, policy: &SnapshotPolicy) -> Result<bool, Erro
 }
 
 /// Annotates a Snapshot that is already terminating. The same time goes into the status first, which tenants cannot forge.
-async fn annotate_terminating(ctx: &Context, view: &SnapshotView, kept: &str) -> Result<(), WriteError> {
+async fn annotate_terminating(ctx: &Context, planned: &Prune) -> Result<(), WriteError> {
     let now = ctx.clock.now();
     let status = json!({ "deletion": { "pruneConfirmedAt": now } });
-    let view = ctx.writer.update_status(view, status).await?;
-    let patch = prune::annotations("retention", Some(kept), now);
+    let view = ctx.writer.update_status(&*planned.view, status).await?;
+    let patch = prune::annotations("retention", Some(planned), now);
     ctx.writer.update(&view, patch).await.map(drop)
 }

@@ -92,8 +92,8 @@ pub async fn request_scan(
         .filter_map(|key| ctx.cache.repository(&key))
         .collect();
     if is_abandoned(policy, &repositories, now) {
-        // Assume that only some snapshots were adopted.
-        adoption::finish(ctx, key, None, Outcome::Partial).await?;
+        // Some snapshots may have been adopted.
+        adoption::finish(ctx, key, None, Outcome::Created).await?;
         return Ok(true);
     }
     repositories.retain(|view| access::check_namespace(&ctx.cache, view, &key.namespace).is_ok());

@@ -1,7 +1,7 @@
 //! The SnapshotPolicy controller: applies retention by deleting the Snapshot objects that the policy no longer keeps.
 //!
-//! The deletion controller then removes their data. A policy without `spec.retention` never prunes, and an unusual
-//! loss of history waits for approval (`docs/design/retention.md#pruning`).
+//! The deletion controller then moves their data to the recycle bin. A policy without `spec.retention` never
+//! prunes (`docs/design/retention.md#pruning`).
 
 mod act;
 mod adoption;
@@ -11,8 +11,6 @@ mod report;
 use crate::cache::keys::ObjectKey;
 use crate::cache::retention::{decide, observe};
 use crate::context::{Context, Error};
-use crate::repository::history::Stored;
-use holdfast_api::conditions::{MASS_PRUNE_HELD, is_true};
 use holdfast_api::names::POLICY_FINALIZER;
 use holdfast_runtime::queue::Next;
 use kube::ResourceExt;
@@ -31,8 +29,6 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let status = policy.as_ref().and_then(|p| p.status.as_ref());
     let last_backup = status.and_then(|s| s.last_successful_snapshot);
     ctx.metrics.last_backup(&key.namespace, &key.name, last_backup);
-    let held = status.is_some_and(|s| is_true(&s.conditions, MASS_PRUNE_HELD));
-    ctx.metrics.prune_held(&key.namespace, &key.name, held);
     let Some(policy) = policy.filter(|_| ctx.cache.is_synced()) else {
         return Ok(Next::Settled);
     };
@@ -62,10 +58,8 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         return Ok(REQUEUE_SOON);
     };
 
-    let mut facts = observe(&ctx.cache, key, policy);
-    let stored = Stored::load(ctx, &facts.snapshots).await?;
-    facts.histories.clone_from(&stored.histories);
+    let facts = observe(&ctx.cache, key, policy);
     let decision = decide(&facts, now);
-    let next = act::apply(ctx, facts, decision, &stored, now).await?;
+    let next = act::apply(ctx, facts, decision, now).await?;
     Ok(if next == Next::Settled { when_idle } else { next })
 }

@@ -3,7 +3,7 @@
 use crate::cache::identity::Resolved;
 use crate::cache::retention::{Decision, Facts, TargetFacts, is_adopting};
 use crate::context::{Context, Error};
-use holdfast_api::conditions::{self, IDENTITY_CHANGE_HELD, Kstatus, MASS_PRUNE_HELD, SOURCE_SHRANK};
+use holdfast_api::conditions::{self, IDENTITY_CHANGE_HELD, Kstatus, SOURCE_SHRANK};
 use holdfast_api::diff;
 use holdfast_api::policy::{PolicyResolved, ResolvedIdentity, SnapshotPolicyStatus};
 use holdfast_core::reasons::Reason;
@@ -35,7 +35,9 @@ pub async fn update(
     }
     if completed {
         retention.completed_generation = policy.metadata.generation;
+        retention.applied_rules.clone_from(&policy.spec.retention);
     }
+    retention.sizes.clone_from(&decision.sizes);
     let mut identities = identities(facts, &before).into_iter();
     status.resolved = identities.next();
     status.resolved_in_other_repositories = identities.collect();
@@ -50,12 +52,6 @@ pub async fn update(
             Reason::IdentityChangeHeld,
             &decision.identity_held,
             "AllowIdentityChange",
-        ),
-        (
-            MASS_PRUNE_HELD,
-            Reason::MassPruneHeld,
-            &decision.held,
-            "AllowMassPrune",
         ),
         (
             SOURCE_SHRANK,
@@ -148,11 +144,6 @@ fn set_conditions(list: &mut Vec<Condition>, facts: &Facts, decision: &Decision,
             conditions::set(list, kind, held, reason, message, generation, now);
         }
     };
-    if let Some(message) = &decision.held {
-        set(MASS_PRUNE_HELD, true, Reason::MassPruneHeld, message);
-    } else if decision.evaluated {
-        set(MASS_PRUNE_HELD, false, Reason::AsExpected, "Pruning has resumed.");
-    }
     if let Some(message) = &decision.shrank {
         set(SOURCE_SHRANK, true, Reason::SourceShrank, message);
     } else if decision.evaluated {

@@ -1,11 +1,11 @@
 //! Resolves a Restore's `spec.source` to a specific snapshot or to a repository query, and checks that the
 //! snapshot belongs to the Restore's namespace.
 
-use crate::cache::identity;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::targets::{self, Target};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{Cache, ResolvedTo};
+use crate::cache::{identity, recycle_bin};
 use crate::context::{Context, Error};
 use holdfast_api::restore::{FromPolicy, Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, LocalRef};
@@ -15,9 +15,13 @@ use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::{RestoreReason, may_restore};
 use holdfast_protocol::restore::{IdentityScope, SnapshotQuery};
+use holdfast_protocol::work;
 use holdfast_runtime::read::find;
 use jiff::Timestamp;
 use kube::api::Api;
+
+/// The newest binned snapshots that a query excludes, so that it fits the job spec.
+const MAX_BINNED: usize = 4_000;
 
 #[derive(Debug, Clone)]
 pub enum Source {
@@ -73,6 +77,7 @@ pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<
         offset: spec.offset,
         as_of: spec.as_of,
         others: None,
+        binned: Vec::new(),
     };
     let reference = restore.spec.repository.as_ref();
     let repository = reference.and_then(|r| keys::resolve(r, &namespace));
@@ -119,7 +124,21 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
         .as_ref()
         .or(policy.spec.repository.as_ref());
     let repository = reference.and_then(|r| keys::resolve(r, namespace));
+    let source = work::Source {
+        username: username.clone(),
+        hostname: hostname.clone(),
+        path: path.clone(),
+    };
+    let view = repository.as_ref().and_then(|key| ctx.cache.repository(key));
+    let binned = view.map_or_else(Vec::new, |view| {
+        recycle_bin::ids_of(&ctx.cache, &view, namespace, source)
+    });
+    let binned = binned
+        .iter()
+        .take(MAX_BINNED)
+        .map(|id| work::short_id(id).to_owned());
     let wanted = SnapshotQuery {
+        binned: binned.collect(),
         username,
         hostname,
         path: Some(path),
@@ -160,6 +179,7 @@ fn query_for_user(restore: &Restore, namespace: &str, source: &Source) -> Option
         offset: 0,
         as_of: None,
         others: None,
+        binned: Vec::new(),
     };
     let repository = keys::resolve(known.repository.as_ref()?, namespace);
     Some(Source::Query(Box::new(Query {

@@ -71,6 +71,7 @@ fn query() -> Source {
             name: "r".into(),
         }),
         wanted: SnapshotQuery {
+            binned: Vec::new(),
             username: "p".into(),
             hostname: "a".into(),
             path: Some("/pvc/c".into()),

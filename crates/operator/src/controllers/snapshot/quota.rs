@@ -8,9 +8,9 @@ use super::observe::BackupInputs;
 use crate::cache::facts::deletes_data;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{identity, keys, retention};
-use crate::context::{Context, Error};
+use crate::context::Context;
 use crate::jobs::{StartError, blocked};
-use crate::repository::{history, scan, usage};
+use crate::repository::{scan, usage};
 use holdfast_api::names;
 use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{RecordedSnapshot, Resolved, SnapshotPhase, Timing};
@@ -46,7 +46,7 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
             "Waiting for the operator to list ResourceQuotas.",
         ));
     }
-    let replaces = replaced_snapshots(ctx, view, inputs).await?;
+    let replaces = replaced_snapshots(ctx, view, inputs);
     let note = if replaces.is_empty() {
         ""
     } else {
@@ -65,8 +65,9 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
         } => Err(blocked(
             Reason::QuotaExceeded,
             format!(
-                "The backup is waiting: {message}.{note} Delete Snapshots, shorten retention or raise the \
-                 limit. For details: kubectl holdfast quota -n {namespace}"
+                "The backup is waiting: {message}.{note}{} Delete Snapshots, shorten retention or raise the \
+                 limit. For details: kubectl holdfast quota -n {namespace}",
+                bin_share(ctx, &namespace)
             ),
         )),
         Decision::Reject { message, .. } => Err(blocked(
@@ -74,6 +75,30 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
             format!("The backup is waiting and is retried automatically: {message}."),
         )),
     }
+}
+
+/// Says how much of the usage is in the recycle bin, or nothing if the bin is empty.
+fn bin_share(ctx: &Context, namespace: &str) -> String {
+    let entries = ctx.cache.bin_entries_in(namespace);
+    if entries.is_empty() {
+        return String::new();
+    }
+    let bytes = entries
+        .iter()
+        .map(|entry| entry.size_bytes())
+        .fold(0, i64::saturating_add);
+    let expiring = entries.iter().filter(|entry| entry.hold().is_none());
+    let next = expiring.map(|entry| entry.spec.expires_at).min();
+    let next = next.map_or_else(
+        || "none expires without approval".to_owned(),
+        |at| format!("the next expires at {at}"),
+    );
+    format!(
+        " Deleted snapshots stay charged while they are in the recycle bin, which holds {} with a logical size of \
+         {}; {next}.",
+        entries.len(),
+        holdfast_core::units::bytes(bytes)
+    )
 }
 
 /// A tenant can falsify or suppress a backup's result, and periodic scans are optional.
@@ -89,38 +114,28 @@ async fn request_scan(ctx: &Context, repository: &RepositoryView) {
     }
 }
 
-/// The data that retention deletes because of this backup. Prunes that are held or keep the data are left out, and so
+/// The data that retention deletes because of this backup. Prunes that keep the data are left out, and so
 /// are prunes that are due anyway: a tenant could cancel those as soon as the backup has started.
-async fn replaced_snapshots(
-    ctx: &Context,
-    view: &SnapshotView,
-    inputs: &BackupInputs,
-) -> Result<BTreeSet<Location>, Error> {
+fn replaced_snapshots(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) -> BTreeSet<Location> {
     let policy = view.policy().and_then(|key| Some((ctx.cache.policy(&key)?, key)));
     let Some((policy, key)) = policy.filter(|_| !ctx.settings.deletions_paused) else {
-        return Ok(BTreeSet::new());
+        return BTreeSet::new();
     };
     let (now, mut facts) = (ctx.clock.now(), retention::observe(&ctx.cache, &key, policy));
-    facts.histories = match history::Stored::load(ctx, &facts.snapshots).await {
-        // Malformed state stops pruning, but must not stop backups.
-        Err(Error::Corrupt { .. }) => return Ok(BTreeSet::new()),
-        result => result?.histories,
-    };
     let before = retention::decide(&facts, now);
     let due: BTreeSet<&str> = before.prune.iter().map(|prune| prune.view.uid()).collect();
     facts
         .snapshots
         .retain(|other| other.uid() != view.uid() && !due.contains(other.uid()));
     facts.snapshots.push(Arc::new(succeeded(view, inputs, now)));
-    facts.histories = before.histories;
     let pruned = retention::decide(&facts, now)
         .prune
         .into_iter()
         .map(|prune| prune.view);
-    Ok(pruned
+    pruned
         .filter(|view| deletes_data(view) && view.annotation(names::SKIP_SNAPSHOT_CLEANUP).is_none())
         .filter_map(|view| Some(usage::stored(&ctx.cache, &view)?.at))
-        .collect())
+        .collect()
 }
 
 /// The Snapshot as retention would see it if the backup succeeded now.

@@ -32,6 +32,9 @@ pub struct Entry {
     /// UID of the SnapshotPolicy at the time of deletion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy_uid: Option<String>,
+    /// Only the deletion of a schedule removed the object, so no user chose to keep the data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cascade: bool,
     /// UID of the Snapshot object.
     pub snapshot_uid: String,
     /// When the entry was written. Earlier scans cannot expire it.
@@ -48,7 +51,7 @@ pub struct Entry {
 impl Entry {
     /// Whether both entries have the same object and settings, ignoring timestamps.
     pub fn has_same_settings(&self, other: &Self) -> bool {
-        (self.policy, self.pinned) == (other.policy, other.pinned)
+        (self.policy, self.pinned, self.cascade) == (other.policy, other.pinned, other.cascade)
             && (&self.policy_uid, &self.snapshot_uid) == (&other.policy_uid, &other.snapshot_uid)
     }
 
@@ -64,6 +67,7 @@ impl Entry {
             policy: stricter(older.policy, newer.policy),
             pinned: older.pinned || newer.pinned,
             policy_uid: newer.policy_uid.or(older.policy_uid),
+            cascade: older.cascade && newer.cascade,
             snapshot_uid: newer.snapshot_uid,
             // If either age is unknown, so is the result's.
             at: older.at.and(newer.at),
@@ -331,6 +335,7 @@ mod tests {
             policy,
             pinned,
             policy_uid: Some(policy_uid.to_owned()),
+            cascade: false,
             snapshot_uid: policy_uid.to_owned(),
             at: Timestamp::from_second(at).ok(),
             fingerprint: None,

@@ -180,6 +180,7 @@ mod tests {
             policy: DeletionPolicy::Retain,
             pinned: false,
             policy_uid: Some("p".repeat(36)),
+            cascade: false,
             snapshot_uid: snapshot_uid.to_owned(),
             at: jiff::Timestamp::from_second(at).ok(),
             fingerprint: Some("t".repeat(16)),

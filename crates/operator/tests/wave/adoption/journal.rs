@@ -46,6 +46,27 @@ async fn entry_expires_after_two_listings_a_day_apart_lack_it() {
     assert_eq!(fixture.journaled_ids(), [""; 0]);
 }
 
+#[tokio::test]
+async fn policy_adopts_again_what_a_schedule_cascade_left() {
+    let fixture = Fixture::new(10);
+    fixture.adopter(json!({}));
+    let owner = json!([{ "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "SnapshotSchedule", "name": "nightly", "uid": "gone" }]);
+    fixture.snapshot("a", owner);
+    fixture.reconcile().await;
+    let found = [listed("id-a", long_ago())];
+    let hours = |n| Timestamp::now() + SignedDuration::from_hours(n);
+    for (at, counts) in [(1, (1, 0)), (2, (0, 1))] {
+        fixture.scanned_at(hours(at), &found).await;
+        assert_eq!(
+            (
+                fixture.of_origin("discovered").len(),
+                fixture.of_origin("adopted").len()
+            ),
+            counts
+        );
+    }
+}
+
 /// Pinning or unpinning in kopia changes a snapshot's ID.
 #[tokio::test]
 async fn journal_entry_matches_changed_id() {

@@ -64,9 +64,9 @@ async fn uncertain_adoption_pauses_retention() {
     assert!(fixture.adoption()["inProgressSince"].is_string());
 }
 
-/// Under an object quota, each prune would make room for another adoption, pruning everything gradually.
+/// Under an object quota, each prune makes room for another adoption, which prunes everything gradually.
 #[tokio::test]
-async fn partial_adoption_holds_any_prune() {
+async fn prunes_after_a_partial_adoption_are_not_routine() {
     let fixture = Fixture::new(10);
     fixture.full_policy();
     let all = listing(12);
@@ -79,27 +79,14 @@ async fn partial_adoption_holds_any_prune() {
     fixture.scanned(&all).await;
     let adoption = fixture.adoption();
     assert!(adoption["inProgressSince"].is_null(), "the pause times out");
-    assert_eq!(adoption["partial"], true);
-    for _ in 0..2 {
-        fixture.reconcile_adopter().await;
-        assert_eq!(fixture.prune_writes(), 0);
-    }
-    let policy = fixture.get_adopter();
-    let held = fixture.condition(&policy, "MassPruneHeld");
-    assert_eq!(held.0, "True");
-    // The approval value is stable while nothing more is adopted.
-    fixture.scanned(&all).await;
     fixture.reconcile_adopter().await;
-    assert_eq!(
-        fixture.condition(&fixture.get_adopter(), "MassPruneHeld").2,
-        held.2
-    );
-    assert_eq!(fixture.of_origin("adopted").len(), 3);
+    assert_eq!(fixture.pruned_as("Adoption"), 3);
     // Adopting the rest completes the adoption.
     fixture.quota(100);
     fixture.scanned(&all).await;
     assert_eq!(fixture.of_origin("adopted").len(), 12);
-    assert!(fixture.adoption()["partial"].is_null());
+    fixture.reconcile_adopter().await;
+    assert_eq!(fixture.pruned_as("Adoption"), 12);
 }
 
 /// The operator that started the adoption has exited, and no scan completes.
@@ -127,7 +114,6 @@ async fn stalled_adoption_times_out_after_an_hour() {
             "{exists} {progress}"
         );
         if resumes {
-            assert_eq!(adoption["partial"], true, "any prune now needs approval");
             assert!(fixture.get_adopter()["status"]["retention"]["completedGeneration"].is_null());
         }
     }

@@ -157,6 +157,7 @@ fn list_kind(plural: &str) -> String {
         "repositoryreplications" => "RepositoryReplication",
         "maintenances" => "Maintenance",
         "snapshots" => "Snapshot",
+        "deletedsnapshots" => "DeletedSnapshot",
         "configmaps" => "ConfigMap",
         "namespaces" => "Namespace",
         "leases" => "Lease",

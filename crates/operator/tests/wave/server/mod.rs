@@ -441,6 +441,7 @@ fn observe(path: &str, object: &Value) -> Option<Observed> {
             serde_json::from_value(object).unwrap(),
         ))),
         "snapshotschedules" => Observed::Schedule(Box::new(serde_json::from_value(object).unwrap())),
+        "deletedsnapshots" => Observed::DeletedSnapshot(Box::new(serde_json::from_value(object).unwrap())),
         "restores" => Observed::Restore(Box::new(serde_json::from_value(object).unwrap())),
         "repositoryreplications" => Observed::Replication(Box::new(serde_json::from_value(object).unwrap())),
         "maintenances" => Observed::Maintenance(Box::new(serde_json::from_value(object).unwrap())),

@@ -4,12 +4,14 @@
 //! 1. A Job is created only for Snapshots whose data may be deleted at that time.
 //! 2. A Snapshot that was held is submitted only after an acknowledgement, or with threshold 0.
 //! 3. A physical repository never has two active batches, counting both Jobs and pods.
-//! 4. A finalizer is removed only if a mover confirmed the deletion or a rule retains the data.
+//! 4. A finalizer is removed only if a mover confirmed the deletion, a rule retains the data, or it is in the bin.
+//! 5. With a recovery window, a Job is created only for approved deletions and for entries that have expired.
+//! 6. With a recovery window, an object records every stored snapshot, and no live Snapshot lacks its data.
 
 use super::model::Model;
 use super::setup::{
-    ALLOW, FINALIZER, GROUP, KEPT_SNAPSHOT_IDS, MEMBERS, OP, ORIGIN, PRUNED_AT, PRUNED_BY, SKIP, UNIQUE_ID,
-    is_true, repository_path, schedule_path,
+    ALLOW, FINALIZER, GROUP, KEPT_SNAPSHOT_IDS, MEMBERS, OP, ORIGIN, PRUNED_AT, PRUNED_BY, SKIP, UNDELETE,
+    UNIQUE_ID, is_true, repository_path, schedule_path,
 };
 use crate::server::objects::Objects;
 use crate::server::path::ApiPath;
@@ -153,6 +155,31 @@ fn is_covered(objects: &Objects, snapshot: &Value) -> bool {
         && effective.is_some_and(|e| time(&snapshot["metadata"]["deletionTimestamp"]).is_some_and(|d| d <= e))
 }
 
+fn has_bin(objects: &Objects) -> bool {
+    of(objects, "repositories").any(|(_, r)| !r["spec"]["deletionProtection"]["recoveryWindow"].is_null())
+}
+
+fn is_binned(objects: &Objects, id: &str) -> bool {
+    of(objects, "deletedsnapshots").any(|(_, entry)| entry["spec"]["snapshot"]["id"] == id)
+}
+
+/// Checks invariant 5 for a bin entry at Job creation.
+fn check_entry(objects: &Objects, entry: &Value) -> Result<(), String> {
+    let recorded = of(objects, "snapshots").any(|(_, s)| entry["spec"]["snapshot"]["id"] == id(s));
+    let undeleted = !annotated(entry, UNDELETE).is_null() || entry["spec"]["snapshot"]["undelete"] == true;
+    let obstacles = [
+        (
+            time(&entry["spec"]["expiresAt"]) > Some(objects.clock.now()),
+            "it has not expired",
+        ),
+        (!entry["status"]["hold"].is_null(), "it is held"),
+        (undeleted, "it was undeleted"),
+        (recorded, "a Snapshot records its data"),
+    ];
+    let found = obstacles.iter().find(|(is, _)| *is);
+    found.map_or(Ok(()), |(_, why)| Err((*why).to_owned()))
+}
+
 impl Invariants {
     /// Returns the lowest nonzero threshold among the objects for a repository.
     fn threshold(objects: &Objects, unique_id: &str) -> Option<u64> {
@@ -180,6 +207,9 @@ impl Invariants {
         }
         self.new_jobs(objects);
         self.one_live_batch(objects);
+        if has_bin(objects) {
+            self.objects_match_data(objects, model);
+        }
         let now: BTreeMap<String, Value> = of(objects, "snapshots")
             .map(|(path, object)| (path.clone(), object.clone()))
             .collect();
@@ -197,6 +227,19 @@ impl Invariants {
         }
     }
 
+    fn objects_match_data(&mut self, objects: &Objects, model: &Model) {
+        for stored in model.stores.values().flatten() {
+            if !is_binned(objects, stored) && !of(objects, "snapshots").any(|(_, s)| id(s) == stored) {
+                self.report(format!("no object records {stored}"));
+            }
+        }
+        for (path, snapshot) in of(objects, "snapshots") {
+            if !deleting(snapshot) && !id(snapshot).is_empty() && !model.has(id(snapshot)) {
+                self.report(format!("{path} has no data"));
+            }
+        }
+    }
+
     fn released(&mut self, objects: &Objects, model: &Model, path: &str, snapshot: &Value) {
         let id = id(snapshot);
         let kept = kept(objects, snapshot);
@@ -208,7 +251,7 @@ impl Invariants {
         if in_flight {
             self.report(format!("{path} was released while a Job deletes its data"));
         }
-        if model.has(id) && kept.is_none() {
+        if model.has(id) && kept.is_none() && !is_binned(objects, id) {
             self.report(format!(
                 "{path} was released although its data exists and no rule retains it"
             ));
@@ -266,6 +309,9 @@ impl Invariants {
 
     /// Checks invariants 1 and 2 at Job creation (`docs/design.md#invariants`).
     fn check_member(&self, objects: &Objects, queue: &str, uid: &str) -> Result<(), String> {
+        if let Some((_, entry)) = of(objects, "deletedsnapshots").find(|(_, e)| e["metadata"]["uid"] == uid) {
+            return check_entry(objects, entry);
+        }
         let found = of(objects, "snapshots").find(|(_, s)| s["metadata"]["uid"] == uid);
         let (_, snapshot) = found.ok_or("Snapshot not found")?;
         if !deleting(snapshot) {
@@ -273,6 +319,9 @@ impl Invariants {
         }
         if let Some(why) = kept(objects, snapshot) {
             return Err(format!("its data must be retained: {why}"));
+        }
+        if has_bin(objects) && !is_covered(objects, snapshot) {
+            return Err("it did not pass through the bin".to_owned());
         }
         let Some(threshold) = Self::threshold(objects, queue) else {
             return Ok(());

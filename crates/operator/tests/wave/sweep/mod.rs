@@ -7,6 +7,7 @@
 //! By default, faults other than crashes are sampled. Set `HOLDFAST_SWEEP=whole` to run all of them,
 //! `HOLDFAST_SWEEP_ONLY` to filter scenarios by name, and `HOLDFAST_SWEEP_END` to print final states.
 
+mod bin_scenarios;
 mod cause_scenarios;
 pub mod cluster;
 mod invariants;

@@ -109,7 +109,13 @@ impl Process {
         let client = server.client_with(interceptor(server, trace, fault));
         let cache = Cache::new();
         let leadership = Leadership::always();
-        let mut settings = Settings::parse_from(["holdfast-operator", "--namespace", "holdfast-system"]);
+        let mut settings = Settings::parse_from([
+            "holdfast-operator",
+            "--namespace",
+            "holdfast-system",
+            "--recovery-window",
+            "0",
+        ]);
         settings.max_concurrent_delete_jobs = scenario.cap;
         settings.exclusive_deletes = scenario.exclusive_deletes;
         settings.reconcile_concurrency = 2;

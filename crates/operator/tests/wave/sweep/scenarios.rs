@@ -5,7 +5,7 @@ use super::setup::{
     ALLOW, KEPT_SNAPSHOT_IDS, OP, SKIP, Setup, at, condition, delete, is_true, mark_pruned, repository_path,
     snapshot_path,
 };
-use super::{cause_scenarios, mover_scenarios};
+use super::{bin_scenarios, cause_scenarios, mover_scenarios};
 use crate::server::objects::Objects;
 use crate::server::path::ApiPath;
 use serde_json::{Value, json};
@@ -104,6 +104,7 @@ pub fn all() -> Vec<Scenario> {
     let mut all = breaker();
     all.extend(cause_scenarios::all());
     all.extend(mover_scenarios::all());
+    all.extend(bin_scenarios::all());
     all
 }
 

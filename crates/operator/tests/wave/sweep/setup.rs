@@ -14,6 +14,7 @@ pub const ALLOW: &str = "kopiur.home-operations.com/allow-mass-deletion";
 pub const PRUNED_BY: &str = "kopiur.home-operations.com/pruned-by";
 pub const PRUNED_AT: &str = "kopiur.home-operations.com/pruned-at";
 pub const KEPT_SNAPSHOT_IDS: &str = "kopiur.home-operations.com/kept-snapshot-ids";
+pub const UNDELETE: &str = "kopiur.home-operations.com/undelete";
 pub const FINALIZER: &str = "kopiur.home-operations.com/snapshot-cleanup";
 pub const ORIGIN: &str = "kopiur.home-operations.com/origin";
 pub const OP: &str = "kopiur.home-operations.com/op";
@@ -248,12 +249,19 @@ pub fn end(objects: &Objects, model: &Model) -> Value {
                 "outcome": object["status"]["deletion"]["outcome"],
                 "tried": object["status"]["deletion"]["attempts"].as_u64().unwrap_or(0) > 0,
             }),
+            "deletedsnapshots" => json!({
+                "cause": object["spec"]["cause"],
+                "hold": object["status"]["hold"]["reason"],
+                "job": object["status"]["deletion"]["job"],
+            }),
             "repositories" => json!({
                 "latched": !protection["heldThrough"].is_null(),
                 "acknowledged": protection["acknowledgement"]["value"],
                 // A future acknowledgement is clamped to when it was first seen, which a crash can delay.
                 "effective": protection["acknowledgement"]["effective"] == protection["acknowledgement"]["value"],
-                "scan": !object["status"]["catalog"]["scanDue"].is_null(),
+                // A scan follows if the reported size of the bin fell, but a short stay is not always reported.
+                "scan": !object["status"]["catalog"]["scanDue"].is_null() && protection["recoveryWindow"].is_null(),
+                "binned": protection["bin"]["snapshots"],
                 "look": !object["status"]["catalog"]["nextVerificationScanAt"].is_null(),
                 "invalid": protection["invalidAcknowledgement"],
                 "held": condition(object, "MassDeletionHeld"),

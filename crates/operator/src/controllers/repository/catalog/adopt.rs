@@ -243,12 +243,13 @@ fn evaluate(
         journal_entry,
         pinned: listed.pinned,
         taken_since: taken_since(adopter, listed),
-        retained: deleted_under_policy(
-            adopter,
-            listed,
-            tagged,
-            entry.as_ref().and_then(|entry| entry.policy_uid.as_deref()),
-        ),
+        retained: cascade_was_scanned(inputs, listed) != Some(true)
+            && deleted_under_policy(
+                adopter,
+                listed,
+                tagged,
+                entry.as_ref().and_then(|entry| entry.policy_uid.as_deref()),
+            ),
     };
     let key = adopter.key();
     let rules = Adopter {
@@ -261,6 +262,16 @@ fn evaluate(
         contested,
     };
     adopt(&found, &rules)
+}
+
+/// For a snapshot that a schedule cascade retained, whether an earlier scan has discovered it. Its policy adopts it only
+/// then, so that a schedule that is deleted repeatedly has the visible effect that the event announces.
+#[must_use]
+pub fn cascade_was_scanned(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Option<bool> {
+    let entry = inputs.journal.get(listed).filter(|entry| entry.cascade)?;
+    let catalog = inputs.repository.status.catalog.as_ref();
+    let last_scan = catalog.and_then(|catalog| catalog.last_scan_started_at);
+    Some(last_scan.is_some_and(|started| entry.is_older(started)))
 }
 
 /// Whether the snapshot's object was deleted during this policy's lifetime: either the journal says so, or

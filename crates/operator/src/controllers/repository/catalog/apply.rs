@@ -233,11 +233,11 @@ impl Progress {
             let outcome = if self.policies.contains_key(&key) && !progress.may_have_created {
                 Some(Outcome::NothingCreated)
             } else if progress.adopted.len() == planned && !progress.inheritance_pending {
-                Some(Outcome::Complete)
+                Some(Outcome::Created)
             } else {
                 let policy = ctx.cache.policy(&key);
                 let overdue = policy.is_some_and(|p| adoption::is_overdue(&p, ctx.clock.now()));
-                overdue.then_some(Outcome::Partial)
+                overdue.then_some(Outcome::Created)
             };
             // Retention reads the cache, so the cache must have every adopted Snapshot first.
             let cached = |key: &ObjectKey| ctx.cache.snapshot(key).is_some_and(|s| s.snapshot_id().is_some());

@@ -171,6 +171,9 @@ pub fn plan<'a>(scan: &Scan<'a>, namespace_for: impl Fn(&ListedSnapshot) -> Opti
     index.apply_limits(scan, &adopted);
     for listed in unowned {
         let id = listed.snapshot_id.as_str();
+        if !adopted.contains(id) && adopt::cascade_was_scanned(&scan.adoption, listed) == Some(false) {
+            plan.uncertain += 1;
+        }
         if adopted.contains(id) || index.is_recorded(id) {
             continue;
         }

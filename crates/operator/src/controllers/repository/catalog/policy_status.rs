@@ -50,10 +50,6 @@ pub fn with_report(
     if skipped.is_some() || status.adoption.is_some() {
         status.adoption.get_or_insert_default().skipped_by_retention = skipped;
     }
-    if let Some(adoption) = &mut status.adoption {
-        // Nothing is left to adopt, so an earlier partial adoption is complete.
-        adoption.partial &= report.adopted > 0 || report.policy.spec.repositories.len() > 1;
-    }
     let generation = report.policy.metadata.generation;
     let list = &mut status.conditions;
     let kind = conditions::ADOPTION_CONFLICT;

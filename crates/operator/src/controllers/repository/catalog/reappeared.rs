@@ -73,6 +73,7 @@ pub async fn retain(
             pinned: false,
             // The current policy must not adopt the snapshot, which could displace other backups in its retention.
             policy_uid: policies.get(&listed.source).and_then(|p| p.metadata.uid.clone()),
+            cascade: false,
             snapshot_uid: deletion.uid.clone(),
             at: Some(now),
             fingerprint: Some(journal::fingerprint(&listed.source, listed.start_time)),

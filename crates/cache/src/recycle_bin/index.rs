@@ -1,0 +1,151 @@
+//! Indexes the bin's entries by repository and source, and tracks which sources have changed.
+
+use crate::keys::ObjectKey;
+use crate::views::SnapshotView;
+use holdfast_api::DeletedSnapshot;
+use holdfast_api::shared::Identity;
+use holdfast_protocol::work::Source;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+/// A source of backups in one namespace.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SourceKey {
+    pub(crate) namespace: String,
+    pub(crate) source: Source,
+}
+
+impl SourceKey {
+    fn of(entry: &DeletedSnapshot) -> Self {
+        let Identity {
+            username,
+            hostname,
+            source_path: path,
+        } = entry.spec.snapshot.identity.clone();
+        Self {
+            namespace: entry.spec.snapshot.namespace.clone(),
+            source: Source {
+                username,
+                hostname,
+                path,
+            },
+        }
+    }
+}
+
+#[derive(Default)]
+struct SourceEntries {
+    /// Changes whenever an entry or a Snapshot of the source does.
+    version: u64,
+    keys: BTreeSet<ObjectKey>,
+}
+
+/// All cached entries.
+#[derive(Default)]
+pub(crate) struct Index {
+    entries: BTreeMap<ObjectKey, Arc<DeletedSnapshot>>,
+    by_unique_id: HashMap<String, BTreeMap<Arc<SourceKey>, SourceEntries>>,
+    version: u64,
+}
+
+impl Index {
+    /// Adds an entry whose key is not in the index.
+    pub(crate) fn insert(&mut self, entry: Arc<DeletedSnapshot>) {
+        let key = ObjectKey::of(&*entry);
+        let sources = self.by_unique_id.entry(entry.spec.snapshot.unique_id.clone());
+        let source = sources.or_default().entry(Arc::new(SourceKey::of(&entry)));
+        source.or_default().keys.insert(key.clone());
+        self.touch(&entry.spec.snapshot.unique_id, &SourceKey::of(&entry));
+        self.entries.insert(key, entry);
+    }
+
+    pub(crate) fn remove(&mut self, key: &ObjectKey) -> Option<Arc<DeletedSnapshot>> {
+        let entry = self.entries.remove(key)?;
+        let (unique_id, source) = (&entry.spec.snapshot.unique_id, SourceKey::of(&entry));
+        self.touch(unique_id, &source);
+        let sources = self.by_unique_id.get_mut(unique_id)?;
+        let keys = &mut sources.get_mut(&source)?.keys;
+        keys.remove(key);
+        if keys.is_empty() {
+            sources.remove(&source);
+        }
+        if sources.is_empty() {
+            self.by_unique_id.remove(unique_id);
+        }
+        Some(entry)
+    }
+
+    /// Marks a source as changed. Returns whether it has entries.
+    fn touch(&mut self, unique_id: &str, source: &SourceKey) -> bool {
+        self.version += 1;
+        let sources = self.by_unique_id.get_mut(unique_id);
+        let found = sources.and_then(|sources| sources.get_mut(source));
+        found.map(|entries| entries.version = self.version).is_some()
+    }
+
+    /// Marks the source of a Snapshot in repository `unique_id` as changed. Returns whether it has entries.
+    pub(crate) fn touch_source_of(&mut self, unique_id: &str, view: &SnapshotView) -> bool {
+        let Some(source) = self.has(unique_id).then(|| view.source()).flatten() else {
+            return false;
+        };
+        let namespace = view.key().namespace;
+        self.touch(unique_id, &SourceKey { namespace, source })
+    }
+
+    /// Marks the sources with entries in a namespace as changed, and returns the unique IDs of their repositories.
+    pub(crate) fn touch_namespace(&mut self, namespace: &str) -> BTreeSet<String> {
+        let mut unique_ids = BTreeSet::new();
+        for entry in self.in_namespace(namespace) {
+            self.touch(&entry.spec.snapshot.unique_id, &SourceKey::of(&entry));
+            unique_ids.insert(entry.spec.snapshot.unique_id.clone());
+        }
+        unique_ids
+    }
+
+    pub(crate) fn get(&self, key: &ObjectKey) -> Option<Arc<DeletedSnapshot>> {
+        self.entries.get(key).cloned()
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &ObjectKey> {
+        self.entries.keys()
+    }
+
+    pub(crate) fn has(&self, unique_id: &str) -> bool {
+        self.by_unique_id.contains_key(unique_id)
+    }
+
+    pub(crate) fn unique_ids(&self) -> impl Iterator<Item = &String> {
+        self.by_unique_id.keys()
+    }
+
+    pub(crate) fn in_namespace(&self, namespace: &str) -> Vec<Arc<DeletedSnapshot>> {
+        self.with_prefix(namespace, "")
+    }
+
+    /// The entries in a namespace whose name starts with `prefix`.
+    pub(crate) fn with_prefix(&self, namespace: &str, prefix: &str) -> Vec<Arc<DeletedSnapshot>> {
+        let from = self.entries.range(ObjectKey::new(namespace, prefix)..);
+        let own = from.take_while(|(key, _)| key.namespace == namespace && key.name.starts_with(prefix));
+        own.map(|(_, entry)| Arc::clone(entry)).collect()
+    }
+
+    /// The sources of a repository that have entries, each with its version.
+    pub(crate) fn sources(&self, unique_id: &str) -> Vec<(Arc<SourceKey>, u64)> {
+        let sources = self.by_unique_id.get(unique_id).into_iter().flatten();
+        sources
+            .map(|(key, entries)| (Arc::clone(key), entries.version))
+            .collect()
+    }
+
+    pub(crate) fn of_source(&self, unique_id: &str, source: &SourceKey) -> Vec<Arc<DeletedSnapshot>> {
+        let found = self.by_unique_id.get(unique_id).and_then(|all| all.get(source));
+        let keys = found.into_iter().flat_map(|entries| &entries.keys);
+        keys.filter_map(|key| self.get(key)).collect()
+    }
+
+    pub(crate) fn of_repository(&self, unique_id: &str) -> Vec<Arc<DeletedSnapshot>> {
+        let sources = self.by_unique_id.get(unique_id).into_iter().flatten();
+        let keys = sources.flat_map(|(_, entries)| &entries.keys);
+        keys.filter_map(|key| self.get(key)).collect()
+    }
+}

@@ -1,0 +1,402 @@
+//! Moves Snapshots into the recycle bin, and carries out what the review of the bin decides (`docs/design/bin.md`).
+//!
+//! In both directions, the new object is created and seen in the cache before the old one is removed. A crash therefore
+//! leaves both, never neither, and an entry does not expire while a Snapshot records its data.
+
+use super::snapshot_status::{StatusUpdate, Written};
+use super::{BLOCKED_DELAY, CACHE_DELAY, RETRY_DELAY, Reconciler, finalizers, preflight, settings};
+use crate::cache::keys::{ObjectKey, QueueKey};
+use crate::cache::queue::{BatchJob, Uncached};
+use crate::cache::recycle_bin::{self, Action, Findings, Inputs};
+use crate::cache::views::SnapshotView;
+use crate::cache::{CachedNamespace, facts};
+use crate::context::{Context, Error};
+use crate::metrics::DeletionOutcome;
+use holdfast_api::bin::Cause;
+use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, diff, names};
+use holdfast_core::deletion::{Batch, Decision, Plan, RetainReason, Rule, Verdict};
+use holdfast_core::reasons::Reason;
+use holdfast_runtime::queue::Next;
+use holdfast_runtime::read;
+use holdfast_runtime::tasks::{run_all, wait_until};
+use holdfast_runtime::write::WriteError;
+use jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt;
+use kube::api::{ObjectMeta, PropagationPolicy};
+use kube::runtime::events::EventType;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
+
+/// Snapshots moved per reconcile, so that the uncached reads before the move stay recent.
+const MOVES_PER_RECONCILE: usize = 500;
+/// An older entry that an interrupted move left behind is replaced, so that the window starts with the move.
+const MAX_ENTRY_AGE: SignedDuration = SignedDuration::from_mins(5);
+const CACHE_SECONDS: u32 = 3;
+
+/// Whether the decision moves the Snapshot to the bin now.
+pub(super) fn enters_bin(decision: &Decision) -> bool {
+    decision.finalizes() && decision.verdict == Verdict::Retain(RetainReason::MovedToBin)
+}
+
+/// Reviews the bin of a deletion queue from the cache.
+pub(super) fn review(ctx: &Context, key: &QueueKey, jobs: &[BatchJob], now: Timestamp) -> Findings {
+    let QueueKey::Physical(unique_id) = key else {
+        return Findings::default();
+    };
+    let mut review = ctx.bin_reviews.lock().remove(unique_id).unwrap_or_default();
+    let inputs = Inputs {
+        unique_id,
+        operator_namespace: &ctx.settings.namespace,
+        jobs,
+        settings: &settings(ctx),
+        now,
+    };
+    let findings = review.run(&ctx.cache, &inputs);
+    if findings.totals.entries > 0 {
+        ctx.bin_reviews.lock().insert(unique_id.clone(), review);
+    }
+    findings
+}
+
+impl Reconciler<'_> {
+    /// Creates the entries that the plan asks for, and removes the finalizers of their Snapshots.
+    pub(super) async fn move_to_bin(&mut self, plan: &Plan) -> Result<(), Error> {
+        let planned = || plan.decisions.iter().filter(|d| enters_bin(d));
+        let Some(repository) = planned().find_map(|d| d.repository.clone()) else {
+            return Ok(());
+        };
+        // An entry leads to a deletion, so it needs the same uncached reads as a delete Job.
+        let batch = Batch {
+            repository,
+            members: planned()
+                .take(MOVES_PER_RECONCILE)
+                .map(|d| d.uid.clone())
+                .collect(),
+            job_name: String::new(),
+        };
+        let (ctx, mut uncached) = (self.ctx, Uncached::default());
+        preflight::read_repositories(ctx, &self.observed, &mut uncached).await?;
+        let (observed, confirmed) = self.replan(&batch, &mut uncached).await?;
+        let window = settings(ctx).recovery_window(&observed.queue.repositories);
+        let members: HashSet<&String> = batch.members.iter().collect();
+        let entry = |decision: &Decision| {
+            let view = observed.views.get(&decision.uid)?;
+            let repository = observed.repositories.get(decision.repository.as_ref()?)?;
+            let cause = match decision.rule {
+                Rule::PruneAnnotation => recycle_bin::prune_cause(view),
+                _ => Cause::External,
+            };
+            Some((
+                view,
+                recycle_bin::entry(view, repository, cause, window, self.now)?,
+            ))
+        };
+        let confirmed = confirmed
+            .decisions
+            .iter()
+            .filter(|d| enters_bin(d) && members.contains(&d.uid));
+        let moves: Vec<_> = confirmed.filter_map(entry).collect();
+        if moves.len() < planned().count() {
+            self.requeue_after(if moves.is_empty() {
+                BLOCKED_DELAY
+            } else {
+                CACHE_DELAY
+            });
+        }
+
+        let (mut created, mut blocked) = (Vec::new(), Vec::new());
+        let mut stores = Vec::new();
+        for (view, entry) in &moves {
+            stores.push(async move { (*view, store_entry(ctx, view, entry).await) });
+        }
+        for (view, result) in run_all(stores).await {
+            match result {
+                Ok(()) => created.push(view),
+                Err(Error::Conflict) => self.requeue_after(BLOCKED_DELAY),
+                Err(error) if error.is_rejection() => {
+                    let message = format!(
+                        "Cannot move the snapshot to the recycle bin: {error}. Check for a ResourceQuota or \
+                         admission webhook that rejects DeletedSnapshots."
+                    );
+                    blocked.push(
+                        StatusUpdate::new(view, self.now).blocked(Reason::ApiRequestRejected, &message),
+                    );
+                    self.requeue_after(RETRY_DELAY);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        self.write_statuses(blocked).await?;
+
+        // A scan reads the cache, and would discover a snapshot for which it finds neither object.
+        let cached = |view: &SnapshotView| recycle_bin::entry_of(&ctx.cache, &ctx.settings.namespace, view);
+        wait_until(CACHE_SECONDS, || {
+            created.iter().all(|view| cached(view).is_some())
+        })
+        .await;
+        let mut releases = Vec::new();
+        for view in &created {
+            match cached(view) {
+                Some(entry) => releases.push(release(ctx, view, entry)),
+                None => self.requeue_after(BLOCKED_DELAY),
+            }
+        }
+        let results = run_all(releases).await;
+        for result in results {
+            match result? {
+                Written::Yes => {}
+                Written::Conflict => self.requeue_after(CACHE_DELAY),
+                Written::Rejected => self.requeue_after(RETRY_DELAY),
+            }
+        }
+        finalizers::wait_until_removed(ctx, &created).await;
+        Ok(())
+    }
+
+    /// Carries out the actions of the review. One entry that cannot be written does not block the others.
+    pub(super) async fn update_entries(&mut self) -> Result<(), Error> {
+        let (ctx, actions) = (self.ctx, std::mem::take(&mut self.bin.actions));
+        let mut by_policy: BTreeMap<ObjectKey, Vec<Arc<DeletedSnapshot>>> = BTreeMap::new();
+        for (entry, _) in actions.iter().filter(|(_, action)| *action == Action::Undelete) {
+            let key = policy_key(entry).into_iter();
+            key.for_each(|key| by_policy.entry(key).or_default().push(Arc::clone(entry)));
+        }
+        let (mut policies, mut pruned) = (BTreeSet::new(), BTreeSet::new());
+        for (key, entries) in by_policy {
+            // Users restore the retention rules and undelete right afterwards.
+            let policy = read::find(&ctx.api::<SnapshotPolicy>(&key.namespace), &key.name).await?;
+            if let Some(policy) = policy.filter(|policy| policy.metadata.deletion_timestamp.is_none()) {
+                pruned.extend(recycle_bin::pruned_again(&ctx.cache, &policy, &entries, self.now));
+                policies.insert(key);
+            }
+        }
+        let mut writes = Vec::new();
+        for (entry, action) in &actions {
+            let has_policy = policy_key(entry).is_some_and(|key| policies.contains(&key));
+            let pin = pruned.contains(&entry.spec.snapshot.uid);
+            writes.push(async move { (entry, act(ctx, entry, action, has_policy, pin).await) });
+        }
+        for (entry, result) in run_all(writes).await {
+            match result {
+                Ok(()) => {}
+                Err(Error::Conflict) => self.requeue_after(BLOCKED_DELAY),
+                Err(error) if error.is_rejection() => {
+                    let note = format!(
+                        "Cannot update or undelete this entry of the recycle bin: {error}. Retrying."
+                    );
+                    ctx.events
+                        .warn(entry, Reason::ApiRequestRejected, &note, "UpdateBin")
+                        .await;
+                    self.requeue_after(RETRY_DELAY);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn policy_key(entry: &DeletedSnapshot) -> Option<ObjectKey> {
+    let snapshot = &entry.spec.snapshot;
+    Some(ObjectKey::new(&snapshot.namespace, snapshot.policy.as_ref()?))
+}
+
+/// Creates a Snapshot's entry, unless an interrupted move has left an equivalent one.
+async fn store_entry(ctx: &Context, view: &SnapshotView, entry: &DeletedSnapshot) -> Result<(), Error> {
+    if let Some(existing) = recycle_bin::entry_of(&ctx.cache, &ctx.settings.namespace, view) {
+        let (old, new) = (&existing.spec.snapshot, &entry.spec.snapshot);
+        if old.undelete == new.undelete && new.deleted_at.duration_since(old.deleted_at).abs() < MAX_ENTRY_AGE
+        {
+            return Ok(());
+        }
+        delete_entry(ctx, &existing).await?;
+        return Err(Error::Conflict);
+    }
+    let namespace = &entry.spec.snapshot.namespace;
+    if ctx.cache.namespace(namespace) == CachedNamespace::Live {
+        match create_in(ctx, namespace, entry).await {
+            Err(error) if error.is_rejection() => {
+                tracing::info!(snapshot = %view.key(), %error, "storing a bin entry in the operator's namespace");
+            }
+            result => return result,
+        }
+    }
+    create_in(ctx, &ctx.settings.namespace, entry).await
+}
+
+async fn create_in(ctx: &Context, namespace: &str, entry: &DeletedSnapshot) -> Result<(), Error> {
+    let entry = DeletedSnapshot {
+        metadata: ObjectMeta {
+            name: entry.metadata.name.clone(),
+            namespace: Some(namespace.to_owned()),
+            annotations: entry.metadata.annotations.clone(),
+            ..ObjectMeta::default()
+        },
+        spec: entry.spec.clone(),
+        status: None,
+    };
+    match ctx.writer.create(&ctx.api(namespace), &entry).await {
+        Ok(_) | Err(WriteError::Conflict) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Removes the finalizer of a Snapshot that has an entry. Fails with a conflict if the Snapshot was modified, for
+/// example to keep its data.
+async fn release(ctx: &Context, view: &SnapshotView, entry: Arc<DeletedSnapshot>) -> Result<Written, Error> {
+    let others: Vec<_> = view
+        .finalizers()
+        .iter()
+        .filter(|f| *f != names::FINALIZER)
+        .collect();
+    let patch = json!({ "metadata": { "finalizers": others } });
+    let written = Written::classify(view, ctx.writer.update(view, patch).await)?;
+    if written == Written::Yes && !entry.is_undelete_requested() {
+        ctx.metrics
+            .deletion(&view.key().namespace, DeletionOutcome::Binned);
+        if entry.spec.cause != Cause::Routine {
+            let key = ObjectKey::of(&*entry);
+            let note = format!(
+                "The snapshot is in the recycle bin until {}. To get it back: kubectl -n {} annotate \
+                 deletedsnapshot/{} {}=true",
+                entry.spec.expires_at,
+                key.namespace,
+                key.name,
+                names::UNDELETE
+            );
+            ctx.events
+                .publish(&entry, EventType::Normal, Reason::MovedToBin, &note, "MoveToBin")
+                .await;
+        }
+    }
+    Ok(written)
+}
+
+pub(super) async fn delete_entry(ctx: &Context, entry: &DeletedSnapshot) -> Result<(), Error> {
+    delete_by_uid(ctx, &ObjectKey::of(entry), &entry.uid().unwrap_or_default()).await
+}
+
+pub(super) async fn delete_by_uid(ctx: &Context, key: &ObjectKey, uid: &str) -> Result<(), Error> {
+    let (api, background) = (
+        ctx.api::<DeletedSnapshot>(&key.namespace),
+        PropagationPolicy::Background,
+    );
+    Ok(ctx.writer.delete(&api, &key.name, uid, None, background).await?)
+}
+
+async fn act(
+    ctx: &Context,
+    entry: &DeletedSnapshot,
+    action: &Action,
+    has_policy: bool,
+    pin: bool,
+) -> Result<(), Error> {
+    match action {
+        Action::Remove => delete_entry(ctx, entry).await?,
+        Action::Undelete => undelete(ctx, entry, has_policy, pin).await?,
+        // The namespace controller deletes the original.
+        Action::Move => create_in(ctx, &ctx.settings.namespace, entry).await?,
+        Action::Extend(until) => {
+            let patch = json!({ "spec": { "cause": Cause::Flood, "expiresAt": until } });
+            ctx.writer.update(entry, patch).await?;
+        }
+        Action::SetStatus(status) => {
+            if let Some(patch) = diff::merge_patch(&entry.status.clone().unwrap_or_default(), &**status) {
+                ctx.writer.update_status(entry, patch).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn undelete(ctx: &Context, entry: &DeletedSnapshot, has_policy: bool, pin: bool) -> Result<(), Error> {
+    // The cache may still show an entry whose data a Job has deleted.
+    let key = ObjectKey::of(entry);
+    let latest = read::find(&ctx.api::<DeletedSnapshot>(&key.namespace), &key.name).await?;
+    if latest.is_none_or(|latest| latest.metadata.resource_version != entry.metadata.resource_version) {
+        return Err(Error::Conflict);
+    }
+    let snapshot = &entry.spec.snapshot;
+    let mut undeleted = recycle_bin::undeleted(entry, has_policy, pin, ctx.clock.now());
+    let api = ctx.api::<Snapshot>(&snapshot.namespace);
+    let (mut started, mut free) = (None, None);
+    // An interrupted attempt may have used either name.
+    for name in [&snapshot.name, &key.name] {
+        match read::find(&api, name).await? {
+            None => free = free.or(Some(name)),
+            Some(found) if is_undeleted_from(&found, entry) => started = Some(found),
+            Some(_) => {}
+        }
+    }
+    let object = match started {
+        Some(object) => object,
+        None => {
+            undeleted.object.metadata.name = Some(free.ok_or(Error::Conflict)?.clone());
+            ctx.writer.create(&api, &undeleted.object).await?
+        }
+    };
+    if object.status.as_ref().is_none_or(|status| status.phase.is_none()) {
+        undeleted.status["observedGeneration"] = json!(object.metadata.generation);
+        ctx.writer.update_status(&object, undeleted.status).await?;
+        ctx.events
+            .publish(
+                &object,
+                EventType::Normal,
+                Reason::Undeleted,
+                &undeleted.message,
+                "Undelete",
+            )
+            .await;
+    }
+    let own = ObjectKey::of(&object);
+    let is_cached = || {
+        ctx.cache
+            .snapshot(&own)
+            .is_some_and(|view| view.snapshot_id().is_some())
+    };
+    if !wait_until(CACHE_SECONDS, is_cached).await {
+        return Err(Error::Conflict);
+    }
+    delete_entry(ctx, entry).await
+}
+
+/// A tenant can set the annotation, so an object that is or becomes another backup does not count.
+fn is_undeleted_from(object: &Snapshot, entry: &DeletedSnapshot) -> bool {
+    let (snapshot, status) = (&entry.spec.snapshot, object.status.clone().unwrap_or_default());
+    object.annotations().get(names::UNDELETED_FROM) == Some(&snapshot.uid)
+        && object.metadata.deletion_timestamp.is_none()
+        && status.snapshot.map_or(status.phase.is_none(), |recorded| {
+            recorded.kopia_snapshot_id == snapshot.id
+        })
+}
+
+/// Replaces a discovered Snapshot that has the `delete-now` annotation with an entry that expires at once.
+pub async fn delete_discovered(ctx: &Context, view: &SnapshotView) -> Result<Next, Error> {
+    if view.is_kept_by_pin() {
+        let note = "The snapshot was not deleted because it is pinned. Remove the pin first.";
+        ctx.events
+            .warn(view, Reason::PruneCancelled, note, "KeepSnapshot")
+            .await;
+        return Ok(Next::Settled);
+    }
+    let repository = view
+        .recorded_repository()
+        .and_then(|key| ctx.cache.repository(&key));
+    let entry = repository
+        .filter(|repository| facts::other_unique_id(view, &ctx.cache.queue_of(&repository.key)).is_none())
+        .and_then(|r| recycle_bin::entry(view, &r, Cause::External, SignedDuration::ZERO, ctx.clock.now()));
+    let Some(mut entry) = entry else {
+        return Ok(Next::After(RETRY_DELAY));
+    };
+    entry
+        .annotations_mut()
+        .insert(names::DELETE_NOW.to_owned(), "true".to_owned());
+    store_entry(ctx, view, &entry).await?;
+    let is_cached = || recycle_bin::entry_of(&ctx.cache, &ctx.settings.namespace, view).is_some();
+    if !wait_until(CACHE_SECONDS, is_cached).await {
+        return Ok(Next::After(BLOCKED_DELAY));
+    }
+    ctx.writer.delete_unchanged(view).await?;
+    Ok(Next::Settled)
+}
