@@ -86,8 +86,8 @@ pub enum KeepReason {
     SameSnapshot,
     /// A later backup is much smaller ([`super::shrink`]).
     SourceShrank,
-    /// Younger than the repository's `minimumAge`.
-    MinimumAge,
+    /// A rollback took the backup less than a week ago.
+    SafetyBackup,
 }
 
 impl KeepReason {
@@ -105,7 +105,7 @@ impl KeepReason {
             Self::Pinned => "pinned",
             Self::SameSnapshot => "sameSnapshot",
             Self::SourceShrank => "sourceShrank",
-            Self::MinimumAge => "minimumAge",
+            Self::SafetyBackup => "safetyBackup",
         }
     }
 }

@@ -309,8 +309,8 @@ impl Mover {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::super::operation;
     use super::*;
+    use crate::jobs::operation;
     use holdfast_protocol::{BACKEND_CA, BACKEND_DIR, REPOSITORY_DIR, RESTORE_DIR, SOURCE_DIR};
     use serde_json::{Value, json};
     use std::path::Path;

@@ -85,8 +85,8 @@ pub(super) fn elevate(mover: &Mover, container: &mut SecurityContext) {
 mod tests {
     use super::super::mover::BuildError;
     use super::super::mover::tests::{mover, pvc_backend};
-    use super::super::operation;
     use super::*;
+    use crate::jobs::operation;
     use holdfast_protocol::work::MoverJobSpec;
     use k8s_openapi::api::batch::v1::Job;
     use serde_json::{Value, json};

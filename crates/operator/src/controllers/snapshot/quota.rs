@@ -8,12 +8,12 @@ use super::observe::BackupInputs;
 use crate::cache::facts::deletes_data;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{identity, keys, retention};
-use crate::context::{Context, Error};
+use crate::context::Context;
 use crate::jobs::{StartError, blocked};
-use crate::repository::{history, scan, usage};
+use crate::repository::{scan, usage};
+use holdfast_api::names;
 use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{RecordedSnapshot, Resolved, SnapshotPhase, Timing};
-use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::{Decision, RejectReason};
@@ -46,14 +46,8 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
             "Waiting for the operator to list ResourceQuotas.",
         ));
     }
-    let (replaces, previous) = replaced_snapshots(ctx, view, inputs).await?;
-    let policy = view.policy().and_then(|key| ctx.cache.policy(&key));
-    let status = policy.as_ref().and_then(|policy| policy.status.as_ref());
-    let note = if status
-        .is_some_and(|status| conditions::is_true(&status.conditions, conditions::MASS_PRUNE_HELD))
-    {
-        " The SnapshotPolicy has a held prune, which frees no quota until it is approved."
-    } else if replaces.is_empty() {
+    let (replaces, previous) = replaced_snapshots(ctx, view, inputs);
+    let note = if replaces.is_empty() {
         ""
     } else {
         " The usage shown is that expected after this backup and its prune."
@@ -84,8 +78,9 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
         } => Err(blocked(
             Reason::QuotaExceeded,
             format!(
-                "The backup is waiting: {message}.{note} Delete Snapshots, shorten retention or raise the \
-                 limit. For details: kubectl holdfast quota -n {namespace}"
+                "The backup is waiting: {message}.{note}{} Delete Snapshots, shorten retention or raise the \
+                 limit. For details: kubectl holdfast quota -n {namespace}",
+                bin_share(ctx, &namespace)
             ),
         )),
         Decision::Reject { message, .. } => Err(blocked(
@@ -93,6 +88,30 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
             format!("The backup is waiting and is retried automatically: {message}."),
         )),
     }
+}
+
+/// Says how much of the usage is in the recycle bin, or nothing if the bin is empty.
+fn bin_share(ctx: &Context, namespace: &str) -> String {
+    let entries = ctx.cache.bin_entries_in(namespace);
+    if entries.is_empty() {
+        return String::new();
+    }
+    let bytes = entries
+        .iter()
+        .map(|entry| entry.size_bytes())
+        .fold(0, i64::saturating_add);
+    let expiring = entries.iter().filter(|entry| entry.hold().is_none());
+    let next = expiring.map(|entry| entry.spec.expires_at).min();
+    let next = next.map_or_else(
+        || "none expires without approval".to_owned(),
+        |at| format!("the next expires at {at}"),
+    );
+    format!(
+        " Deleted snapshots stay charged while they are in the recycle bin, which holds {} with a logical size of \
+         {}; {next}.",
+        entries.len(),
+        holdfast_core::units::bytes(bytes)
+    )
 }
 
 /// Requests a scan if the last one predates `since`. A tenant can falsify or suppress a backup's result, and periodic
@@ -109,24 +128,19 @@ async fn request_scan(ctx: &Context, repository: &RepositoryView, since: Timesta
     }
 }
 
-/// The data that retention deletes because of this backup. Prunes that are held or keep the data are left out, and so
+/// The data that retention deletes because of this backup. Prunes that keep the data are left out, and so
 /// are prunes that are due anyway: a tenant could cancel those as soon as the backup has started. Also returns the
 /// newest snapshot of the backup's source.
-async fn replaced_snapshots(
+fn replaced_snapshots(
     ctx: &Context,
     view: &SnapshotView,
     inputs: &BackupInputs,
-) -> Result<(BTreeSet<Location>, Option<Location>), Error> {
+) -> (BTreeSet<Location>, Option<Location>) {
     let policy = view.policy().and_then(|key| Some((ctx.cache.policy(&key)?, key)));
     let Some((policy, key)) = policy.filter(|_| !ctx.settings.deletions_paused) else {
-        return Ok(Default::default());
+        return Default::default();
     };
     let (now, mut facts) = (ctx.clock.now(), retention::observe(&ctx.cache, &key, policy));
-    facts.histories = match history::Stored::load(ctx, &facts.snapshots).await {
-        // Malformed state stops pruning, but must not stop backups.
-        Err(Error::Corrupt { .. }) => return Ok(Default::default()),
-        result => result?.histories,
-    };
     let before = retention::decide(&facts, now);
     let due: BTreeSet<&str> = before.prune.iter().map(|prune| prune.view.uid()).collect();
     facts
@@ -142,7 +156,6 @@ async fn replaced_snapshots(
         .filter_map(|other| usage::stored(&ctx.cache, other))
         .max_by_key(|stored| stored.snapshot.taken_at);
     facts.snapshots.push(Arc::new(next));
-    facts.histories = before.histories;
     let pruned = retention::decide(&facts, now)
         .prune
         .into_iter()
@@ -151,7 +164,7 @@ async fn replaced_snapshots(
         .filter(|view| deletes_data(view) && view.annotation(names::SKIP_SNAPSHOT_CLEANUP).is_none())
         .filter_map(|view| Some(usage::stored(&ctx.cache, &view)?.at))
         .collect();
-    Ok((replaced, previous.map(|stored| stored.at)))
+    (replaced, previous.map(|stored| stored.at))
 }
 
 /// The Snapshot as retention would see it if the backup succeeded now.
