@@ -143,6 +143,7 @@ fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> Source 
     Source {
         spec,
         pvc: deletions::pvc_of(entry).map(str::to_owned),
+        policy: policy.cloned(),
         description: format!("the deleted Snapshot {}", binned.name),
     }
 }

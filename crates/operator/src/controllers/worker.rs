@@ -28,9 +28,9 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
     // Each row has a work queue, its kind in metrics, its variant of `Dirty`, and its reconciler.
     macro_rules! spawn {
         ($($queue:ident: $kind:ident, $dirty:ident => $reconcile:path;)+) => {$(
-            let (ctx, end) = (Arc::clone(ctx), end.clone());
+            let (owned, stop) = (Arc::clone(ctx), end.clone());
             tasks.worker(concat!(stringify!($queue), " worker"), async move {
-                let ctx = &*ctx;
+                let ctx = &*owned;
                 let reconcile = |key| async move {
                     let dirty = Dirty::$dirty(Clone::clone(&key));
                     if is_paused(ctx, Kind::$kind, &dirty).await {
@@ -42,7 +42,7 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
                     $reconcile(ctx, &key).await
                 };
                 let (metrics, queue) = (&ctx.metrics.runtime, &ctx.queues.$queue);
-                work(&ctx.leadership, metrics, Kind::$kind, queue, reconcile, &end).await;
+                work(&ctx.leadership, metrics, Kind::$kind, queue, reconcile, &stop).await;
             });
         )+};
     }
