@@ -152,6 +152,16 @@ fn record_at<'a>(ledger: &'a Ledger, namespace: &str, at: &Location) -> Option<&
         .find(|record| record.namespace() == namespace && record.state != State::Unknown)
 }
 
+/// The bytes that `namespace` is charged for the snapshots at `locations`.
+#[must_use]
+pub fn charged_bytes(ledger: &Ledger, namespace: &str, locations: &[Location]) -> i64 {
+    let records = locations.iter().filter_map(|at| record_at(ledger, namespace, at));
+    let counted = records.filter(|record| record.state.is_charged());
+    counted
+        .filter_map(|record| record.size.bytes)
+        .fold(0, i64::saturating_add)
+}
+
 fn new_record(namespace: &str, policy: &str, stored: &Stored, now: Timestamp) -> Record {
     let identity = Identity {
         namespace: namespace.to_owned(),

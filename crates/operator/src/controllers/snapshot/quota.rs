@@ -17,7 +17,7 @@ use holdfast_api::snapshot::{RecordedSnapshot, Resolved, SnapshotPhase, Timing};
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::{Decision, RejectReason};
-use holdfast_quota_core::snapshots::Run;
+use holdfast_quota_core::snapshots::{Run, location};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -78,9 +78,8 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
         } => Err(blocked(
             Reason::QuotaExceeded,
             format!(
-                "The backup is waiting: {message}.{note}{} Delete Snapshots, shorten retention or raise the \
-                 limit. For details: kubectl holdfast quota -n {namespace}",
-                bin_share(ctx, &namespace)
+                "The backup is waiting: {message}.{note} {} For details: kubectl holdfast quota -n {namespace}",
+                advice(ctx, &namespace, &inputs.repository)
             ),
         )),
         Decision::Reject { message, .. } => Err(blocked(
@@ -90,28 +89,32 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
     }
 }
 
-/// Says how much of the usage is in the recycle bin, or nothing if the bin is empty.
-fn bin_share(ctx: &Context, namespace: &str) -> String {
+/// Says how much of the usage is in the recycle bin, and how to free quota.
+fn advice(ctx: &Context, namespace: &str, repository: &RepositoryView) -> String {
+    let mut text = String::new();
     let entries = ctx.cache.bin_entries_in(namespace);
-    if entries.is_empty() {
-        return String::new();
+    if let Some(quota) = ctx.quota.get().filter(|_| !entries.is_empty()) {
+        let binned = entries.iter().map(|entry| &entry.spec.snapshot);
+        let locations = Vec::from_iter(binned.map(|snapshot| location(&snapshot.unique_id, &snapshot.id)));
+        let expiring = entries.iter().filter(|entry| entry.hold().is_none());
+        let next = expiring.map(|entry| entry.spec.expires_at).min();
+        let next = next.map_or_else(
+            || "none expires without approval".to_owned(),
+            |at| format!("the next expires at {at}"),
+        );
+        text = format!(
+            "The recycle bin's share is {} in {} deleted snapshots; {next}. ",
+            holdfast_core::units::bytes(quota.charged(namespace, &locations)),
+            entries.len()
+        );
     }
-    let bytes = entries
-        .iter()
-        .map(|entry| entry.size_bytes())
-        .fold(0, i64::saturating_add);
-    let expiring = entries.iter().filter(|entry| entry.hold().is_none());
-    let next = expiring.map(|entry| entry.spec.expires_at).min();
-    let next = next.map_or_else(
-        || "none expires without approval".to_owned(),
-        |at| format!("the next expires at {at}"),
-    );
-    format!(
-        " Deleted snapshots stay charged while they are in the recycle bin, which holds {} with a logical size of \
-         {}; {next}.",
-        entries.len(),
-        holdfast_core::units::bytes(bytes)
-    )
+    text.push_str("Delete Snapshots, shorten retention or raise the limit.");
+    if !entries.is_empty() || repository.reported_window().is_positive() {
+        text.push_str(
+            " Deleted snapshots stay charged until they expire or an approver runs kubectl holdfast purge.",
+        );
+    }
+    text
 }
 
 /// Requests a scan if the last one predates `since`. A tenant can falsify or suppress a backup's result, and periodic
