@@ -450,6 +450,9 @@ pub struct BinStatus {
     /// Sum of their logical sizes in bytes.
     #[serde(default)]
     pub size_bytes: i64,
+    /// Number of this object's DeletedSnapshots that cannot expire without approval.
+    #[serde(default)]
+    pub held: i64,
     /// Earliest expiry of an entry that is not held.
     pub next_expiry_at: Option<Timestamp>,
     /// Time of the last check for expired entries.

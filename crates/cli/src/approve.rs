@@ -3,7 +3,7 @@
 //!
 //! The annotation's value is the time of the newest hold that was shown, so later deletions are not approved.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use holdfast_api::approval::{Approval, time_value};
 use holdfast_api::{ClusterRepository, DeletedSnapshot, Repository, conditions, names};
 use holdfast_cache::views::RepositoryView;
@@ -72,7 +72,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     };
     let key = &view.key;
     require(connection, key, &["acknowledge", "patch"]).await?;
-    let listing = read_affected(connection, key, &args.operator_namespace).await?;
+    let listing = read_affected(connection, &view, &args.operator_namespace).await?;
     let Some(review) = Review::new(key, view.protection().held_through, &listing) else {
         return nothing(format!("{key} has no held deletions.\n"));
     };
@@ -135,9 +135,10 @@ async fn find(connection: &Connection, object: Option<&str>) -> Result<Option<Re
 /// Lists every namespace that can use the repository. An approval without a complete review is left to kubectl.
 async fn read_affected(
     connection: &Connection,
-    key: &RepositoryKey,
+    view: &RepositoryView,
     operator_namespace: &str,
 ) -> Result<Listing> {
+    let key = &view.key;
     let mut listing = Listing::read(connection, key.namespace()).await?;
     // The operator's namespace has the entries that their own namespace rejected.
     if key
@@ -145,11 +146,34 @@ async fn read_affected(
         .is_some_and(|namespace| namespace != operator_namespace)
     {
         match objects::list::<DeletedSnapshot>(connection, Some(operator_namespace), None).await {
-            Err(error) if is_forbidden(&error) => {}
+            Err(error) if is_forbidden(&error) => {
+                let held = view.protection().bin.map_or(0, |bin| bin.held);
+                ensure_complete(key, held, &listing, operator_namespace)?;
+            }
             result => listing.entries.extend(result?),
         }
     }
     Ok(listing)
+}
+
+/// Fails if the listing has fewer held entries than the operator reports, because the approval would cover them all.
+fn ensure_complete(
+    key: &RepositoryKey,
+    held: i64,
+    listing: &Listing,
+    operator_namespace: &str,
+) -> Result<()> {
+    let entries = listing.entries.iter().map(Deletion::of_entry);
+    let shown = entries.filter(|one| one.held_since.is_some() && one.repository.as_ref() == Some(key));
+    let hidden = usize::try_from(held)
+        .unwrap_or_default()
+        .saturating_sub(shown.count());
+    ensure!(
+        hidden == 0,
+        "cannot show {hidden} of the {held} held snapshots in the recycle bin of {key}: you may not list \
+         DeletedSnapshots in namespace {operator_namespace}. Ask a user who may list them to approve"
+    );
+    Ok(())
 }
 
 impl Review {
@@ -270,6 +294,14 @@ mod tests {
         ] {
             assert!(shown.iter().any(|one| one == line), "{line}: {shown:#?}");
         }
+    }
+
+    #[test]
+    fn held_entries_that_cannot_be_listed_prevent_an_approval() {
+        let check = |held| ensure_complete(&key("repository/main"), held, &listing(), "holdfast-system");
+        check(1).unwrap();
+        let error = check(3).unwrap_err().to_string();
+        assert!(error.starts_with("cannot show 2 of the 3"), "{error}");
     }
 
     #[test]

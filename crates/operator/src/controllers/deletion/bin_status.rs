@@ -89,7 +89,9 @@ impl Reconciler<'_> {
             self.requeue_at(advanced.next_check(next_expiry, window));
             clock = Some(advanced);
         }
+        let held = self.bin.totals.held.get(&view.key).map_or(0, |(count, _)| *count);
         Some(BinStatus {
+            held: i64::try_from(held).unwrap_or(i64::MAX),
             snapshots: i64::try_from(entries).unwrap_or(i64::MAX),
             size_bytes: bytes,
             next_expiry_at: next_expiry,
