@@ -34,12 +34,13 @@ impl Scenario {
         .await
     }
 
-    /// Makes `members` a daily history, newest first, that ends yesterday.
+    /// Makes `members` a daily history, newest first, that ends yesterday. The start times stay, because a delete Job
+    /// compares them with the repository.
     pub async fn backdate(&self, members: &[Member]) -> Result<()> {
         let api = self.lab.api::<Snapshot>(&self.namespace);
         for (member, days) in members.iter().zip(1..) {
             let at = Timestamp::now() - SignedDuration::from_hours(24 * days);
-            let patch = Patch::Merge(json!({ "status": { "timing": { "startTime": at, "endTime": at } } }));
+            let patch = Patch::Merge(json!({ "status": { "timing": { "endTime": at } } }));
             api.patch_status(&member.name, &Default::default(), &patch)
                 .await?;
         }

@@ -136,33 +136,33 @@ async fn retention_edit_over_three_pvcs_is_held_and_comes_back_pinned() -> Resul
 
 #[tokio::test]
 async fn slow_deletions_do_not_expire_until_approved() -> Result<()> {
-    const WINDOW: Duration = Duration::from_secs(90);
-    let protection = json!({ "threshold": 3, "recoveryWindow": format!("{}s", WINDOW.as_secs()) });
+    const WINDOW: Duration = Duration::from_secs(60);
+    let protection = json!({ "recoveryWindow": format!("{}s", WINDOW.as_secs()) });
     with("bin-slow", protection, async |scenario, admin, editor| {
-        let (_, members) = scenario.seeded("nightly", "Retain", 7).await?;
+        let (_, members) = scenario.seeded("nightly", "Retain", 14).await?;
         scenario.backdate(&members).await?;
-        for (pair, total) in members[3..].chunks(2).zip([2, 4]) {
-            scenario.delete_each(pair).await?;
+        for (group, total) in members.chunks(9).zip([9, 14]) {
+            scenario.delete_each(group).await?;
             scenario.binned(total).await?;
-            for member in pair {
+            for member in group {
                 scenario.gone(&member.name).await?;
             }
         }
-        scenario.binned_where(4, |entry| entry.hold().is_some()).await?;
+        scenario.binned_where(14, |entry| entry.hold().is_some()).await?;
         scenario
             .repository_condition(conditions::EXPIRY_HELD, |c| c.status == "True")
             .await?;
-        tokio::time::sleep(WINDOW + WINDOW / 3).await;
-        scenario.binned(4).await?;
-        stored(scenario, 7).await?;
+        tokio::time::sleep(WINDOW + WINDOW / 4).await;
+        scenario.binned(14).await?;
+        stored(scenario, 14).await?;
 
         let approve = format!("approve repository/{REPOSITORY} --yes");
         editor.expect(&approve, 3, "holdfast-approver").await?;
         admin
-            .expect(&approve, 0, "4 snapshots in the recycle bin")
+            .expect(&approve, 0, "14 snapshots in the recycle bin")
             .await?;
         scenario.binned(0).await?;
-        stored(scenario, 3).await
+        stored(scenario, 0).await
     })
     .await
 }
@@ -375,6 +375,52 @@ async fn approver_can_purge_a_retained_snapshot() -> Result<()> {
         eventually("the data to be deleted", || stored(scenario, 1)).await?;
         discovered(scenario, 0).await?;
         scenario.binned(0).await.map(drop)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn snapshot_of_another_cluster_is_purged_only_once_that_cluster_is_replaced() -> Result<()> {
+    with("bin-other", json!({}), async |scenario, admin, _| {
+        let (lab, ns) = (&scenario.lab, &scenario.namespace);
+        let mut other = lab.clone();
+        other.cluster = "00000000-0000-4000-8000-000000000001".to_owned();
+        // No policy of this cluster has the source, so nothing adopts the snapshot.
+        let set = Set {
+            policy: "elsewhere".into(),
+            ..scenario.set("nightly", "Retain").await?
+        };
+        let member = seed::Member {
+            name: "elsewhere".into(),
+            uid: "00000000-0000-4000-8000-000000000002".into(),
+        };
+        seed::snapshots(&other, &set, &[member]).await?;
+        let purge = async || {
+            count::scan(lab, ns, REPOSITORY).await?;
+            let command = format!("purge --yes {}", discovered(scenario, 1).await?[0]);
+            admin.expect(&command, 0, "marked for deletion").await.map(drop)
+        };
+
+        purge().await?;
+        eventually("the Warning PruneCancelled", || async {
+            let messages = scenario.event_messages("PruneCancelled").await?;
+            ensure!(
+                messages.iter().any(|text| text.contains("cluster")),
+                "{messages:?}"
+            );
+            Ok(())
+        })
+        .await?;
+        scenario.binned(0).await?;
+        stored(scenario, 1).await?;
+
+        let annotations = json!({ names::REPLACES_CLUSTERS: other.cluster });
+        let patch = Patch::Merge(json!({ "metadata": { "annotations": annotations } }));
+        lab.api::<Repository>(ns)
+            .patch(REPOSITORY, &Default::default(), &patch)
+            .await?;
+        purge().await?;
+        eventually("the data to be deleted", || stored(scenario, 0)).await
     })
     .await
 }
