@@ -295,7 +295,7 @@ fn plan_prunes(facts: &Facts, active: &[&Arc<SnapshotView>], decision: &mut Deci
 }
 
 /// Retention keeps the backup that a rollback takes first for a week.
-fn is_recent_safety_backup(view: &SnapshotView, now: Timestamp) -> bool {
+pub(crate) fn is_recent_safety_backup(view: &SnapshotView, now: Timestamp) -> bool {
     let week = jiff::SignedDuration::from_hours(7 * 24);
     view.is_safety_backup() && ended_at(view, now).is_some_and(|at| now.duration_since(at) < week)
 }
@@ -305,6 +305,8 @@ struct Causes {
     /// UIDs that the rules of the last complete run would prune too.
     routine: BTreeSet<String>,
     otherwise: Cause,
+    /// End of the policy's newest backup, in whole seconds like the time of a condition.
+    newest: Option<i64>,
 }
 
 impl Causes {
@@ -321,6 +323,7 @@ impl Causes {
                 .prune
                 .into_iter()
                 .collect(),
+            newest: completed.iter().map(|s| s.ended_at.as_second()).max(),
             otherwise: if adopted && stored.is_none() {
                 Cause::Adoption
             } else {
@@ -330,9 +333,11 @@ impl Causes {
     }
 
     fn of(&self, view: &SnapshotView) -> Cause {
-        // The condition exists only if the snapshot was pinned once, in which case the pin may have kept it last.
+        // The pin kept the snapshot last, unless the rules have kept it from the unpinning until a later backup.
         let list = view.status.as_ref().map(|status| status.conditions.as_slice());
-        let was_pinned = conditions::get(list.unwrap_or_default(), conditions::PINNED).is_some();
+        let was_pinned = conditions::get(list.unwrap_or_default(), conditions::PINNED).is_some_and(|pin| {
+            pin.status != "False" || Some(pin.last_transition_time.0.as_second()) >= self.newest
+        });
         if self.routine.contains(view.uid()) && !was_pinned {
             Cause::Routine
         } else {

@@ -327,6 +327,24 @@ fn prune_is_routine_only_if_the_applied_rules_agree() {
 }
 
 #[test]
+fn prune_after_unpinning_is_routine_only_if_a_backup_followed() {
+    for (unpinned, expected) in [(1_000_003, Cause::Routine), (1_000_004, Cause::RetentionChange)] {
+        let mut all = five();
+        all[0] = snapshot(0, |o| {
+            o["status"]["conditions"] = json!([{
+                "type": "Pinned", "status": "False", "reason": "NotPinned", "message": "",
+                "lastTransitionTime": Timestamp::from_second(unpinned).unwrap(),
+            }]);
+        });
+        let mut facts = facts(json!({ "retention": { "keepLatest": 4 } }), all);
+        let status =
+            json!({ "retention": { "completedGeneration": 3, "appliedRules": { "keepLatest": 4 } } });
+        Arc::make_mut(&mut facts.policy).status = Some(serde_json::from_value(status).unwrap());
+        assert_eq!(decide(&facts, now()).prune[0].cause, expected);
+    }
+}
+
+#[test]
 fn future_end_time_is_clamped() {
     let year = 366 * 24 * 3600;
     let mut all = five();
