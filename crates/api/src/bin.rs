@@ -123,6 +123,9 @@ pub struct BinnedSnapshot {
     /// The backup skipped unreadable files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partial: bool,
+    /// The backup was taken before a rollback, of data that the user wanted to discard.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub safety_backup: bool,
     /// The Snapshot had the `undelete` annotation, so this entry never expires.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub undelete: bool,

@@ -229,7 +229,8 @@ impl Cache {
     /// The bin entries that are stored in a namespace, sorted by name.
     #[must_use]
     pub fn bin_entries_in(&self, namespace: &str) -> Vec<Arc<DeletedSnapshot>> {
-        self.read().bin.in_namespace(namespace)
+        let stored = self.read().bin.with_prefix(namespace, "");
+        recycle_bin::decode(&stored)
     }
 
     /// Whether the bin of the repository with this unique ID has entries.

@@ -254,22 +254,18 @@ pub fn queue(
     misses: &CacheMisses,
     uncached: &Uncached,
 ) -> Observed {
-    let (done, pending): (Vec<Pending>, Vec<Pending>) = cache
-        .pending(key)
-        .into_iter()
-        .chain(
-            misses
-                .expired
-                .iter()
-                .filter_map(|entry| expired(cache, entry, jobs)),
-        )
-        .partition(|p| facts::is_confirmed(&p.snapshot) && !is_in_batch(jobs, p.snapshot.uid()));
     let mut repositories: BTreeMap<RepositoryKey, Arc<RepositoryView>> = cache
         .repositories_of(key)
         .into_iter()
         .map(|view| (view.key.clone(), view))
         .collect();
     replace(key, &mut repositories, &uncached.repositories);
+    let entries = misses.expired.iter();
+    let (done, pending): (Vec<Pending>, Vec<Pending>) = cache
+        .pending(key)
+        .into_iter()
+        .chain(entries.filter_map(|entry| expired(cache, entry, jobs, &repositories)))
+        .partition(|p| facts::is_confirmed(&p.snapshot) && !is_in_batch(jobs, p.snapshot.uid()));
     let sources = Sources {
         cache,
         operator_namespace,
@@ -337,11 +333,20 @@ pub fn queue(
 }
 
 /// Presents an expired entry as a pending prune. Reads the cache again, so that the last check before a delete Job sees
-/// a request to undelete.
-fn expired(cache: &Cache, expired: &Expired, jobs: &[BatchJob]) -> Option<Pending> {
+/// a request to undelete. That check also sees a failover to a replica, from which the bin never deletes.
+fn expired(
+    cache: &Cache,
+    expired: &Expired,
+    jobs: &[BatchJob],
+    repositories: &BTreeMap<RepositoryKey, Arc<RepositoryView>>,
+) -> Option<Pending> {
     let entry = cache.bin_entry(&expired.key)?;
     let uid = entry.metadata.uid.as_ref()?;
-    if entry.is_undelete_requested() && !jobs.iter().any(|job| job.started && job.members.contains(uid)) {
+    let moved = repositories
+        .get(&expired.repository)
+        .is_some_and(|view| recycle_bin::storage_id(view) != entry.spec.snapshot.storage);
+    let started = jobs.iter().any(|job| job.started && job.members.contains(uid));
+    if (entry.is_undelete_requested() || moved) && !started {
         return None;
     }
     let mut view = recycle_bin::as_snapshot(&entry);

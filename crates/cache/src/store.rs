@@ -6,6 +6,8 @@
 use crate::keys::ObjectKey;
 use crate::state::is_finished;
 use crate::views::SnapshotView;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
@@ -13,15 +15,21 @@ use std::sync::{Arc, LazyLock};
 use zstd::bulk::{Compressor, Decompressor};
 
 /// Below this number of Snapshots, the memory saved is not worth the decoding.
-const COMPRESS_FROM: usize = 5_000;
+pub(crate) const COMPRESS_FROM: usize = 5_000;
 const TERMS: usize = 8;
 /// The compression dictionary. Its contents affect only the compression ratio.
 const TYPICAL: &str = include_str!("store/typical.json");
+/// The part of the dictionary for the entries of a recycle bin.
+const TYPICAL_ENTRY: &str = concat!(
+    r#"{"apiVersion":"kopiur.home-operations.com/v1alpha1","kind":"DeletedSnapshot","metadata":{"#,
+    r#""spec":{"cause":"Routine","expiresAt":"2026-01-01T03:00:00Z","snapshot":{"name":"","namespace":"","uid":"","#,
+    r#""deletedAt":"","policy":"","pvc":"","repository":{},"uniqueId":"","storage":"","id":"","identity":{"#,
+);
 
 static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let view = serde_json::from_str::<SnapshotView>(TYPICAL);
-    view.and_then(|view| serde_json::to_vec(&view))
-        .unwrap_or_default()
+    let snapshot = view.and_then(|view| serde_json::to_vec(&view));
+    [TYPICAL_ENTRY.as_bytes(), snapshot.unwrap_or_default().as_slice()].concat()
 });
 
 thread_local! {
@@ -81,30 +89,30 @@ pub(crate) fn has_term<'a>(view: &'a SnapshotView, wanted: impl Fn(&Term<'a>) ->
     terms(view).iter().flatten().any(wanted)
 }
 
-/// A stored Snapshot. Cheap to clone, so that it can be decoded after the cache lock is released.
+/// A stored Snapshot or bin entry. Cheap to clone, so that it can be decoded after the cache lock is released.
 #[derive(Clone)]
-pub(crate) enum Stored {
-    Decoded(Arc<SnapshotView>),
-    /// A finished Snapshot that is not terminating, and the length of its JSON.
+pub(crate) enum Stored<T = SnapshotView> {
+    Decoded(Arc<T>),
+    /// A bin entry or a finished Snapshot that is not terminating, and the length of its JSON.
     Compressed(Arc<[u8]>, usize),
 }
 
-impl Stored {
-    fn compress(view: &SnapshotView) -> Option<Self> {
+impl<T: Serialize + DeserializeOwned> Stored<T> {
+    pub(crate) fn compress(view: &T) -> Option<Self> {
         let json = serde_json::to_vec(view).ok()?;
         // A tenant can write values, such as extreme timestamps, that do not survive serialization.
-        serde_json::from_slice::<SnapshotView>(&json).ok()?;
+        serde_json::from_slice::<T>(&json).ok()?;
         let bytes = COMPRESSOR.with_borrow_mut(|zstd| zstd.as_mut()?.compress(&json).ok())?;
         Some(Self::Compressed(bytes.into(), json.len()))
     }
 
-    pub(crate) fn view(&self) -> Arc<SnapshotView> {
+    pub(crate) fn view(&self) -> Arc<T> {
         match self {
             Self::Decoded(view) => Arc::clone(view),
             Self::Compressed(bytes, length) => {
                 let json =
                     DECOMPRESSOR.with_borrow_mut(|zstd| zstd.as_mut()?.decompress(bytes, *length).ok());
-                let view = json.and_then(|json| serde_json::from_slice(&json).ok());
+                let view = json.and_then(|json| serde_json::from_slice::<T>(&json).ok());
                 Arc::new(view.expect("the JSON was decoded before it was compressed"))
             }
         }
@@ -133,7 +141,7 @@ impl Store {
     pub(crate) fn insert(&mut self, view: &Arc<SnapshotView>) -> Option<Arc<SnapshotView>> {
         let compress =
             self.len() >= COMPRESS_FROM && is_finished(view) && view.metadata.deletion_timestamp.is_none();
-        let compressed = compress.then(|| Stored::compress(view)).flatten();
+        let compressed = compress.then(|| Stored::<SnapshotView>::compress(view)).flatten();
         let entry = Entry {
             stored: compressed.unwrap_or_else(|| Stored::Decoded(Arc::clone(view))),
             hashes: terms(view).map(|term| term.map_or(0, |term| self.hash(&term))),
@@ -255,7 +263,7 @@ mod tests {
     #[test]
     fn compression_is_lossless_and_needs_under_500_bytes() {
         let view = snapshot(1);
-        let stored = Stored::compress(&view).unwrap();
+        let stored = Stored::<SnapshotView>::compress(&view).unwrap();
         assert_eq!(format!("{:?}", stored.view()), format!("{view:?}"));
         let Stored::Compressed(bytes, length) = stored else {
             panic!("not compressed")

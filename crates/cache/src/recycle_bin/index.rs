@@ -1,6 +1,9 @@
 //! Indexes the bin's entries by repository and source, and tracks which sources have changed.
+//!
+//! Many entries are compressed like Snapshots, and the caller decodes them after releasing the cache lock.
 
 use crate::keys::ObjectKey;
+use crate::store::{COMPRESS_FROM, Stored};
 use crate::views::SnapshotView;
 use holdfast_api::DeletedSnapshot;
 use holdfast_api::shared::Identity;
@@ -37,13 +40,13 @@ impl SourceKey {
 struct SourceEntries {
     /// Changes whenever an entry or a Snapshot of the source does.
     version: u64,
-    keys: BTreeSet<ObjectKey>,
+    keys: BTreeSet<Arc<ObjectKey>>,
 }
 
 /// All cached entries.
 #[derive(Default)]
 pub(crate) struct Index {
-    entries: BTreeMap<ObjectKey, Arc<DeletedSnapshot>>,
+    entries: BTreeMap<Arc<ObjectKey>, Stored<DeletedSnapshot>>,
     by_unique_id: HashMap<String, BTreeMap<Arc<SourceKey>, SourceEntries>>,
     version: u64,
 }
@@ -51,16 +54,19 @@ pub(crate) struct Index {
 impl Index {
     /// Adds an entry whose key is not in the index.
     pub(crate) fn insert(&mut self, entry: Arc<DeletedSnapshot>) {
-        let key = ObjectKey::of(&*entry);
+        let key = Arc::new(ObjectKey::of(&*entry));
         let sources = self.by_unique_id.entry(entry.spec.snapshot.unique_id.clone());
         let source = sources.or_default().entry(Arc::new(SourceKey::of(&entry)));
-        source.or_default().keys.insert(key.clone());
+        source.or_default().keys.insert(Arc::clone(&key));
         self.touch(&entry.spec.snapshot.unique_id, &SourceKey::of(&entry));
-        self.entries.insert(key, entry);
+        let compress = self.entries.len() >= COMPRESS_FROM;
+        let compressed = compress.then(|| Stored::<DeletedSnapshot>::compress(&entry));
+        let stored = compressed.flatten().unwrap_or(Stored::Decoded(entry));
+        self.entries.insert(key, stored);
     }
 
     pub(crate) fn remove(&mut self, key: &ObjectKey) -> Option<Arc<DeletedSnapshot>> {
-        let entry = self.entries.remove(key)?;
+        let entry = self.entries.remove(key)?.view();
         let (unique_id, source) = (&entry.spec.snapshot.unique_id, SourceKey::of(&entry));
         self.touch(unique_id, &source);
         let sources = self.by_unique_id.get_mut(unique_id)?;
@@ -95,7 +101,8 @@ impl Index {
     /// Marks the sources with entries in a namespace as changed, and returns the unique IDs of their repositories.
     pub(crate) fn touch_namespace(&mut self, namespace: &str) -> BTreeSet<String> {
         let mut unique_ids = BTreeSet::new();
-        for entry in self.in_namespace(namespace) {
+        for stored in self.with_prefix(namespace, "") {
+            let entry = stored.view();
             self.touch(&entry.spec.snapshot.unique_id, &SourceKey::of(&entry));
             unique_ids.insert(entry.spec.snapshot.unique_id.clone());
         }
@@ -103,11 +110,11 @@ impl Index {
     }
 
     pub(crate) fn get(&self, key: &ObjectKey) -> Option<Arc<DeletedSnapshot>> {
-        self.entries.get(key).cloned()
+        self.entries.get(key).map(Stored::view)
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = &ObjectKey> {
-        self.entries.keys()
+        self.entries.keys().map(|key| &**key)
     }
 
     pub(crate) fn has(&self, unique_id: &str) -> bool {
@@ -118,15 +125,13 @@ impl Index {
         self.by_unique_id.keys()
     }
 
-    pub(crate) fn in_namespace(&self, namespace: &str) -> Vec<Arc<DeletedSnapshot>> {
-        self.with_prefix(namespace, "")
-    }
-
     /// The entries in a namespace whose name starts with `prefix`.
-    pub(crate) fn with_prefix(&self, namespace: &str, prefix: &str) -> Vec<Arc<DeletedSnapshot>> {
-        let from = self.entries.range(ObjectKey::new(namespace, prefix)..);
+    pub(crate) fn with_prefix(&self, namespace: &str, prefix: &str) -> Vec<Stored<DeletedSnapshot>> {
+        let from = self
+            .entries
+            .range::<ObjectKey, _>(ObjectKey::new(namespace, prefix)..);
         let own = from.take_while(|(key, _)| key.namespace == namespace && key.name.starts_with(prefix));
-        own.map(|(_, entry)| Arc::clone(entry)).collect()
+        own.map(|(_, entry)| entry.clone()).collect()
     }
 
     /// The sources of a repository that have entries, each with its version.
@@ -137,15 +142,15 @@ impl Index {
             .collect()
     }
 
-    pub(crate) fn of_source(&self, unique_id: &str, source: &SourceKey) -> Vec<Arc<DeletedSnapshot>> {
+    pub(crate) fn of_source(&self, unique_id: &str, source: &SourceKey) -> Vec<Stored<DeletedSnapshot>> {
         let found = self.by_unique_id.get(unique_id).and_then(|all| all.get(source));
         let keys = found.into_iter().flat_map(|entries| &entries.keys);
-        keys.filter_map(|key| self.get(key)).collect()
+        keys.filter_map(|key| self.entries.get(key).cloned()).collect()
     }
 
-    pub(crate) fn of_repository(&self, unique_id: &str) -> Vec<Arc<DeletedSnapshot>> {
+    pub(crate) fn of_repository(&self, unique_id: &str) -> Vec<Stored<DeletedSnapshot>> {
         let sources = self.by_unique_id.get(unique_id).into_iter().flatten();
         let keys = sources.flat_map(|(_, entries)| &entries.keys);
-        keys.filter_map(|key| self.get(key)).collect()
+        keys.filter_map(|key| self.entries.get(key).cloned()).collect()
     }
 }

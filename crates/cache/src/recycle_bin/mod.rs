@@ -11,6 +11,7 @@ pub use undelete::{Undeleted, pruned_again, undeleted};
 
 use crate::Cache;
 use crate::keys::{self, ObjectKey};
+use crate::store::Stored;
 use crate::views::{RepositoryView, SnapshotSpecView, SnapshotStatusView, SnapshotView};
 use holdfast_api::bin::{BinnedSnapshot, Cause, DeletedSnapshotSpec};
 use holdfast_api::shared::{DeletionPolicy, PolicyRef};
@@ -22,7 +23,7 @@ use holdfast_core::hash::hex_digest;
 use holdfast_protocol::work::Source;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 /// The name of a Snapshot's entry. Includes a hash of the UID, because Snapshot names can be reused.
@@ -100,6 +101,7 @@ pub fn entry(
         pinned: status.pinned == Some(true),
         pinned_by_operator: status.pin.as_ref().is_some_and(|pin| pin.set_by_operator),
         partial: view.is_partial(),
+        safety_backup: view.is_safety_backup(),
         undelete: view.annotation(names::UNDELETE).is_some(),
     };
     Some(DeletedSnapshot {
@@ -199,26 +201,36 @@ fn policy_ref(snapshot: &BinnedSnapshot) -> Option<PolicyRef> {
     })
 }
 
-/// The entries whose data is in the storage of this repository object, as terminating Snapshots. A replica has the same
-/// unique ID, but the bin never deletes from it.
+pub(crate) fn decode(stored: &[Stored<DeletedSnapshot>]) -> Vec<Arc<DeletedSnapshot>> {
+    stored.iter().map(Stored::view).collect()
+}
+
+/// The Snapshots that `read` returns, and as terminating Snapshots the entries whose data is in the storage of this
+/// repository object. A replica has the same unique ID, but the bin never deletes from it.
+///
+/// A snapshot that enters or leaves the bin has both objects for a moment, so reading the entries before and after the
+/// Snapshots misses none.
 #[must_use]
-pub fn stored_in(cache: &Cache, repository: &RepositoryView) -> Vec<Arc<SnapshotView>> {
+pub fn with_entries(
+    cache: &Cache,
+    repository: &RepositoryView,
+    read: impl FnOnce() -> Vec<Arc<SnapshotView>>,
+) -> Vec<Arc<SnapshotView>> {
     let (unique_id, storage) = (repository.unique_id().unwrap_or_default(), storage_id(repository));
-    let entries = cache.read().bin.of_repository(unique_id);
-    let view = |entry: &Arc<DeletedSnapshot>| {
-        let mut view = as_snapshot(entry);
-        let resolved = view
-            .status
-            .get_or_insert_default()
-            .resolved
-            .get_or_insert_default();
-        resolved.unique_id = Some(unique_id.to_owned());
-        Arc::new(view)
-    };
-    let here = entries
-        .iter()
-        .filter(|entry| entry.spec.snapshot.storage == storage);
-    here.map(view).collect()
+    let before = cache.read().bin.of_repository(unique_id);
+    let mut all = read();
+    let after = cache.read().bin.of_repository(unique_id);
+    let mut seen = HashSet::new();
+    for stored in after.iter().chain(&before) {
+        let entry = stored.view();
+        if entry.spec.snapshot.storage == storage && seen.insert(ObjectKey::of(&*entry)) {
+            let mut view = as_snapshot(&entry);
+            let status = view.status.get_or_insert_default();
+            status.resolved.get_or_insert_default().unique_id = Some(unique_id.to_owned());
+            all.push(Arc::new(view));
+        }
+    }
+    all
 }
 
 /// The IDs of a source's snapshots in the bin of this repository object, newest first.
@@ -226,10 +238,11 @@ pub fn stored_in(cache: &Cache, repository: &RepositoryView) -> Vec<Arc<Snapshot
 pub fn ids_of(cache: &Cache, repository: &RepositoryView, namespace: &str, source: Source) -> Vec<String> {
     let (unique_id, storage) = (repository.unique_id().unwrap_or_default(), storage_id(repository));
     let namespace = namespace.to_owned();
-    let mut entries = cache
+    let stored = cache
         .read()
         .bin
         .of_source(unique_id, &SourceKey { namespace, source });
+    let mut entries = decode(&stored);
     entries.retain(|entry| entry.spec.snapshot.storage == storage);
     entries.sort_by_key(|entry| std::cmp::Reverse(entry.ended_at()));
     entries
@@ -241,7 +254,8 @@ pub fn ids_of(cache: &Cache, repository: &RepositoryView, namespace: &str, sourc
 /// The entries in a namespace whose Snapshot had this name.
 #[must_use]
 pub fn entries_named(cache: &Cache, namespace: &str, name: &str) -> Vec<Arc<DeletedSnapshot>> {
-    let mut entries = cache.read().bin.with_prefix(namespace, &name_prefix(name));
+    let stored = cache.read().bin.with_prefix(namespace, &name_prefix(name));
+    let mut entries = decode(&stored);
     entries.retain(|entry| entry.spec.snapshot.name == name);
     entries
 }

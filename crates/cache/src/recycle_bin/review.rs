@@ -4,7 +4,7 @@
 //! or has work left, or if a setting has changed. The cost of one deletion therefore does not depend on the size of the
 //! bin. The summaries are derived from the cache, so losing them costs only time.
 
-use super::{SourceKey, as_snapshot, class, storage_id};
+use super::{SourceKey, as_snapshot, class, decode, storage_id};
 use crate::keys::{self, ObjectKey, QueueKey, RepositoryKey};
 use crate::queue::BatchJob;
 use crate::views::{RepositoryView, SnapshotView};
@@ -294,7 +294,8 @@ impl<'a> SourceReview<'a> {
             kept: Vec::new(),
             pending,
         };
-        let mut entries = cache.read().bin.of_source(inputs.unique_id, key);
+        let stored = cache.read().bin.of_source(inputs.unique_id, key);
+        let mut entries = decode(&stored);
         // Of several entries for one snapshot, the first stays.
         entries.sort_by_key(|entry| {
             let moved = ObjectKey::of(&**entry).namespace == inputs.operator_namespace;
@@ -410,7 +411,7 @@ impl<'a> SourceReview<'a> {
             actions.extend(action.map(|action| (entry, action)));
             if let Some(repository) = through.filter(|_| findings.expired.len() < LIMIT || is_assigned(entry))
             {
-                let partial = entry.spec.snapshot.partial;
+                let partial = core.backup.partial;
                 let kept = if entry.is_delete_now_requested() {
                     // The snapshot itself is the only requirement, which still makes the Job check for a pin.
                     vec![entry.spec.snapshot.id.clone()]
@@ -471,7 +472,7 @@ impl<'a> SourceReview<'a> {
         let usable = self.kept.iter().filter(|view| {
             // Pinning changes the ID.
             let pin = view.status.as_ref().and_then(|status| status.pin.as_ref());
-            (partial || !view.is_partial())
+            (partial || !(view.is_partial() || view.is_safety_backup()))
                 && pin.is_none_or(|p| p.job.is_none() && p.result_lost_at.is_none())
         });
         let (managed, others): (Vec<_>, Vec<_>) = usable.partition(|view| crate::retention::counts(view));
@@ -511,11 +512,12 @@ impl<'a> SourceReview<'a> {
     }
 }
 
+/// As in retention, the safety backup of a rollback counts as partial, so that it replaces no other backup.
 fn backup(view: &SnapshotView) -> Option<Backup> {
     let timing = view.status.as_ref()?.timing.as_ref()?;
     Some(Backup {
         ended_at: timing.end_time.or(timing.start_time)?,
-        partial: view.is_partial(),
+        partial: view.is_partial() || view.is_safety_backup(),
     })
 }
 
@@ -534,7 +536,7 @@ fn to_core(entry: &DeletedSnapshot, repository: Option<&Repository>) -> bin::Ent
     bin::Entry {
         backup: Backup {
             ended_at: entry.ended_at(),
-            partial: entry.spec.snapshot.partial,
+            partial: entry.spec.snapshot.partial || entry.spec.snapshot.safety_backup,
         },
         class: class(entry.spec.cause),
         deleted_at: entry.spec.snapshot.deleted_at,

@@ -13,7 +13,7 @@ use holdfast_core::retention::retain;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A Snapshot to create.
@@ -41,6 +41,7 @@ pub fn pruned_again(
             metadata: ObjectMeta {
                 namespace: Some(entry.spec.snapshot.namespace.clone()),
                 uid: Some(entry.spec.snapshot.uid.clone()),
+                annotations: Some(annotations(entry)),
                 ..ObjectMeta::default()
             },
             spec: SnapshotSpecView {
@@ -49,10 +50,22 @@ pub fn pruned_again(
             },
             status: Some(status(entry, true, now)),
         };
-        all.extend(retention::completed(&view, now));
+        all.extend(retention::completed(&view, now).map(|mut completed| {
+            completed.pinned |= retention::is_recent_safety_backup(&view, now);
+            completed
+        }));
     }
     let keep = policy.spec.retention.as_ref().map(retention::keep);
     retain(&all, keep.as_ref()).prune.into_iter().collect()
+}
+
+fn annotations(entry: &DeletedSnapshot) -> BTreeMap<String, String> {
+    let snapshot = &entry.spec.snapshot;
+    let mut all = BTreeMap::from([(names::UNDELETED_FROM.to_owned(), snapshot.uid.clone())]);
+    if snapshot.safety_backup {
+        all.insert(names::SAFETY_BACKUP.to_owned(), "true".to_owned());
+    }
+    all
 }
 
 fn status(entry: &DeletedSnapshot, has_policy: bool, now: Timestamp) -> SnapshotStatusView {
@@ -119,7 +132,7 @@ pub fn undeleted(entry: &DeletedSnapshot, has_policy: bool, pruned_again: bool, 
             name: Some(snapshot.name.clone()),
             namespace: Some(snapshot.namespace.clone()),
             labels: Some(labels.into_iter().map(|(k, v)| (k.to_owned(), v)).collect()),
-            annotations: Some([(names::UNDELETED_FROM.to_owned(), snapshot.uid.clone())].into()),
+            annotations: Some(annotations(entry)),
             finalizers: policy.is_some().then(|| vec![names::FINALIZER.to_owned()]),
             ..ObjectMeta::default()
         },

@@ -46,6 +46,8 @@ struct Bin {
     now: Timestamp,
     /// The names of the snapshots whose data was deleted.
     destroyed: Vec<String>,
+    /// The result code that delete Jobs report for every snapshot.
+    code: &'static str,
 }
 
 impl Bin {
@@ -55,6 +57,7 @@ impl Bin {
             fixture: Fixture::new(threshold),
             now: Timestamp::now(),
             destroyed: Vec::new(),
+            code: "D",
         };
         bin.jump(0);
         bin.fixture.set_window("72h");
@@ -79,7 +82,7 @@ impl Bin {
         self.fixture.server.objects().clock = Clock::new(move || now);
     }
 
-    /// Reconciles until the bin is stable. Every delete Job succeeds.
+    /// Reconciles until the bin is stable. Every delete Job finishes at once.
     async fn settle(&mut self) {
         let mut idle = 0;
         while idle < 2 {
@@ -91,9 +94,11 @@ impl Bin {
                 let ids = members
                     .iter()
                     .map(|m| m["snapshotId"].as_str().unwrap().replace("id-", ""));
-                self.destroyed.extend(ids);
+                let code = self.code;
+                self.destroyed.extend(ids.filter(|_| code == "D"));
                 self.destroyed.sort();
-                self.fixture.finish(&path, Some(&"D".repeat(members.len())), None);
+                self.fixture
+                    .finish(&path, Some(&code.repeat(members.len())), None);
             }
             idle += usize::from(self.fixture.server.objects().version == version);
             assert!(
@@ -406,6 +411,69 @@ async fn delete_now_skips_the_window_except_for_a_pinned_snapshot() {
 }
 
 #[tokio::test]
+async fn delete_now_deletes_a_discovered_snapshot_unless_another_cluster_took_it() {
+    for (code, destroyed, warnings) in [("D", 1, 0), ("C", 0, 1)] {
+        let mut bin = Bin::new(1, 10).await;
+        bin.code = code;
+        bin.backup("found", 5);
+        bin.fixture.server.edit(&snapshot_path("found"), |s| {
+            s["metadata"]["labels"][names::ORIGIN_LABEL] = json!("discovered");
+            s["metadata"]["annotations"][names::DELETE_NOW] = json!("true");
+            s["metadata"]["finalizers"] = json!([]);
+            s["spec"] = json!({ "deletionPolicy": "Retain" });
+            s["status"]["origin"] = json!("discovered");
+            s["status"]["phase"] = json!("Discovered");
+        });
+        bin.fixture.reconcile_snapshot("found").await;
+        assert_eq!(bin.fixture.causes(), ["External"]);
+        assert!(bin.fixture.server.get(&snapshot_path("found")).is_none());
+        bin.pass(1).await;
+        let events = bin.fixture.events_with_reason("PruneCancelled");
+        assert_eq!(
+            (bin.destroyed.len(), events.len(), bin.fixture.entries().len()),
+            (destroyed, warnings, 0),
+            "{code}: {events:?} {:?}",
+            bin.fixture.entries()
+        );
+    }
+}
+
+#[tokio::test]
+async fn no_job_is_created_after_a_failover_that_the_cache_does_not_show() {
+    for failover in [false, true] {
+        let mut bin = Bin::new(2, 10).await;
+        bin.delete(&["s1"]).await;
+        bin.annotate(&bin.entry("s1").0, names::DELETE_NOW, "true");
+        bin.jump(1);
+        if failover {
+            bin.fixture.server.edit_uncached(&repository_path(), |r| {
+                r["spec"]["backend"]["filesystem"]["path"] = json!("/copy")
+            });
+        }
+        let result = bin.fixture.try_reconcile().await;
+        assert_eq!(bin.fixture.job().is_none(), failover, "{:?}", result.err());
+    }
+}
+
+#[tokio::test]
+async fn safety_backup_replaces_no_last_snapshot_and_is_undeleted_as_one() {
+    let mut bin = Bin::new(1, 10).await;
+    bin.backup("safety", 0);
+    bin.annotate(&snapshot_path("safety"), names::SAFETY_BACKUP, "true");
+    for name in ["s0", "safety"] {
+        bin.delete(&[name]).await;
+        assert_eq!(bin.holds(), ["LastSnapshot"], "{name}");
+        assert!(bin.entry("s0").1["status"]["hold"].is_object(), "{name}");
+    }
+    assert_eq!(bin.repository()["status"]["deletionProtection"]["bin"]["held"], 1);
+    bin.request("safety", names::UNDELETE).await;
+    assert_eq!(
+        bin.snapshot("safety")["metadata"]["annotations"][names::SAFETY_BACKUP],
+        "true"
+    );
+}
+
+#[tokio::test]
 async fn rejected_entry_is_stored_in_the_operators_namespace() {
     let mut bin = Bin::new(2, 10).await;
     bin.fixture.server.on_write(|write, _| {
@@ -440,7 +508,7 @@ async fn scan_discovers_a_binned_snapshot_only_if_its_entry_is_lost() {
 }
 
 #[tokio::test]
-async fn review_reads_only_the_sources_that_changed() {
+async fn review_of_thousands_of_entries_reads_only_the_sources_that_changed() {
     let mut bin = Bin::new(2, 0).await;
     bin.delete(&["s1"]).await;
     let (path, template) = bin.entry("s1");
@@ -452,7 +520,8 @@ async fn review_reads_only_the_sources_that_changed() {
         entry["spec"]["snapshot"]["identity"]["sourcePath"] = json!(format!("/pvc/{source}"));
         bin.fixture.server.put(&format!("{path}{suffix}"), entry);
     };
-    (0..1_000).for_each(|n| add(n % 500, n));
+    // Enough for the cache to compress some.
+    (0..6_000).for_each(|n| add(n % 500, n));
     let mut review = Review::default();
     let mut run = || {
         let inputs = Inputs {
@@ -465,9 +534,9 @@ async fn review_reads_only_the_sources_that_changed() {
         let findings = review.run(&bin.fixture.ctx.cache, &inputs);
         (findings.sources_read, findings.totals.entries)
     };
-    assert_eq!([run(), run()], [(501, 1_001), (0, 1_001)]);
-    add(7, 1_000);
-    assert_eq!(run(), (1, 1_002));
+    assert_eq!([run(), run()], [(501, 6_001), (0, 6_001)]);
+    add(7, 6_000);
+    assert_eq!(run(), (1, 6_002));
     bin.backup("new", 0);
-    assert_eq!(run(), (1, 1_002));
+    assert_eq!(run(), (1, 6_002));
 }

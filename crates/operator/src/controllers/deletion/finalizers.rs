@@ -92,6 +92,12 @@ fn event(view: &SnapshotView, verdict: Verdict, message: String) -> Option<(Even
         Verdict::Retain(reason) => match reason {
             RetainReason::ScheduleDelete => (Warning, Reason::SnapshotRetainedOnScheduleDelete, message),
             RetainReason::PolicyDelete => (Warning, Reason::SnapshotRetainedOnPolicyDelete, message),
+            RetainReason::PruneCancelled if view.spec.bin_entry.is_some() => {
+                let note = format!(
+                    "The snapshot left the recycle bin with its data, which a scan will discover. {error}"
+                );
+                (Warning, Reason::PruneCancelled, note)
+            }
             RetainReason::PruneCancelled => (Warning, Reason::PruneCancelled, format!("{message} {error}")),
             RetainReason::Policy
             | RetainReason::ReplacedRun

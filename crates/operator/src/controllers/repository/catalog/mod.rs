@@ -66,17 +66,16 @@ async fn synchronize(
 ) -> Result<(), Error> {
     let unique_id = view.unique_id().unwrap_or_default();
     let log = BatchLog::load(ctx, unique_id).await?;
-    // A snapshot that enters or leaves the bin has both objects for a moment, so one of these reads finds it.
-    let mut binned = recycle_bin::stored_in(&ctx.cache, view);
-    let mut snapshots = ctx.cache.snapshots_with(related(unique_id, listing));
-    binned.extend(recycle_bin::stored_in(&ctx.cache, view));
-    // A tenant can set any label, and can make a backup to its own repository report any snapshot ID.
-    let queue = ctx.cache.queue_of(&view.key);
-    snapshots.retain(|s| {
-        (s.snapshot_id().is_some() && ctx.cache.could_belong_to(s, &queue))
-            || !ctx.cache.is_outsider(&queue, &s.key().namespace)
+    let snapshots = recycle_bin::with_entries(&ctx.cache, view, || {
+        let mut snapshots = ctx.cache.snapshots_with(related(unique_id, listing));
+        // A tenant can set any label, and can make a backup to its own repository report any snapshot ID.
+        let queue = ctx.cache.queue_of(&view.key);
+        snapshots.retain(|s| {
+            (s.snapshot_id().is_some() && ctx.cache.could_belong_to(s, &queue))
+                || !ctx.cache.is_outsider(&queue, &s.key().namespace)
+        });
+        snapshots
     });
-    snapshots.extend(binned);
     // After reading the cache: an object that is gone from the cache is already in the journal.
     let mut journal = Journal::load(ctx, view).await?;
     let mut adopters = adopt::adopters(&ctx.cache, view);
