@@ -26,10 +26,18 @@ const MIB: u64 = 1024 * 1024;
 /// volume.
 #[must_use]
 pub fn sizes(cache: &MoverCache) -> CacheSizes {
+    let MoverCache {
+        content_cache_size_mb,
+        metadata_cache_size_mb,
+        // These define the volume.
+        capacity: _,
+        storage_class_name: _,
+        mode: _,
+    } = cache;
     let default = CacheSizes::default();
     let soft = [
-        cache.content_cache_size_mb.unwrap_or(default.contents[0]),
-        cache.metadata_cache_size_mb.unwrap_or(default.metadata[0]),
+        content_cache_size_mb.unwrap_or(default.contents[0]),
+        metadata_cache_size_mb.unwrap_or(default.metadata[0]),
     ]
     .map(u64::from);
     let total = (2 * soft.iter().sum::<u64>()).max(1);

@@ -170,19 +170,25 @@ impl Task {
     }
 
     async fn attempt(&self, hook: &WorkloadExec, pod: Option<&Pod>) -> Result<(), ExecError> {
+        let WorkloadExec {
+            container,
+            command,
+            timeout,
+            pod_selector: _,        // Read by the controller, which chose `pod`.
+            continue_on_failure: _, // Read by `run`.
+        } = hook;
         let pod = pod.ok_or_else(|| ExecError::Failed("no running pod matches its podSelector".into()))?;
         let first = pod.spec.as_ref().and_then(|spec| spec.containers.first());
-        let container = hook
-            .container
+        let container = container
             .as_ref()
             .or(pod.annotations().get(DEFAULT_CONTAINER))
             .or(first.map(|c| &c.name));
         let command = Command {
             pod: pod.name_any(),
             container: container.cloned().unwrap_or_default(),
-            args: hook.command.clone(),
+            args: command.clone(),
         };
-        let limit = hook.timeout.as_deref().and_then(holdfast_api::shared::duration);
+        let limit = timeout.as_deref().and_then(holdfast_api::shared::duration);
         let limit = limit.map_or(DEFAULT_TIMEOUT, |limit| limit.unsigned_abs());
         let result = tokio::time::timeout(limit, (self.exec)(self.api.clone(), command)).await;
         result.map_err(|_| {

@@ -174,11 +174,16 @@ impl CsiCopy {
             .filter_map(Value::as_str)
             .find(|size| *size != "0");
         spec["resources"] = json!({ "requests": { "storage": size } });
-        if let Some(class) = &self.options.storage_class_name {
+        let Staging {
+            storage_class_name,
+            access_modes,
+            timeout: _, // Read by `Self::timeout`.
+        } = &self.options;
+        if let Some(class) = storage_class_name {
             spec["storageClassName"] = json!(class);
         }
-        if !self.options.access_modes.is_empty() {
-            spec["accessModes"] = json!(self.options.access_modes);
+        if !access_modes.is_empty() {
+            spec["accessModes"] = json!(access_modes);
         }
         ensure(ctx, owner, &pvcs(), spec).await.map(drop)
     }

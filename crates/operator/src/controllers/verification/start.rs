@@ -77,6 +77,12 @@ pub(super) async fn start(ctx: &Context, target: &Target, spec: &Verification, m
 }
 
 fn tuning(spec: &Verification) -> VerifyTuning {
+    let Verification {
+        quick,
+        deep,
+        verify_files_percent: _, // Read by `start`.
+        success_expr: _,         // Read by `report`.
+    } = spec;
     let QuickVerification {
         parallel,
         file_parallelism,
@@ -85,13 +91,13 @@ fn tuning(spec: &Verification) -> VerifyTuning {
         schedule: _, // Read by `observe`.
         cron: _,     // Unsupported.
         jitter: _,   // Unsupported.
-    } = spec.quick.clone().unwrap_or_default();
+    } = quick.clone().unwrap_or_default();
     VerifyTuning {
         parallel,
         file_parallelism,
         file_queue_length,
         max_errors,
-        restore_parallel: spec.deep.as_ref().and_then(|deep| deep.parallel),
+        restore_parallel: deep.as_ref().and_then(|deep| deep.parallel),
     }
 }
 
