@@ -26,7 +26,7 @@ use crate::{MANAGER, approve_pending, objects, prompt, read};
 /// Arguments of `approve`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The repository, policy, restore or replication. Optional if only one repository has held deletions.
+    /// The repository, policy, restore, replication or BackupStore. Optional if only one repository has held deletions.
     #[arg(value_name = "KIND/NAME")]
     object: Option<String>,
     /// Skip the confirmation prompt.
@@ -52,6 +52,11 @@ struct Review {
 
 /// Runs `approve`.
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
+    if let Some((kind, name)) = args.object.as_deref().and_then(|object| object.split_once('/'))
+        && Kind::named(kind)?.name == "BackupStore"
+    {
+        return crate::quota::approve::run(connection, name, args.yes, args.output, style).await;
+    }
     // A name without a kind is a repository.
     if let Some(object) = args.object.as_deref().filter(|object| object.contains('/'))
         && let Some(text) = approve_pending::run(connection, object, args.yes, args.output).await?

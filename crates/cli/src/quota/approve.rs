@@ -1,10 +1,11 @@
-//! `kubectl holdfast quota approve`: frees the quota of a large set of backups that are missing from a
+//! `kubectl holdfast approve backupstore/NAME`: frees the quota of a large set of backups that are missing from a
 //! bucket.
 //!
 //! The approval carries a token that identifies exactly the artifacts shown. If the set changes in the
 //! meantime, no quota is freed and a new approval is needed.
 
 use anyhow::Result;
+use holdfast_api::approval::Approval;
 use holdfast_api::ledger::{Artifact, BackupStore, PendingRelease};
 use holdfast_api::names;
 use holdfast_quota_core::Ledger;
@@ -24,20 +25,6 @@ use crate::connect::{Connection, RequestInfo, list};
 use crate::output::Output;
 use crate::style::{Style, ago, bytes};
 use crate::{MANAGER, prompt};
-
-/// Arguments of `quota approve`.
-#[derive(Debug, clap::Args)]
-pub struct Args {
-    /// Name of the BackupStore that is waiting for approval.
-    #[arg(value_name = "STORE")]
-    store: String,
-    /// Skip the confirmation prompt.
-    #[arg(short, long)]
-    yes: bool,
-    /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
-}
 
 const PERMISSIONS: [Permission; 2] = [
     Permission {
@@ -62,17 +49,23 @@ struct JsonOutput<'a> {
     release: Option<&'a PendingRelease>,
 }
 
-/// Runs `quota approve`.
-pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
+/// Shows what the BackupStore `name` would free, asks for confirmation unless `yes` is set, and approves it.
+pub async fn run(
+    connection: &Connection,
+    name: &str,
+    yes: bool,
+    output: Output,
+    style: Style,
+) -> Result<String> {
     let api: Api<BackupStore> = Api::all(connection.client.clone());
     let request = |verb| RequestInfo {
         verb,
         plural: "backupstores",
-        name: Some(&args.store),
+        name: Some(name),
         namespace: None,
     };
     let store = api
-        .get(&args.store)
+        .get(name)
         .await
         .map_err(|error| request("get").failed(error))?;
     let pending = store
@@ -80,48 +73,39 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         .as_ref()
         .and_then(|status| status.pending_release.as_ref());
     let Some(pending) = pending else {
-        return match args.output {
-            Output::Table | Output::Wide => {
-                Ok(format!("BackupStore {} has nothing to approve.\n", args.store))
-            }
-            Output::Json | Output::Yaml => args.output.serialize(&JsonOutput {
+        return match output {
+            Output::Table | Output::Wide => Ok(format!("BackupStore {name} has nothing to approve.\n")),
+            Output::Json | Output::Yaml => output.serialize(&JsonOutput {
                 approved: false,
-                store: &args.store,
+                store: name,
                 release: None,
             }),
         };
     };
-    permissions::require_permissions(
-        connection,
-        "approve freeing this quota",
-        &args.store,
-        &PERMISSIONS,
-    )
-    .await?;
+    permissions::require_permissions(connection, "approve freeing this quota", name, &PERMISSIONS).await?;
     eprint!("{}", preview(connection, &store, pending).await);
-    prompt::confirm(&prompt_text(&args.store, pending, Timestamp::now()), args.yes)?;
-    let annotations = BTreeMap::from([(names::APPROVE_RELEASE, &pending.token)]);
+    prompt::confirm(&prompt_text(name, pending, Timestamp::now()), yes)?;
+    let annotations = BTreeMap::from([(Approval::QuotaRelease.annotation(), &pending.token)]);
     let patch = Patch::Merge(json!({ "metadata": { "annotations": annotations } }));
     let params = PatchParams {
         field_manager: Some(MANAGER.to_owned()),
         ..PatchParams::default()
     };
-    api.patch(&args.store, &params, &patch)
+    api.patch(name, &params, &patch)
         .await
         .map_err(|error| request("patch").failed(error))?;
-    match args.output {
-        Output::Json | Output::Yaml => args.output.serialize(&JsonOutput {
+    match output {
+        Output::Json | Output::Yaml => output.serialize(&JsonOutput {
             approved: true,
-            store: &args.store,
+            store: name,
             release: Some(pending),
         }),
         Output::Table | Output::Wide => Ok(format!(
-            "{} freeing the quota of {} ({}) in BackupStore {}. To follow the progress, run:\n    {}\n",
+            "{} freeing the quota of {} ({}) in BackupStore {name}. To follow the progress, run:\n    {}\n",
             style.good("Approved"),
             artifacts(pending.records),
             bytes(pending.bytes),
-            args.store,
-            style.strong(&format!("kubectl get backupstore {} -w", args.store)),
+            style.strong(&format!("kubectl get backupstore {name} -w")),
         )),
     }
 }

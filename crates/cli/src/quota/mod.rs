@@ -3,7 +3,7 @@
 //! Usage is computed from Artifact objects. Users who cannot list them see the totals published in their
 //! namespace's ResourceQuotas. Unreadable data is reported as unknown, never as zero.
 
-mod approve;
+pub mod approve;
 mod capabilities;
 mod permissions;
 mod read;
@@ -48,9 +48,6 @@ enum Command {
     /// Stop counting the data of deleted Backups or Snapshots against quota. Deletes no data. Requires the
     /// write-off RBAC verb.
     WriteOff(write_off::Args),
-    /// Free the quota of backups that a BackupStore reports as missing from its bucket. Requires the
-    /// write-off RBAC verb.
-    Approve(approve::Args),
 }
 
 /// Runs `quota` or one of its subcommands.
@@ -58,7 +55,6 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     match &args.command {
         Some(Command::Capabilities(args)) => capabilities::run(connection, args, style).await,
         Some(Command::WriteOff(args)) => write_off::run(connection, args, style).await,
-        Some(Command::Approve(args)) => approve::run(connection, args, style).await,
         None => {
             let namespace = (!args.all_namespaces).then_some(connection.namespace.as_str());
             let cluster = read::read(connection, namespace).await?;

@@ -49,7 +49,7 @@ pub fn text(report: &Report, only: Option<&str>, wide: bool, now: Timestamp, sty
             store.name,
             artifacts(store.pending_release_artifacts),
             bytes(store.pending_release_bytes),
-            style.strong(&format!("kubectl holdfast quota approve {}", store.name)),
+            style.strong(&format!("kubectl holdfast approve backupstore/{}", store.name)),
         ));
     }
     for note in &report.notes {

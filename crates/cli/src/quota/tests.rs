@@ -148,7 +148,7 @@ fn namespace_report_has_breakdown_limits_and_inherited_usage() {
         "The limit is reached",
         "kubectl holdfast quota write-off etcd-2 etcd-5 ...\n",
         "deleting Backups alone frees no quota",
-        "kubectl holdfast quota approve shared",
+        "kubectl holdfast approve backupstore/shared",
     ] {
         assert!(text.contains(part), "{part} is not in {text}");
     }

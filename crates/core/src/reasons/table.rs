@@ -267,7 +267,7 @@ reasons! {
         BackupJobNotStarted: Warning, NoCommand, "The BackupJob was deleted before it started, or no controller started it within a day. It no longer counts against the quota.";
         Expired: Normal, NoCommand, "An Artifact was deleted, because its backup passed the driver's deadline or its quota was released a week ago.";
         LedgerIncomplete: Warning, NoCommand, "Artifacts were lost, or the first import was interrupted. Existing Backups are counted again, but data of deleted Backups may not be.";
-        QuotaReleaseHeld: Error, Run(&["kubectl holdfast quota approve {name}"]), "A bucket listing would free a large amount of quota, which needs an administrator's approval.";
+        QuotaReleaseHeld: Error, Run(&["kubectl holdfast approve backupstore/{name}"]), "A bucket listing would free a large amount of quota, which needs an administrator's approval.";
         EmptyListing: Warning, NoCommand, "The bucket listing was empty, so freeing quota needs an administrator's approval.";
         BucketVersioningEnabled: Warning, NoCommand, "The bucket keeps old object versions, which listings do not see and the quota does not count.";
     }

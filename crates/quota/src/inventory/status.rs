@@ -187,8 +187,8 @@ fn set_listed(status: &mut BackupStoreStatus, generation: Option<i64>, now: Time
             Reason::QuotaReleaseHeld,
             format!(
                 "{} backups ({}) were missing from two consecutive bucket listings ({}) but still count \
-                 against quota. If the data was deleted on purpose, run `kubectl holdfast quota approve`; \
-                 otherwise check the BackupStore spec",
+                 against quota. If the data was deleted on purpose, run \
+                 `kubectl holdfast approve backupstore/NAME`; otherwise check the BackupStore spec",
                 pending.records,
                 holdfast_core::units::bytes(pending.bytes),
                 pending.reason
