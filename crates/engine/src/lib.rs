@@ -25,7 +25,7 @@ pub use holdfast_protocol::work::{BackupOptions, Effort, Source};
 pub use restore::{Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored, Skipped};
 
 use jiff::Timestamp;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -328,9 +328,10 @@ pub trait Repository: Send {
     fn stored_bytes(&self) -> Result<u64, EngineError>;
 }
 
-/// The snapshots of each source, newest first.
-fn by_source(snapshots: &[SnapshotInfo]) -> BTreeMap<&Source, Vec<&SnapshotInfo>> {
-    let mut sources: BTreeMap<_, Vec<_>> = BTreeMap::new();
+/// The snapshots of each source, newest first. The sources are in random order, so that measurements that run out of
+/// time do not always omit the same ones.
+fn by_source(snapshots: &[SnapshotInfo]) -> HashMap<&Source, Vec<&SnapshotInfo>> {
+    let mut sources: HashMap<_, Vec<_>> = HashMap::new();
     for snapshot in snapshots {
         sources.entry(&snapshot.source).or_default().push(snapshot);
     }

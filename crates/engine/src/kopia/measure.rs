@@ -1,10 +1,10 @@
-//! Measures the stored bytes of Kopia snapshots with `kopia snapshot list --storage-stats`, which counts file contents
-//! but not directories.
+//! Measures the stored bytes of Kopia snapshots with `kopia snapshot list --storage-stats`. kopia reports only file
+//! contents, so the sizes of directories and indexes are estimated from their number.
 
 use super::command::{Access, Call};
 use super::{Connection, output};
 use crate::{SnapshotInfo, by_source};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 const CONTEXT: &str = "cannot measure snapshots";
@@ -16,32 +16,39 @@ impl Connection {
         snapshots: &[SnapshotInfo],
         deadline: Instant,
     ) -> BTreeMap<String, u64> {
-        let listed = by_source(snapshots);
-        // One missing object aborts the command, so after a failure each source is measured alone.
-        let measured = self.storage_stats("--all", deadline).unwrap_or_else(|| {
+        let (listed, now) = (by_source(snapshots), Instant::now());
+        // One command is fastest, but a missing object or a timeout loses all of its results.
+        let halfway = now + deadline.saturating_duration_since(now) / 2;
+        let together = (listed.len() > 1).then(|| self.storage_stats("--all", halfway));
+        let measured = together.flatten().unwrap_or_else(|| {
             let alone = listed.keys().filter_map(|source| {
                 let mut found = self.storage_stats(&source.to_string(), deadline)?;
                 // kopia also lists the sources of parent directories.
-                found.retain(|snapshot| snapshot.source == **source);
+                found.retain(|(snapshot, _)| snapshot.source == **source);
                 Some(found)
             });
             alone.flatten().collect()
         });
-        let ids = |all: &[&SnapshotInfo]| {
-            all.iter()
-                .map(|snapshot| snapshot.id.clone())
-                .collect::<BTreeSet<_>>()
-        };
-        by_source(&measured)
-            .into_iter()
-            .filter(|(source, all)| listed.get(source).is_some_and(|listed| ids(listed) == ids(all)))
-            .flat_map(|(_, all)| all)
-            .filter_map(|snapshot| Some((snapshot.id.clone(), snapshot.sizes?.bytes_new?)))
-            .collect()
+        let bytes: BTreeMap<&str, u64> = measured
+            .iter()
+            .map(|(snapshot, bytes)| (snapshot.id.as_str(), *bytes))
+            .collect();
+        let mut counts = BTreeMap::new();
+        for (snapshot, _) in &measured {
+            *counts.entry(&snapshot.source).or_insert(0_usize) += 1;
+        }
+        let unchanged = listed.into_iter().filter_map(|(source, all)| {
+            let sizes: Option<Vec<(String, u64)>> = all
+                .iter()
+                .map(|snapshot| Some((snapshot.id.clone(), *bytes.get(snapshot.id.as_str())?)))
+                .collect();
+            sizes.filter(|_| counts.get(source) == Some(&all.len()))
+        });
+        unchanged.flatten().collect()
     }
 
-    /// Lists snapshots newest first, so that `bytes_new` is the data that no newer snapshot has.
-    fn storage_stats(&self, selection: &str, deadline: Instant) -> Option<Vec<SnapshotInfo>> {
+    /// Lists each source's snapshots newest first, with the bytes that no newer snapshot has.
+    fn storage_stats(&self, selection: &str, deadline: Instant) -> Option<Vec<(SnapshotInfo, u64)>> {
         let arguments = [
             "snapshot",
             "list",
@@ -60,10 +67,48 @@ impl Connection {
         );
         call.timeout = Some(deadline.checked_duration_since(Instant::now())?);
         let result = self.session.run_checked(&call).ok()?;
-        Some(
-            output::listing(CONTEXT, &result.stdout, &result.stderr)
-                .ok()?
-                .snapshots,
-        )
+        shares(output::parse(CONTEXT, &result.stdout).ok()?)
+    }
+}
+
+/// The complete snapshots with their bytes. kopia counts data for the first manifest that has it, so the bytes of an
+/// interrupted backup's checkpoint go to the next complete snapshot of its source.
+fn shares(manifests: Vec<output::Manifest>) -> Option<Vec<(SnapshotInfo, u64)>> {
+    let (mut shares, mut carried) = (Vec::new(), BTreeMap::new());
+    for manifest in manifests {
+        let (bytes, complete) = (manifest.stored_bytes()?, manifest.complete());
+        let snapshot = manifest.info();
+        let bytes = bytes.saturating_add(carried.remove(&snapshot.source).unwrap_or(0));
+        if complete {
+            shares.push((snapshot, bytes));
+        } else {
+            carried.insert(snapshot.source, bytes);
+        }
+    }
+    Some(shares)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn checkpoint_does_not_hide_the_data_of_its_source() {
+        let manifest = |id: &str, path: &str, incomplete: &str, bytes: u64| {
+            json!({
+                "id": id, "source": { "host": "h", "userName": "u", "path": path }, "incomplete": incomplete,
+                "startTime": "2026-01-01T00:00:00Z", "storageStats": { "newData": { "packedContentBytes": bytes } },
+            })
+        };
+        let manifests = json!([
+            manifest("interrupted", "/a", "checkpoint", 900),
+            manifest("a", "/a", "", 100),
+            manifest("only", "/b", "checkpoint", 50),
+            manifest("c", "/c", "", 7),
+        ]);
+        let found = shares(serde_json::from_value(manifests).unwrap()).unwrap();
+        let found: Vec<_> = found.iter().map(|(s, bytes)| (s.id.as_str(), *bytes)).collect();
+        assert_eq!(found, [("a", 1000), ("c", 7)]);
     }
 }

@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 const CONTEXT: &str = "cannot measure snapshots";
+/// Bytes for each blob in its pack's header (41) and in the compressed index, as measured with 5,000 small files.
+const INDEX_BYTES: u64 = 82;
 
 impl Connection {
     /// Implements [`crate::Repository::measure`].
@@ -56,7 +58,7 @@ impl Connection {
                     continue;
                 }
                 let entry = indexed.get_index_entry(&tree).map_err(|e| failed(CONTEXT, &e))?;
-                bytes += u64::from(entry.location.length);
+                bytes += u64::from(entry.location.length) + INDEX_BYTES;
                 for node in indexed.get_tree(&tree).map_err(|e| failed(CONTEXT, &e))?.nodes {
                     pending.extend(node.subtree);
                     for blob in node
@@ -66,7 +68,7 @@ impl Connection {
                         .filter(|blob| blobs.insert(*blob))
                     {
                         let entry = indexed.get_index_entry(&blob).map_err(|e| failed(CONTEXT, &e))?;
-                        bytes += u64::from(entry.location.length);
+                        bytes += u64::from(entry.location.length) + INDEX_BYTES;
                     }
                 }
             }

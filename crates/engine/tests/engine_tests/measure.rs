@@ -10,9 +10,28 @@ use std::time::Duration;
 
 const MIB: usize = 1 << 20;
 
+/// Indexes and directories are much of a repository whose files are small.
+fn small_files_are_measured_with_their_metadata(engine: &dyn Engine, count: u32) {
+    let fixture = Fixture::new();
+    for n in 0..count {
+        let directory = fixture.source().join(format!("d{}", n / 100));
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(directory.join(format!("file-{n}")), noise(n, 400)).unwrap();
+    }
+    let mut repository = engine.create(&fixture.repository(), &password()).unwrap();
+    let taken = back_up(&fixture, repository.as_mut(), &["small"]);
+    let measured = repository.measure(&taken, Duration::from_secs(600))[&taken[0].id];
+    let expected = repository.stored_bytes().unwrap();
+    println!("small files: measured {measured}, stored {expected}");
+    assert!(measured.abs_diff(expected) < expected / 10);
+}
+
 fn source_is_measured_as_if_alone(engine: &dyn Engine) {
     let full = std::env::var("HOLDFAST_SWEEP").is_ok_and(|size| size == "whole");
     let unit = if full { 20 * MIB } else { MIB };
+    if full {
+        small_files_are_measured_with_their_metadata(engine, 1_000);
+    }
     for changing in [false, true] {
         let (fixture, reference) = (Fixture::new(), Fixture::new());
         let mut shared = engine.create(&fixture.repository(), &password()).unwrap();
@@ -33,8 +52,9 @@ fn source_is_measured_as_if_alone(engine: &dyn Engine) {
                 let deleted = back_up(&fixture, shared.as_mut(), &["deleted"]).remove(0);
                 shared.delete(&[deleted.id]).unwrap();
             } else {
-                kept.extend(back_up(&fixture, shared.as_mut(), &["kept"]));
-                back_up(&fixture, alone.as_mut(), &["kept"]);
+                let uid = format!("kept-{round}");
+                kept.extend(back_up(&fixture, shared.as_mut(), &[uid.as_str()]));
+                back_up(&fixture, alone.as_mut(), &[uid.as_str()]);
             }
         }
         let measure = |repository: &dyn Repository, timeout| {

@@ -215,6 +215,7 @@ fn unit(context: &Context) -> Result<Outcome> {
     let mut env: Env = vec![("PATH", cluster::path_with(&tools)?)];
     if context.args.full {
         env.push(("HOLDFAST_DIFFERENTIAL_CASES", "20".into()));
+        env.push(("HOLDFAST_SWEEP", "whole".into()));
     }
     context.runner()?.nextest(context, "unit", env)
 }
