@@ -159,7 +159,9 @@ impl Webhook {
     /// The chart's configuration, with an address that the API server of the tests can reach.
     async fn configure(&self, port: u16, namespaces: &[&str], served: &Material) {
         let chart = include_str!("../../../../charts/holdfast/templates/quota-webhook.yaml");
-        let chart = chart.replace("{{ .Values.quota.failurePolicy }}", "Fail");
+        let chart = chart
+            .replace("{{ $prefix }}", "")
+            .replace("{{ $failurePolicy }}", "Fail");
         let plain: Vec<&str> = chart.lines().filter(|line| !line.contains("{{")).collect();
         let mut value: Value = serde_saphyr::from_str(&plain.join("\n")).expect("YAML");
         value["metadata"] = json!({ "name": self.configuration });

@@ -78,7 +78,8 @@ fn run_shard() {
     let mut all: BTreeSet<Reason> = Reason::ALL.iter().copied().collect();
     all.remove(&Reason::WrittenByNewerVersion);
     all.remove(&Reason::UnreferencedBucketData);
-    // The histories in `snapshots` reach these.
+    // The tests in `snapshots` reach these.
+    all.remove(&Reason::SnapshotPruned);
     all.retain(|reason| !super::snapshots::REASONS.contains(reason));
     assert_eq!(coverage.reasons, all, "the histories must reach every reason");
 }
