@@ -151,7 +151,12 @@ fn fill(cache: &Cache, size: usize) -> Result<()> {
                 };
                 set(cache, Observed::Namespace(NAMESPACE.to_owned(), view));
             }
-            Kind::ClusterRepository | Kind::DeletedSnapshot | Kind::Restore | Kind::Maintenance | Kind::Replication | Kind::Job => {}
+            Kind::ClusterRepository
+            | Kind::DeletedSnapshot
+            | Kind::Restore
+            | Kind::Maintenance
+            | Kind::Replication
+            | Kind::Job => {}
         }
         cache.apply(Change::ListEnds(kind), now);
     }

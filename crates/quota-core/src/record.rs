@@ -113,8 +113,8 @@ impl Reason {
                 "retention pruned the snapshot, and its size counts until it expires from the recycle bin"
             }
             Self::SnapshotRetained => {
-                "no Snapshot manages the data, but it counts against the quota until a repository scan \
-                 shows that it is no longer there"
+                "the snapshot is retained or in the recycle bin, and counts against the quota until its data \
+                 is deleted"
             }
             Self::ChargedToOtherArtifact => {
                 "another quota record (Artifact) counts this snapshot against the quota, usually because \

@@ -1,12 +1,13 @@
-//! Estimates how a new Holdfast snapshot changes the stored bytes of its source, until a scan measures them
+//! Estimates how a new or deleted Holdfast snapshot changes the stored bytes of its source, until a scan measures them
 //! (`docs/design/quota.md#holdfast-snapshots`).
 //!
 //! Each snapshot is charged the data that no newer snapshot of its source has. Pruning the oldest snapshot then frees
 //! exactly its charge.
 
+use super::snapshots::is_releasable;
 use super::{Ledger, Location, Record, Size, SizeSource};
 use jiff::Timestamp;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The repository and source of a snapshot's record.
 pub(super) fn source(record: &Record) -> Option<(String, String)> {
@@ -27,6 +28,41 @@ pub(super) fn reported(bytes: Option<i64>) -> Size {
         source: SizeSource::Reported,
         ..Size::measured(bytes)
     })
+}
+
+/// The records that take over part of the charge of the `deleted` ones.
+///
+/// A deletion frees at most the bytes that the snapshot's backup added. The rest of its charge is data that its
+/// predecessor also has. Otherwise, deleting the newest snapshot would free nearly all of its source.
+pub(super) fn hand_over(ledger: &Ledger, deleted: &[&Record]) -> Vec<Record> {
+    let names: BTreeSet<&str> = deleted.iter().map(|record| record.name.as_str()).collect();
+    let namespaces: BTreeSet<&str> = deleted.iter().map(|record| record.namespace()).collect();
+    let mut known: Vec<&Record> = namespaces
+        .into_iter()
+        .flat_map(|namespace| ledger.of_namespace(namespace))
+        .filter(|record| is_releasable(record) && record.state.is_charged())
+        .collect();
+    known.sort_by_key(|record| std::cmp::Reverse(taken_at(record)));
+    let (mut carried, mut heirs) = (BTreeMap::new(), Vec::new());
+    for record in known {
+        let (Some(source), Some(snapshot)) = (source(record), &record.snapshot) else {
+            continue;
+        };
+        let (key, own) = ((record.namespace(), source), record.size.bytes.unwrap_or(0));
+        let inherited: i64 = carried.remove(&key).unwrap_or(0);
+        let bytes = own
+            .saturating_add(inherited)
+            .min(snapshot.logical_bytes.unwrap_or(i64::MAX).max(own));
+        if names.contains(record.name.as_str()) {
+            carried.insert(key, (bytes - snapshot.added_bytes.unwrap_or(bytes)).max(0));
+        } else if bytes > own {
+            heirs.push(Record {
+                size: reported(Some(bytes)),
+                ..record.clone()
+            });
+        }
+    }
+    heirs
 }
 
 /// Gives a size to the `records` at the locations `new`, and adds the records of their predecessors.

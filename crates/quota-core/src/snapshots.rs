@@ -3,7 +3,6 @@
 //!
 //! The ledger (the quota accounting records) has one record per repository and snapshot ID, however many Snapshot
 //! objects refer to that snapshot. Only a confirmed deletion or a complete repository listing frees a record.
-//! Every function is idempotent.
 
 use super::admission::{
     self, Decision, InFlight, LedgerState, NameExists, NamespaceState, Operation, Request,
@@ -194,7 +193,7 @@ fn charged(record: &Record) -> Record {
     next
 }
 
-fn is_releasable(record: &Record) -> bool {
+pub(super) fn is_releasable(record: &Record) -> bool {
     !matches!(record.state, State::Released | State::Unknown)
 }
 
@@ -309,14 +308,15 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
 #[must_use]
 pub fn deleted(ledger: &Ledger, confirmed: &BTreeSet<Location>, now: Timestamp) -> Vec<Change> {
     let strategy = strategy();
-    let records = confirmed
+    let records: Vec<&Record> = confirmed
         .iter()
         .flat_map(|at| ledger.at(&strategy, at))
-        .filter(|r| is_releasable(r));
-    writes(
-        ledger,
-        records.map(|record| released(record, Reason::DeletionVerified, now)),
-    )
+        .filter(|r| is_releasable(r))
+        .collect();
+    let freed = records
+        .iter()
+        .map(|record| released(record, Reason::DeletionVerified, now));
+    writes(ledger, freed.chain(shares::hand_over(ledger, &records)))
 }
 
 /// A complete listing of a repository.
@@ -568,7 +568,14 @@ impl Runs {
             decision @ (Decision::Admit(_) | Decision::AlreadyExists) => decision,
         };
         let decision = floor::apply(decision, &request, &growing, || {
-            let last = previous.and_then(shares::taken_at);
+            // Snapshots do not show the last backup, because a tenant can delete them or falsify their times.
+            let source = previous.and_then(shares::source);
+            let last = ledger
+                .of_namespace(tenant.namespace)
+                .chain(records.values())
+                .filter(|record| source.is_some() && shares::source(record) == source)
+                .filter_map(|record| record.times.last_backup_at)
+                .max();
             floor.is_positive()
                 && !replaced.is_empty()
                 && last.is_some_and(|at| now.duration_since(at) >= floor)

@@ -32,10 +32,13 @@ pub enum Remedy {
     DeleteSnapshots,
     /// The data is in a Holdfast repository, and no Snapshot manages it.
     DeleteFromRepository,
+    /// Retention pruned the snapshot, and it expires from the recycle bin within a day.
+    WaitForExpiry,
 }
 
 impl Remedy {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
+        Self::WaitForExpiry,
         Self::ShortenRetention,
         Self::WaitForDriver,
         Self::CheckDriver,
@@ -52,12 +55,16 @@ impl Remedy {
         match self {
             Self::DeleteSnapshots => {
                 "shorten the SnapshotPolicy's retention, or delete Snapshots that have deletionPolicy: Delete; \
-                 held deletions free no quota until they are approved"
+                 quota is freed when the snapshots leave the recycle bin"
+            }
+            Self::WaitForExpiry => {
+                "retention pruned these snapshots; their size counts until they leave the recycle bin, \
+                 usually within a day"
             }
             Self::DeleteFromRepository => {
-                "retained or orphaned snapshots: let a re-created SnapshotPolicy adopt them, then delete \
-                 them (see \"Delete retained snapshots\" in docs/deletion-protection.md), or exclude the \
-                 data from the quota with `kubectl holdfast quota write-off`"
+                "snapshots that are retained or in the recycle bin (see `kubectl holdfast deletions`): an \
+                 approver can delete them now with `kubectl holdfast purge`, or an administrator can \
+                 exclude the data from the quota with `kubectl holdfast quota write-off`"
             }
             Self::ShortenRetention => {
                 "bucket directories with backup data and WAL that restores may need: shorten the driver's \
@@ -108,6 +115,7 @@ impl Remedy {
         let purge_failed = matches!(record.reason, Reason::PurgeFailed | Reason::PurgeUnconfirmed);
         match record.state {
             State::Attributed if record.is_snapshot() => Some(Self::DeleteSnapshots),
+            State::Retained if record.reason == Reason::SnapshotPruned => Some(Self::WaitForExpiry),
             State::Retained if record.is_snapshot() => Some(Self::DeleteFromRepository),
             State::Retained if record.is_prefix() => Some(Self::ShortenRetention),
             State::PendingPurge if observable => Some(Self::WaitForDriver),

@@ -324,6 +324,7 @@ fn render_suggestion(suggestion: &Suggestion, style: Style) -> String {
             ))
         )),
         Remedy::WaitForDriver
+        | Remedy::WaitForExpiry
         | Remedy::ShortenRetention
         | Remedy::DeleteSnapshots
         | Remedy::DeleteBackups

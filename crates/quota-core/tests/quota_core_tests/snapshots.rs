@@ -646,3 +646,55 @@ fn source_above_its_limit_backs_up_occasionally_until_retention_has_pruned_enoug
     world.persist(snapshots::listed(&world.ledger, &world.listing(), t(world.now)));
     assert!(world.fits(80, Some(&large), &newest));
 }
+
+#[test]
+fn deleting_the_newest_snapshot_does_not_repeat_the_floor() {
+    let mut world = World::default();
+    let (oldest, older) = (world.back_up(200, 200), world.back_up(200, 0));
+    world.now += 1_000;
+    assert!(world.fits(80, Some(&oldest), &older));
+    world.back_up(300, 100);
+    world.objects.pop();
+    world.sync();
+    assert!(!world.fits(80, Some(&oldest), &older));
+}
+
+#[test]
+fn deletion_frees_no_data_that_an_older_snapshot_has() {
+    // Each backup replaces 30 of 200 bytes.
+    for (deleted, left) in [
+        (vec![0], 230),
+        (vec![1], 230),
+        (vec![2], 230),
+        (vec![1, 2], 200),
+        (vec![0, 1, 2], 0),
+    ] {
+        let mut world = World::default();
+        let all = [200, 30, 30].map(|added| world.back_up(200, added));
+        let confirmed = deleted.iter().map(|n: &usize| all[*n].clone()).collect();
+        let changes = snapshots::deleted(&world.ledger, &confirmed, t(world.now));
+        apply(&mut world.ledger, changes);
+        assert_eq!(world.ledger.usage(NS).used_size(), left, "{deleted:?}");
+        assert_eq!(snapshots::deleted(&world.ledger, &confirmed, t(world.now)), []);
+    }
+}
+
+#[test]
+fn schedule_waits_for_the_recycle_bin_instead_of_filling_it_above_the_limit() {
+    let mut world = World::default();
+    let first = world.back_up(100, 100);
+    assert!(world.fits(150, Some(&first), &first));
+    let second = world.back_up(100, 100);
+    let pruned = world.objects[0].uid.clone();
+    world.set_stage(&pruned, Stage::Pruned(stored(first.clone(), 100)));
+    world.sync();
+    let usage = world.ledger.usage(NS);
+    assert_eq!((usage.used_size(), usage.used_count()), (200, 1));
+    assert!(!world.fits(150, Some(&second), &second));
+
+    world.objects.remove(0);
+    world.repository.remove(&first);
+    world.confirmed.insert(first);
+    world.sync();
+    assert!(world.fits(150, Some(&second), &second));
+}

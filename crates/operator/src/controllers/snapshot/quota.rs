@@ -11,9 +11,9 @@ use crate::cache::{identity, keys, retention};
 use crate::context::Context;
 use crate::jobs::{StartError, blocked};
 use crate::repository::{scan, usage};
-use holdfast_api::names;
 use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{RecordedSnapshot, Resolved, SnapshotPhase, Timing};
+use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::{Decision, RejectReason};
@@ -107,6 +107,9 @@ fn advice(ctx: &Context, namespace: &str, repository: &RepositoryView) -> String
             holdfast_core::units::bytes(quota.charged(namespace, &locations)),
             entries.len()
         );
+    }
+    if conditions::is_true(&repository.status.conditions, conditions::MASS_DELETION_HELD) {
+        text.push_str("The repository has held deletions, which free no quota until they are approved. ");
     }
     text.push_str("Delete Snapshots, shorten retention or raise the limit.");
     if !entries.is_empty() || repository.reported_window().is_positive() {
