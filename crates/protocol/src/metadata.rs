@@ -37,6 +37,7 @@ impl BackupUser {
 }
 
 /// The settings of the PVC that a backup read.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct SourceVolume {
@@ -66,6 +67,7 @@ impl SourceVolume {
 }
 
 /// The value of the tag.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupMetadata {
     schema: u32,
@@ -78,7 +80,6 @@ pub struct BackupMetadata {
     /// Name of the source PVC.
     pub pvc: Option<String>,
     /// The user and groups of the pod that used the source PVC.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub application: Option<BackupUser>,
     /// The settings of the source PVC.
     pub volume: Option<SourceVolume>,

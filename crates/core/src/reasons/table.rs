@@ -230,7 +230,8 @@ reasons! {
         SnapshotNotFound: Error, CHOOSE_BACKUP, "No snapshot matches the source. The Restore waits until `spec.policy.waitTimeout` expires, and then fails.";
         IdentityMismatch: Error, DecideEmptyVolume, "The policy's identity has no snapshots of its PVC, but similar snapshots exist, so the restore waits instead of leaving the target empty. Change the identity back, restore with `source.identity`, or allow an empty volume as the message says.";
         IdentityNotAllowed: Error, CHOOSE_BACKUP, "The snapshot belongs to another namespace. In a ClusterRepository, the hostname identifies the owner.";
-        RestoreNotAllowed: Error, NoCommand, "The source is in another namespace, which does not allow restores into this one. Have an administrator run the command in the message.";
+        RestoreNotAllowed: Error, Run(&["kubectl describe {this}  # shows the annotation that an administrator has to set"]),
+            "The source is in another namespace, which does not allow restores into this one. Have an administrator run the command in the message.";
         TargetNotUsable: Error, NewRestore, "The target already exists, contains files or stores a repository, so nothing was written. Restore to another PVC, or set the option that the message names.";
         TargetAlreadyBound: Normal, NoCommand, "The PVC that refers to this Restore was already bound, so nothing was written to it.";
         WaitingForConsumer: Normal, NoCommand, "No unbound PVC names the Restore in `spec.dataSourceRef`, or no pod uses a `WaitForFirstConsumer` PVC yet.";

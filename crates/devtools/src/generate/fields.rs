@@ -8,8 +8,8 @@ use super::{Generated, MARKDOWN_HEAD, cell};
 
 /// Checked by `holdfast_api::validate`, not by a CRD rule.
 const OTHER_NAMESPACE: &str = "
-`spec.policyRef`, `spec.source.snapshotRef`, `spec.source.fromPolicy` and `spec.target.pvcRef` must not refer to another
-namespace. The API server cannot check this, so the operator reports it in the object's conditions.
+`spec.policyRef` and `spec.target.pvcRef` must not refer to another namespace.
+The API server cannot check this, so the operator reports it in the object's conditions.
 ";
 
 /// `docs/reference/unsupported-fields.md`.

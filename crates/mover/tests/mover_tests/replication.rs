@@ -198,7 +198,8 @@ fn kopia_truncated_pack_in_the_copy_fails_until_it_is_copied_again() {
     fs::write(fixture.path("source/large"), "0123456789".repeat(1 << 20)).unwrap();
     fixture.back_up(1..2);
     replicate(&fixture, None);
-    let packs = files(&fixture, "copy/p").into_iter();
+    let is_pack = |path: &PathBuf| path.to_string_lossy().contains("/copy/p");
+    let packs = files(&fixture, "copy").into_iter().filter(is_pack);
     let pack = packs.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
     fs::write(&pack, "").unwrap();
     let failed = run(&fixture, None);

@@ -186,7 +186,9 @@ mod tests {
         let user = MoverJobSpec::parse(work).unwrap().repository.user;
         assert_eq!(user, Some(65_532), "repository files must not be owned by root");
         let pod = serde_json::to_value(template.spec.unwrap()).unwrap();
-        assert_eq!(pod["securityContext"]["fsGroup"], 1052);
+        // The repository's PVC sees only its own fsGroup.
+        assert_eq!(pod["securityContext"]["fsGroup"], 65_532);
+        assert_eq!(pod["securityContext"]["supplementalGroups"], json!([1052]));
         assert_eq!(pod["containers"][0]["securityContext"]["runAsGroup"], 0);
     }
 }

@@ -105,7 +105,7 @@ fn normalize(mut object: Value) -> String {
             owner.as_object_mut().unwrap().remove("uid");
         }
     }
-    let work = "/spec/template/metadata/annotations/kopiur.home-operations.com~1work";
+    let work = "/spec/template/metadata/annotations/kopiur.home-operations.com~1job-spec";
     if let Some(work) = object.pointer_mut(work) {
         *work = serde_json::from_str(work.as_str().unwrap()).unwrap();
     }

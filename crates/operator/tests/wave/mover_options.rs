@@ -82,7 +82,12 @@ async fn elevated_security_contexts_wait_for_consent() {
         assert_eq!(reason(&fixture, "a"), "PrivilegedMoverNotPermitted", "{settings}");
         allow_privileges(&fixture);
         fixture.runs("a").await;
-        assert_applied(&fixture.job_of("a").expect("a Job"), &settings);
+        // The repository is on a PVC, so a backup's fsGroup becomes a supplemental group.
+        let of_backup = match settings["podSecurityContext"]["fsGroup"].as_i64() {
+            Some(group) => json!({ "podSecurityContext": { "supplementalGroups": [group] } }),
+            None => settings.clone(),
+        };
+        assert_applied(&fixture.job_of("a").expect("a Job"), &of_backup);
 
         let fixture = Fixture::new(10);
         fixture.restore_of(spec);
@@ -269,7 +274,11 @@ async fn backups_wait_at_the_concurrency_limit() {
             &fixture,
             json!({ "concurrency": { "maxConcurrentJobs": repository } }),
         );
-        fixture.restore_of(json!({}));
+        fixture.restore_of(json!({ "target": { "pvcRef": { "name": "other" } } }));
+        fixture.server.put(
+            &format!("{NAMESPACE}/persistentvolumeclaims/other"),
+            json!({ "metadata": { "name": "other" }, "spec": {} }),
+        );
         fixture.writing_job().await;
         fixture.run("a");
         fixture.run("b");

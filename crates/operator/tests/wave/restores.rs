@@ -149,7 +149,7 @@ async fn own_identity_is_restored_from_another_cluster_without_annotation() {
         }),
     };
     fixture.end(&format!("{JOBS}/back-restore-find"), &outcome.encode(), true);
-    assert_eq!(fixture.resolve_restore().await.0, "Restoring");
+    assert_eq!(fixture.resolve_restore().await.0, "Running");
 }
 
 #[tokio::test]
