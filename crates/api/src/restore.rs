@@ -370,6 +370,9 @@ pub struct ResolvedRestore {
     pub backup_user: Option<RecordedUser>,
     /// The user and groups of the pod that used the source PVC, if the snapshot records them.
     pub application_user: Option<RecordedUser>,
+    /// Up to two of the most common owners of the files, if the snapshot records them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub owners: Vec<RecordedUser>,
     /// The settings of the PVC that was backed up, if the snapshot records them.
     pub volume: Option<RecordedVolume>,
     /// Start time of an earlier snapshot that is more than ten times as large, if the newest snapshot was selected.

@@ -5,10 +5,18 @@
 //! of the same sources that disappear during the run are reported too.
 
 use crate::run::{Failed, failure, failure_of, log};
-use holdfast_engine::{BackupRequest, Listing, Repository, SnapshotInfo, TAG_OMITTED};
+use holdfast_engine::{BackupRequest, Listing, Repository, SYSTEM_DIRECTORIES, SnapshotInfo, TAG_OMITTED};
+use holdfast_protocol::metadata::{BackupMetadata, BackupUser, OWNERS_LIMIT};
 use holdfast_protocol::outcome::{FailureClass, MISSING_LIMIT, OperationResult, TakenSnapshot};
 use holdfast_protocol::work::{BackupItem, short_id};
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+/// The number of entries whose owners are looked up.
+const OWNER_SAMPLE: usize = 1000;
 
 /// Takes the snapshots that do not exist yet, in item order.
 pub(crate) fn run(
@@ -44,10 +52,7 @@ pub(crate) fn run(
                 ));
                 report(&item.uid, info, number == 0, &mut taken, &mut first);
             }
-            None => {
-                crate::marker::check_source(item.read_from.as_ref())?;
-                todo.push((number, request(cluster, item)));
-            }
+            None => todo.push((number, request(cluster, item)?)),
         }
     }
     let requests: Vec<BackupRequest> = todo.iter().map(|(_, r)| r.clone()).collect();
@@ -137,16 +142,58 @@ fn reject_duplicates(items: &[BackupItem]) -> Result<(), Failed> {
     }
 }
 
-fn request(cluster: &str, item: &BackupItem) -> BackupRequest {
-    BackupRequest {
+/// The most common owners among the files nearest to `root`, the most common first. Directories do not count, because
+/// the kubelet creates those of `subPath` mounts as root.
+fn owners(root: &Path) -> Vec<BackupUser> {
+    let (mut pending, mut budget) = (VecDeque::from([root.to_owned()]), OWNER_SAMPLE);
+    let mut found = BTreeMap::new();
+    while let Some(directory) = pending.pop_front() {
+        // The engine reports what is unreadable.
+        for entry in fs::read_dir(directory)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .take(budget)
+        {
+            budget -= 1;
+            let Ok(file) = entry.metadata() else { continue };
+            if !file.is_dir() {
+                found.entry(file.uid()).or_insert((0_usize, file.gid())).0 += 1;
+            } else if !SYSTEM_DIRECTORIES.iter().any(|name| entry.file_name() == *name) {
+                pending.push_back(entry.path());
+            }
+        }
+    }
+    let mut found = Vec::from_iter(found);
+    found.sort_by_key(|(_, (count, _))| Reverse(*count));
+    let owners = found.into_iter().map(|(uid, (_, gid))| BackupUser {
+        uid: uid.try_into().ok(),
+        gid: gid.try_into().ok(),
+        ..BackupUser::default()
+    });
+    owners.take(OWNERS_LIMIT).collect()
+}
+
+/// Fails if the source is half restored. A safety backup may be, because no restore selects it by time.
+fn request(cluster: &str, item: &BackupItem) -> Result<BackupRequest, Failed> {
+    let (root, mut tags) = (Path::new(&item.read_from), item.tags.clone());
+    let metadata = BackupMetadata::from_tags(&tags);
+    if metadata.as_ref().is_none_or(|tag| !tag.safety) {
+        crate::marker::check_source(root)?;
+    }
+    if let Some(mut metadata) = metadata {
+        metadata.owners = owners(root);
+        tags.extend([metadata.tag()]);
+    }
+    Ok(BackupRequest {
         read_from: item.read_from.clone().into(),
         source: item.source.clone(),
         cluster: cluster.to_owned(),
         snapshot_uid: item.uid.clone(),
-        tags: item.tags.clone(),
+        tags,
         description: item.description.clone(),
         options: item.options.clone(),
-    }
+    })
 }
 
 fn report(

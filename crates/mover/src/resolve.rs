@@ -42,6 +42,7 @@ pub(crate) fn resolve_in(
                     .and_then(|tag| tag.application.clone().map(Box::new)),
                 volume: metadata.as_ref().and_then(|tag| tag.volume.clone().map(Box::new)),
                 size_bytes: info.sizes.map(|s| s.size_bytes),
+                owners: metadata.iter().flat_map(|tag| tag.owners.clone()).collect(),
                 larger_snapshot_time: larger_snapshot_time(listing, info).filter(|_| wants_newest),
                 other_cluster: info.cluster.clone().filter(|c| c != cluster),
             });

@@ -1,7 +1,7 @@
 //! The snapshot tag that records a backup's source PVC, the mover's user and the application's user.
 //!
-//! The format is Kopiur's, with the additional keys `pvc`, `application`, `volume` and `safety`. Any client of the repository can write
-//! the tag, so its values are untrusted.
+//! The format is Kopiur's, with the additional keys `pvc`, `application`, `owners`, `volume` and `safety`. Any client of
+//! the repository can write the tag, so its values are untrusted.
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
@@ -11,6 +11,8 @@ const TAG: &str = "kopiur-meta";
 const SCHEMA: u32 = 1;
 /// Maximum number of supplemental groups per user, so that a result fits [`crate::MESSAGE_LIMIT`].
 pub const GROUPS_LIMIT: usize = 16;
+/// Maximum number of recorded owners. Two show that one user cannot reproduce them.
+pub const OWNERS_LIMIT: usize = 2;
 
 /// The user and groups that a backup or an application ran with.
 #[skip_serializing_none]
@@ -81,6 +83,9 @@ pub struct BackupMetadata {
     pub pvc: Option<String>,
     /// The user and groups of the pod that used the source PVC.
     pub application: Option<BackupUser>,
+    /// The most common owners in a sample of the files, the most common first. Set by the mover.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub owners: Vec<BackupUser>,
     /// The settings of the source PVC.
     pub volume: Option<SourceVolume>,
     /// The backup was taken before a rollback, so only its ID selects it.
@@ -98,6 +103,7 @@ impl BackupMetadata {
             user,
             pvc: Some(pvc.to_owned()),
             application: None,
+            owners: Vec::new(),
             volume: None,
             safety: false,
         }
@@ -115,6 +121,8 @@ impl BackupMetadata {
         let metadata: Self = serde_json::from_str(tags.get(TAG)?).ok()?;
         let valid = metadata.user.is_valid()
             && metadata.application.iter().all(BackupUser::is_valid)
+            && metadata.owners.len() <= OWNERS_LIMIT
+            && metadata.owners.iter().all(BackupUser::is_valid)
             && metadata.volume.iter().all(SourceVolume::is_valid);
         (valid && metadata.schema == SCHEMA).then_some(metadata)
     }

@@ -229,6 +229,9 @@ pub struct ResolvedSnapshot {
     pub backup_user: Option<Box<crate::metadata::BackupUser>>,
     /// The user and groups of the pod that used the source PVC, if recorded.
     pub application_user: Option<Box<crate::metadata::BackupUser>>,
+    /// The most common owners of the files, if recorded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub owners: Vec<crate::metadata::BackupUser>,
     /// The settings of the source PVC, if recorded.
     pub volume: Option<Box<crate::metadata::SourceVolume>>,
     /// If the newest snapshot was requested: the start of an earlier one that is more than ten times as large.

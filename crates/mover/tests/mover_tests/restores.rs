@@ -155,9 +155,10 @@ fn newest_snapshot_of_an_emptied_volume_names_the_last_one_with_data() {
 }
 
 #[test]
-fn safety_backup_is_never_the_newest_snapshot() {
+fn safety_backup_may_be_half_restored_and_is_never_the_newest_snapshot() {
     let fixture = Fixture::new();
     let regular = fixture.back_up(0..1).remove(0);
+    fs::write(fixture.path("source/.holdfast-restore-x"), "").unwrap();
     let mut metadata = holdfast_protocol::metadata::BackupMetadata::new("data", Default::default(), false);
     metadata.safety = true;
     let mut item = fixture.item("safety");
@@ -167,6 +168,26 @@ fn safety_backup_is_never_the_newest_snapshot() {
         1
     );
     assert_eq!(fixture.found(0).unwrap().snapshot_id, regular.snapshot_id);
+}
+
+#[test]
+fn backup_records_the_most_common_owners() {
+    if !is_root() {
+        return;
+    }
+    let fixture = Fixture::new();
+    fs::write(fixture.path("source/of-root"), "").unwrap();
+    for name in ["source/a", "source/sub/b"] {
+        chown(fixture.path(name), Some(999), Some(998)).unwrap();
+    }
+    let metadata = holdfast_protocol::metadata::BackupMetadata::new("data", Default::default(), false);
+    let mut item = fixture.item("owned");
+    item.tags.extend([metadata.tag()]);
+    fixture.run(Operation::Backup { items: vec![item] });
+    assert_eq!(
+        serde_json::json!(fixture.found(0).unwrap().owners),
+        serde_json::json!([{ "uid": 999, "gid": 998 }, { "uid": 0, "gid": 0 }])
+    );
 }
 
 #[test]

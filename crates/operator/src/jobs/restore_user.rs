@@ -21,6 +21,8 @@ const REPOSITORY_UNREADABLE: &str = " The application's user cannot read the rep
 /// Appended to a Restore's message after the fallback to an `fsGroup`.
 const FS_GROUP_APPLIED: &str = " The Job could not write to the target otherwise, so it sets fsGroup, and the kubelet \
     may change the group and mode of every file in the volume. To keep them, set spec.mover.privilegedMode.";
+const OWNERS_DIFFER: &str = " The snapshot has files of another owner, which only root can reproduce. To keep \
+    their owners, set spec.mover.privilegedMode.";
 const RUNS_AS_ROOT: &str = " The application runs as root, so the restored files may not keep their owners. To \
     keep them, set spec.mover.privilegedMode.";
 
@@ -87,7 +89,11 @@ fn choose(inputs: &Inputs<'_>) -> Choice {
     let backup = resolved.and_then(|resolved| resolved.backup_user.as_ref());
     let recorded = resolved.and_then(|resolved| resolved.application_user.as_ref());
     let applications = || consumer.iter().chain(recorded);
-    let known = || found.target_owner.iter().chain(applications()).chain(backup);
+    let owners = || resolved.into_iter().flat_map(|resolved| &resolved.owners);
+    let known = || {
+        let users = found.target_owner.iter().chain(applications());
+        users.chain(backup).chain(owners())
+    };
     let application_fs_group = applications().find_map(|user| non_root(user.fs_group));
 
     let default_uid = defaults.user().unwrap_or(MOVER_UID);
@@ -95,7 +101,9 @@ fn choose(inputs: &Inputs<'_>) -> Choice {
     let automatic = configured.is_none() && !privileged && !found.repository_unreadable;
     // A backup that ran as the default user says nothing about the application.
     let candidates = found.target_owner.iter().chain(applications());
-    let mut candidates = candidates.chain(backup.filter(|user| user.uid != Some(MOVER_UID)));
+    let candidates = candidates.chain(backup.filter(|user| user.uid != Some(MOVER_UID)));
+    // The files tell the user of an application that was stopped, or that starts as root and then switches.
+    let mut candidates = candidates.chain(owners());
     let user =
         candidates.find(|user| non_root(user.uid).is_some_and(|uid| automatic || Some(uid) == configured));
     // If only a group is known, its ID is the best guess at the user, and no worse than the default.
@@ -158,11 +166,12 @@ fn choose(inputs: &Inputs<'_>) -> Choice {
             repository: automatic && uid != default_uid,
             empty_target_group: withheld.and_then(|group| group.try_into().ok()),
         },
-        warning: match (found.repository_unreadable, is_root) {
+        warning: match found.repository_unreadable {
             _ if falls_back => FS_GROUP_APPLIED,
-            (true, _) => REPOSITORY_UNREADABLE,
-            (false, true) => RUNS_AS_ROOT,
-            (false, false) => "",
+            true => REPOSITORY_UNREADABLE,
+            false if owners().any(|owner| owner.uid != Some(uid)) => OWNERS_DIFFER,
+            false if is_root && owners().next().is_none() => RUNS_AS_ROOT,
+            false => "",
         },
     }
 }
@@ -264,7 +273,10 @@ mod tests {
             "spec": { "source": {}, "target": target, "mover": case["mover"] },
             "status": {
                 "access": case["access"],
-                "resolved": { "backupUser": case["backup"], "applicationUser": case["recorded"] },
+                "resolved": {
+                    "backupUser": case["backup"], "applicationUser": case["recorded"],
+                    "owners": case["owners"].as_array().cloned().unwrap_or_default(),
+                },
             },
         });
         serde_json::from_value(restore).unwrap()
@@ -376,6 +388,21 @@ mod tests {
             assert_choice(case.clone(), expected);
             let again = next_findings(&restore(&case), problem);
             assert!(again.is_none_or(|found| found.needs_fs_group), "{problem:?}");
+        }
+    }
+
+    #[test]
+    fn owners_of_the_files_stand_in_for_an_unknown_user_and_differences_are_announced() {
+        let (root, other) = (json!({ "uid": 0, "gid": 0 }), json!({ "uid": 30, "gid": 31 }));
+        for (case, uid, warning) in [
+            (json!({ "owners": [other] }), 30, ""),
+            (json!({ "owners": [other], "pod": root }), 30, ""),
+            (json!({ "owners": [root, other] }), 30, OWNERS_DIFFER),
+            (json!({ "owners": [other], "pod": user(20) }), 20, OWNERS_DIFFER),
+            (json!({ "owners": [root] }), MOVER_UID, OWNERS_DIFFER),
+        ] {
+            let choice = choice(&case);
+            assert_eq!((choice.uid, choice.warning), (uid, warning), "{case}");
         }
     }
 

@@ -130,6 +130,7 @@ async fn own_identity_is_restored_from_another_cluster_without_annotation() {
         backup_user: None,
         application_user: None,
         volume: None,
+        owners: Vec::new(),
         larger_snapshot_time: None,
         snapshot_id: "s".into(),
         source: serde_json::from_value(source).unwrap(),

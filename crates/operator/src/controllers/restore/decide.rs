@@ -265,7 +265,7 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
     if let Some(mut known) = query.known.clone() {
         if let Some(found) = found {
             (known.backup_user, known.application_user) = (found.backup_user, found.application_user);
-            known.volume = found.volume;
+            (known.owners, known.volume) = (found.owners, found.volume);
         }
         return Step::Select(known);
     }
@@ -370,6 +370,7 @@ fn no_snapshot(facts: &Facts, problem: &str, own: u64, others: &[String], now: T
             backup_user: None,
             application_user: None,
             volume: None,
+            owners: Vec::new(),
             larger_snapshot_time: None,
             pinned_at: now,
         })),

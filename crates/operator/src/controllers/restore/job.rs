@@ -272,6 +272,7 @@ pub fn resolved(
             access_modes: volume.access_modes,
             volume_mode: volume.volume_mode,
         }),
+        owners: found.owners.iter().map(recorded_user).collect(),
         larger_snapshot_time: found.larger_snapshot_time,
         pinned_at: now,
     }

@@ -432,6 +432,7 @@ async fn snapshot(ctx: &Context, key: &ObjectKey, now: Timestamp) -> Result<Sour
         backup_user: None,
         application_user: None,
         volume: None,
+        owners: Vec::new(),
         larger_snapshot_time: None,
         pinned_at: now,
     })))

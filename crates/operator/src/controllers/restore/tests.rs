@@ -162,6 +162,7 @@ fn snapshot_is_recorded_before_data_is_written() {
                 backup_user: None,
                 application_user: None,
                 volume: None,
+                owners: Vec::new(),
                 larger_snapshot_time: None,
                 snapshot_id: "s".into(),
                 source: SourceIdentity {
