@@ -303,7 +303,7 @@ impl SnapshotView {
     /// Whether the backup was taken before a rollback, of data that the user wanted to discard.
     #[must_use]
     pub fn is_safety_backup(&self) -> bool {
-        self.annotation(names::SAFETY_BACKUP) == Some("true")
+        self.annotation(names::SAFETY_BACKUP).is_some()
     }
 
     /// Whether the backup skipped unreadable files.

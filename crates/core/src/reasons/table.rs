@@ -158,7 +158,7 @@ reasons! {
         AdoptionHeld: Error, Scan, "Adoption is paused because the record of retained snapshots is incomplete, or a Snapshot cannot be matched to its data. Fix the cause in the message, and request a scan.";
         SnapshotsDamaged: Error, ReadLogs, "Snapshot data is missing or corrupt. Replication deletes nothing from its destination until the damage is gone.";
         StorageClassIgnored: Warning, Edit(This, "set spec.verification.deep.capacity"), "The test restore uses an emptyDir, because `spec.verification.deep.capacity` is not set.";
-        WaitingForBackup: Normal, NoCommand, "Another backup or its hooks must finish first. A scheduled run is skipped if the previous one has not started, and a BackupJob is rejected if no size is known for its application.";
+        WaitingForBackup: Normal, NoCommand, "A backup or its hooks must finish first. A scheduled run is skipped if the previous one has not started, and a BackupJob is rejected if no size is known for its application.";
         ReplacedActiveRun: Normal, NoCommand, "The schedule cancelled the previous backup (`concurrencyPolicy: Replace`).";
         ReplacementHeld: Normal, NoCommand, "The run was skipped because the previous backup has not started, so replacing it would not help.";
         BlockedOnUnreadableRun: Error, Upgrade, "A Snapshot of this schedule has an unrecognized phase. Upgrade Holdfast.";

@@ -4,11 +4,11 @@
 
 use super::mover::MOVER_UID;
 use super::{StartError, Workloads, application, blocked};
-use crate::cache::views::RepositoryView;
+use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::Error;
 use holdfast_api::mover::{InheritSecurityContext, MoverSpec};
 use holdfast_api::restore::RecordedUser;
-use holdfast_api::{Restore, SnapshotPolicy};
+use holdfast_api::{Restore, SnapshotPolicy, names};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser, GROUPS_LIMIT};
 use k8s_openapi::api::core::v1::{Pod, PodSecurityContext};
@@ -22,7 +22,9 @@ const NOT_RECORDED: &str = "spec.mover.inheritSecurityContextFrom.snapshot is se
 /// Returns the policy's `spec.mover` with `inheritSecurityContextFrom` resolved. Blocks if no pod matches and no user is set.
 pub async fn backup_settings(
     workloads: &Workloads,
+    snapshot: &SnapshotView,
     policy: &SnapshotPolicy,
+    repository: &RepositoryView,
 ) -> Result<MoverSpec, StartError> {
     let spec = policy.spec.mover.clone().unwrap_or_default();
     let Some(from) = &spec.inherit_security_context_from else {
@@ -30,12 +32,35 @@ pub async fn backup_settings(
     };
     let pvc = policy.spec.sources.first().and_then(|source| source.pvc.as_ref());
     let found = find_workload(workloads, from, pvc.map(|pvc| pvc.name.as_str())).await?;
-    inherit(spec, found).ok_or_else(|| {
+    // A rollback has stopped the workload, and passes on its user.
+    let stopped = snapshot.annotation(names::SAFETY_BACKUP);
+    let stopped = stopped.map(|user| from_recorded(&serde_json::from_str(user).unwrap_or_default()));
+    let inherits_group = spec.own.group().is_none();
+    let mut spec = inherit(spec, found.or(stopped)).ok_or_else(|| {
         blocked(
             Reason::SecurityContextNotInherited,
             format!("SnapshotPolicy {}: {NO_POD}", policy.name_any()),
         )
-    })
+    })?;
+    if inherits_group && repository.spec.backend.filesystem.is_some() {
+        keep_repository_group(&mut spec, repository);
+    }
+    Ok(spec)
+}
+
+/// Makes an inherited group a supplemental one. New files in a repository get the primary group, and other movers could
+/// not read them with the application's.
+fn keep_repository_group(spec: &mut MoverSpec, repository: &RepositoryView) {
+    let container = spec.own.security_context.as_mut();
+    if let Some(group) = container.and_then(|container| container.run_as_group.take()) {
+        let pod = spec.over(&repository.mover_defaults()).pod_security_context;
+        let mut groups = pod.and_then(|pod| pod.supplemental_groups).unwrap_or_default();
+        groups.push(group);
+        spec.own
+            .pod_security_context
+            .get_or_insert_default()
+            .supplemental_groups = Some(groups);
+    }
 }
 
 /// Like [`backup_settings`], for a Restore whose snapshot has been selected.
@@ -94,12 +119,17 @@ fn to_tag(user: RecordedUser) -> BackupUser {
 
 fn recorded_user(restore: &Restore) -> Option<PodSecurityContext> {
     let user = restore.status.as_ref()?.resolved.as_ref()?.backup_user.as_ref()?;
-    Some(PodSecurityContext {
+    Some(from_recorded(user))
+}
+
+fn from_recorded(user: &RecordedUser) -> PodSecurityContext {
+    PodSecurityContext {
         run_as_user: user.uid,
         run_as_group: user.gid,
         fs_group: user.fs_group,
+        supplemental_groups: Some(user.supplemental_groups.clone()).filter(|groups| !groups.is_empty()),
         ..PodSecurityContext::default()
-    })
+    }
 }
 
 async fn find_workload(

@@ -39,7 +39,10 @@ fn ids(job: &Value) -> Value {
 async fn finish(fixture: &Fixture, result: Value) -> Option<Value> {
     let current = || {
         let restore = fixture.server.get(&restore_path()).unwrap();
-        format!("{JOBS}/{}", restore["status"]["job"]["name"].as_str().unwrap())
+        format!(
+            "{JOBS}/{}",
+            restore["status"]["job"]["name"].as_str().unwrap_or("none")
+        )
     };
     let ended = current();
     let outcome = json!({ "version": 1, "uniqueId": "id", "result": { "restore": result } });
@@ -225,4 +228,63 @@ async fn new_pvc_gets_the_settings_of_the_pvc_that_was_backed_up() {
             expected
         );
     }
+}
+
+#[tokio::test]
+async fn safety_backup_inherits_the_stopped_workloads_user_and_keeps_the_repositorys_group() {
+    let fixture = Fixture::new(10);
+    let mover = json!({ "inheritSecurityContextFrom": { "pvcConsumer": {} } });
+    let waiting = fixture
+        .maybe_backup_job(json!({ "mover": mover }), json!({}))
+        .await;
+    assert_eq!(waiting, None);
+    fixture.server.edit(&snapshot_path("a"), |snapshot| {
+        snapshot["metadata"]["annotations"][holdfast_api::names::SAFETY_BACKUP] =
+            json!(r#"{"uid":1000,"gid":1001}"#);
+    });
+    fixture.runs("a").await;
+    let job = fixture.job_of("a").expect("a Job");
+    assert_eq!(ids(&job), json!([1000, null, 65532, [1001]]));
+    assert_eq!(
+        job["spec"]["template"]["spec"]["securityContext"]["runAsGroup"],
+        65532
+    );
+}
+
+#[tokio::test]
+async fn restore_runs_on_the_node_that_has_the_pvc_attached() {
+    let fixture = with_application();
+    fixture.restore_of(json!({}));
+    fixture
+        .server
+        .edit(POD, |pod| pod["spec"]["nodeName"] = json!("node-b"));
+    fixture
+        .server
+        .edit("/api/v1/namespaces/backup/persistentvolumeclaims/data", |pvc| {
+            pvc["spec"]["accessModes"] = json!(["ReadWriteOnce"]);
+        });
+    let job = fixture.writing_job().await;
+    let affinity = job["spec"]["template"]["spec"]["affinity"].to_string();
+    assert!(affinity.contains("node-b"), "{affinity}");
+}
+
+#[tokio::test]
+async fn restore_waits_for_a_backup_that_is_reading_its_pvc() {
+    let fixture = Fixture::new(10);
+    fixture.backup_job(json!({}), json!({})).await;
+    fixture.restore_of(json!({}));
+    fixture.reconcile_restore().await;
+    let found = json!({
+        "snapshotId": "s", "startTime": "2026-01-01T00:00:00Z",
+        "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
+    });
+    let job = finish(
+        &fixture,
+        json!({ "resolved": { "of_identity": 1, "found": found } }),
+    )
+    .await;
+    assert_eq!((job, ready(&fixture).0.as_str()), (None, "WaitingForBackup"));
+    fixture.complete_backup("a").await;
+    fixture.reconcile_restore().await;
+    assert_eq!(ready(&fixture).0, "Running");
 }

@@ -222,6 +222,16 @@ async fn start(
     target: Option<String>,
     now: Timestamp,
 ) -> Result<Next, Error> {
+    let existing = target
+        .clone()
+        .filter(|_| facts.view.spec.target.pvc_ref.is_some());
+    let replaced = existing.as_ref().filter(|_| facts.view.spec.selection.is_none());
+    if let Some(snapshot) = replaced.and_then(|pvc| running_backup(ctx, facts, pvc)) {
+        let message = format!(
+            "Waiting for Snapshot {snapshot} to finish reading the target PVC, because it would store a half-restored volume."
+        );
+        return report_blocked(ctx, facts, Reason::WaitingForBackup.into(), &message, now).await;
+    }
     let mut mover = job::mover(ctx, &facts.view, repository, operation, target.clone());
     let workloads = Workloads::of(&ctx.client, &mover.key().namespace);
     let user = match StartError::split(set_user(ctx, facts, &workloads, &mut mover).await)? {
@@ -241,10 +251,28 @@ async fn start(
     if let Some(pvc) = pvc.filter(|_| facts.populates() && target.is_some()) {
         colocation::inherit_tolerations(&workloads, &mut mover, &pvc.name).await?;
     }
+    if let Some(pvc) = &existing {
+        colocation::colocate(&ctx.client, &workloads, &mut mover, pvc).await?;
+    }
     match jobs::start(ctx, mover).await? {
         Ok(_) => Ok(Next::After(PROGRESS_INTERVAL)),
         Err(blocked) => report_blocked(ctx, facts, blocked.reason.into(), &blocked.message, now).await,
     }
+}
+
+/// The name of a Snapshot whose unfinished Job reads `pvc` itself, and not a copy.
+fn running_backup(ctx: &Context, facts: &Facts, pvc: &str) -> Option<String> {
+    let namespace = ObjectKey::of(&*facts.view).namespace;
+    let running = ctx.cache.jobs(|job| {
+        job.metadata.namespace.as_ref() == Some(&namespace)
+            && job.label(names::OP_LABEL) == Some(names::OP_BACKUP)
+            && !job.is_terminal()
+    });
+    running.iter().find_map(|job| {
+        let name = job.annotation(names::JOB_OWNER)?;
+        let snapshot = ctx.cache.snapshot(&ObjectKey::new(&namespace, name))?;
+        (snapshot.recorded_pvc() == Some(pvc) && !jobs::Source::is_staged(&snapshot)).then(|| name.to_owned())
+    })
 }
 
 /// Sets the Job's user and groups. For a Job that writes files, returns a description of them.

@@ -141,7 +141,7 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
         .check_writable()
         .map_err(|message| blocked(Reason::RepositoryReadOnly, message))?;
     let workloads = Workloads::of(&ctx.client, &namespace);
-    let mover = jobs::security::backup_settings(&workloads, &policy).await?;
+    let mover = jobs::security::backup_settings(&workloads, view, &policy, &repository).await?;
     if mover.needs_consent() {
         privileged::check(ctx, "SnapshotPolicy", &key, Reason::PrivilegedMoverNotPermitted).await?;
     }
