@@ -1,7 +1,8 @@
 //! Deletes the finished Jobs that keep a deleted PVC in `Terminating`.
 //!
 //! Kubernetes keeps a PVC until every pod that mounted it is deleted, and finished Jobs stay for their logs. Only a Job
-//! with a TTL is deleted, because the TTL shows that its result is recorded.
+//! with a TTL is deleted, because the TTL shows that its result is recorded. The deletion of a populator's temporary PVC
+//! also reclaims its volume, so that retries cannot pile up retained volumes between two garbage collections.
 
 use super::application::volumes_of;
 use crate::cache::keys::ObjectKey;
@@ -35,17 +36,22 @@ pub async fn release_terminating_pvcs(ctx: Arc<Context>, end: CancellationToken)
     );
     let (mut terminating, mut ticks) = (BTreeSet::new(), tokio::time::interval(INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    // Two passes, because the first can come before the volume is released.
+    let mut reclaims = 0_u8;
     loop {
         let event = tokio::select! {
             () = end.cancelled() => return,
             event = events.next() => event,
-            _ = ticks.tick(), if !terminating.is_empty() => {
-                if ctx.leadership.is_leader()
-                    && ctx.foreign.alive().is_none()
-                    && let Err(error) = release_pvcs(&ctx, &terminating).await
-                {
-                    tracing::warn!(%error, "cannot delete the finished Jobs of terminating PVCs; retrying");
+            _ = ticks.tick(), if !terminating.is_empty() || reclaims > 0 => {
+                if ctx.leadership.is_leader() && ctx.foreign.alive().is_none() {
+                    if let Err(error) = release_pvcs(&ctx, &terminating).await {
+                        tracing::warn!(%error, "cannot delete the finished Jobs of terminating PVCs; retrying");
+                    }
+                    if reclaims > 0 && let Err(error) = super::reclaim_staged_volumes(&ctx).await {
+                        tracing::warn!(%error, "cannot reclaim the volumes of temporary PVCs");
+                    }
                 }
+                reclaims = reclaims.saturating_sub(1);
                 continue;
             }
         };
@@ -60,7 +66,12 @@ pub async fn release_terminating_pvcs(ctx: Arc<Context>, end: CancellationToken)
                     terminating.insert(ObjectKey::of(&pvc));
                 }
             }
-            Some(Ok(Event::Delete(pvc))) => _ = terminating.remove(&ObjectKey::of(&pvc)),
+            Some(Ok(Event::Delete(pvc))) => {
+                terminating.remove(&ObjectKey::of(&pvc));
+                if pvc.name_any().starts_with(names::PRIME_PREFIX) {
+                    reclaims = 2;
+                }
+            }
             Some(Err(error)) => tracing::warn!(%error, "PVC watch failed; retrying"),
         }
     }
