@@ -70,6 +70,10 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let (namespace, target) = target.split_once('/').unwrap_or((&connection.namespace, target));
     let mut original = source.pvc.as_deref();
     if namespace != connection.namespace {
+        ensure!(
+            spec["source"]["identity"].is_null(),
+            "a backup in the recycle bin cannot be restored into another namespace: run `kubectl holdfast undelete` first"
+        );
         for reference in spec["source"]
             .as_object_mut()
             .into_iter()
@@ -89,10 +93,11 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if args.privileged {
         spec["mover"]["privilegedMode"] = json!(true);
     }
-    if objects::find::<PersistentVolumeClaim>(connection, target)
-        .await?
-        .is_some()
-    {
+    if let Some(pvc) = objects::find::<PersistentVolumeClaim>(connection, target).await? {
+        ensure!(
+            pvc.metadata.deletion_timestamp.is_none(),
+            "PVC {target} is being deleted: wait until it is gone, or choose another name with --to"
+        );
         ensure!(
             args.size.is_none() && args.storage_class.is_none(),
             "--size and --storage-class apply to a new PVC, but {target} exists: choose another name with --to"

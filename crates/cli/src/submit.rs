@@ -88,7 +88,13 @@ impl Flags {
             let (title, message) = (title(object), message(object));
             match object.outcome() {
                 None => lines.push_str(&format!("{title} created\n")),
-                Some(true) => lines.push_str(&format!("{title} succeeded. {message}\n")),
+                Some(true) => {
+                    lines.push_str(&format!("{title} succeeded. {message}\n"));
+                    let hooks = conditions::get(object.conditions(), conditions::HOOKS_SUCCEEDED);
+                    if let Some(failed) = hooks.filter(|hooks| hooks.status == "False") {
+                        eprintln!("warning: {}", printable(&failed.message));
+                    }
+                }
                 Some(false) => errors.push(format!(
                     "{title} failed: {message}\nSee the log: kubectl holdfast logs {title} -n {}",
                     object.namespace().unwrap_or_default()

@@ -58,6 +58,9 @@ pub struct Args {
 #[serde(rename_all = "camelCase")]
 struct Plan {
     pvc: String,
+    /// The `spec.source` that the arguments gave.
+    requested: Value,
+    requested_at: Timestamp,
     /// Start of the backup to restore.
     backup_time: Timestamp,
     /// The manifest of the safety backup, if any.
@@ -85,14 +88,19 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         .context("the Snapshot does not record its PVC: use `restore --to PVC`")?;
     objects::get::<PersistentVolumeClaim>(connection, &pvc).await?;
     let workloads = workload::find(connection, &pvc).await?;
-    let plan = match interrupted(connection, &workloads, &pvc).await? {
+    let plan = match interrupted(connection, args, &source, &workloads, &pvc).await? {
         Some(plan) => {
-            eprintln!("Resuming an interrupted rollback with its original arguments.");
+            eprintln!("Resuming an interrupted rollback.");
             plan
         }
         None => {
             check_pods(connection, &workloads, &pvc).await?;
             let mut plan = plan(connection, args, &source, &pvc, deadline).await?;
+            if let Some(snapshot) = &mut plan.safety_backup {
+                let user = workloads.first().map(|workload| workload.user.clone());
+                let user = serde_json::to_string(&user.unwrap_or_default())?;
+                snapshot["metadata"]["annotations"] = json!({ names::SAFETY_BACKUP: user });
+            }
             // After a failed rollback, only its safety backup has the original files.
             if let Some(earlier) = stopped_by(&workloads).and_then(|earlier| earlier.safety_backup.as_ref())
                 && has_ended::<Snapshot>(connection, earlier).await? == Some(true)
@@ -128,8 +136,31 @@ async fn has_ended<K: Run>(connection: &Connection, manifest: &Value) -> Result<
         .and_then(|run| run.outcome()))
 }
 
-/// The plan to resume. A rollback that failed is not resumed.
-async fn interrupted(connection: &Connection, workloads: &[Workload], pvc: &str) -> Result<Option<Plan>> {
+/// Whether the arguments select the same backup as those of `plan`. An age such as `2d` has moved on since.
+fn is_same_request(plan: &Plan, source: &Source) -> bool {
+    let [(before, from), (after, to)] = [&plan.requested, &source.spec["source"]].map(|source| {
+        let mut source = source.clone();
+        let time = source.pointer_mut("/fromPolicy/asOf").map(Value::take);
+        (
+            source,
+            time.and_then(|time| serde_json::from_value::<Timestamp>(time).ok()),
+        )
+    });
+    let elapsed = Timestamp::now().duration_since(plan.requested_at) + SignedDuration::from_secs(10);
+    before == after
+        && from
+            .zip(to)
+            .is_none_or(|(from, to)| from <= to && to.duration_since(from) <= elapsed)
+}
+
+/// The plan to resume. A rollback that failed, or that was given other arguments, is not resumed.
+async fn interrupted(
+    connection: &Connection,
+    args: &Args,
+    source: &Source,
+    workloads: &[Workload],
+    pvc: &str,
+) -> Result<Option<Plan>> {
     let Some(plan) = stopped_by(workloads) else {
         return Ok(None);
     };
@@ -142,7 +173,20 @@ async fn interrupted(connection: &Connection, workloads: &[Workload], pvc: &str)
         "the workload is stopped for a rollback of another PVC, {}: finish that rollback first",
         plan.pvc
     );
-    Ok((has_ended::<Restore>(connection, &plan.restore).await? != Some(false)).then(|| plan.clone()))
+    let is_same = is_same_request(plan, source);
+    let resumes = match objects::find::<Restore>(connection, name_of(&plan.restore)).await? {
+        Some(restore) => {
+            ensure!(
+                is_same || restore.outcome().is_some(),
+                "{} of an interrupted rollback to another backup is unfinished: wait for it or delete it, and run \
+                 the command again",
+                submit::title(&restore)
+            );
+            is_same && restore.outcome() != Some(false)
+        }
+        None => is_same && args.no_safety_backup == plan.safety_backup.is_none(),
+    };
+    Ok(resumes.then(|| plan.clone()))
 }
 
 async fn check_pods(connection: &Connection, workloads: &[Workload], pvc: &str) -> Result<()> {
@@ -170,7 +214,10 @@ async fn plan(
         base.trim_end_matches(['-', '.']),
         Timestamp::now().strftime("%y%m%d-%H%M%S%3f")
     );
-    let mut spec = source.spec.clone();
+    let (mut spec, requested_at) = (source.spec.clone(), Timestamp::now());
+    if args.privileged {
+        spec["mover"]["privilegedMode"] = json!(true);
+    }
     spec["target"] = json!({ "listing": {} });
     eprintln!("Looking up {}.", source.description);
     let lookup = manifest(connection, "Restore", &format!("{name}-check"), spec.clone());
@@ -192,7 +239,14 @@ async fn plan(
         .status
         .and_then(|status| status.resolved)
         .context("the Restore selected no backup")?;
+    if resolved.owners.len() > 1 && !args.privileged {
+        eprintln!("warning: the files have several owners. To keep them, add --privileged.");
+    }
     if let Some(time) = resolved.larger_snapshot_time {
+        ensure!(
+            resolved.size_bytes != Some(0),
+            "the newest backup is empty, but the backup of {time:.0} has data. Nothing was changed: add --at {time:.0}"
+        );
         eprintln!(
             "warning: the backup of {time:.0} is more than ten times as large. To restore it, use --at {time:.0}."
         );
@@ -205,15 +259,14 @@ async fn plan(
     }
     spec["target"] = json!({ "pvcRef": { "name": pvc } });
     spec["options"] = json!({ "enableFileDeletion": true });
-    if args.privileged {
-        spec["mover"]["privilegedMode"] = json!(true);
-    }
     let safety_backup = match args.no_safety_backup {
         true => None,
         false => Some(safety_backup(connection, source, pvc, &name)?),
     };
     Ok(Plan {
         pvc: pvc.to_owned(),
+        requested: source.spec["source"].clone(),
+        requested_at,
         backup_time: resolved.start_time.context("the backup has no start time")?,
         safety_backup,
         restore: manifest(connection, "Restore", &name, spec),
@@ -232,9 +285,7 @@ fn safety_backup(connection: &Connection, source: &Source, pvc: &str, name: &str
     if let [first, _, ..] = &Vec::from_iter(policy.spec.repository_refs())[..] {
         spec["repository"] = json!(first);
     }
-    let mut snapshot = manifest(connection, "Snapshot", &format!("{name}-safety"), spec);
-    snapshot["metadata"]["annotations"] = json!({ names::SAFETY_BACKUP: "true" });
-    Ok(snapshot)
+    Ok(manifest(connection, "Snapshot", &format!("{name}-safety"), spec))
 }
 
 /// Checks RBAC, admission and quota without changing anything.

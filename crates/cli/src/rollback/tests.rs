@@ -41,7 +41,10 @@ fn merge(into: &mut Value, patch: &Value) {
 fn pod_template() -> Value {
     json!({
         "metadata": { "name": "wiki-1", "labels": { "app": "wiki" } },
-        "spec": { "nodeName": "n", "containers": [], "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "data" } }] },
+        "spec": {
+            "nodeName": "n", "containers": [], "securityContext": { "runAsUser": 1000 },
+            "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "data" } }],
+        },
     })
 }
 
@@ -216,7 +219,10 @@ async fn restores_the_resolved_snapshot_while_the_workload_is_stopped() {
     let (restore, snapshot) = (cluster.only("restores/"), cluster.only("snapshots/"));
     assert_eq!(restore["spec"]["source"]["identity"]["snapshotID"], "id");
     assert_eq!(restore["spec"]["options"]["enableFileDeletion"], true);
-    assert_eq!(snapshot["metadata"]["annotations"][names::SAFETY_BACKUP], "true");
+    assert_eq!(
+        snapshot["metadata"]["annotations"][names::SAFETY_BACKUP],
+        r#"{"uid":1000}"#
+    );
     assert_eq!(cluster.only("deployments/")["metadata"]["annotations"], json!({}));
     for manifest in [restore, snapshot] {
         assert_eq!(holdfast_api::manifest::violations(manifest).unwrap(), []);
@@ -247,13 +253,33 @@ async fn nothing_is_stopped_if_a_check_fails() {
 }
 
 #[tokio::test]
-async fn interrupted_rollback_is_resumed() {
-    let test = Test::new(|cluster| cluster.outage = Some("restore"));
-    test.expect("rollback wiki", "to resume", "lookup, scale 0, backup")
-        .await;
-    test.cluster().outage = None;
-    test.expect("rollback wiki", "was rolled back", "scale 0, restore, scale 2")
-        .await;
+async fn interrupted_rollback_is_resumed_unless_the_arguments_differ() {
+    for (outage, before, again, changes) in [
+        (
+            "restore",
+            "lookup, scale 0, backup",
+            "--at 2d",
+            "scale 0, restore, scale 2",
+        ),
+        (
+            "restore",
+            "lookup, scale 0, backup",
+            "--at 1d",
+            "lookup, scale 0, restore, scale 2",
+        ),
+        (
+            "backup",
+            "lookup, scale 0",
+            "--at 2d --no-safety-backup",
+            "lookup, scale 0, restore, scale 2",
+        ),
+    ] {
+        let test = Test::new(|cluster| cluster.outage = Some(outage));
+        test.expect("rollback wiki --at 2d", "to resume", before).await;
+        test.cluster().outage = None;
+        test.expect(&format!("rollback wiki {again}"), "was rolled back", changes)
+            .await;
+    }
 }
 
 #[tokio::test]
