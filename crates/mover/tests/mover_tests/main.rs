@@ -11,5 +11,6 @@ mod privileged;
 mod replication;
 mod restores;
 mod support;
+mod sweep;
 mod verify;
 mod volumes;

@@ -19,7 +19,7 @@ pub fn result(run: &Run) -> &RestoreResult {
     }
 }
 
-fn wanted(offset: u32) -> Operation {
+pub fn wanted(offset: u32) -> Operation {
     let source = source();
     Operation::Resolve {
         wanted: SnapshotQuery {

@@ -162,21 +162,32 @@ fn back_up(fixture: &Fixture, uid: &str) -> TakenSnapshot {
         .remove(0)
 }
 
-/// A 4 MiB filesystem on the target, unmounted on drop.
-struct SmallVolume(PathBuf);
+/// A 4 MiB filesystem, unmounted on drop.
+pub struct SmallVolume(PathBuf);
 
 impl SmallVolume {
-    /// Also backs up a file of 3 MiB, `large`.
-    fn mount(fixture: &Fixture) -> Option<(Self, TakenSnapshot)> {
+    /// `None` if the test is skipped.
+    pub fn at(path: PathBuf) -> Option<Self> {
         let mut mount = Command::new("mount");
         mount
             .args(["-t", "tmpfs", "-o", "size=4m,mode=777", "tmpfs"])
-            .arg(fixture.path("target"));
+            .arg(&path);
         if !mount.status().is_ok_and(|status| status.success()) {
             eprintln!("skipped: mounting is not allowed here");
             return None;
         }
-        let volume = Self(fixture.path("target"));
+        Some(Self(path))
+    }
+
+    pub fn resize(&self, size: &str) {
+        let mut mount = Command::new("mount");
+        mount.args(["-o", &format!("remount,size={size}")]).arg(&self.0);
+        assert!(mount.status().unwrap().success());
+    }
+
+    /// Mounts the target, and backs up a file of 3 MiB, `large`.
+    fn mount(fixture: &Fixture) -> Option<(Self, TakenSnapshot)> {
+        let volume = Self::at(fixture.path("target"))?;
         fs::write(fixture.path("source/large"), vec![7; 3 << 20]).unwrap();
         Some((volume, back_up(fixture, "large")))
     }
