@@ -25,6 +25,7 @@ spec:
   repository: {kind: ClusterRepository, name: offsite}
   credentialProjection: {enabled: true}
   sources: [{pvc: {name: postgres}}]
+  mover: {inheritSecurityContextFrom: {pvcConsumer: {}}} # only PostgreSQL's user can read its files
   retention: {keepLatest: 1} # so that the drill sees prunes
 ---
 apiVersion: kopiur.home-operations.com/v1alpha1
@@ -60,7 +61,7 @@ spec:
   template:
     metadata: {labels: {app: postgres}}
     spec:
-      securityContext: {runAsUser: 65532, fsGroup: 65532}
+      securityContext: {runAsUser: 999, runAsGroup: 999, fsGroup: 999}
       containers:
         - name: postgres
           image: localhost/holdfast-postgres:dev

@@ -217,6 +217,8 @@ pub fn postgres(directory: &Path) -> Result<Image> {
         content.add_program(Path::new(&path), &path[1..])?;
         content.files.insert(file.to_owned(), Source::Link(path));
     }
+    let user = Source::Text("postgres:x:999:999:postgres:/tmp:/bin/false\n".to_owned());
+    content.files.insert("etc/passwd".to_owned(), user);
     let share = home.replace("/lib/", "/share/");
     let mut find = cmd("find", ["-L", &share, "/usr/share/zoneinfo/UTC", "-type", "f"]);
     for path in run("list PostgreSQL's data files", &mut find)?.lines() {
@@ -275,12 +277,11 @@ fn parse_ldd(text: &str) -> Vec<String> {
 fn write_layer(path: &Path, content: &Content) -> Result<String> {
     let mut entries = content.files.clone();
     entries.insert("tmp".to_owned(), Source::Dir(0o1777));
-    entries.insert(
-        "etc/passwd".to_owned(),
+    entries.entry("etc/passwd".to_owned()).or_insert_with(|| {
         Source::Text(format!(
             "root:x:0:0:root:/:/bin/false\nnonroot:x:{USER}:{USER}:nonroot:/tmp:/bin/false\n"
-        )),
-    );
+        ))
+    });
     entries.insert(
         "etc/group".to_owned(),
         Source::Text(format!("root:x:0:\nnonroot:x:{USER}:\n")),

@@ -28,7 +28,7 @@ pub async fn ids(lab: &Lab, namespace: &str, claim: &str) -> Result<BTreeSet<Str
     }
     // The final marker detects a truncated pod log.
     let script = "{ test ! -e snapshots || ls snapshots; } && echo END";
-    let output = pods::run_on_pvc(lab, namespace, claim, script).await?;
+    let output = pods::run_as(lab, objects::USER, namespace, claim, script).await?;
     let mut ids: BTreeSet<String> = output.lines().map(str::to_owned).collect();
     ensure!(
         ids.remove("END"),
@@ -67,6 +67,7 @@ pub async fn kopia(
 ) -> Result<pods::JobOutput> {
     let mut job = objects::shell_job(namespace, name, &lab.mover_image, &[claim.to_owned()], "");
     let pod = &mut job["spec"]["template"]["spec"];
+    pod["securityContext"] = objects::pod_security(objects::USER);
     if let Some(volumes) = pod["volumes"].as_array_mut() {
         volumes.push(json!({ "name": "tmp", "emptyDir": {} }));
     }

@@ -7,8 +7,10 @@ use std::sync::{Mutex, PoisonError};
 
 /// The Secret key of the repository password.
 pub const PASSWORD_KEY: &str = names::PASSWORD_KEY;
-/// The UID that movers run as and that owns the test data.
+/// The default user and group of movers, which own the repositories' files.
 pub const USER: i64 = 65_532;
+/// The user and group of the applications, which own the test data.
+pub const APPLICATION: i64 = 1000;
 /// A cron expression that does not fire during a test.
 pub const ONCE_A_YEAR: &str = "0 3 29 2 *";
 
@@ -216,7 +218,17 @@ pub fn snapshot(namespace: &str, name: &str, policy: &str) -> Value {
     })
 }
 
-/// An unprivileged Job that runs `script` with the PVCs mounted under `/volumes`.
+/// The user that works on these PVCs. The name of a repository's PVC starts with `vault`.
+#[must_use]
+pub fn user_of(pvcs: &[String]) -> i64 {
+    if pvcs.is_empty() || pvcs.iter().any(|pvc| pvc.starts_with("vault")) {
+        USER
+    } else {
+        APPLICATION
+    }
+}
+
+/// A Job that runs `script` as [`user_of`] the PVCs, which are mounted under `/volumes`.
 #[must_use]
 pub fn shell_job(namespace: &str, name: &str, image: &str, pvcs: &[String], script: &str) -> Value {
     let volumes: Vec<Value> = pvcs
@@ -236,7 +248,7 @@ pub fn shell_job(namespace: &str, name: &str, image: &str, pvcs: &[String], scri
             "restartPolicy": "Never",
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
-            "securityContext": pod_security(),
+            "securityContext": pod_security(user_of(pvcs)),
             "containers": [{
                 "name": "main",
                 "image": image,
@@ -252,12 +264,13 @@ pub fn shell_job(namespace: &str, name: &str, image: &str, pvcs: &[String], scri
 
 /// A pod security context for the restricted Pod Security Standard.
 #[must_use]
-pub fn pod_security() -> Value {
+pub fn pod_security(user: i64) -> Value {
     json!({
         "runAsNonRoot": true,
-        "runAsUser": USER,
-        "runAsGroup": USER,
-        "fsGroup": USER,
+        "runAsUser": user,
+        "runAsGroup": user,
+        "fsGroup": user,
+        "fsGroupChangePolicy": "OnRootMismatch",
         "seccompProfile": { "type": "RuntimeDefault" },
     })
 }

@@ -70,18 +70,24 @@ pub fn message(pod: &Pod) -> String {
         .unwrap_or_default()
 }
 
-/// Runs a shell script in the root directory of a PVC as the movers' user, and returns its output.
+/// Runs a shell script in the root directory of a PVC as [`objects::user_of`] it, and returns its output.
 ///
 /// On a local cluster the script runs directly on the host, which avoids a third of all test pods.
 /// The full tier and other clusters use a Job.
 pub async fn run_on_pvc(lab: &Lab, namespace: &str, pvc: &str, script: &str) -> Result<String> {
+    run_as(lab, objects::user_of(&[pvc.to_owned()]), namespace, pvc, script).await
+}
+
+/// Like [`run_on_pvc`], as this user and group.
+pub async fn run_as(lab: &Lab, user: i64, namespace: &str, pvc: &str, script: &str) -> Result<String> {
     let Some(directory) = local_directory(lab, namespace, pvc).await? else {
         let name = format!("script-{}", scenario::suffix());
         let script = format!("cd /volumes/{pvc} && {script}");
-        let job = objects::shell_job(namespace, &name, &lab.tools_image, &[pvc.to_owned()], &script);
+        let mut job = objects::shell_job(namespace, &name, &lab.tools_image, &[pvc.to_owned()], &script);
+        job["spec"]["template"]["spec"]["securityContext"] = objects::pod_security(user);
         return Ok(run(lab, job, TIMEOUT).await?.log);
     };
-    let user = objects::USER.to_string();
+    let user = user.to_string();
     let output = tokio::process::Command::new("setpriv")
         .args(["--reuid", &user, "--regid", &user, "--clear-groups", "sh", "-c"])
         .arg(format!("umask 022 && {script}"))

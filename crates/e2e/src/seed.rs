@@ -259,7 +259,7 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
                 "restartPolicy": "Never",
                 "automountServiceAccountToken": false,
                 "enableServiceLinks": false,
-                "securityContext": objects::pod_security(),
+                "securityContext": objects::pod_security(objects::USER),
                 "containers": [{
                     "name": "mover",
                     "image": lab.mover_image,

@@ -69,6 +69,7 @@ pub fn policy(ns: &str, name: &str, before: &str, after: &str) -> Value {
     let hook = |script: &str| json!([{ "workloadExec": { "podSelector": selector, "command": ["sh", "-c", script] } }]);
     let mut policy = objects::policy(ns, name, REPOSITORY, "disk", None);
     policy["spec"]["copyMethod"] = json!(null);
+    policy["spec"]["mover"] = json!({ "inheritSecurityContextFrom": { "pvcConsumer": {} } });
     policy["spec"]["staging"] = json!({ "storageClassName": ns });
     policy["spec"]["volumeSnapshotClassName"] = json!(ns);
     policy["spec"]["hooks"] = json!({ "beforeSnapshot": hook(before), "afterSnapshot": hook(after) });

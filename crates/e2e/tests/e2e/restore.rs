@@ -1,6 +1,6 @@
 //! Tests restoring into existing, new and populated PVCs, into a new namespace, and while deletions are held.
 
-mod application;
+pub mod application;
 
 use anyhow::{Context, Result};
 use holdfast_api::restore::{Resolution, RestorePhase, RestoreStatus};
@@ -28,10 +28,10 @@ async fn create_files(lab: &Lab, namespace: &str) -> Result<()> {
         "cd /volumes/{DATA_PVC} && mkdir -p deep/er/est empty && echo deep > deep/er/est/file && : > nothing \
          && ln -s deep/er target-of-link && ln -s /nowhere dangling && echo twice > one && ln one two \
          && truncate -s 64M holed && printf x | dd of=holed bs=1 seek=1000000 conv=notrunc 2>/dev/null \
-         && mkfifo pipe && echo run > tool && chmod 0755 tool && chmod 0750 deep && echo 'odd name' > 'with space' \
-         && echo theirs > theirs && chown -hR {user}:{user} . && chown 1000:2000 theirs && chmod 0644 theirs \
+         && mkfifo pipe && echo run > tool && chmod 0755 tool && chmod 0705 deep && echo 'odd name' > 'with space' \
+         && echo theirs > theirs && chown -hR {user}:{user} . && chown 1001:2000 theirs && chmod 0644 theirs \
          && chmod 4755 tool && touch -d '2020-01-02 03:04:05' one nothing empty",
-        user = objects::USER
+        user = objects::APPLICATION
     );
     let mut job = objects::shell_job(
         namespace,
@@ -129,7 +129,7 @@ async fn restores_into_a_new_namespace() -> Result<()> {
     );
     let mut examples = not_restored.examples;
     examples.sort();
-    let mut expected = vec!["theirs: owner 1000:2000"];
+    let mut expected = vec!["theirs: owner 1001:2000"];
     if local {
         expected.insert(0, "deep/er/est/file: extended attribute security.capability");
     }
@@ -177,21 +177,11 @@ async fn restores_into_a_new_namespace() -> Result<()> {
     lab.create(again).await?;
     let status = ended(&lab, &ns, "over").await?;
     assert_eq!(status.phase, Some(RestorePhase::Failed));
+    // kopia stops at the first file whose owner it cannot set.
     if objects::keeps_every_kind_of_file() {
         assert_eq!(reason(&status), "MetadataNotRestored");
-    } else {
-        // Fails earlier, because kopia would write through a symlink.
-        let reported = conditions::get(&status.conditions, conditions::READY).context("why")?;
-        assert_eq!(reported.reason, "OperationFailed");
-        assert!(
-            reported
-                .message
-                .contains("dangling is a dangling symlink or a symlink to a directory"),
-            "{}",
-            reported.message
-        );
+        assert_eq!(content(&lab, &ns, "back").await?.entries, actual.entries);
     }
-    assert_eq!(content(&lab, &ns, "back").await?.entries, actual.entries);
 
     // Deleting a Restore keeps its PVC.
     let api: Api<Restore> = lab.api(&ns);

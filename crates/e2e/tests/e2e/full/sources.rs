@@ -20,7 +20,7 @@ async fn clone_keeps_owners_and_modes_despite_fs_group() -> Result<()> {
     let (lab, ns) = (&scenario.lab, &scenario.namespace);
     let mut policy = csi::policy(ns, "disk", "echo secret > key && chmod 600 key", "rm key");
     policy["spec"]["copyMethod"] = json!("Clone");
-    policy["spec"]["mover"] = json!({ "podSecurityContext": { "fsGroup": 4321 } });
+    policy["spec"]["mover"]["podSecurityContext"] = json!({ "fsGroup": 4321 });
     lab.create(policy).await?;
     scenario.back_up("one", "disk").await?;
 
@@ -40,7 +40,7 @@ async fn clone_keeps_owners_and_modes_despite_fs_group() -> Result<()> {
     lab.create(restore).await?;
     restores::completed(lab, ns, "back").await?;
     let found = pods::run_on_pvc(lab, ns, "back", "echo $(cat key) $(stat -c '%a %u:%g' key)").await?;
-    assert_eq!(found.trim(), "secret 600 65532:65532");
+    assert_eq!(found.trim(), "secret 600 1000:1000");
     csi::end_without_leaks(scenario).await
 }
 

@@ -1,124 +1,140 @@
-//! Tests restores without mover settings for an application that has its own user, on CSI volumes.
+//! Tests restores and rollbacks without mover settings for an application that has its own user, on CSI volumes.
 
-use anyhow::{Context as _, Result};
-use holdfast_api::restore::RestorePhase;
-use holdfast_e2e::restores::{completed, ended, restore};
+use crate::cli::User;
+use anyhow::Result;
 use holdfast_e2e::scenario::{REPOSITORY, SECRET, Scenario, shell, suffix};
 use holdfast_e2e::{Lab, objects};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::Api;
 use serde_json::{Value, json};
 
-const CLASS: &str = "holdfast-csi";
 /// Lists the owner and mode of every entry, and prints the files.
-const LIST: &str = "find . | sort | xargs stat -c \"%u:%g %a %n\" && cat pages/*";
-const WRITE: &str = "echo more >> pages/new.md && chmod 644 pages/new.md && touch pages/x y && rm pages/x y";
+pub const LIST: &str =
+    "find . -name lost+found -prune -o -print | sort | xargs stat -c \"%u:%g %a %n\" && cat pages/*";
+pub const WRITE: &str =
+    "echo more >> pages/new.md && chmod 644 pages/new.md && touch pages/x y && rm pages/x y";
+pub const FILL: &str =
+    "mkdir pages && echo new > pages/new.md && echo old > pages/old.md && chmod 444 pages/old.md";
 
-async fn create_pvc(lab: &Lab, namespace: &str, name: &str) -> Result<()> {
-    let mut pvc = objects::pvc(namespace, name);
-    pvc["spec"]["storageClassName"] = json!(CLASS);
-    lab.create(pvc).await?;
-    Ok(())
+/// A namespace with a repository on a CSI volume and a workload named `wiki`.
+pub struct Wiki {
+    pub scenario: Scenario,
+    /// `Deployment` or `StatefulSet`.
+    kind: &'static str,
 }
 
-async fn kubectl(scenario: &Scenario, arguments: &str) -> Result<String> {
-    let line = format!("kubectl -n {} {arguments}", scenario.namespace);
-    shell(&scenario.lab, &line, scenario.lab.kubeconfig.parent()).await
-}
-
-/// Starts a pod with user, group and fsGroup 1000 that is named after the PVC that it uses.
-async fn start_application(scenario: &Scenario, pvc: &str) -> Result<()> {
-    let (lab, ns) = (&scenario.lab, &scenario.namespace);
-    let mut job = objects::shell_job(ns, pvc, &lab.tools_image, &[pvc.to_owned()], "sleep 3600");
-    let mut spec = job["spec"]["template"]["spec"].take();
-    for field in ["runAsUser", "runAsGroup", "fsGroup"] {
-        spec["securityContext"][field] = json!(1000);
+impl Wiki {
+    /// Creates the namespace and the repository. `None` if the test is skipped.
+    pub async fn new(name: &str, kind: &'static str) -> Result<Option<Self>> {
+        let Some(lab) = Lab::for_test().await? else {
+            return Ok(None);
+        };
+        let classes = Api::<StorageClass>::all(lab.client.clone());
+        if classes.get_opt("holdfast-csi").await?.is_none() {
+            eprintln!("skipped: no CSI driver");
+            return Ok(None);
+        }
+        let namespace = format!("{name}-{}", suffix());
+        let this = Self {
+            scenario: Scenario { lab, namespace },
+            kind,
+        };
+        let (lab, ns) = (&this.scenario.lab, &this.scenario.namespace);
+        lab.create(objects::namespace(ns, "e2e")).await?;
+        lab.create(this.pvc("vault")).await?;
+        lab.create(objects::secret(ns, SECRET, objects::PASSWORD)).await?;
+        lab.create(objects::repository(ns, REPOSITORY, "vault", SECRET, None))
+            .await?;
+        Ok(Some(this))
     }
-    spec["securityContext"]["fsGroupChangePolicy"] = json!("OnRootMismatch");
-    spec["terminationGracePeriodSeconds"] = json!(0);
-    spec["containers"][0]["workingDir"] = json!(format!("/volumes/{pvc}"));
-    lab.create(json!({ "apiVersion": "v1", "kind": "Pod", "metadata": job["metadata"], "spec": spec }))
+
+    /// A CSI PVC whose size is not the default of a restore.
+    pub fn pvc(&self, name: &str) -> Value {
+        let mut pvc = objects::pvc(&self.scenario.namespace, name);
+        pvc["spec"]["storageClassName"] = json!("holdfast-csi");
+        pvc["spec"]["resources"]["requests"]["storage"] = json!("2Gi");
+        pvc
+    }
+
+    pub async fn kubectl(&self, arguments: &str) -> Result<String> {
+        let Scenario { lab, namespace } = &self.scenario;
+        let line = format!("kubectl -n {namespace} {arguments}");
+        shell(lab, &line, lab.kubeconfig.parent()).await
+    }
+
+    /// Creates the workload, which runs `script`. A Deployment uses the PVC `wiki`, and a StatefulSet `v0-wiki-0`.
+    pub async fn deploy(&self, script: &str) -> Result<()> {
+        let Scenario { lab, namespace } = &self.scenario;
+        let mut job = objects::shell_job(namespace, "wiki", &lab.tools_image, &["wiki".to_owned()], script);
+        let mut pod = job["spec"]["template"]["spec"].take();
+        pod["restartPolicy"] = json!("Always");
+        pod["terminationGracePeriodSeconds"] = json!(1);
+        pod["containers"][0]["workingDir"] = json!("/volumes/wiki");
+        let labels = json!({ "app": "wiki" });
+        let mut spec = json!({
+            "selector": { "matchLabels": labels },
+            "template": { "metadata": { "labels": labels }, "spec": pod },
+        });
+        if self.kind == "StatefulSet" {
+            spec["template"]["spec"]["volumes"] = json!([]);
+            spec["volumeClaimTemplates"] =
+                json!([{ "metadata": { "name": "v0" }, "spec": self.pvc("v0")["spec"] }]);
+        }
+        lab.create(
+            json!({ "apiVersion": "apps/v1", "kind": self.kind, "metadata": job["metadata"], "spec": spec }),
+        )
         .await?;
-    kubectl(
-        scenario,
-        &format!("wait pod/{pvc} --for=condition=Ready --timeout=5m"),
-    )
-    .await
-    .map(drop)
+        Ok(())
+    }
+
+    /// Runs a script in the volume's root as the application, once that is running.
+    pub async fn exec(&self, script: &str) -> Result<String> {
+        let name = format!("{}/wiki", self.kind.to_lowercase());
+        self.kubectl(&format!("rollout status {name} --timeout=5m"))
+            .await?;
+        self.kubectl(&format!("exec {name} -- sh -c '{script}'")).await
+    }
 }
 
 #[tokio::test]
 async fn application_keeps_its_owners_modes_and_write_access() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
+    let Some(wiki) = Wiki::new("owners", "Deployment").await? else {
         return Ok(());
     };
-    if Api::<StorageClass>::all(lab.client.clone())
-        .get_opt(CLASS)
-        .await?
-        .is_none()
-    {
-        eprintln!("skipped: no CSI driver");
-        return Ok(());
-    }
-    let ns = &format!("owners-{}", suffix());
-    let scenario = Scenario {
-        lab: lab.clone(),
-        namespace: ns.clone(),
-    };
-    let exec =
-        async |pod: &str, script: &str| kubectl(&scenario, &format!("exec {pod} -- sh -c '{script}'")).await;
-    lab.create(objects::namespace(ns, "e2e")).await?;
-    for pvc in ["vault", "wiki", "copy"] {
-        create_pvc(&lab, ns, pvc).await?;
-    }
-    lab.create(objects::secret(ns, SECRET, objects::PASSWORD)).await?;
-    lab.create(objects::repository(ns, REPOSITORY, "vault", SECRET, None))
-        .await?;
+    let scenario = &wiki.scenario;
+    let (lab, ns) = (&scenario.lab, &scenario.namespace);
+    lab.create(wiki.pvc("wiki")).await?;
     lab.create(objects::policy(ns, "wiki", REPOSITORY, "wiki", None))
         .await?;
-    start_application(&scenario, "wiki").await?;
-    exec(
-        "wiki",
-        "mkdir pages && echo new > pages/new.md && echo old > pages/old.md && chmod 444 pages/old.md",
-    )
-    .await?;
-    let original = exec("wiki", LIST).await?;
+    wiki.deploy("sleep 3600").await?;
+    let original = wiki.exec(&format!("{FILL} && {LIST}")).await?;
     scenario.repository_ready().await?;
     scenario.back_up("one", "wiki").await?;
+    let tenant = User::new(scenario)?.with_role(scenario, "tenant", "edit").await?;
 
-    let into = |name: &str, pvc: &str, path: Option<&str>| -> Value {
-        let source = json!({ "snapshotRef": { "name": "one" } });
-        let mut restore = restore(ns, name, source, json!({ "pvcRef": { "name": pvc } }));
-        restore["spec"]["options"] = json!({ "overwriteFiles": true });
-        restore["spec"]["selection"] = json!(path.map(|path| json!({ "paths": [path] })));
-        restore
-    };
-    lab.create(into("typo", "wiki", Some("pages/absent.md"))).await?;
-    let status = ended(&lab, ns, "typo").await?;
-    assert_eq!(status.phase, Some(RestorePhase::Failed));
-    let message = status.failure.context("status.failure")?.message;
-    assert!(message.contains("Nothing was written"), "{message}");
-    assert_eq!(exec("wiki", LIST).await?, original, "after a failed restore");
-
-    exec("wiki", "rm pages/new.md").await?;
-    lab.create(into("back", "wiki", Some("pages/new.md"))).await?;
-    completed(&lab, ns, "back").await?;
+    let restore = |path| format!("restore wiki --path pages/{path} --yes --timeout 5m");
+    tenant
+        .expect(&restore("absent.md"), 1, "Nothing was written")
+        .await?;
+    assert_eq!(wiki.exec(LIST).await?, original, "after a failed restore");
+    wiki.exec("rm pages/new.md").await?;
+    tenant.expect(&restore("new.md"), 0, "succeeded").await?;
     assert_eq!(
-        exec("wiki", LIST).await?,
+        wiki.exec(LIST).await?,
         original,
         "after a restore into the PVC in use"
     );
-    exec("wiki", WRITE).await?;
+    wiki.exec(WRITE).await?;
 
-    // No pod uses this empty PVC yet, so the user comes from the snapshot.
-    lab.create(into("copy", "copy", None)).await?;
-    completed(&lab, ns, "copy").await?;
-    start_application(&scenario, "copy").await?;
-    assert_eq!(
-        exec("copy", LIST).await?,
-        original,
-        "after the kubelet mounted the restored PVC"
-    );
-    exec("copy", WRITE).await?;
-    scenario.end().await
+    wiki.exec("mkdir -p mod/v1 && touch mod/v1/file && chmod 555 mod/v1 mod")
+        .await?;
+    tenant
+        .expect("restore wiki --delete-extra --yes", 1, "holdfast rollback")
+        .await?;
+    tenant
+        .expect("rollback wiki --yes --timeout 8m", 0, "To undo")
+        .await?;
+    assert_eq!(wiki.exec(LIST).await?, original, "after a rollback");
+    wiki.exec(WRITE).await?;
+    wiki.scenario.end().await
 }

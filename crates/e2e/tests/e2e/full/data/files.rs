@@ -215,9 +215,9 @@ async fn volsync_snapshot_is_restored_in_place() -> Result<()> {
     let Some(restic) = host_program(&s, "restic").await? else {
         return s.end().await;
     };
+    sh(&s, DATA_PVC, "mkdir data && echo inner > data/inner.txt").await?;
     let script = format!(
-        "cd /data && mkdir -p data && echo inner > data/inner.txt && \
-         RESTIC_PASSWORD='{}' /program --no-cache -r /vault backup --host=volsync .",
+        "cd /data && RESTIC_PASSWORD='{}' /program --no-cache -r /vault backup --host=volsync .",
         objects::PASSWORD
     );
     let job = job_with_program(&s, restic, &[DATA_PVC, VAULT_PVC], &script).await?;

@@ -1,6 +1,8 @@
 //! Tests that backups and restores report success only with the right data, despite awkward files, damage, stuck pods and
 //! stolen credentials.
 
+mod application;
+mod false_success;
 mod files;
 mod mover_pods;
 mod object_lock;

@@ -1,0 +1,273 @@
+//! Tests that an application can use its volume after a rollback, a re-created PVC or a move to another namespace.
+
+use super::{checksums, patch, sh, start};
+use crate::cli::User;
+use crate::csi;
+use crate::restore::application::{FILL, LIST, WRITE, Wiki};
+use anyhow::{Context as _, Result, ensure};
+use holdfast_api::{conditions, names};
+use holdfast_e2e::scenario::{
+    DATA_PVC, POLICY, REPOSITORY, Scenario, remove_namespace, shared_ready, shell, suffix,
+};
+use holdfast_e2e::{Lab, TIMEOUT, eventually, objects, pods, restores, testkit};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+use serde_json::{Value, json};
+
+const PRIVATE: &str = "mkdir -m 700 keys && echo secret > keys/id && chmod 600 keys/id";
+
+/// A policy with the default copy method that reads the application's private files.
+fn inheriting_policy(namespace: &str, pvc: &str) -> Value {
+    let mut policy = objects::policy(namespace, "wiki", REPOSITORY, pvc, None);
+    policy["spec"]["copyMethod"] = json!(null);
+    policy["spec"]["mover"] = json!({ "inheritSecurityContextFrom": { "pvcConsumer": {} } });
+    policy
+}
+
+async fn kubectl(lab: &Lab, arguments: &str) -> Result<()> {
+    shell(lab, &format!("kubectl {arguments}"), lab.kubeconfig.parent())
+        .await
+        .map(drop)
+}
+
+#[tokio::test]
+async fn stateful_set_is_rolled_back_and_the_rollback_is_undone() -> Result<()> {
+    let Some(wiki) = Wiki::new("rollback", "StatefulSet").await? else {
+        return Ok(());
+    };
+    let s = &wiki.scenario;
+    let (lab, ns) = (&s.lab, &s.namespace);
+    wiki.deploy("sleep 3600").await?;
+    let original = wiki.exec(&format!("{FILL} && {PRIVATE} && {LIST}")).await?;
+    restores::admit(lab, ns, "privileged").await?;
+    let script = "cd /volumes/* && mkdir lost+found && chown 0:0 lost+found && chmod 700 lost+found";
+    let mut job = objects::shell_job(ns, "mkfs", &lab.tools_image, &["v0-wiki-0".to_owned()], script);
+    restores::as_root(&mut job);
+    pods::run(lab, job, TIMEOUT).await?;
+    restores::admit(lab, ns, "restricted").await?;
+    lab.create(inheriting_policy(ns, "v0-wiki-0")).await?;
+    s.back_up("one", "wiki").await?;
+
+    let changed = wiki
+        .exec(&format!("rm -r keys && echo file > keys && {WRITE} && {LIST}"))
+        .await?;
+    let tenant = User::new(s)?.with_role(s, "tenant", "edit").await?;
+    let output = tenant
+        .expect("rollback wiki --yes --timeout 8m", 0, "To undo")
+        .await?;
+    assert_eq!(wiki.exec(LIST).await?, original);
+    let safety = output.split(' ').find(|word| word.starts_with("snapshot/"));
+    let undo = format!(
+        "rollback {} --no-safety-backup --yes --timeout 8m",
+        safety.context("no safety backup")?
+    );
+    tenant.expect(&undo, 0, "was rolled back").await?;
+    assert_eq!(
+        wiki.exec(&format!("test -d lost+found && {LIST}")).await?,
+        changed
+    );
+    wiki.scenario.end().await
+}
+
+#[tokio::test]
+async fn deleted_pvc_comes_back_with_its_class_size_owners_and_modes() -> Result<()> {
+    let Some(wiki) = Wiki::new("recreated", "Deployment").await? else {
+        return Ok(());
+    };
+    let s = &wiki.scenario;
+    let (lab, ns) = (&s.lab, &s.namespace);
+    lab.create(wiki.pvc("wiki")).await?;
+    lab.create(inheriting_policy(ns, "wiki")).await?;
+    wiki.deploy("sleep 3600").await?;
+    let original = wiki.exec(&format!("{FILL} && {PRIVATE} && {LIST}")).await?;
+    s.back_up("one", "wiki").await?;
+    let delete = "delete deployment/wiki pvc/wiki --timeout=3m";
+
+    wiki.kubectl(delete).await?;
+    User::new(s)?
+        .expect("restore wiki --timeout 5m", 0, "succeeded")
+        .await?;
+    let spec = json!(restores::claim(lab, ns, "wiki").await?.spec);
+    for field in ["storageClassName", "resources", "accessModes"] {
+        assert_eq!(spec[field], wiki.pvc("wiki")["spec"][field]);
+    }
+    wiki.deploy("sleep 3600").await?;
+    assert_eq!(wiki.exec(LIST).await?, original, "in a new PVC");
+
+    // The finished restore Job must not keep the PVC.
+    wiki.kubectl(delete).await?;
+    let source = json!({ "fromPolicy": { "name": "wiki" } });
+    lab.create(restores::restore(ns, "fill", source, json!({ "populator": {} })))
+        .await?;
+    let mut pvc = wiki.pvc("wiki");
+    pvc["spec"]["dataSourceRef"] = json!({ "apiGroup": names::GROUP, "kind": "Restore", "name": "fill" });
+    lab.create(pvc).await?;
+    wiki.deploy("sleep 3600").await?;
+    assert_eq!(wiki.exec(LIST).await?, original, "in a populated PVC");
+    wiki.exec(WRITE).await?;
+    wiki.scenario.end().await
+}
+
+#[tokio::test]
+async fn restart_between_the_hooks_is_reported() -> Result<()> {
+    let Some(wiki) = Wiki::new("restarted", "Deployment").await? else {
+        return Ok(());
+    };
+    let s = &wiki.scenario;
+    s.lab.create(wiki.pvc("wiki")).await?;
+    wiki.deploy("until test -e crash; do sleep 0.2; done; sleep 0.5; rm crash")
+        .await?;
+    wiki.exec(FILL).await?;
+    let hook = |command: Value| json!([{ "workloadExec": { "podSelector": { "matchLabels": { "app": "wiki" } }, "command": command } }]);
+    let mut policy = objects::policy(&s.namespace, "wiki", REPOSITORY, "wiki", None);
+    policy["spec"]["hooks"] = json!({
+        "beforeSnapshot": hook(json!(["touch", "crash"])),
+        "afterSnapshot": hook(json!(["true"])),
+    });
+    s.lab.create(policy).await?;
+    s.back_up("one", "wiki").await?;
+    let hooks = s
+        .snapshot_condition("one", conditions::HOOKS_SUCCEEDED, |_| true)
+        .await?;
+    assert_eq!(hooks.status, "False", "{hooks:?}");
+    eventually("the warning", || async {
+        let messages = s.event_messages("HookFailed").await?;
+        ensure!(
+            messages.iter().any(|text| text.contains("restarted")),
+            "{messages:?}"
+        );
+        Ok(())
+    })
+    .await?;
+    wiki.scenario.end().await
+}
+
+#[tokio::test]
+async fn pvc_without_a_pod_does_not_delay_the_populators_other_pvc() -> Result<()> {
+    let Some(s) = start("data-two-pvcs").await? else {
+        return Ok(());
+    };
+    let (lab, ns) = (&s.lab, &s.namespace);
+    let sources = json!([{ "pvc": { "name": "a" } }, { "pvc": { "name": DATA_PVC } }]);
+    patch(
+        &s,
+        "SnapshotPolicy",
+        POLICY,
+        json!({ "spec": { "sources": sources } }),
+    )
+    .await?;
+    s.policies_observed().await?;
+    let mut snapshot = objects::snapshot(ns, "one", POLICY);
+    snapshot["spec"]["pvc"] = json!({ "name": DATA_PVC });
+    lab.create(snapshot).await?;
+    s.succeeded("one").await?;
+    let expected = checksums(&s, DATA_PVC).await?;
+    kubectl(lab, &format!("-n {ns} delete pvc/{DATA_PVC} --timeout=3m")).await?;
+
+    let source = json!({ "fromPolicy": { "name": POLICY } });
+    lab.create(restores::restore(ns, "fill", source, json!({ "populator": {} })))
+        .await?;
+    for name in ["a", DATA_PVC] {
+        let mut pvc = restores::populated_pvc(ns, name, "fill");
+        pvc["spec"]["storageClassName"] = json!("holdfast-hostpath-wait");
+        lab.create(pvc).await?;
+    }
+    assert_eq!(checksums(&s, DATA_PVC).await?, expected);
+    s.end().await
+}
+
+#[tokio::test]
+async fn abandoned_populator_leaves_no_retained_volume() -> Result<()> {
+    let Some(s) = csi::start("abandoned").await? else {
+        return Ok(());
+    };
+    let (lab, ns) = (&s.lab, &s.namespace);
+    s.back_up("one", POLICY).await?;
+    // A privileged restore of a named Snapshot needs no Job before the one that cannot be scheduled.
+    restores::admit(lab, ns, "baseline").await?;
+    kubectl(
+        lab,
+        &format!("annotate namespace {ns} {}=true", names::PRIVILEGED_MOVERS),
+    )
+    .await?;
+    let source = json!({ "snapshotRef": { "name": "one" } });
+    let mut restore = restores::restore(ns, "fill", source, json!({ "populator": {} }));
+    restore["spec"]["mover"] = json!({ "privilegedMode": true, "nodeSelector": { "no": "node" } });
+    lab.create(restore).await?;
+    let mut pvc = restores::populated_pvc(ns, "new", "fill");
+    pvc["spec"]["storageClassName"] = json!(ns);
+    lab.create(pvc).await?;
+    lab.create(objects::shell_job(
+        ns,
+        "user",
+        &lab.tools_image,
+        &["new".to_owned()],
+        "true",
+    ))
+    .await?;
+    let prime = eventually("the temporary PVC", || async {
+        let pvcs = lab
+            .api::<PersistentVolumeClaim>(ns)
+            .list(&Default::default())
+            .await?;
+        let mut found = pvcs.items.into_iter().map(|pvc| pvc.name_any());
+        found
+            .find(|name| name.starts_with(names::PRIME_PREFIX))
+            .context("there is none")
+    })
+    .await?;
+    restores::claim(lab, ns, &prime).await?;
+    kubectl(lab, &format!("-n {ns} delete kopiarestore/fill")).await?;
+    csi::end_without_leaks(s).await
+}
+
+#[tokio::test]
+async fn another_namespace_restores_only_with_the_sources_consent() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let name = format!("lake-{}", suffix());
+    let (from, to, endpoint) = tokio::try_join!(
+        Scenario::bare(&lab, "from"),
+        Scenario::bare(&lab, "to"),
+        testkit::s3(&lab, &name)
+    )?;
+    for namespace in [
+        names::OPERATOR_NAMESPACE,
+        from.namespace.as_str(),
+        to.namespace.as_str(),
+    ] {
+        let mut secret = objects::secret(namespace, &name, objects::PASSWORD);
+        secret["stringData"]["AWS_ACCESS_KEY_ID"] = json!(testkit::KEYS.0);
+        secret["stringData"]["AWS_SECRET_ACCESS_KEY"] = json!(testkit::KEYS.1);
+        lab.create(secret).await?;
+    }
+    let repository = objects::repository_in_bucket("", &name, &endpoint, "shared/", &name);
+    lab.create(objects::shared(
+        repository,
+        json!({ "list": [from.namespace, to.namespace] }),
+    ))
+    .await?;
+    shared_ready(&lab, &name).await?;
+    let mut policy = objects::policy(&from.namespace, POLICY, &name, DATA_PVC, None);
+    policy["spec"]["repository"]["kind"] = json!("ClusterRepository");
+    lab.create(policy).await?;
+    from.back_up("one", POLICY).await?;
+
+    let line = format!("restore data --to {}/copy --name copy --wait=false", to.namespace);
+    User::new(&from)?.expect(&line, 0, "created").await?;
+    restores::wait_for_reason(&lab, &to.namespace, "copy", "RestoreNotAllowed").await?;
+    let consent = format!("{}={}", names::ALLOW_RESTORES_TO, to.namespace);
+    kubectl(&lab, &format!("annotate namespace {} {consent}", from.namespace)).await?;
+    restores::completed(&lab, &to.namespace, "copy").await?;
+    assert_eq!(checksums(&to, "copy").await?, checksums(&from, DATA_PVC).await?);
+    assert_eq!(sh(&to, "copy", "stat -c %u:%g blob").await?, "1000:1000\n");
+
+    tokio::try_join!(from.end(), to.end())?;
+    let delete = format!(
+        "-n {} delete kopiacrepo/{name} secret/{name}",
+        names::OPERATOR_NAMESPACE
+    );
+    kubectl(&lab, &delete).await?;
+    remove_namespace(&lab, &name).await
+}
