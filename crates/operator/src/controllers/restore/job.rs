@@ -6,7 +6,9 @@ use crate::cache::views::{JobView, RepositoryView};
 use crate::context::Context;
 use crate::jobs::{Mover, MoverJob, Owner, job_name, short_hash};
 use holdfast_api::mover::MoverSpec;
-use holdfast_api::restore::{RecordedUser, RecordedVolume, Resolution, ResolvedRestore, RestoreOptions};
+use holdfast_api::restore::{
+    RecordedUser, RecordedVolume, Resolution, ResolvedRestore, RestoreOptions, RestoreSpec,
+};
 use holdfast_api::shared::Identity;
 use holdfast_api::{Restore, names};
 use holdfast_protocol::RESTORE_DIR;
@@ -130,8 +132,20 @@ pub fn mover(
     target: Option<String>,
 ) -> Mover {
     let mut mover = Mover::new(ctx, repository, Owner::of(restore), name(restore), operation);
-    let failure_policy = restore.spec.failure_policy.as_ref();
-    mover.configure(restore.spec.mover.as_ref(), failure_policy, DEADLINE_SECONDS);
+    let RestoreSpec {
+        mover: settings,
+        failure_policy,
+        // Read by `source` and `decide`.
+        source: _,
+        repository: _,
+        policy: _,
+        // Read by the other functions of this module.
+        target: _,
+        selection: _,
+        options: _,
+        credential_projection: _,
+    } = &restore.spec;
+    mover.configure(settings.as_ref(), failure_policy.as_ref(), DEADLINE_SECONDS);
     if target.is_none() {
         mover.active_deadline_seconds = RESOLVE_DEADLINE_SECONDS;
     }
@@ -221,24 +235,40 @@ pub fn write_options(options: Option<&RestoreOptions>) -> WriteOptions {
             atomic: false,
         };
     };
-    let existing = if options.skip_existing == Some(true) {
+    let RestoreOptions {
+        enable_file_deletion,
+        overwrite_files,
+        skip_existing,
+        ignore_permission_errors,
+        skip_owners,
+        write_sparse_files,
+        write_files_atomically,
+        parallel,
+        skip_permissions,
+        skip_times,
+        ignore_errors,
+        // Validation allows only the values that the other options imply.
+        overwrite_directories: _,
+        overwrite_symlinks: _,
+    } = *options;
+    let existing = if skip_existing == Some(true) {
         Existing::Keep
-    } else if options.overwrite_files == Some(true) || options.enable_file_deletion {
+    } else if overwrite_files == Some(true) || enable_file_deletion {
         Existing::Replace
     } else {
         Existing::Reject
     };
     WriteOptions {
         existing,
-        delete_extra: options.enable_file_deletion,
-        owners: options.skip_owners != Some(true),
-        sparse: options.write_sparse_files.unwrap_or(true),
-        strict_metadata: !options.ignore_permission_errors,
-        ignore_errors: options.ignore_errors == Some(true),
-        parallel: options.parallel,
-        skip_times: options.skip_times == Some(true),
-        skip_permissions: options.skip_permissions == Some(true),
-        atomic: options.write_files_atomically == Some(true),
+        delete_extra: enable_file_deletion,
+        owners: skip_owners != Some(true),
+        sparse: write_sparse_files.unwrap_or(true),
+        strict_metadata: !ignore_permission_errors,
+        ignore_errors: ignore_errors == Some(true),
+        parallel,
+        skip_times: skip_times == Some(true),
+        skip_permissions: skip_permissions == Some(true),
+        atomic: write_files_atomically == Some(true),
     }
 }
 

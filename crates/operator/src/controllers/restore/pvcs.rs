@@ -116,6 +116,12 @@ pub async fn new_spec(
     new: &NewPvc,
     resolved: Option<&ResolvedRestore>,
 ) -> Result<Value, Error> {
+    let NewPvc {
+        storage_class_name,
+        capacity,
+        access_modes,
+        name: _, // Part of the metadata.
+    } = new;
     let mut recorded = resolved
         .and_then(|resolved| resolved.volume.clone())
         .unwrap_or_default();
@@ -133,16 +139,15 @@ pub async fn new_spec(
     if found.is_none_or(|class| class.provisioner == "kubernetes.io/no-provisioner") {
         recorded = RecordedVolume::default();
     }
-    let class = new
-        .storage_class_name
+    let class = storage_class_name
         .as_ref()
         .or(recorded.storage_class_name.as_ref());
     let is_writable = recorded
         .access_modes
         .iter()
         .any(|mode| mode.starts_with("ReadWrite"));
-    let modes = if !new.access_modes.is_empty() {
-        json!(new.access_modes)
+    let modes = if !access_modes.is_empty() {
+        json!(access_modes)
     } else if is_writable && class == recorded.storage_class_name.as_ref() {
         json!(recorded.access_modes)
     } else {
@@ -151,7 +156,7 @@ pub async fn new_spec(
     let bytes = resolved.and_then(|resolved| resolved.size_bytes).unwrap_or(0);
     // Some provisioners do not enforce the size.
     let fits = |size: &String| amount::units(size).is_ok_and(|size| size > bytes);
-    let size = new.capacity.clone().or(recorded.capacity.filter(fits));
+    let size = capacity.clone().or(recorded.capacity.filter(fits));
     let size = size.unwrap_or_else(|| pvc_size_for(bytes.try_into().unwrap_or(0)).to_string());
     Ok(json!({
         "storageClassName": class,

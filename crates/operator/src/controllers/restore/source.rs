@@ -7,7 +7,7 @@ use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{Cache, ResolvedTo};
 use crate::cache::{identity, recycle_bin};
 use crate::context::{Context, Error};
-use holdfast_api::restore::{FromPolicy, Resolution, ResolvedRestore};
+use holdfast_api::restore::{FromIdentity, FromPolicy, Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, LocalRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
 use holdfast_api::{Restore, SnapshotPolicy, names};
@@ -115,13 +115,21 @@ pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<
         let message = "spec.source needs exactly one of snapshotRef, fromPolicy, identity";
         return Ok(Source::Rejected(RestoreReason::InvalidSpec, message.into()));
     };
+    let FromIdentity {
+        username,
+        hostname,
+        source_path,
+        snapshot_id,
+        as_of,
+        offset,
+    } = spec;
     let wanted = SnapshotQuery {
-        username: spec.username,
-        hostname: spec.hostname,
-        path: spec.source_path,
-        snapshot_id: spec.snapshot_id,
-        offset: spec.offset,
-        as_of: spec.as_of,
+        username,
+        hostname,
+        path: source_path,
+        snapshot_id,
+        offset,
+        as_of,
         others: None,
         binned: Vec::new(),
     };
@@ -140,7 +148,14 @@ pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<
 }
 
 fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPolicy) -> Source {
-    let key = ObjectKey::new(namespace, &spec.name);
+    let FromPolicy {
+        name,
+        offset,
+        as_of,
+        source_path: _, // Read by `select_target`.
+        namespace: _,   // Passed by the caller.
+    } = spec;
+    let key = ObjectKey::new(namespace, name);
     let Some(policy) = ctx.cache.policy(&key) else {
         let message = format!("SnapshotPolicy {key} does not exist. Create it.");
         return Source::Pending(RestoreReason::PolicyNotFound, message);
@@ -191,8 +206,8 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
         hostname,
         path: Some(path),
         snapshot_id: None,
-        offset: spec.offset,
-        as_of: spec.as_of,
+        offset: *offset,
+        as_of: *as_of,
         // If the policy was renamed, its old snapshots must prevent an empty volume.
         others: Some(others(ctx, repository.as_ref(), &policy)),
     };
