@@ -21,9 +21,9 @@ pub enum Approval {
     /// Starting a separate history for a policy. Each new value approves one change.
     IdentityChange,
     /// Removing snapshots that the source lost from a replication's destination. The value is a hash of them.
-    MissingSnapshots,
+    DestinationDeletion,
     /// Completing a Restore without data. The value is `true`, because a Restore selects its snapshot once.
-    EmptyVolume,
+    EmptyRestore,
     /// Freeing the quota of many backups that are missing from a BackupStore. The value is a hash of them.
     QuotaRelease,
 }
@@ -36,8 +36,8 @@ impl Approval {
             Self::MassDeletion => names::ALLOW_MASS_DELETION,
             Self::IncompleteJournal => names::ALLOW_INCOMPLETE_JOURNAL,
             Self::IdentityChange => names::ALLOW_IDENTITY_CHANGE,
-            Self::MissingSnapshots => names::ALLOW_MISSING_SNAPSHOTS,
-            Self::EmptyVolume => names::ALLOW_EMPTY_VOLUME,
+            Self::DestinationDeletion => names::ALLOW_DESTINATION_DELETION,
+            Self::EmptyRestore => names::ALLOW_EMPTY_RESTORE,
             Self::QuotaRelease => names::APPROVE_RELEASE,
         }
     }
@@ -55,8 +55,8 @@ impl Approval {
             Self::IdentityChange => {
                 "starts a separate history, in which restores do not find older snapshots"
             }
-            Self::MissingSnapshots => "permanently removes those snapshots from the destination",
-            Self::EmptyVolume => "completes the Restore with an empty volume",
+            Self::DestinationDeletion => "permanently removes those snapshots from the destination",
+            Self::EmptyRestore => "completes the Restore with an empty volume",
             Self::QuotaRelease => "stops counting the missing data against quota",
         }
     }
@@ -107,14 +107,14 @@ impl Pending {
                 (Approval::IdentityChange, time_value(now))
             } else if condition.reason == Reason::SourceSnapshotsMissing {
                 (
-                    Approval::MissingSnapshots,
+                    Approval::DestinationDeletion,
                     status["lastRun"]["approvalToken"].as_str()?.to_owned(),
                 )
             } else if condition.reason == Reason::IdentityMismatch
                 // A SnapshotPolicy reports this reason in a condition of its own.
                 || (condition.type_ == conditions::READY && condition.reason == Reason::SourceShrank)
             {
-                (Approval::EmptyVolume, "true".to_owned())
+                (Approval::EmptyRestore, "true".to_owned())
             } else {
                 return None;
             };
@@ -164,14 +164,14 @@ mod tests {
                 "Ready",
                 "False",
                 Reason::SourceSnapshotsMissing,
-                Approval::MissingSnapshots,
+                Approval::DestinationDeletion,
                 "abc",
             ),
             (
                 "Ready",
                 "False",
                 Reason::IdentityMismatch,
-                Approval::EmptyVolume,
+                Approval::EmptyRestore,
                 "true",
             ),
         ] {

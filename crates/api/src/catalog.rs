@@ -94,7 +94,7 @@ pub struct CatalogStatus {
     /// Scan scheduled to rediscover data whose Snapshot objects were removed.
     pub scan_due: Option<ScanDue>,
     /// Time of the next scan that verifies that deleted snapshots are still absent.
-    pub next_verification_scan_at: Option<Timestamp>,
+    pub next_deletion_check_at: Option<Timestamp>,
     /// Start time of the last complete scan.
     pub last_scan_started_at: Option<Timestamp>,
     /// ConfigMaps that record retained snapshots. Used to detect their loss.

@@ -82,5 +82,5 @@ pub struct HooksStatus {
     pub pods: BTreeMap<String, String>,
     /// Hooks that still have to run, even if the policy is changed or deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub after_snapshot: Vec<WorkloadExec>,
+    pub pending_after_snapshot: Vec<WorkloadExec>,
 }

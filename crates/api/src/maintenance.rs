@@ -193,9 +193,9 @@ pub struct RunStatus {
     /// Bytes of storage that the last run freed.
     pub last_content_reclaimed_bytes: Option<i64>,
     /// Unreferenced bytes that a later run will free after the engine's safety period.
-    pub last_content_marked_bytes: Option<i64>,
+    pub pending_reclaim_bytes: Option<i64>,
     /// Cron expression, jitter and time zone used to compute `nextScheduledAt`.
-    pub scheduled_with: Option<String>,
+    pub observed_schedule: Option<String>,
 }
 
 /// A run requested by a user.

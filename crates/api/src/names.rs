@@ -72,9 +72,9 @@ pub const RESTORE_REPOSITORY_ID: &str = "kopiur.home-operations.com/restore-repo
 /// Annotation on a bootstrap Job: hash of the connection settings. The Job is replaced when they change.
 pub const CONNECTION_SETTINGS_HASH: &str = "kopiur.home-operations.com/connection-settings-hash";
 /// Annotation on a listing Job: the [`SCAN_REQUESTED_AT`] value that it handles.
-pub const SCAN_REQUEST: &str = "kopiur.home-operations.com/scan-request";
+pub const SCAN_REQUEST: &str = "kopiur.home-operations.com/observed-scan-request";
 /// Annotation on a listing Job: the `status.catalog.scanDue.at` value that it handles.
-pub const SCAN_DUE: &str = "kopiur.home-operations.com/scan-due";
+pub const SCAN_DUE: &str = "kopiur.home-operations.com/observed-scan-due";
 /// Annotation on a repository: each new value requests a health probe. Set when a backup cannot connect.
 pub const REVERIFY_REQUESTED_AT: &str = "kopiur.home-operations.com/reverify-requested-at";
 /// Annotation on a repository: each new value requests a catalog scan.
@@ -140,7 +140,7 @@ pub const REPLICATION_GENERATION: &str = "kopiur.home-operations.com/replication
 /// Annotation on a replication Job: why it must not apply `deleteExtra`.
 pub const DELETE_EXTRA_WITHHELD: &str = "kopiur.home-operations.com/delete-extra-withheld";
 /// Annotation on a RepositoryReplication: approves removing the snapshots that its Ready condition reports.
-pub const ALLOW_MISSING_SNAPSHOTS: &str = "kopiur.home-operations.com/allow-missing-snapshots";
+pub const ALLOW_DESTINATION_DELETION: &str = "kopiur.home-operations.com/allow-destination-deletion";
 /// Value of [`COMPONENT_LABEL`] on the objects of kopia's web UI.
 pub const SERVER_COMPONENT: &str = "kopia-server";
 /// Annotation on the objects of kopia's web UI: hash of the desired state.
@@ -176,7 +176,7 @@ pub const PRIVILEGED_MOVERS: &str = "kopiur.home-operations.com/privileged-mover
 /// Namespace annotation with the comma-separated names of other namespaces that may restore this namespace's backups.
 pub const ALLOW_RESTORES_TO: &str = "kopiur.home-operations.com/allow-restores-to";
 /// Restore annotation. `"true"` lets `onMissingSnapshot: Continue` apply although the repository may have data for the volume.
-pub const ALLOW_EMPTY_VOLUME: &str = "kopiur.home-operations.com/allow-empty-volume";
+pub const ALLOW_EMPTY_RESTORE: &str = "kopiur.home-operations.com/allow-empty-restore";
 /// Snapshot annotation that marks the backup taken before a rollback. It runs no hooks, displaces no other backup, is
 /// restored only by name, and is kept for at least a week. The value is the stopped workload's user as JSON, for
 /// `inheritSecurityContextFrom`.

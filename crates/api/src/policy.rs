@@ -307,9 +307,9 @@ pub struct PolicyResolved {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_source_paths: Vec<String>,
     /// Last consumed value of this policy's `allow-identity-change` annotation.
-    pub allowed_identity_change: Option<String>,
+    pub last_policy_approval: Option<String>,
     /// Last consumed value of the repository's `allow-identity-change` annotation.
-    pub allowed_identity_change_of_repository: Option<String>,
+    pub last_repository_approval: Option<String>,
 }
 
 /// Username and hostname recorded with a policy's snapshots.
@@ -335,7 +335,7 @@ pub struct AdoptionStatus {
     /// Time a snapshot was last adopted.
     pub last_adopted_at: Option<Timestamp>,
     /// Identity and repository for which the initial scan has been requested or was not needed.
-    pub scan_requested_for: Option<String>,
+    pub initial_scan_target: Option<String>,
     /// Snapshots not adopted because retention would immediately prune the object and keep the data.
     pub skipped_by_retention: Option<i64>,
 }
@@ -356,7 +356,7 @@ pub struct RetentionStatus {
     /// Manual Snapshots pruned in the last day. If one is recreated, for example by GitOps, it does not run
     /// again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub pruned_names: Vec<PrunedName>,
+    pub recently_pruned_manual_snapshots: Vec<PrunedName>,
     /// The rules with which retention last ran to completion. A prune is routine if these would make it too.
     pub applied_rules: Option<Retention>,
     /// Recent backup sizes of each source, from which retention detects that a source shrank.

@@ -89,7 +89,7 @@ pub struct ReplicationStatus {
     /// Bytes that the last successful run copied.
     pub last_replicated_bytes: Option<u64>,
     /// Start of the last run that also applied `deleteExtra`.
-    pub last_pruned_at: Option<Timestamp>,
+    pub last_delete_extra_at: Option<Timestamp>,
     /// Time of the next run. In the past while the run waits.
     pub next_scheduled_at: Option<Timestamp>,
     /// The last finished run.
@@ -109,13 +109,13 @@ pub struct ReplicationRun {
     pub finished_at: Timestamp,
     /// UID of the Job.
     pub job_uid: String,
-    /// Values of the `run-requested` and `allow-missing-snapshots` annotations when the run started.
+    /// Values of the `run-requested` and `allow-destination-deletion` annotations when the run started.
     pub request: String,
     /// Consecutive failed runs, including this run.
     pub failures: u32,
     /// Succeeded, DeleteExtraSkipped, SnapshotsDamaged, SourceSnapshotsMissing or OperationFailed.
     pub reason: String,
-    /// Value of the `allow-missing-snapshots` annotation that approves removing the snapshots that the source lost.
+    /// Value of the `allow-destination-deletion` annotation that approves removing the snapshots that the source lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approval_token: Option<String>,
     /// Human-readable result.

@@ -426,7 +426,7 @@ pub struct StorageStats {
 #[serde(rename_all = "camelCase")]
 pub struct DeletionProtectionStatus {
     /// Newest deletionTimestamp that is held. Cleared when no held deletion remains.
-    pub held_through: Option<Timestamp>,
+    pub latest_held_deletion_at: Option<Timestamp>,
     /// The `allow-mass-deletion` annotation as first observed.
     pub acknowledgement: Option<AcknowledgementRecord>,
     /// Last annotation value rejected as malformed, or as future-dated and not usable.
@@ -487,7 +487,7 @@ pub struct AcknowledgementRecord {
     /// Exact value of the annotation.
     pub value: String,
     /// Deletions requested up to and including this time are approved.
-    pub effective: Timestamp,
+    pub max_deletion_timestamp: Timestamp,
     /// Time the annotation was first observed.
     pub seen_at: Timestamp,
 }

@@ -216,11 +216,11 @@ pub fn repository(view: &RepositoryView) -> RepositoryFacts {
         acknowledgement: view.annotation(names::ALLOW_MASS_DELETION).map(str::to_owned),
         recorded_acknowledgement: protection.acknowledgement.map(|a| RecordedAcknowledgement {
             value: a.value,
-            effective: a.effective,
+            effective: a.max_deletion_timestamp,
             seen_at: a.seen_at,
         }),
         rejected_acknowledgement: initial_future_acknowledgement(view).or(protection.invalid_acknowledgement),
-        held_through: protection.held_through,
+        latest_held_deletion_at: protection.latest_held_deletion_at,
         backoff_until: protection
             .jobs
             .and_then(|j| j.next_attempt_at)
@@ -372,14 +372,14 @@ pub fn recorded(mut protection: DeletionProtectionStatus, plan: &RepositoryPlan)
         AcknowledgementChange::Record(record) => {
             protection.acknowledgement = Some(AcknowledgementRecord {
                 value: record.value.clone(),
-                effective: record.effective,
+                max_deletion_timestamp: record.effective,
                 seen_at: record.seen_at,
             });
         }
         AcknowledgementChange::Forget => protection.acknowledgement = None,
     }
-    match plan.held_through {
-        LatchChange::Raise(through) => protection.held_through = Some(through),
+    match plan.latest_held_deletion_at {
+        LatchChange::Raise(through) => protection.latest_held_deletion_at = Some(through),
         LatchChange::Keep | LatchChange::Clear => {}
     }
     // A plan without a threshold did not evaluate the annotation.

@@ -387,8 +387,8 @@ fn allowed_by(policy: &SnapshotPolicy, view: Option<&RepositoryView>) -> Option<
     let of_repository = view.and_then(|view| Approval::IdentityChange.value(&view.metadata));
     let of_repository = of_repository.map(str::to_owned);
     let is_new = |value: &Option<String>, used: &Option<String>| value.is_some() && value != used;
-    let any = is_new(&own, &used.allowed_identity_change)
-        || is_new(&of_repository, &used.allowed_identity_change_of_repository);
+    let any =
+        is_new(&own, &used.last_policy_approval) || is_new(&of_repository, &used.last_repository_approval);
     any.then_some(Allowed {
         policy: own,
         repository: of_repository,

@@ -78,7 +78,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let key = &view.key;
     require(connection, key, &["acknowledge", "patch"]).await?;
     let listing = read_affected(connection, &view, &args.operator_namespace).await?;
-    let Some(review) = Review::new(key, view.protection().held_through, &listing) else {
+    let Some(review) = Review::new(key, view.protection().latest_held_deletion_at, &listing) else {
         return nothing(format!("{key} has no held deletions.\n"));
     };
     eprint!("{}", review.render(key, &listing, Style::of(&std::io::stderr())));
@@ -182,14 +182,18 @@ fn ensure_complete(
 }
 
 impl Review {
-    /// Returns `None` if nothing is held. `held_through` covers Snapshots whose conditions are not written yet.
-    fn new(key: &RepositoryKey, held_through: Option<Timestamp>, listing: &Listing) -> Option<Self> {
+    /// Returns `None` if nothing is held. `latest_held_deletion_at` covers Snapshots whose conditions are not written yet.
+    fn new(
+        key: &RepositoryKey,
+        latest_held_deletion_at: Option<Timestamp>,
+        listing: &Listing,
+    ) -> Option<Self> {
         let mut own = listing.deletions();
         own.retain(|one| one.repository.as_ref() == Some(key));
         let held = own.iter().filter(|one| one.state.is_held());
         let newest = held
             .filter_map(|one| one.held_since.or(one.deleted_at))
-            .chain(held_through)
+            .chain(latest_held_deletion_at)
             .max()?;
         let is_external = |one: &Deletion| one.cause == holdfast_api::bin::Cause::External.as_str();
         own.retain(|one| {

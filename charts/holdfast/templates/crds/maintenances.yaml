@@ -724,7 +724,7 @@ spec:
                     description: Consecutive failed runs.
                     minimum: 0.0
                     type: integer
-                  lastContentMarkedBytes:
+                  pendingReclaimBytes:
                     description: Unreferenced bytes that a later run will free after the engine's safety period.
                     format: int64
                     nullable: true
@@ -758,7 +758,7 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
-                  scheduledWith:
+                  observedSchedule:
                     description: Cron expression, jitter and time zone used to compute `nextScheduledAt`.
                     nullable: true
                     type: string
@@ -816,7 +816,7 @@ spec:
                     description: Consecutive failed runs.
                     minimum: 0.0
                     type: integer
-                  lastContentMarkedBytes:
+                  pendingReclaimBytes:
                     description: Unreferenced bytes that a later run will free after the engine's safety period.
                     format: int64
                     nullable: true
@@ -850,7 +850,7 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
-                  scheduledWith:
+                  observedSchedule:
                     description: Cron expression, jitter and time zone used to compute `nextScheduledAt`.
                     nullable: true
                     type: string

@@ -2256,7 +2256,7 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
-                  nextVerificationScanAt:
+                  nextDeletionCheckAt:
                     description: Time of the next scan that verifies that deleted snapshots are still absent.
                     format: date-time
                     nullable: true
@@ -2413,7 +2413,7 @@ spec:
                     - seenAt
                     - value
                     type: object
-                  heldThrough:
+                  latestHeldDeletionAt:
                     description: Newest deletionTimestamp that is held. Cleared when no held deletion remains.
                     format: date-time
                     nullable: true

@@ -823,7 +823,7 @@ spec:
                 description: "`s3` or `filesystem`."
                 nullable: true
                 type: string
-              lastPrunedAt:
+              lastDeleteExtraAt:
                 description: Start of the last run that also applied `deleteExtra`.
                 format: date-time
                 nullable: true
@@ -849,7 +849,7 @@ spec:
                 properties:
                   approvalToken:
                     description: >-
-                      Value of the `allow-missing-snapshots` annotation that approves removing the
+                      Value of the `allow-destination-deletion` annotation that approves removing the
                       snapshots that the source lost.
                     nullable: true
                     type: string
@@ -874,7 +874,7 @@ spec:
                     type: string
                   request:
                     description: >-
-                      Values of the `run-requested` and `allow-missing-snapshots` annotations when
+                      Values of the `run-requested` and `allow-destination-deletion` annotations when
                       the run started.
                     type: string
                 required:

@@ -1400,7 +1400,7 @@ spec:
                     items:
                       type: string
                     type: array
-                  scanRequestedFor:
+                  initialScanTarget:
                     description: >-
                       Identity and repository for which the initial scan has been requested or was
                       not needed.
@@ -1546,11 +1546,11 @@ spec:
                   snapshots exist.
                 nullable: true
                 properties:
-                  allowedIdentityChange:
+                  lastPolicyApproval:
                     description: Last consumed value of this policy's `allow-identity-change` annotation.
                     nullable: true
                     type: string
-                  allowedIdentityChangeOfRepository:
+                  lastRepositoryApproval:
                     description: Last consumed value of the repository's `allow-identity-change` annotation.
                     nullable: true
                     type: string
@@ -1587,11 +1587,11 @@ spec:
                 items:
                   description: Snapshot identity in effect for a policy.
                   properties:
-                    allowedIdentityChange:
+                    lastPolicyApproval:
                       description: Last consumed value of this policy's `allow-identity-change` annotation.
                       nullable: true
                       type: string
-                    allowedIdentityChangeOfRepository:
+                    lastRepositoryApproval:
                       description: Last consumed value of the repository's `allow-identity-change` annotation.
                       nullable: true
                       type: string
@@ -1648,7 +1648,7 @@ spec:
                     format: int64
                     nullable: true
                     type: integer
-                  prunedNames:
+                  recentlyPrunedManualSnapshots:
                     description: >-
                       Manual Snapshots pruned in the last day. If one is recreated, for example by
                       GitOps, it does not run again.

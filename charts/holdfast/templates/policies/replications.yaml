@@ -27,7 +27,7 @@ spec:
     - name: approvals
       expression: >-
         [dyn(object), dyn(oldObject)].map(o, o == null ? ''
-        : string(o.metadata.?annotations[?'kopiur.home-operations.com/allow-missing-snapshots'].orValue('')))
+        : string(o.metadata.?annotations[?'kopiur.home-operations.com/allow-destination-deletion'].orValue('')))
   validations:
     - expression: >-
         (oldObject != null && object.spec == oldObject.spec)
@@ -43,7 +43,7 @@ spec:
       reason: Forbidden
       message: approving missing snapshots needs the verb acknowledge on the source
       messageExpression: >-
-        request.userInfo.username + ' may not set allow-missing-snapshots: this needs the verb acknowledge on the'
+        request.userInfo.username + ' may not set allow-destination-deletion: this needs the verb acknowledge on the'
         + ' repository in spec.sourceRef.'
 {{ include "holdfast.binding" (list . "holdfast-replications") }}
 {{- end }}

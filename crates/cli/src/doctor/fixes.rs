@@ -265,9 +265,9 @@ impl Problem<'_> {
                 edit(this, "keeps the history if you set spec.identity to the existing identity"),
                 grant(Approval::IdentityChange, "or"),
             ],
-            Remedy::DecideEmptyVolume => vec![
+            Remedy::DecideEmptyRestore => vec![
                 edit(&self.policy(), "set spec.identity to the identity in the message"),
-                grant(Approval::EmptyVolume, "or"),
+                grant(Approval::EmptyRestore, "or"),
             ],
             Remedy::DecideDeletions => vec![
                 format!("kubectl holdfast undelete {this}  # gets the held snapshots back"),
@@ -279,7 +279,7 @@ impl Problem<'_> {
             ],
             Remedy::DecideReplication => vec![
                 format!("kubectl holdfast suspend {this}  # keeps the copies while you check the source"),
-                grant(Approval::MissingSnapshots, DELETES),
+                grant(Approval::DestinationDeletion, DELETES),
             ],
             Remedy::ResumeDeletions => resume_deletions(self.fixes.operator_namespace),
         }

@@ -77,18 +77,18 @@ pub(super) fn is_at(count: usize, threshold: u32) -> bool {
 }
 
 /// Whether a deletion was part of a hold: either its `DeletionHeld` condition says so, or its
-/// `deletionTimestamp` is not after `held_through`, the latest held deletion of the queue.
+/// `deletionTimestamp` is not after `latest_held_deletion_at`, the latest held deletion of the queue.
 ///
-/// `held_through` does not apply to prunes annotated before their deletion, so retention continues during a
+/// `latest_held_deletion_at` does not apply to prunes annotated before their deletion, so retention continues during a
 /// hold.
 #[must_use]
-pub fn is_latched(member: &MemberFacts, held_through: Option<Timestamp>) -> bool {
+pub fn is_latched(member: &MemberFacts, latest_held_deletion_at: Option<Timestamp>) -> bool {
     let by_condition = match member.held {
         HeldCondition::NotHeld => false,
         HeldCondition::Held { .. } | HeldCondition::Unreadable => true,
     };
     by_condition
-        || (held_through.is_some_and(|through| member.deleted_at <= through)
+        || (latest_held_deletion_at.is_some_and(|through| member.deleted_at <= through)
             && !annotated_before_deletion(member))
 }
 

@@ -50,7 +50,7 @@ pub struct DeletionQueue {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct QueueLatch {
     /// Latest held `deletionTimestamp` across the queue's repository objects, including deleted ones.
-    pub held_through: Option<Timestamp>,
+    pub latest_held_deletion_at: Option<Timestamp>,
     /// Threshold of each repository object, including deleted ones.
     pub thresholds: BTreeMap<RepositoryKey, u32>,
 }
@@ -146,8 +146,8 @@ pub struct RepositoryFacts {
     pub recorded_acknowledgement: Option<RecordedAcknowledgement>,
     /// `status.deletionProtection.invalidAcknowledgement`: a rejected value, which stays rejected.
     pub rejected_acknowledgement: Option<String>,
-    /// `status.deletionProtection.heldThrough`: the latch.
-    pub held_through: Option<Timestamp>,
+    /// `status.deletionProtection.latestHeldDeletionAt`: the latch.
+    pub latest_held_deletion_at: Option<Timestamp>,
     /// Earliest time for the next Job after one failed to start or connect
     /// (`docs/design/deletion.md#failures`).
     pub backoff_until: Option<Timestamp>,

@@ -3,7 +3,7 @@
 //!
 //! The caller applies a plan in this order and ends the reconcile at the first failure:
 //! 1. Store the latch (the persistent record that deletions are held). For each repository object, update the
-//!    recorded acknowledgement, then raise `heldThrough`.
+//!    recorded acknowledgement, then raise `latestHeldDeletionAt`.
 //! 2. For each Snapshot, set `DeletionHeld` (one event per transition) or `DeletionBlocked`, or remove the
 //!    finalizer.
 //! 3. Cancel the active Job, or submit a new one: read uncached, plan again, [`Plan::confirm`], assign,
@@ -143,8 +143,8 @@ pub struct RepositoryPlan {
     /// An ignored annotation value: malformed or rejected. Reported once as
     /// `InvalidMassDeletionAck`.
     pub invalid_acknowledgement: Option<String>,
-    /// Update to `status.deletionProtection.heldThrough`.
-    pub held_through: LatchChange,
+    /// Update to `status.deletionProtection.latestHeldDeletionAt`.
+    pub latest_held_deletion_at: LatchChange,
     /// The queue's strictest threshold; 0 if the breaker is disabled. `None` while caches are unsynced or
     /// another operator is running, in which case no condition is written.
     pub threshold: Option<u32>,
@@ -158,7 +158,8 @@ impl RepositoryPlan {
     /// Whether neither acknowledgement nor latch has to be written.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.acknowledgement == AcknowledgementChange::Keep && self.held_through == LatchChange::Keep
+        self.acknowledgement == AcknowledgementChange::Keep
+            && self.latest_held_deletion_at == LatchChange::Keep
     }
 
     /// Whether pending deletions alone reach the threshold.
@@ -201,7 +202,7 @@ pub enum QueueLatchChange {
     Forget,
 }
 
-/// Update to a repository object's `heldThrough`.
+/// Update to a repository object's `latestHeldDeletionAt`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LatchChange {
     /// No change.

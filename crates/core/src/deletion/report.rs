@@ -1,6 +1,6 @@
 //! Converts per-Snapshot deletion verdicts into status updates for Snapshots and repositories.
 //!
-//! `heldThrough` is raised to the latest held deletion, and cleared only when no previously held deletion
+//! `latestHeldDeletionAt` is raised to the latest held deletion, and cleared only when no previously held deletion
 //! that could destroy data is pending.
 
 use super::ack::Acknowledgement;
@@ -34,7 +34,7 @@ pub(super) fn undecided(
         key: repository.key.clone(),
         acknowledgement: AcknowledgementChange::Keep,
         invalid_acknowledgement: None,
-        held_through: LatchChange::Keep,
+        latest_held_deletion_at: LatchChange::Keep,
         threshold: None,
         count: 0,
         hold: None,
@@ -93,11 +93,15 @@ impl QueueFacts<'_> {
                 key: facts.key.clone(),
                 acknowledgement: acknowledgement.change,
                 invalid_acknowledgement: facts.acknowledgement.clone().filter(|_| acknowledgement.invalid),
-                held_through: match &hold {
-                    Some(hold) if facts.held_through.is_none_or(|through| through < hold.newest) => {
+                latest_held_deletion_at: match &hold {
+                    Some(hold)
+                        if facts
+                            .latest_held_deletion_at
+                            .is_none_or(|through| through < hold.newest) =>
+                    {
                         LatchChange::Raise(hold.newest)
                     }
-                    None if facts.held_through.is_some() && !latch_needed => LatchChange::Clear,
+                    None if facts.latest_held_deletion_at.is_some() && !latch_needed => LatchChange::Clear,
                     Some(_) | None => LatchChange::Keep,
                 },
                 threshold: Some(match (&hold, breaker.threshold) {
@@ -124,12 +128,14 @@ impl QueueFacts<'_> {
                 None => QueueLatchChange::Keep,
             };
         }
-        let raised = plans.iter().filter_map(|plan| match plan.held_through {
-            LatchChange::Raise(through) => Some(through),
-            LatchChange::Keep | LatchChange::Clear => None,
-        });
+        let raised = plans
+            .iter()
+            .filter_map(|plan| match plan.latest_held_deletion_at {
+                LatchChange::Raise(through) => Some(through),
+                LatchChange::Keep | LatchChange::Clear => None,
+            });
         let desired = QueueLatch {
-            held_through: raised.chain(self.held_through).max(),
+            latest_held_deletion_at: raised.chain(self.latest_held_deletion_at).max(),
             thresholds: self.thresholds.clone(),
         };
         if stored == Some(&desired) {

@@ -101,7 +101,7 @@ pub(super) struct QueueFacts<'a> {
     pub(super) live: Option<&'a LiveBatch>,
     pub(super) live_members: HashSet<&'a str>,
     pub(super) crd_terminating: bool,
-    pub(super) held_through: Option<Timestamp>,
+    pub(super) latest_held_deletion_at: Option<Timestamp>,
     pub(super) job_cap_reached: bool,
     pub(super) max_batch_size: Option<usize>,
     pub(super) writers: Option<&'a Writers>,
@@ -138,10 +138,10 @@ impl<'a> QueueFacts<'a> {
             thresholds.insert(repository.key.clone(), threshold);
         }
         Self {
-            held_through: repositories
+            latest_held_deletion_at: repositories
                 .iter()
-                .map(|repository| repository.held_through)
-                .chain(queue.latch.as_ref().map(|latch| latch.held_through))
+                .map(|repository| repository.latest_held_deletion_at)
+                .chain(queue.latch.as_ref().map(|latch| latch.latest_held_deletion_at))
                 .flatten()
                 .max(),
             thresholds,
@@ -169,7 +169,7 @@ impl<'a> QueueFacts<'a> {
                 self.repositories[index].on_namespace_delete
             }),
             in_queue: repository.is_some(),
-            latched: breaker::is_latched(member, self.held_through),
+            latched: breaker::is_latched(member, self.latest_held_deletion_at),
         }
     }
 

@@ -91,7 +91,7 @@ pub enum Remedy {
     /// Return to the previous identity, or approve the new one.
     DecideIdentity,
     /// Correct the policy's identity, or accept an empty volume.
-    DecideEmptyVolume,
+    DecideEmptyRestore,
     /// Undelete or approve held deletions.
     DecideDeletions,
     /// Scan again, or accept the incomplete journal.

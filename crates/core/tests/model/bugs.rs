@@ -81,7 +81,7 @@ fn weakest_threshold(queue: &DeletionQueue, settings: &Settings, now: Timestamp)
 fn no_latch(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
     let queue = changed(queue, |queue| {
         for repository in &mut queue.repositories {
-            repository.held_through = None;
+            repository.latest_held_deletion_at = None;
         }
         for member in &mut queue.members {
             member.held = HeldCondition::NotHeld;

@@ -110,7 +110,7 @@ fn repository(index: usize, facts: &Repository) -> RepositoryFacts {
             effective: time(record.effective),
             seen_at: time(record.seen),
         }),
-        held_through: facts.held_through.map(time),
+        latest_held_deletion_at: facts.latest_held_deletion_at.map(time),
         backoff_until: (facts.backoff > 0).then(|| time(facts.backoff)),
     }
 }

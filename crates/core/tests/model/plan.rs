@@ -101,7 +101,7 @@ pub fn store_plan(reconcile: &mut Reconcile, plan: &Plan, state: &State, cache: 
             AcknowledgementChange::Record(record) => Recording::Write(facts::record(record)),
             AcknowledgementChange::Forget => Recording::Forget,
         };
-        match repository.held_through {
+        match repository.latest_held_deletion_at {
             LatchChange::Keep => {}
             LatchChange::Raise(through) => reconcile.raise[index] = Some(tick(through)),
             LatchChange::Clear => reconcile.clear |= bit(index),

@@ -122,7 +122,7 @@ pub struct Repository {
     pub threshold: u8,
     pub note: Annotation,
     pub record: Option<Record>,
-    pub held_through: Option<u8>,
+    pub latest_held_deletion_at: Option<u8>,
     pub backoff: u8,
     /// The last Job whose failure was counted.
     pub counted: u8,

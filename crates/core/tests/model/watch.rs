@@ -76,7 +76,7 @@ impl Model {
             threshold,
             note: Annotation::Absent,
             record: None,
-            held_through: None,
+            latest_held_deletion_at: None,
             backoff: 0,
             counted: 0,
             scan_due: false,

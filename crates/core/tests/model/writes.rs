@@ -44,7 +44,7 @@ impl Model {
             if let Some(through) = raise
                 && self.bug != Bug::LatchNotRecorded
             {
-                repository.held_through = Some(through);
+                repository.latest_held_deletion_at = Some(through);
             }
         });
         if written && raise.is_some() {
@@ -66,7 +66,7 @@ impl Model {
             let latch = state
                 .repositories
                 .iter()
-                .filter_map(|repository| repository.held_through)
+                .filter_map(|repository| repository.latest_held_deletion_at)
                 .max();
             if state.objects[member].deleting() > latch {
                 // The latch must be stored before a Snapshot is marked as held.
@@ -217,7 +217,7 @@ impl Model {
             return true;
         }
         self.write_repository(state, reconcile, index, |repository| {
-            repository.held_through = None
+            repository.latest_held_deletion_at = None
         })
     }
 

@@ -85,7 +85,7 @@ fn wanted() -> Vec<(&'static str, Vec<String>)> {
         (
             "holdfast-replications",
             vec![
-                quoted(names::ALLOW_MISSING_SNAPSHOTS),
+                quoted(names::ALLOW_DESTINATION_DELETION),
                 "check('update')".to_owned(),
             ],
         ),

@@ -102,7 +102,7 @@ async fn full_maintenance_waits_for_verification_scan_then_marks_unused_data() -
     .await?;
     // Skip the ten-minute wait for the verification scan.
     let repositories: Api<Repository> = lab.api(ns);
-    let verified = Patch::Merge(json!({ "status": { "catalog": { "nextVerificationScanAt": null } } }));
+    let verified = Patch::Merge(json!({ "status": { "catalog": { "nextDeletionCheckAt": null } } }));
     repositories
         .patch_status(REPOSITORY, &PatchParams::default(), &verified)
         .await?;
@@ -111,7 +111,7 @@ async fn full_maintenance_waits_for_verification_scan_then_marks_unused_data() -
     assert!(run.succeeded, "{}", run.message);
     let full = status.full.context("status.full")?;
     // The random file is marked now and reclaimed after the engine's safety period.
-    assert!(full.last_content_marked_bytes > Some(15_000), "{full:?}");
+    assert!(full.pending_reclaim_bytes > Some(15_000), "{full:?}");
     assert_eq!(full.last_content_reclaimed_bytes, Some(0), "{full:?}");
     assert!(status.stored_bytes > Some(0));
     scenario.end().await

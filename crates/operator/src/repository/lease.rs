@@ -31,7 +31,7 @@ pub struct DeletionLease {
 #[serde(rename_all = "camelCase")]
 struct StoredLatch {
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    held_through: Option<Timestamp>,
+    latest_held_deletion_at: Option<Timestamp>,
     #[serde(default)]
     thresholds: BTreeMap<String, u32>,
 }
@@ -120,11 +120,11 @@ impl DeletionLease {
     pub fn latch(&self) -> Option<QueueLatch> {
         let stored = serde_json::from_str(self.annotation(names::QUEUE_LATCH)?).unwrap_or_else(|error| {
             tracing::warn!(queue = %self.unique_id, %error, "cannot parse the hold in the Lease; holding all pending deletions");
-            StoredLatch { held_through: Some(Timestamp::MAX), thresholds: BTreeMap::new() }
+            StoredLatch { latest_held_deletion_at: Some(Timestamp::MAX), thresholds: BTreeMap::new() }
         });
         let parse = |(name, threshold): (String, u32)| Some((parse_repository(&name)?, threshold));
         Some(QueueLatch {
-            held_through: stored.held_through,
+            latest_held_deletion_at: stored.latest_held_deletion_at,
             thresholds: stored.thresholds.into_iter().filter_map(parse).collect(),
         })
     }
@@ -132,7 +132,7 @@ impl DeletionLease {
     /// Records or clears the hold.
     pub async fn set_latch(&mut self, ctx: &Context, latch: Option<&QueueLatch>) -> Result<(), Error> {
         let stored = latch.map(|latch| StoredLatch {
-            held_through: latch.held_through,
+            latest_held_deletion_at: latch.latest_held_deletion_at,
             thresholds: latch
                 .thresholds
                 .iter()

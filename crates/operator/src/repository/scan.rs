@@ -145,7 +145,7 @@ pub fn next_scan(
         Some(now)
     } else {
         // Every scan also verifies earlier deletions.
-        [due, catalog.next_verification_scan_at, rescan]
+        [due, catalog.next_deletion_check_at, rescan]
             .into_iter()
             .flatten()
             .min()

@@ -41,7 +41,7 @@ pub async fn postpone(
     let next = next_scan(ctx, view, &log, last, now).filter(|at| *at > now);
     if next.is_some() {
         status::update(ctx, view, |s| {
-            s.catalog.get_or_insert_default().next_verification_scan_at = next
+            s.catalog.get_or_insert_default().next_deletion_check_at = next
         })
         .await?;
     }

@@ -92,5 +92,5 @@ async fn unseen_deletion_keeps_the_hold_and_delays_the_next_list() {
     fixture.snapshot("c", json!({}));
     assert_eq!(fixture.reconcile().await, Next::After(Duration::from_secs(5)));
     let repository = fixture.server.get(&repository_path()).unwrap();
-    assert!(repository["status"]["deletionProtection"]["heldThrough"].is_string());
+    assert!(repository["status"]["deletionProtection"]["latestHeldDeletionAt"].is_string());
 }

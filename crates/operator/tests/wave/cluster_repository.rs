@@ -104,7 +104,7 @@ async fn hold_spans_namespaces_and_lists_them() {
     ] {
         assert!(message.contains(part), "{part}: {message}");
     }
-    assert!(!fixture.shared()["status"]["deletionProtection"]["heldThrough"].is_null());
+    assert!(!fixture.shared()["status"]["deletionProtection"]["latestHeldDeletionAt"].is_null());
 }
 
 #[tokio::test]
@@ -171,7 +171,7 @@ async fn removed_namespace_neither_deletes_data_nor_causes_a_hold() {
         .map(|(_, job)| &job["metadata"]["annotations"][holdfast_api::names::DELETE_MEMBERS]);
     assert_eq!(Vec::from_iter(members), ["u-two-s0"]);
     assert!(fixture.server.get(&path_in("removed", "s0")).is_none());
-    assert!(fixture.shared()["status"]["deletionProtection"]["heldThrough"].is_null());
+    assert!(fixture.shared()["status"]["deletionProtection"]["latestHeldDeletionAt"].is_null());
 }
 
 #[tokio::test]

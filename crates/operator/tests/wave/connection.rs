@@ -282,7 +282,7 @@ async fn object_locks_are_extended_when_due_even_during_a_hold() {
         fixture.server.edit(&repository_path(), |r| {
             r["spec"]["parameters"] = json!({ "blobRetention": retention });
             r["spec"]["health"] = json!({ "probe": { "enabled": false } });
-            r["status"]["deletionProtection"] = json!({ "heldThrough": LONG_AGO });
+            r["status"]["deletionProtection"] = json!({ "latestHeldDeletionAt": LONG_AGO });
         });
     };
     // Runs one bootstrap Job that reports locks for this many more hours, and returns its settings.

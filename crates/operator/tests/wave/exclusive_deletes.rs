@@ -437,7 +437,7 @@ fn view(fixture: &Fixture) -> RepositoryView {
 
 fn due(fixture: &Fixture) -> Timestamp {
     let repository = fixture.server.get(&repository_path()).unwrap();
-    let at = &repository["status"]["catalog"]["nextVerificationScanAt"];
+    let at = &repository["status"]["catalog"]["nextDeletionCheckAt"];
     at.as_str().unwrap().parse().unwrap()
 }
 

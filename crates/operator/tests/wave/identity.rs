@@ -120,7 +120,7 @@ async fn recorded_identity_survives_edits_and_is_used_for_deletion() {
         p["status"]["resolved"]["identity"],
         json!({ "username": "p", "hostname": "backup" })
     );
-    assert_eq!(p["status"]["resolved"]["allowedIdentityChange"], "yes");
+    assert_eq!(p["status"]["resolved"]["lastPolicyApproval"], "yes");
     fixture.server.edit(&policy_path("p"), |p| {
         p["spec"]["identity"] = json!({ "username": "other" });
     });

@@ -141,7 +141,7 @@ async fn old_repository_approval_does_not_apply_to_new_policy() {
     fixture.run("old");
     let p = fixture.reconcile_policy_in("backup", "p").await;
     let resolved = &p["status"]["resolved"];
-    assert_eq!(resolved["allowedIdentityChangeOfRepository"], "a year ago");
+    assert_eq!(resolved["lastRepositoryApproval"], "a year ago");
     fixture.completed_snapshot("old", ("p", "backup"), Some("id"), nas());
     fixture.server.edit(&policy_in("backup", "p"), |p| {
         p["spec"]["identity"] = json!({ "username": "other" });

@@ -229,7 +229,7 @@ async fn held_snapshots_are_written_once_without_job() {
         message.contains("kubectl -n backup annotate repository/nas"),
         "{message}"
     );
-    assert!(!repository["status"]["deletionProtection"]["heldThrough"].is_null());
+    assert!(!repository["status"]["deletionProtection"]["latestHeldDeletionAt"].is_null());
     // The latch is stored before the first Snapshot is marked.
     let order: Vec<bool> = fixture
         .server
@@ -292,7 +292,7 @@ async fn an_acknowledged_wave_drains_in_batches_one_job_at_a_time() {
     assert!(total <= 2 * 250 + 30, "{total} writes after the acknowledgement");
     fixture.reconcile().await;
     let repository = fixture.server.get(&repository_path()).unwrap();
-    assert!(repository["status"]["deletionProtection"]["heldThrough"].is_null());
+    assert!(repository["status"]["deletionProtection"]["latestHeldDeletionAt"].is_null());
 }
 
 #[tokio::test]

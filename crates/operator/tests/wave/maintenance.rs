@@ -110,7 +110,7 @@ async fn delete_job_waits_for_maintenance() {
     let object = fixture.server.get(PATH).unwrap();
     let full = &object["status"]["full"];
     assert_eq!(full["lastContentReclaimedBytes"], 7);
-    assert_eq!(full["lastContentMarkedBytes"], 9);
+    assert_eq!(full["pendingReclaimBytes"], 9);
     assert_eq!(object["status"]["manualRun"]["succeeded"], true);
     assert_eq!(ready(&fixture), ("True".into(), "Scheduled".into()));
     let text = fixture.ctx.metrics.runtime.text();
@@ -136,7 +136,7 @@ async fn maintenance_waits_for_active_or_pending_delete_job() {
     // The verification scan comes first.
     assert_waits_for(&fixture, "the scan");
     fixture.server.edit(&repository_path(), |repository| {
-        repository["status"]["catalog"]["nextVerificationScanAt"] = Value::Null;
+        repository["status"]["catalog"]["nextDeletionCheckAt"] = Value::Null;
     });
     reconcile(&fixture).await;
     assert!(run(&fixture.server).is_some());

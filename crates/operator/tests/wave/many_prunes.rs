@@ -201,7 +201,7 @@ async fn play() {
     assert_eq!(lists.count(), 0, "no scan has run");
     let nas = server.get(&repository_path("nas")).unwrap();
     assert!(
-        !nas["status"]["catalog"]["nextVerificationScanAt"].is_null(),
+        !nas["status"]["catalog"]["nextDeletionCheckAt"].is_null(),
         "a scan is scheduled"
     );
     // Three writes per Snapshot (assignment, outcome, finalizer), plus one if it had to wait.

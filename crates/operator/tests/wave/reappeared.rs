@@ -114,7 +114,7 @@ async fn batch_journals_deletions_and_schedules_verification() {
     assert_eq!(maps.len(), 1);
     assert_eq!(record(&maps[0].1)["confirmed"], json!(["u-s00", "u-s01"]));
     assert!(!record(&maps[0].1)["confirmedAt"].is_null());
-    let at: Timestamp = repository(&fixture)["status"]["catalog"]["nextVerificationScanAt"]
+    let at: Timestamp = repository(&fixture)["status"]["catalog"]["nextDeletionCheckAt"]
         .as_str()
         .unwrap()
         .parse()
@@ -143,7 +143,7 @@ async fn batch_journals_deletions_and_schedules_verification() {
     assert!(journal < finalizer && journal < status);
     // Nothing reappeared, so the next scan is the final one, shortly before the journal expires.
     verify(&fixture, &[]).await;
-    let at: Timestamp = repository(&fixture)["status"]["catalog"]["nextVerificationScanAt"]
+    let at: Timestamp = repository(&fixture)["status"]["catalog"]["nextDeletionCheckAt"]
         .as_str()
         .unwrap()
         .parse()
@@ -385,7 +385,7 @@ async fn rejected_journal_write_is_reported_and_reconcile_completes() {
     fixture.snapshot("a", json!({}));
     // The latch is cleared in the last step of a reconcile, so it shows that the reconcile completed.
     fixture.server.edit(&repository_path(), |r| {
-        r["status"]["deletionProtection"]["heldThrough"] = json!("2020-01-01T00:00:00Z");
+        r["status"]["deletionProtection"]["latestHeldDeletionAt"] = json!("2020-01-01T00:00:00Z");
     });
     fixture.server.on_write(|write, _| {
         (write.method == Method::POST && write.path.contains("/configmaps")).then_some(StatusCode::FORBIDDEN)
@@ -397,6 +397,6 @@ async fn rejected_journal_write_is_reported_and_reconcile_completes() {
         fixture.condition(&after, "DeletionJobsFailing").1,
         "ApiRequestRejected"
     );
-    assert!(after["status"]["deletionProtection"]["heldThrough"].is_null());
+    assert!(after["status"]["deletionProtection"]["latestHeldDeletionAt"].is_null());
     assert_eq!(fixture.condition(&after, "MassDeletionHeld").0, "False");
 }

@@ -252,7 +252,7 @@ async fn hold_damage_or_vanished_snapshot_withholds_delete_extra() {
     for (path, change) in [
         (
             repository_path(),
-            json!({ "deletionProtection": { "heldThrough": Timestamp::now() } }),
+            json!({ "deletionProtection": { "latestHeldDeletionAt": Timestamp::now() } }),
         ),
         (policy_path(), condition("Verified", "False", "SnapshotsDamaged")),
         (
@@ -274,7 +274,7 @@ async fn hold_damage_or_vanished_snapshot_withholds_delete_extra() {
         reconcile(&fixture).await;
         assert_eq!(input(&fixture)["deleteExtra"]["withheld"], true, "{path}");
         assert_eq!(finish(&fixture, copied(0)).await, "DeleteExtraSkipped");
-        assert!(status(&fixture)["lastPrunedAt"].is_null());
+        assert!(status(&fixture)["lastDeleteExtraAt"].is_null());
     }
 }
 
@@ -310,7 +310,7 @@ async fn missing_snapshots_and_damage_alert_until_a_run_succeeds() {
         (copied(0), "Succeeded"),
     ] {
         fixture.server.edit(PATH, |r| {
-            r["metadata"]["annotations"][names::ALLOW_MISSING_SNAPSHOTS] = json!(reason)
+            r["metadata"]["annotations"][names::ALLOW_DESTINATION_DELETION] = json!(reason)
         });
         reconcile(&fixture).await;
         assert_eq!(input(&fixture)["deleteExtra"]["approved"], reason);
@@ -318,7 +318,7 @@ async fn missing_snapshots_and_damage_alert_until_a_run_succeeds() {
         let (status, failed) = (status(&fixture), reason != "Succeeded");
         assert_eq!(
             status["lastRun"]["approvalToken"] == "abc"
-                && status.to_string().contains("allow-missing-snapshots"),
+                && status.to_string().contains("allow-destination-deletion"),
             reason == "SourceSnapshotsMissing"
         );
         assert_eq!(status["lastReplicated"].is_null(), failed);

@@ -255,7 +255,7 @@ async fn replaced_backup_is_stopped_without_deleting_data() {
             "a committed result is recorded"
         );
         let repository = fixture.server.get(&repository_path()).unwrap();
-        assert!(repository["status"]["deletionProtection"]["heldThrough"].is_null());
+        assert!(repository["status"]["deletionProtection"]["latestHeldDeletionAt"].is_null());
     }
 }
 
@@ -391,7 +391,10 @@ async fn recreating_pruned_snapshot_does_not_loop() {
         .server
         .get(&format!("{GROUP}/snapshotpolicies/p"))
         .unwrap();
-    assert_eq!(policy["status"]["retention"]["prunedNames"][0]["name"], "one");
+    assert_eq!(
+        policy["status"]["retention"]["recentlyPrunedManualSnapshots"][0]["name"],
+        "one"
+    );
     let writes = fixture.server.writes(&Method::PATCH, "");
     let position = |part: &str| writes.iter().position(|w| w.path.contains(part)).unwrap();
     assert!(

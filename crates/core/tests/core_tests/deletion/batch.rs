@@ -395,24 +395,24 @@ fn plan_is_settled_only_without_writes() {
     };
     let stored_latch = |threshold| {
         Some(QueueLatch {
-            held_through: Some(t(100)),
+            latest_held_deletion_at: Some(t(100)),
             thresholds: [(nas(), threshold)].into(),
         })
     };
     let mut known = queue(vec![held]);
-    known.repositories[0].held_through = Some(t(100));
+    known.repositories[0].latest_held_deletion_at = Some(t(100));
     known.latch = stored_latch(10);
     assert!(settled(&known));
     known.latch = stored_latch(9);
     assert!(!settled(&known), "the stored latch is out of date");
     known.latch = stored_latch(10);
-    known.repositories[0].held_through = None;
+    known.repositories[0].latest_held_deletion_at = None;
     assert!(!settled(&known), "the latch is to be raised");
     let mut acknowledged = queue(vec![waiting]);
     acknowledged.repositories[0].acknowledgement = Some(t(50).to_string());
     assert!(!settled(&acknowledged), "to be recorded first");
     let mut marked = queue(members(10, 100));
-    marked.repositories[0].held_through = Some(t(100));
+    marked.repositories[0].latest_held_deletion_at = Some(t(100));
     marked.latch = stored_latch(10);
     assert!(!settled(&marked), "held and not marked yet");
 }

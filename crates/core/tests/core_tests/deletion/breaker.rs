@@ -10,9 +10,9 @@ const HELD: Verdict = Verdict::Held(HeldReason::MassDeletionBreaker);
 fn marked(mut queue: DeletionQueue) -> DeletionQueue {
     let plan = decide(&queue);
     for (facts, plan) in queue.repositories.iter_mut().zip(&plan.repositories) {
-        match plan.held_through {
-            LatchChange::Raise(time) => facts.held_through = Some(time),
-            LatchChange::Clear => facts.held_through = None,
+        match plan.latest_held_deletion_at {
+            LatchChange::Raise(time) => facts.latest_held_deletion_at = Some(time),
+            LatchChange::Clear => facts.latest_held_deletion_at = None,
             LatchChange::Keep => {}
         }
     }
@@ -107,7 +107,7 @@ fn unsynced_cache_waits_and_requeues_in_15_seconds() {
     let mut cold = queue(members(3, 100));
     cold.cache = CacheSync::Cold;
     cold.members.push(prune("p", 100));
-    cold.repositories[0].held_through = Some(t(5));
+    cold.repositories[0].latest_held_deletion_at = Some(t(5));
     let plan = decide(&cold);
     assert!(
         plan.decisions
@@ -186,7 +186,10 @@ fn first_hold_latches_latest_deletion_time() {
     let mut pending = members(10, 100);
     pending[3].deleted_at = t(140);
     let plan = decide(&queue(pending));
-    assert_eq!(plan.repositories[0].held_through, LatchChange::Raise(t(140)));
+    assert_eq!(
+        plan.repositories[0].latest_held_deletion_at,
+        LatchChange::Raise(t(140))
+    );
     assert_eq!(plan.repositories[0].hold.as_ref().unwrap().newest, t(140));
 }
 
@@ -201,16 +204,16 @@ fn invariant_2_hold_remains_when_count_drops() {
 }
 
 #[test]
-fn invariant_2_condition_or_held_through_alone_keeps_hold() {
+fn invariant_2_condition_or_latest_held_deletion_alone_keeps_hold() {
     let wave = marked(queue(members(12, 100)));
     let mut without_record = wave.clone();
     without_record.members.truncate(2);
-    without_record.repositories[0].held_through = None;
+    without_record.repositories[0].latest_held_deletion_at = None;
     assert_eq!(held(&decide(&without_record)), 2);
     assert_eq!(
-        decide(&without_record).repositories[0].held_through,
+        decide(&without_record).repositories[0].latest_held_deletion_at,
         LatchChange::Raise(t(100)),
-        "heldThrough is restored"
+        "latestHeldDeletionAt is restored"
     );
 
     let mut without_condition = wave;
@@ -227,7 +230,7 @@ fn invariant_2_condition_or_held_through_alone_keeps_hold() {
     );
 
     without_condition.members[0].held = HeldCondition::Unreadable;
-    without_condition.repositories[0].held_through = None;
+    without_condition.repositories[0].latest_held_deletion_at = None;
     assert_eq!(
         decision_for(&decide(&without_condition), "m0000").verdict,
         HELD,
@@ -244,7 +247,7 @@ fn invariant_2_only_threshold_zero_ends_hold() {
     let plan = decide(&wave);
     assert_eq!(submitted(&plan).len(), 12);
     assert_eq!(
-        plan.repositories[0].held_through,
+        plan.repositories[0].latest_held_deletion_at,
         LatchChange::Keep,
         "until the wave is gone"
     );
@@ -301,20 +304,20 @@ fn two_objects_over_one_bucket_share_one_wave() {
 fn latch_of_any_repository_object_applies() {
     let mut wave = queue(members(2, 100));
     wave.repositories.push(RepositoryFacts {
-        held_through: Some(t(100)),
+        latest_held_deletion_at: Some(t(100)),
         ..repository(other())
     });
     assert_eq!(held(&decide(&wave)), 2);
 }
 
 #[test]
-fn deletion_after_held_through_is_not_latched() {
+fn deletion_after_latest_held_one_is_not_latched() {
     let mut wave = queue(vec![member("new", 101)]);
-    wave.repositories[0].held_through = Some(t(100));
+    wave.repositories[0].latest_held_deletion_at = Some(t(100));
     let plan = decide(&wave);
     assert_eq!(submitted(&plan), ["new"]);
     assert_eq!(
-        plan.repositories[0].held_through,
+        plan.repositories[0].latest_held_deletion_at,
         LatchChange::Clear,
         "no latched member is pending"
     );
@@ -326,9 +329,12 @@ fn latch_is_cleared_after_last_latched_deletion() {
     acknowledge(&mut wave.repositories[0], 100);
     let plan = decide(&wave);
     assert_eq!(submitted(&plan).len(), 12);
-    assert_eq!(plan.repositories[0].held_through, LatchChange::Keep);
+    assert_eq!(plan.repositories[0].latest_held_deletion_at, LatchChange::Keep);
     wave.members.clear();
-    assert_eq!(decide(&wave).repositories[0].held_through, LatchChange::Clear);
+    assert_eq!(
+        decide(&wave).repositories[0].latest_held_deletion_at,
+        LatchChange::Clear
+    );
 }
 
 #[test]
@@ -337,7 +343,10 @@ fn latch_is_cleared_when_all_data_is_retained() {
     for member in &mut wave.members {
         member.policy = Policy::Retain;
     }
-    assert_eq!(decide(&wave).repositories[0].held_through, LatchChange::Clear);
+    assert_eq!(
+        decide(&wave).repositories[0].latest_held_deletion_at,
+        LatchChange::Clear
+    );
 }
 
 #[test]
@@ -442,7 +451,7 @@ fn latch_and_threshold_survive_repository_object_deletion() {
     let QueueLatchChange::Write(latch) = plan.latch else {
         panic!("written before the first member is marked: {:?}", plan.latch)
     };
-    assert_eq!(latch.held_through, Some(t(100)));
+    assert_eq!(latch.latest_held_deletion_at, Some(t(100)));
     assert_eq!(latch.thresholds, [(nas(), 3), (other(), 0)].into());
     queue.repositories.remove(0);
     assert_eq!(submitted(&decide(&queue)).len(), 5, "without the stored latch");
@@ -459,7 +468,7 @@ fn latch_and_threshold_survive_repository_object_deletion() {
 fn threshold_zero_overrides_stored_threshold_of_same_object() {
     let mut queue = queue_with_threshold(0, members(5, 100));
     queue.latch = Some(QueueLatch {
-        held_through: Some(t(100)),
+        latest_held_deletion_at: Some(t(100)),
         thresholds: [(nas(), 3)].into(),
     });
     assert_eq!(
@@ -472,7 +481,7 @@ fn threshold_zero_overrides_stored_threshold_of_same_object() {
 #[test]
 fn queue_latch_is_removed_after_wave() {
     let stored = QueueLatch {
-        held_through: Some(t(100)),
+        latest_held_deletion_at: Some(t(100)),
         thresholds: [(nas(), 3)].into(),
     };
     let mut queue = queue_with_threshold(3, members(1, 101));
@@ -488,7 +497,7 @@ fn queue_latch_is_removed_after_wave() {
     assert_eq!(
         plan.latch,
         QueueLatchChange::Write(QueueLatch {
-            held_through: Some(t(100)),
+            latest_held_deletion_at: Some(t(100)),
             thresholds: [(nas(), 50)].into(),
         })
     );

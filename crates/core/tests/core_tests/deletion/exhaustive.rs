@@ -310,6 +310,9 @@ fn check_alone(m: &MemberFacts, queue: &DeletionQueue, plan: &Plan) {
     }
     if decision.verdict.is_held() {
         assert_eq!(decision.rule, Rule::Breaker);
-        assert_eq!(plan.repositories[0].held_through, LatchChange::Raise(t(100)));
+        assert_eq!(
+            plan.repositories[0].latest_held_deletion_at,
+            LatchChange::Raise(t(100))
+        );
     }
 }

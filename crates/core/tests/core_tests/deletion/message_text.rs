@@ -61,7 +61,7 @@ fn hold_message_has_count_threshold_and_commands() {
 #[test]
 fn hold_below_threshold_is_explained() {
     let mut queue = queue(members(3, 0));
-    queue.repositories[0].held_through = Some(t(0));
+    queue.repositories[0].latest_held_deletion_at = Some(t(0));
     let plan = decide(&queue);
     let message = messages::held(KEYS, &plan.repositories[0], &queue.members[0]).unwrap();
     assert!(

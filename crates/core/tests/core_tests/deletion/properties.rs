@@ -169,7 +169,7 @@ fn any_repository(key: RepositoryKey) -> impl Strategy<Value = RepositoryFacts> 
                     recovery_window: Some(jiff::SignedDuration::ZERO),
                     rejected_acknowledgement: None,
                     recorded_acknowledgement: recorded,
-                    held_through: through,
+                    latest_held_deletion_at: through,
                     backoff_until: backoff,
                 }
             },
@@ -207,8 +207,8 @@ fn any_queue() -> impl Strategy<Value = DeletionQueue> {
                     ..live("snapdel-nas-0", &[], started)
                 });
                 DeletionQueue {
-                    latch: latch.map(|(held_through, threshold)| QueueLatch {
-                        held_through,
+                    latch: latch.map(|(latest_held_deletion_at, threshold)| QueueLatch {
+                        latest_held_deletion_at,
                         thresholds: [(gone(), threshold)].into(),
                     }),
                     undelete: Default::default(),
@@ -230,11 +230,14 @@ fn find<'a>(queue: &'a DeletionQueue, uid: &str) -> &'a MemberFacts {
 }
 
 fn is_latched(queue: &DeletionQueue, m: &MemberFacts) -> bool {
-    let kept = queue.latch.as_ref().and_then(|latch| latch.held_through);
+    let kept = queue
+        .latch
+        .as_ref()
+        .and_then(|latch| latch.latest_held_deletion_at);
     let through = queue
         .repositories
         .iter()
-        .filter_map(|r| r.held_through)
+        .filter_map(|r| r.latest_held_deletion_at)
         .chain(kept)
         .max();
     let stamped_before = !m.reannotated
@@ -277,10 +280,10 @@ fn apply(queue: &mut DeletionQueue, plan: &Plan) {
             AcknowledgementChange::Record(record) => facts.recorded_acknowledgement = Some(record.clone()),
             AcknowledgementChange::Forget => facts.recorded_acknowledgement = None,
         }
-        match plan.held_through {
+        match plan.latest_held_deletion_at {
             LatchChange::Keep => {}
-            LatchChange::Raise(time) => facts.held_through = Some(time),
-            LatchChange::Clear => facts.held_through = None,
+            LatchChange::Raise(time) => facts.latest_held_deletion_at = Some(time),
+            LatchChange::Clear => facts.latest_held_deletion_at = None,
         }
     }
     match &plan.latch {
@@ -389,7 +392,7 @@ proptest! {
             let original: Vec<MemberFacts> = latched.members.clone();
             apply(&mut latched, &plan);
             latched.members = original;
-            prop_assert!(latched.repositories.iter().any(|r| r.held_through.is_some_and(|t| m.deleted_at <= t)));
+            prop_assert!(latched.repositories.iter().any(|r| r.latest_held_deletion_at.is_some_and(|t| m.deleted_at <= t)));
         }
     }
 

@@ -27,10 +27,10 @@ fn apply(queue: &mut DeletionQueue, plan: &Plan, second: i64) -> usize {
             AcknowledgementChange::Record(record) => facts.recorded_acknowledgement = Some(record.clone()),
             AcknowledgementChange::Forget => facts.recorded_acknowledgement = None,
         }
-        match plan.held_through {
+        match plan.latest_held_deletion_at {
             LatchChange::Keep => {}
-            LatchChange::Raise(time) => facts.held_through = Some(time),
-            LatchChange::Clear => facts.held_through = None,
+            LatchChange::Raise(time) => facts.latest_held_deletion_at = Some(time),
+            LatchChange::Clear => facts.latest_held_deletion_at = None,
         }
     }
     let in_batch: std::collections::BTreeSet<String> = plan
@@ -116,7 +116,7 @@ fn cascade_of_700_is_held_then_deleted_in_four_batches() {
     assert_eq!(batches, [200, 200, 200, 100]);
     assert!(queue.members.is_empty());
     assert_eq!(
-        queue.repositories[0].held_through, None,
+        queue.repositories[0].latest_held_deletion_at, None,
         "the latch is cleared after the last deletion"
     );
 }
@@ -129,6 +129,6 @@ fn latch_applies_to_external_policy_cascade() {
     child.pruned_at = Some(t(100));
     let mut queue = torn_down(OnNamespaceDelete::Delete, child);
     assert!(decide(&queue).decisions[0].verdict.deletes());
-    queue.repositories[0].held_through = Some(t(100));
+    queue.repositories[0].latest_held_deletion_at = Some(t(100));
     assert!(decide(&queue).decisions[0].verdict.is_held());
 }

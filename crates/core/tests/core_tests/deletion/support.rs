@@ -43,7 +43,7 @@ pub fn repository(key: RepositoryKey) -> RepositoryFacts {
         recovery_window: Some(jiff::SignedDuration::ZERO),
         recorded_acknowledgement: None,
         rejected_acknowledgement: None,
-        held_through: None,
+        latest_held_deletion_at: None,
         backoff_until: None,
     }
 }

@@ -198,7 +198,7 @@ fn repository(namespace: &str, threshold: Option<u32>) -> RepositoryFacts {
         recovery_window: Some(SignedDuration::ZERO),
         recorded_acknowledgement: None,
         rejected_acknowledgement: None,
-        held_through: None,
+        latest_held_deletion_at: None,
         backoff_until: None,
     }
 }
@@ -312,7 +312,8 @@ fn repositories(at: impl Fn(Axis) -> usize) -> Vec<RepositoryFacts> {
         OnNamespaceDelete::Delete,
         OnNamespaceDelete::Unknown,
     ][at(Axis::OnNamespaceDelete)];
-    own.held_through = [None, Some(t(DELETED)), Some(t(DELETED - 1)), None, None][at(Axis::HeldThrough)];
+    own.latest_held_deletion_at =
+        [None, Some(t(DELETED)), Some(t(DELETED - 1)), None, None][at(Axis::HeldThrough)];
     own.suspend = at(Axis::Suspend) == 1;
     own.connected = at(Axis::Connected) == 0;
     own.backoff_until = [None, Some(t(1001))][at(Axis::RepositoryBackoff)];
@@ -322,7 +323,8 @@ fn repositories(at: impl Fn(Axis) -> usize) -> Vec<RepositoryFacts> {
         4 => return Vec::new(),
         choice => repository("second", [Some(0), Some(2), None][choice - 1]),
     };
-    second.held_through = [None, None, None, Some(t(DELETED)), Some(t(DELETED - 1))][at(Axis::HeldThrough)];
+    second.latest_held_deletion_at =
+        [None, None, None, Some(t(DELETED)), Some(t(DELETED - 1))][at(Axis::HeldThrough)];
     // The opposite of the first object, so that reading the wrong one is detected.
     second.on_namespace_delete = [
         OnNamespaceDelete::Delete,
@@ -365,7 +367,7 @@ pub fn build(point: &Point) -> (DeletionQueue, Settings) {
     };
     let repositories = repositories(at);
     let stored_latch = |through: i64, thresholds: &[(&str, u32)]| QueueLatch {
-        held_through: Some(t(through)),
+        latest_held_deletion_at: Some(t(through)),
         thresholds: thresholds.iter().map(|(name, n)| (key(name), *n)).collect(),
     };
     let queue = DeletionQueue {

@@ -179,7 +179,10 @@ pub const BUGS: &[Bug] = &[
     ),
     ("a hold ends when the count falls", Rule::Breaker, |l, s, n| {
         let mut queue = l.clone();
-        queue.repositories.iter_mut().for_each(|r| r.held_through = None);
+        queue
+            .repositories
+            .iter_mut()
+            .for_each(|r| r.latest_held_deletion_at = None);
         with_members(&queue, s, n, |m| m.held = HeldCondition::NotHeld)
     }),
     (

@@ -146,7 +146,7 @@ pub fn annotation_is_valid(member: &MemberFacts) -> bool {
         })
 }
 
-/// Whether the deletion was held before, by its condition or by `heldThrough`. The latter does not apply to
+/// Whether the deletion was held before, by its condition or by `latestHeldDeletionAt`. The latter does not apply to
 /// prunes annotated before their deletion.
 pub fn latched(member: &MemberFacts, queue: &DeletionQueue) -> bool {
     let by_condition = match member.held {
@@ -163,15 +163,18 @@ pub fn latched(member: &MemberFacts, queue: &DeletionQueue) -> bool {
         | PrunedBy::Unknown => false,
     };
     let annotated_first = member.pruned_at.is_some_and(|at| at <= member.deleted_at);
-    // The queue's latch preserves `heldThrough` of deleted objects.
-    let kept = queue.latch.as_ref().and_then(|latch| latch.held_through);
+    // The queue's latch preserves `latestHeldDeletionAt` of deleted objects.
+    let kept = queue
+        .latch
+        .as_ref()
+        .and_then(|latch| latch.latest_held_deletion_at);
     let mut times = queue
         .repositories
         .iter()
-        .filter_map(|r| r.held_through)
+        .filter_map(|r| r.latest_held_deletion_at)
         .chain(kept);
-    let by_held_through = times.any(|through| member.deleted_at <= through);
-    by_condition || (by_held_through && !(prune && annotated_first))
+    let by_latch = times.any(|through| member.deleted_at <= through);
+    by_condition || (by_latch && !(prune && annotated_first))
 }
 
 /// Whether `text` is exactly `YYYY-MM-DDThh:mm:ss` with `Z` or an offset.

@@ -146,7 +146,7 @@ impl Benchmark<'_> {
             .installation
             .lab
             .api::<Repository>(&self.tenants.get(0).namespace);
-        let patch = Patch::Merge(json!({ "status": { "catalog": { "nextVerificationScanAt": null } } }));
+        let patch = Patch::Merge(json!({ "status": { "catalog": { "nextDeletionCheckAt": null } } }));
         repositories
             .patch_status(REPOSITORY, &Default::default(), &patch)
             .await?;

@@ -297,7 +297,7 @@ const THRESHOLD: Column = Column {
             s.repository(|r| r.threshold = Some(0));
             let gone = RepositoryKey::ClusterRepository { name: "gone".into() };
             s.queue.latch = Some(QueueLatch {
-                held_through: None,
+                latest_held_deletion_at: None,
                 thresholds: [(gone, super::scenario::THRESHOLD)].into(),
             });
         }),
@@ -322,12 +322,12 @@ const LATCH: Column = Column {
         ("`DeletionHeld` is unreadable", |s| {
             s.change(|m| m.held = HeldCondition::Unreadable);
         }),
-        ("not after `heldThrough`", |s| {
-            s.repository(|r| r.held_through = Some(DELETED));
+        ("not after `latestHeldDeletionAt`", |s| {
+            s.repository(|r| r.latest_held_deletion_at = Some(DELETED));
         }),
         ("covered by the deletion queue's latch", |s| {
             let latch = s.queue.latch.get_or_insert_default();
-            latch.held_through = Some(DELETED);
+            latch.latest_held_deletion_at = Some(DELETED);
         }),
     ],
 };

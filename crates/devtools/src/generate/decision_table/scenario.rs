@@ -95,7 +95,7 @@ fn repository() -> RepositoryFacts {
         recovery_window: Some(SignedDuration::ZERO),
         recorded_acknowledgement: None,
         rejected_acknowledgement: None,
-        held_through: None,
+        latest_held_deletion_at: None,
         backoff_until: None,
     }
 }

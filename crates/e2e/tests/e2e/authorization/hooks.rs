@@ -27,7 +27,7 @@ allowed("another edit", edit(json!({ "suspend": true })).await)?;
 allowed("removing the hooks", edit(json!({ "hooks": null })).await)?;
 
 fixture.admin.create(snapshot("forged", json!({}))).await?;
-let status = json!({ "hooks": { "preAttempts": 1, "afterSnapshot": [command] } });
+let status = json!({ "hooks": { "preAttempts": 1, "pendingAfterSnapshot": [command] } });
 rejected("a hook in the status", user.patch_status("Snapshot", "forged", status).await, &["pods/exec"])?;
 
 fixture.role(&exec, json!([{ "apiGroups": [""], "resources": ["pods/exec"], "verbs": ["create"] }])).await?;

@@ -372,12 +372,12 @@ async fn deleting_a_strict_repository_requires_the_acknowledge_verb() -> Result<
 async fn deletion_status_cannot_be_forged() -> Result<()> {
     with("records", async |fixture| {
         let (editor, operator, ns) = (&fixture.editor, &fixture.operator, fixture.namespace.as_str());
-        let held = json!({ "deletionProtection": { "heldThrough": THEN } });
+        let held = json!({ "deletionProtection": { "latestHeldDeletionAt": THEN } });
         let record = json!({ "deletionProtection": { "acknowledgement": {
-            "value": THEN, "effective": THEN, "seenAt": THEN } } });
+            "value": THEN, "maxDeletionTimestamp": THEN, "seenAt": THEN } } });
         for (kind, name) in [("Repository", NAME), ("ClusterRepository", ns)] {
             for forged in [
-                json!({ "deletionProtection": { "heldThrough": null } }),
+                json!({ "deletionProtection": { "latestHeldDeletionAt": null } }),
                 json!({ "deletionProtection": null }),
                 json!({ "uniqueId": "another" }),
                 record.clone(),

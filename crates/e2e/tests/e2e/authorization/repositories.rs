@@ -47,7 +47,7 @@ async fn replication_needs_update_on_its_source() -> Result<()> {
             user.patch(KIND, NAME, json!({ "spec": { "suspend": true } }))
                 .await,
         )?;
-        let key = names::ALLOW_MISSING_SNAPSHOTS;
+        let key = names::ALLOW_DESTINATION_DELETION;
         rejected(
             "an approval",
             user.annotate(KIND, NAME, key, json!("a")).await,

@@ -205,7 +205,7 @@ async fn delete_job_excludes_backups_only_if_the_engine_requires_it() -> Result<
         let status = scenario.repository_ready().await?.status.unwrap_or_default();
         let due = status
             .catalog
-            .and_then(|c| c.next_verification_scan_at)
+            .and_then(|c| c.next_deletion_check_at)
             .context("no verification scan is scheduled")?;
         let ended = deletion.to.context("the delete Job's end")?;
         let pause = due.duration_since(ended);

@@ -167,7 +167,7 @@ async fn drain(large: &Scenario, small: &Scenario, members: &[Member], single: &
     ensure!(scans <= due + 1, "{scans} listings in {whole:?}");
     let catalog = large.repository_ready().await?.status.and_then(|s| s.catalog);
     ensure!(
-        catalog.is_some_and(|c| c.next_verification_scan_at.is_some()),
+        catalog.is_some_and(|c| c.next_deletion_check_at.is_some()),
         "no verification scan is scheduled"
     );
     let (in_large, in_small) = tokio::try_join!(large.count(), small.count())?;

@@ -138,7 +138,7 @@ fn held_message(view: &RepositoryView, (count, since): (usize, Timestamp)) -> St
 fn has_lost_entries(status: &RepositoryStatus, bin: Option<&BinStatus>, now: Timestamp) -> bool {
     let count = |bin: Option<&BinStatus>| bin.map_or(0, |bin| bin.snapshots);
     let before = status.deletion_protection.as_ref().and_then(|p| p.bin.as_ref());
-    let scan = status.catalog.as_ref().and_then(|c| c.next_verification_scan_at);
+    let scan = status.catalog.as_ref().and_then(|c| c.next_deletion_check_at);
     count(bin) < count(before) && scan.is_none_or(|at| at.duration_since(now) > SCAN_SOON)
 }
 

@@ -106,7 +106,9 @@ impl<'a> Reconciler<'a> {
 /// Whether the repository has a hold or an acknowledgement, which the Lease also tracks.
 fn needs_lease(view: &RepositoryView) -> bool {
     let facts = facts::repository(view);
-    facts.held_through.is_some() || facts.acknowledgement.is_some() || ack::used_values(&facts).count() > 0
+    facts.latest_held_deletion_at.is_some()
+        || facts.acknowledgement.is_some()
+        || ack::used_values(&facts).count() > 0
 }
 
 /// Returns the queue's delete Jobs, including any that are not in the cache yet.

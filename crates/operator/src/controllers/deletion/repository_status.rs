@@ -75,7 +75,7 @@ impl Reconciler<'_> {
         let clear_status = plan
             .repositories
             .iter()
-            .any(|r| r.held_through == LatchChange::Clear);
+            .any(|r| r.latest_held_deletion_at == LatchChange::Clear);
         // With a stalled Snapshot watch, a hold would wrongly seem to have nothing left in it.
         if (clear_lease || clear_status) && !preflight::cache_has_all_deletions(self.ctx, self.key).await? {
             // A conflict is retried almost immediately, which would repeat the list of all Snapshots.
@@ -91,9 +91,9 @@ impl Reconciler<'_> {
                 continue;
             };
             self.update_repository(&view, |status| {
-                if planned.held_through == LatchChange::Clear {
+                if planned.latest_held_deletion_at == LatchChange::Clear {
                     let protection = &mut status.deletion_protection;
-                    protection.get_or_insert_default().held_through = None;
+                    protection.get_or_insert_default().latest_held_deletion_at = None;
                     protection.take_if(|p| *p == DeletionProtectionStatus::default());
                 }
                 let message = messages::mass_deletion(ANNOTATION_KEYS, planned);
@@ -173,8 +173,8 @@ impl Reconciler<'_> {
         self.update_repository(view, |status| {
             if deleted_any {
                 let catalog = status.catalog.get_or_insert_default();
-                catalog.next_verification_scan_at =
-                    Some(verification::scheduled(catalog.next_verification_scan_at, now));
+                catalog.next_deletion_check_at =
+                    Some(verification::scheduled(catalog.next_deletion_check_at, now));
             }
             // Once per Job, because two consecutive results restore the full batch size.
             if let Some(protection) = &mut status.deletion_protection

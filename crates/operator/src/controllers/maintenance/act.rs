@@ -1,7 +1,7 @@
 //! Carries out one step for a Maintenance: records the next run times, and starts or monitors the Job.
 
 use super::decide::Step;
-use super::observe::{Observed, scheduled_with};
+use super::observe::{Observed, observed_schedule};
 use super::{record, report};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
@@ -88,7 +88,7 @@ async fn schedule(ctx: &Context, observed: &Observed, plan: &Plan, now: Timestam
         for (effort, at) in [(Effort::Quick, plan.quick), (Effort::Full, plan.full)] {
             let run = record::run_mut(status, effort);
             run.next_scheduled_at = Some(at);
-            run.scheduled_with = Some(scheduled_with(&observed.view, effort));
+            run.observed_schedule = Some(observed_schedule(&observed.view, effort));
         }
     })
     .await?;

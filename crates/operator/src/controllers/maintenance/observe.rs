@@ -153,9 +153,9 @@ async fn queue(ctx: &Context, repository: &RepositoryView, now: Timestamp) -> Re
     let objects = ctx.cache.repositories_of(&ctx.cache.queue_of(&repository.key));
     let verifications = objects
         .iter()
-        .filter_map(|view| view.status.catalog.as_ref()?.next_verification_scan_at);
+        .filter_map(|view| view.status.catalog.as_ref()?.next_deletion_check_at);
     let held = |view: &RepositoryView| {
-        view.protection().held_through.is_some()
+        view.protection().latest_held_deletion_at.is_some()
             || conditions::is_true(&view.status.conditions, conditions::MASS_DELETION_HELD)
     };
     Ok(DeletionQueue {
@@ -189,8 +189,8 @@ fn cron_spec(view: &Maintenance, effort: Effort) -> (CronSpec, Option<String>) {
     (own, timezone)
 }
 
-/// The value of `status.<mode>.scheduledWith`.
-pub fn scheduled_with(view: &Maintenance, effort: Effort) -> String {
+/// The value of `status.<mode>.observedSchedule`.
+pub fn observed_schedule(view: &Maintenance, effort: Effort) -> String {
     let (spec, timezone) = cron_spec(view, effort);
     let CronSpec {
         cron,
@@ -225,12 +225,12 @@ fn track(view: &Maintenance, effort: Effort, uid: &str) -> Result<Track, String>
             }
         })?;
     let status = run_status(view, effort);
-    let with = status.scheduled_with.as_deref();
+    let with = status.observed_schedule.as_deref();
     Ok(Track {
         timetable,
         pinned: status.next_scheduled_at,
         last: status.last_handled_at,
-        changed: with.is_some_and(|with| with != scheduled_with(view, effort)),
+        changed: with.is_some_and(|with| with != observed_schedule(view, effort)),
         next_attempt_at: status.next_attempt_at,
     })
 }

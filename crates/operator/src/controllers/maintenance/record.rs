@@ -135,7 +135,7 @@ pub fn apply(
             let run = run_mut(status, parameters.effort);
             run.last_run_at = Some(now_seconds);
             run.last_content_reclaimed_bytes = Some(bytes(*freed));
-            run.last_content_marked_bytes = Some(bytes(*marked));
+            run.pending_reclaim_bytes = Some(bytes(*marked));
             status.stored_bytes = stored.map(bytes).or(status.stored_bytes);
             let since = status.ownership.as_ref();
             let since = since

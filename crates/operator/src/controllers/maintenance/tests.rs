@@ -48,7 +48,7 @@ fn full_run_includes_quick_run_but_not_the_reverse() {
     );
     assert_eq!((quick.last_run_at, full.last_run_at), (None, Some(t(1_000))));
     assert_eq!(full.last_content_reclaimed_bytes, Some(10));
-    assert_eq!(full.last_content_marked_bytes, Some(20));
+    assert_eq!(full.pending_reclaim_bytes, Some(20));
     assert_eq!((status.stored_bytes, status.ownership), (Some(30), None));
 
     let mut status = scheduled();

@@ -128,14 +128,17 @@ async fn record_pruned_names(
     let unscheduled = views.filter(|view| view.schedule_owner().is_none());
     let names: Vec<String> = unscheduled.map(|view| view.key().name).collect();
     let retention = policy.status.as_ref().and_then(|s| s.retention.clone());
-    let known = retention.unwrap_or_default().pruned_names.into_iter();
+    let known = retention
+        .unwrap_or_default()
+        .recently_pruned_manual_snapshots
+        .into_iter();
     let known: Vec<_> = known.map(|PrunedName { name, at }| Pruned { name, at }).collect();
     let updated = recreated::record_prunes(&known, &names, ctx.clock.now());
     if !names.is_empty() && updated != known {
         let updated = updated
             .into_iter()
             .map(|Pruned { name, at }| PrunedName { name, at });
-        let patch = json!({ "retention": { "prunedNames": updated.collect::<Vec<_>>() } });
+        let patch = json!({ "retention": { "recentlyPrunedManualSnapshots": updated.collect::<Vec<_>>() } });
         *policy = Arc::new(ctx.writer.update_status(&**policy, patch).await?);
     }
     Ok(())

@@ -34,7 +34,7 @@ enum Action {
     Forget,
 }
 
-/// One line of `status.adoption.scanRequestedFor`.
+/// One line of `status.adoption.initialScanTarget`.
 fn describe(source: &Source, unique_id: &str) -> String {
     format!(
         "{}@{}:{} in {unique_id}",
@@ -44,7 +44,7 @@ fn describe(source: &Source, unique_id: &str) -> String {
 
 fn decide(policy: &SnapshotPolicy, source: Option<&Source>, repository: &RepositoryView) -> Action {
     let adoption = policy.status.as_ref().and_then(|s| s.adoption.as_ref());
-    let known = adoption.and_then(|adoption| adoption.scan_requested_for.as_deref());
+    let known = adoption.and_then(|adoption| adoption.initial_scan_target.as_deref());
     if adoption::mode(policy, repository) != AdoptionMode::Adopt {
         let skipped = adoption.and_then(|adoption| adoption.skipped_by_retention);
         return if known.is_some() || skipped.is_some() {
@@ -106,7 +106,7 @@ pub async fn request_scan(
     if !holdfast_api::validate::policy(&policy.spec).is_empty() {
         return Ok(false);
     }
-    let (mut actions, mut scan_requested_for, mut to_scan) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let (mut actions, mut initial_scan_target, mut to_scan) = (Vec::new(), Vec::new(), BTreeMap::new());
     for target in targets::of(policy) {
         let Some(repository) = repositories
             .iter()
@@ -120,7 +120,7 @@ pub async fn request_scan(
             to_scan.insert(&repository.key, repository);
         }
         if adoption::mode(policy, repository) == AdoptionMode::Adopt {
-            scan_requested_for.extend(
+            initial_scan_target.extend(
                 source
                     .zip(repository.unique_id())
                     .map(|(source, id)| describe(&source, id)),
@@ -149,9 +149,9 @@ pub async fn request_scan(
         .iter()
         .any(|a| matches!(a, Action::Scan(_) | Action::NoScan(_)))
     {
-        json!({ "adoption": { "scanRequestedFor": scan_requested_for.join("\n") } })
+        json!({ "adoption": { "initialScanTarget": initial_scan_target.join("\n") } })
     } else if !actions.is_empty() && actions.iter().all(|a| *a == Action::Forget) {
-        json!({ "adoption": { "scanRequestedFor": null, "skippedByRetention": null } })
+        json!({ "adoption": { "initialScanTarget": null, "skippedByRetention": null } })
     } else {
         return Ok(false);
     };
@@ -176,14 +176,14 @@ mod tests {
     use jiff::SignedDuration;
     use serde_json::{Value, json};
 
-    fn policy(adoption: Value, scan_requested_for: Value) -> SnapshotPolicy {
+    fn policy(adoption: Value, initial_scan_target: Value) -> SnapshotPolicy {
         serde_json::from_value(json!({
             "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "SnapshotPolicy",
             "metadata": { "name": "p", "namespace": "a" },
             "spec": {
                 "repository": { "name": "r" }, "sources": [{ "pvc": { "name": "data" } }], "adoption": adoption,
             },
-            "status": { "adoption": { "scanRequestedFor": scan_requested_for } },
+            "status": { "adoption": { "initialScanTarget": initial_scan_target } },
         }))
         .unwrap()
     }

@@ -121,13 +121,13 @@ fn resolved(identity: &Resolved, before: PolicyResolved) -> PolicyResolved {
         unique_id: identity.unique_id.clone(),
         source_path: identity.source_path.clone(),
         other_source_paths: Vec::new(),
-        allowed_identity_change: used
+        last_policy_approval: used
             .and_then(|used| used.policy.clone())
-            .or(before.allowed_identity_change),
-        allowed_identity_change_of_repository: used
+            .or(before.last_policy_approval),
+        last_repository_approval: used
             .and_then(|used| used.repository.clone())
             .or(preexisting)
-            .or(before.allowed_identity_change_of_repository),
+            .or(before.last_repository_approval),
     }
 }
 

@@ -36,7 +36,7 @@ pub fn obstacle(ctx: &Context, source: &RepositoryView) -> Option<String> {
     }
     let queue = ctx.cache.queue_of(&source.key);
     for view in ctx.cache.repositories_of(&queue) {
-        if view.protection().held_through.is_some()
+        if view.protection().latest_held_deletion_at.is_some()
             || conditions::is_true(&view.status.conditions, conditions::MASS_DELETION_HELD)
         {
             return Some(format!("a mass deletion in {} awaits approval", view.key));
@@ -98,7 +98,7 @@ pub async fn record_deletions(
     let applied = replication
         .status
         .as_ref()
-        .and_then(|s| s.last_pruned_at)
+        .and_then(|s| s.last_delete_extra_at)
         .map_or(0, Timestamp::as_second);
     deleted.retain(|_, at| *at > applied - OVERLAP_SECONDS);
     let deleted: BTreeMap<_, _> = deleted.into_iter().take(DELETED_LIMIT).collect();
@@ -110,7 +110,7 @@ pub async fn record_deletions(
     Ok(Some(DeleteExtra {
         withheld: false,
         deleted: deleted.into_keys().collect(),
-        approved: Approval::MissingSnapshots
+        approved: Approval::DestinationDeletion
             .value(&replication.metadata)
             .map(str::to_owned),
     }))

@@ -63,7 +63,7 @@ pub fn generation(replication: &RepositoryReplication) -> String {
 
 /// The annotations whose change starts a run.
 pub fn request(replication: &RepositoryReplication) -> String {
-    let keys = [names::RUN_REQUESTED, names::ALLOW_MISSING_SNAPSHOTS];
+    let keys = [names::RUN_REQUESTED, names::ALLOW_DESTINATION_DELETION];
     Vec::from_iter(
         keys.iter()
             .filter_map(|key| replication.annotations().get(*key).cloned()),

@@ -48,7 +48,7 @@ pub async fn record(ctx: &Context, replication: &RepositoryReplication, job: &Mo
         (status.last_replicated_blobs, status.last_replicated_bytes) = (Some(blobs), Some(bytes));
     }
     if reason == Reason::Succeeded && replication.spec.sync.iter().any(|sync| sync.delete_extra) {
-        status.last_pruned_at = job.job.metadata.creation_timestamp.as_ref().map(|t| t.0);
+        status.last_delete_extra_at = job.job.metadata.creation_timestamp.as_ref().map(|t| t.0);
     }
     status.last_run = Some(ReplicationRun {
         finished_at: now,
@@ -100,7 +100,7 @@ fn describe(
                 "Replication is stopped, because the source lost {count} snapshots that Holdfast did not \
                  delete, including ID {first}. The destination still has them. To remove them there too and \
                  resume: {}",
-                Approval::MissingSnapshots.command(
+                Approval::DestinationDeletion.command(
                     Some(&key.namespace),
                     &format!("repositoryreplication/{}", key.name),
                     token

@@ -301,13 +301,13 @@ fn reject_empty_snapshot(facts: &Facts, found: &ResolvedRestore) -> Option<Step>
     let ObjectKey { namespace, name } = ObjectKey::of(&*facts.view);
     let message = format!(
         "{problem} To proceed without data, run: {}",
-        Approval::EmptyVolume.command(Some(&namespace), &format!("kopiarestore/{name}"), "true")
+        Approval::EmptyRestore.command(Some(&namespace), &format!("kopiarestore/{name}"), "true")
     );
     Some(Step::Retry(RestoreReason::EmptySnapshot, message, None))
 }
 
 fn allows_empty(facts: &Facts) -> bool {
-    Approval::EmptyVolume.value(&facts.view.metadata) == Some("true")
+    Approval::EmptyRestore.value(&facts.view.metadata) == Some("true")
 }
 
 /// Applies `spec.policy` when none of the source's `own` snapshots matches. `others` are sources that may be the same volume.
@@ -390,7 +390,7 @@ fn prevent_empty_volume(facts: &Facts, problem: &str, own: u64) -> Step {
         "{problem}. They may be backups of this volume, so the Restore does not proceed with an empty \
          volume. To restore one of them, use a Restore with spec.source.identity or snapshotRef. To proceed without \
          data, run: {}",
-        Approval::EmptyVolume.command(Some(&namespace), &format!("kopiarestore/{name}"), "true")
+        Approval::EmptyRestore.command(Some(&namespace), &format!("kopiarestore/{name}"), "true")
     );
     Step::Retry(RestoreReason::OtherIdentity, message, None)
 }

@@ -266,7 +266,7 @@ fn existing_data_allows_an_empty_volume_only_by_annotation() {
                 | (0, Step::Retry(RestoreReason::OtherIdentity, ..))
         ));
         let annotation = (
-            holdfast_api::names::ALLOW_EMPTY_VOLUME.to_owned(),
+            holdfast_api::names::ALLOW_EMPTY_RESTORE.to_owned(),
             "true".to_owned(),
         );
         Arc::make_mut(&mut facts.view).metadata.annotations = Some([annotation].into());
@@ -308,7 +308,7 @@ fn newest_snapshot_that_is_empty_is_not_restored_and_a_small_one_is_reported() {
         Step::Retry(RestoreReason::EmptySnapshot, ..)
     ));
     let annotation = (
-        holdfast_api::names::ALLOW_EMPTY_VOLUME.to_owned(),
+        holdfast_api::names::ALLOW_EMPTY_RESTORE.to_owned(),
         "true".to_owned(),
     );
     Arc::make_mut(&mut populator.view).metadata.annotations = Some([annotation].into());

@@ -139,7 +139,7 @@ pub async fn before(
             .iter()
             .filter_map(|(_, pod)| pod.as_ref().map(|pod| (pod.name_any(), instance(pod))))
             .collect(),
-        after_snapshot: commands(after_snapshot),
+        pending_after_snapshot: commands(after_snapshot),
         ..HooksStatus::default()
     };
     let id = run_id(view, &state);
@@ -308,7 +308,7 @@ async fn after(
         )
     });
     let repeats = failure.is_some() && state.pre_attempts < MAX_ATTEMPTS_AFTER_RESTART;
-    let run = choose_pods(pods, view, state.after_snapshot.clone(), &state.pods);
+    let run = choose_pods(pods, view, state.pending_after_snapshot.clone(), &state.pods);
     let state = HooksStatus {
         post_attempts: state.post_attempts.saturating_add(1),
         volume_snapshot_taken: volume_snapshot_taken && !repeats,
@@ -346,7 +346,7 @@ async fn record(
             state.pre_completed_at = Some(now);
         } else {
             state.post_completed_at = Some(now);
-            state.after_snapshot.clear();
+            state.pending_after_snapshot.clear();
         }
         let unset = conditions::get(&status.conditions, HOOKS_SUCCEEDED).is_none();
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);

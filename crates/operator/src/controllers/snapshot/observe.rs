@@ -83,7 +83,7 @@ fn pruned_at(ctx: &Context, view: &SnapshotView) -> Option<Timestamp> {
     let policy = ctx.cache.policy(&view.policy()?)?;
     let retention = policy.status.as_ref()?.retention.as_ref()?;
     let pruned: Vec<Pruned> = retention
-        .pruned_names
+        .recently_pruned_manual_snapshots
         .iter()
         .map(|entry| Pruned {
             name: entry.name.clone(),

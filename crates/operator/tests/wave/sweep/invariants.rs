@@ -150,7 +150,7 @@ fn is_covered(objects: &Objects, snapshot: &Value) -> bool {
         return false;
     };
     let record = &repository["status"]["deletionProtection"]["acknowledgement"];
-    let effective = time(&record["effective"]);
+    let effective = time(&record["maxDeletionTimestamp"]);
     *annotated(repository, ALLOW) == record["value"]
         && effective.is_some_and(|e| time(&snapshot["metadata"]["deletionTimestamp"]).is_some_and(|d| d <= e))
 }

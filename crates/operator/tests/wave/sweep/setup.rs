@@ -255,14 +255,14 @@ pub fn end(objects: &Objects, model: &Model) -> Value {
                 "job": object["status"]["deletion"]["job"],
             }),
             "repositories" => json!({
-                "latched": !protection["heldThrough"].is_null(),
+                "latched": !protection["latestHeldDeletionAt"].is_null(),
                 "acknowledged": protection["acknowledgement"]["value"],
                 // A future acknowledgement is clamped to when it was first seen, which a crash can delay.
-                "effective": protection["acknowledgement"]["effective"] == protection["acknowledgement"]["value"],
+                "effective": protection["acknowledgement"]["maxDeletionTimestamp"] == protection["acknowledgement"]["value"],
                 // A scan follows if the reported size of the bin fell, but a short stay is not always reported.
                 "scan": !object["status"]["catalog"]["scanDue"].is_null() && protection["recoveryWindow"].is_null(),
                 "binned": protection["bin"]["snapshots"],
-                "look": !object["status"]["catalog"]["nextVerificationScanAt"].is_null(),
+                "look": !object["status"]["catalog"]["nextDeletionCheckAt"].is_null(),
                 "invalid": protection["invalidAcknowledgement"],
                 "held": condition(object, "MassDeletionHeld"),
                 "failing": condition(object, "DeletionJobsFailing").map(|c| c.0),

@@ -135,7 +135,7 @@ async fn synchronize(
         record_scan(status, request, Ok(summary.clone()), now);
         let catalog = status.catalog.get_or_insert_default();
         catalog.other_clusters.clone_from(&other_clusters);
-        catalog.next_verification_scan_at = verification::next_scan(ctx, view, &log, Some(started), now);
+        catalog.next_deletion_check_at = verification::next_scan(ctx, view, &log, Some(started), now);
         catalog.last_scan_started_at = Some(started);
         journal.report(status, all_recorded_at, now);
     })
