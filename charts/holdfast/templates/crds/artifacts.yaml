@@ -39,6 +39,10 @@ spec:
     - jsonPath: .status.size
       name: Size
       type: string
+    - jsonPath: .status.snapshot.logicalBytes
+      name: Logical Bytes
+      priority: 1
+      type: integer
     - jsonPath: .status.sizeSource
       name: Source
       type: string
@@ -303,13 +307,38 @@ spec:
                 type: integer
               sizeSource:
                 default: unknown
-                description: "Source of the size: `reported` (the Backup's status), `measured` (a BackupStore listing), `prefix` (included in the Artifact of its directory) or `unknown`."
+                description: "Source of the size: `reported` (by the Backup or Snapshot), `measured` (by a listing or scan), `prefix` (included in the Artifact of its directory) or `unknown`."
                 enum:
                 - reported
                 - measured
                 - prefix
                 - unknown
                 type: string
+              snapshot:
+                description: For a Holdfast snapshot, its source and logical size.
+                nullable: true
+                properties:
+                  addedBytes:
+                    description: Bytes that the backup reported to have added to the repository.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  logicalBytes:
+                    description: Size of the files in bytes, before deduplication and compression.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  source:
+                    description: The source, as `username@hostname:path`.
+                    type: string
+                  takenAt:
+                    description: Start time of the backup.
+                    format: date-time
+                    nullable: true
+                    type: string
+                required:
+                - source
+                type: object
               state:
                 default: Unknown
                 description: "InFlight: the backup is running. Attributed: a Backup refers to the data. PendingPurge: deletion is unconfirmed. Retained: the data outlived its Backups. Released and WrittenOff: no longer charged."

@@ -461,53 +461,27 @@ spec:
                 description: Holds mass deletions of snapshots until a user acknowledges them.
                 nullable: true
                 properties:
-                  minimumAge:
+                  recoveryWindow:
                     description: >-
-                      Age, such as `168h`, below which retention keeps a snapshot and a deletion of
-                      its data waits. Off by default.
-                    maxLength: 32
+                      How long a deleted backup can be undeleted, such as `168h`. Routine prunes are
+                      kept for at most 24h. 0 deletes data at once. Defaults to the Helm value
+                      `deletions.recoveryWindow`, which defaults to `168h`.
+                    maximum: 0.0
+                    minimum: 0.0
                     nullable: true
-                    type: string
-                  slidingWindow:
-                    description: >-
-                      Also counts recently completed deletions, to catch slow mass deletions. Off by
-                      default.
-                    nullable: true
-                    properties:
-                      duration:
-                        description: Length of the window, such as `12h`. At most 24h.
-                        maxLength: 32
-                        type: string
-                      threshold:
-                        description: Number of pending plus completed deletions at which the pending ones are held.
-                        maximum: 4294967295.0
-                        minimum: 1.0
-                        type: integer
-                    required:
-                    - duration
-                    - threshold
-                    type: object
-                    x-kubernetes-validations:
-                    - message: >-
-                        spec.deletionProtection.slidingWindow.duration must be a positive duration of
-                        at most 24h, such as 90m or 12h
-                      rule: >-
-                        self.duration.matches('^([0-9]+(h|m|s))+$') && duration(self.duration) >
-                        duration('0s') && duration(self.duration) <= duration('24h')
+                    pattern: ^(0|([0-9]{1,5}(h|m|s)){1,3})$
+                    x-kubernetes-int-or-string: true
                   threshold:
                     description: >-
                       Number of pending snapshot deletions at which all are held for acknowledgement.
-                      The operator's own pruning does not count. Defaults to 10. 0 disables protection.
+                      The operator's own pruning does not count. Also the number of lost days of
+                      history at which the bin needs approval to be emptied. Defaults to 10. 0 disables both
+                      checks.
                     maximum: 4294967295.0
                     minimum: 0.0
                     nullable: true
                     type: integer
                 type: object
-                x-kubernetes-validations:
-                - message: spec.deletionProtection.minimumAge must be a duration such as 90m or 168h
-                  rule: "!has(self.minimumAge) || self.minimumAge.matches('^([0-9]{1,5}(h|m|s)){1,3}$')"
-                - message: "spec.deletionProtection.slidingWindow has no effect with threshold: 0, which disables deletion protection: remove one of them"
-                  rule: "!has(self.slidingWindow) || !has(self.threshold) || self.threshold != 0"
               encryption:
                 description: Encryption settings.
                 properties:
@@ -2256,7 +2230,7 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
-                  nextDeletionCheckAt:
+                  nextVerificationScanAt:
                     description: Time of the next scan that verifies that deleted snapshots are still absent.
                     format: date-time
                     nullable: true
@@ -2413,7 +2387,39 @@ spec:
                     - seenAt
                     - value
                     type: object
-                  latestHeldDeletionAt:
+                  bin:
+                    description: The recycle bin. Unset if it is empty.
+                    nullable: true
+                    properties:
+                      checkedAt:
+                        description: Time of the last check for expired entries.
+                        format: date-time
+                        nullable: true
+                        type: string
+                      nextExpiryAt:
+                        description: Earliest expiry of an entry that is not held.
+                        format: date-time
+                        nullable: true
+                        type: string
+                      pausedUntil:
+                        description: >-
+                          No entry expires before this time, because the bin is new or was not checked
+                          for two hours.
+                        format: date-time
+                        nullable: true
+                        type: string
+                      sizeBytes:
+                        default: 0
+                        description: Sum of their logical sizes in bytes.
+                        format: int64
+                        type: integer
+                      snapshots:
+                        default: 0
+                        description: Number of DeletedSnapshots.
+                        format: int64
+                        type: integer
+                    type: object
+                  heldThrough:
                     description: Newest deletionTimestamp that is held. Cleared when no held deletion remains.
                     format: date-time
                     nullable: true
@@ -2451,6 +2457,10 @@ spec:
                         nullable: true
                         type: string
                     type: object
+                  recoveryWindow:
+                    description: The recovery window in force. Unset if it is 0.
+                    nullable: true
+                    type: string
                 type: object
               health:
                 description: Results of recent health probes.

@@ -766,9 +766,7 @@ spec:
                   `identity`.
                 properties:
                   fromPolicy:
-                    description: >-
-                      Restore a snapshot taken by a SnapshotPolicy in this namespace, by default the
-                      latest.
+                    description: Restore a snapshot taken by a SnapshotPolicy, by default the latest.
                     nullable: true
                     properties:
                       asOf:
@@ -783,7 +781,9 @@ spec:
                         minLength: 1
                         type: string
                       namespace:
-                        description: If set, must equal the Restore's namespace.
+                        description: >-
+                          Defaults to the Restore's namespace. Another namespace must name that one in
+                          its annotation `kopiur.home-operations.com/allow-restores-to`.
                         maxLength: 63
                         nullable: true
                         type: string
@@ -854,7 +854,7 @@ spec:
                     - message: spec.source.identity.snapshotID cannot be combined with asOf or offset
                       rule: "!has(self.snapshotID) || (!has(self.asOf) && self.offset == 0)"
                   snapshotRef:
-                    description: Restore a Snapshot object in this namespace.
+                    description: Restore a Snapshot object.
                     nullable: true
                     properties:
                       name:
@@ -863,7 +863,9 @@ spec:
                         minLength: 1
                         type: string
                       namespace:
-                        description: If set, must equal the Restore's namespace.
+                        description: >-
+                          Defaults to the Restore's namespace. Another namespace must name that one in
+                          its annotation `kopiur.home-operations.com/allow-restores-to`.
                         maxLength: 63
                         nullable: true
                         type: string
@@ -904,15 +906,17 @@ spec:
                     nullable: true
                     properties:
                       accessModes:
-                        description: Access modes of the PVC. Defaults to ReadWriteOnce.
+                        description: >-
+                          Access modes of the PVC. Defaults to those of the PVC that was backed up if the
+                          class is the same, or else to ReadWriteOnce.
                         items:
                           type: string
                         maxItems: 4
                         type: array
                       capacity:
                         description: >-
-                          Size of the PVC, such as `5Gi`. Defaults to the snapshot size plus 25%, and at
-                          least 1Gi.
+                          Size of the PVC, such as `5Gi`. Defaults to the size of the PVC that was backed
+                          up, or else to the snapshot size plus 25% and at least 1Gi.
                         maxLength: 32
                         nullable: true
                         type: string
@@ -922,7 +926,9 @@ spec:
                         minLength: 1
                         type: string
                       storageClassName:
-                        description: StorageClass of the PVC. Defaults to the cluster's default class.
+                        description: >-
+                          StorageClass of the PVC. Defaults to the class of the PVC that was backed up,
+                          or else to the cluster's default class.
                         maxLength: 253
                         nullable: true
                         type: string
@@ -984,6 +990,11 @@ spec:
                   next Job's user and groups.
                 nullable: true
                 properties:
+                  needsFsGroup:
+                    description: >-
+                      No user or group that the Job may take can write to the target. The Job sets
+                      `fsGroup` unless that could take access away from the application.
+                    type: boolean
                   repositoryUnreadable:
                     description: >-
                       The application's user cannot read the repository, so the repository's user
@@ -1256,6 +1267,13 @@ spec:
                     description: Snapshot ID in the repository, for both Kopia and Restic.
                     nullable: true
                     type: string
+                  largerSnapshotTime:
+                    description: >-
+                      Start time of an earlier snapshot that is more than ten times as large, if the
+                      newest snapshot was selected.
+                    format: date-time
+                    nullable: true
+                    type: string
                   pinnedAt:
                     default: "1970-01-01T00:00:00Z"
                     description: Time the snapshot was selected.
@@ -1320,6 +1338,28 @@ spec:
                     description: Unique id of the physical repository.
                     nullable: true
                     type: string
+                  volume:
+                    description: The settings of the PVC that was backed up, if the snapshot records them.
+                    nullable: true
+                    properties:
+                      accessModes:
+                        description: Access modes.
+                        items:
+                          type: string
+                        type: array
+                      capacity:
+                        description: Requested size, such as `5Gi`.
+                        nullable: true
+                        type: string
+                      storageClassName:
+                        description: StorageClass.
+                        nullable: true
+                        type: string
+                      volumeMode:
+                        description: Volume mode.
+                        nullable: true
+                        type: string
+                    type: object
                 type: object
               sourceKind:
                 description: Which key of `spec.source` is set.

@@ -1388,11 +1388,6 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
-                  partial:
-                    description: >-
-                      Whether the last adoption was incomplete, in which case pruning requires
-                      approval.
-                    type: boolean
                   repositories:
                     description: >-
                       With `spec.repositories`, the repositories from which snapshots are being
@@ -1633,6 +1628,43 @@ spec:
                     format: int64
                     nullable: true
                     type: integer
+                  appliedRules:
+                    description: >-
+                      The rules with which retention last ran to completion. A prune is routine if
+                      these would make it too.
+                    nullable: true
+                    properties:
+                      keepAnnual:
+                        description: Keep the latest snapshot of each of the last N years that have snapshots.
+                        minimum: 0.0
+                        nullable: true
+                        type: integer
+                      keepDaily:
+                        description: Keep the latest snapshot of each of the last N days that have snapshots.
+                        minimum: 0.0
+                        nullable: true
+                        type: integer
+                      keepHourly:
+                        description: Keep the latest snapshot of each of the last N hours that have snapshots.
+                        minimum: 0.0
+                        nullable: true
+                        type: integer
+                      keepLatest:
+                        description: Keep the N most recent snapshots.
+                        minimum: 0.0
+                        nullable: true
+                        type: integer
+                      keepMonthly:
+                        description: Keep the latest snapshot of each of the last N months that have snapshots.
+                        minimum: 0.0
+                        nullable: true
+                        type: integer
+                      keepWeekly:
+                        description: Keep the latest snapshot of each of the last N ISO weeks that have snapshots.
+                        minimum: 0.0
+                        nullable: true
+                        type: integer
+                    type: object
                   completedGeneration:
                     description: Generation for which retention last ran to completion.
                     format: int64
@@ -1665,6 +1697,75 @@ spec:
                       required:
                       - at
                       - name
+                      type: object
+                    type: array
+                  sizes:
+                    description: >-
+                      Recent backup sizes of each source, from which retention detects that a source
+                      shrank.
+                    items:
+                      description: Recent backup sizes of one source in one repository.
+                      properties:
+                        exempt:
+                          description: The backups that retention keeps because a later one was much smaller.
+                          items:
+                            description: The size of one backup.
+                            properties:
+                              bytes:
+                                description: Logical size in bytes.
+                                format: int64
+                                type: integer
+                              endedAt:
+                                description: End of the backup.
+                                format: date-time
+                                type: string
+                              id:
+                                description: Snapshot ID in the repository.
+                                type: string
+                              recoveredAt:
+                                description: For an exempt backup, since when later backups have been at least half its size.
+                                format: date-time
+                                nullable: true
+                                type: string
+                            required:
+                            - bytes
+                            - endedAt
+                            - id
+                            type: object
+                          type: array
+                        recent:
+                          default: []
+                          description: The last ten backups, oldest first, including pruned ones.
+                          items:
+                            description: The size of one backup.
+                            properties:
+                              bytes:
+                                description: Logical size in bytes.
+                                format: int64
+                                type: integer
+                              endedAt:
+                                description: End of the backup.
+                                format: date-time
+                                type: string
+                              id:
+                                description: Snapshot ID in the repository.
+                                type: string
+                              recoveredAt:
+                                description: For an exempt backup, since when later backups have been at least half its size.
+                                format: date-time
+                                nullable: true
+                                type: string
+                            required:
+                            - bytes
+                            - endedAt
+                            - id
+                            type: object
+                          type: array
+                        source:
+                          description: The repository and the source path.
+                          type: string
+                      required:
+                      - source
                       type: object
                     type: array
                 type: object

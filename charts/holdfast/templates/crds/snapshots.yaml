@@ -391,12 +391,13 @@ spec:
                       type: object
                     type: array
                   pods:
+                    additionalProperties:
+                      type: string
                     description: >-
                       Pods chosen for the `beforeSnapshot` hooks, which the `afterSnapshot` hooks
-                      prefer.
-                    items:
-                      type: string
-                    type: array
+                      prefer. Each value is a hash that changes when the pod is replaced or one of its
+                      containers restarts.
+                    type: object
                   postAttempts:
                     default: 0
                     description: Number of times that the `afterSnapshot` hooks were started since then.
