@@ -218,6 +218,18 @@ pub trait Repository: Send {
     /// changed.
     fn list(&self) -> Result<Listing, EngineError>;
 
+    /// Like [`Repository::list`], directly before a [`Repository::back_up`] that starts with the source `first`. The
+    /// engine may prepare that backup at the same time, without writing.
+    fn list_before_backup(&mut self, _first: &Source) -> Result<Listing, EngineError> {
+        self.list()
+    }
+
+    /// Like [`Repository::list`], directly after [`Repository::back_up`]. The engine may return the listing that
+    /// confirmed the last snapshot.
+    fn list_after_backup(&mut self) -> Result<Listing, EngineError> {
+        self.list()
+    }
+
     /// Takes the snapshots in order, calling `taken` with the request's index after each commit. Stops at the
     /// first error; earlier snapshots remain.
     ///

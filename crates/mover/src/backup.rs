@@ -26,7 +26,10 @@ pub(crate) fn run(
 ) -> Result<OperationResult, Failed> {
     reject_duplicates(items)?;
     let mut known: BTreeMap<String, SnapshotInfo> = BTreeMap::new();
-    let before = repository.list()?;
+    let before = match items.first() {
+        Some(item) => repository.list_before_backup(&item.source)?,
+        None => repository.list()?,
+    };
     for snapshot in before.snapshots.clone() {
         let Some(uid) = snapshot
             .snapshot_uid
@@ -74,7 +77,7 @@ pub(crate) fn run(
         })
     });
     // The snapshots are committed, so a failed listing must not fail the backup.
-    let vanished = match repository.list() {
+    let vanished = match repository.list_after_backup() {
         Ok(after) => vanished(items, &before, &after),
         Err(error) => {
             log(&format!(

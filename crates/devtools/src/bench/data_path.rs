@@ -30,6 +30,8 @@ pub struct Limits {
     /// The mover may take this multiple of the CLI's time, plus `seconds_floor`.
     seconds_ratio: f64,
     seconds_floor: f64,
+    /// The multiple of the CLI's time that a Kopia restore from S3 may take.
+    prefetched_restore_ratio: f64,
 }
 
 /// Benchmark parameters.
@@ -141,7 +143,8 @@ fn small_files(mut setup: Setup, s3: bool, count: u32, runs: usize, limits: &Lim
     let method = format!(
         "The mover and the CLI take turns on the same random files of up to 4 KiB, each with its own repository. \
          Times cover whole processes that start without a cache or connection, as in a Job. All data is on {}. \
-         Restored files are compared byte by byte. [ADR 24](adr/0024-data-path-costs.md) explains the differences.",
+         Restored files are compared byte by byte. [ADR 24](adr/0024-data-path-costs.md) and \
+         [ADR 38](adr/0038-fewer-kopia-requests-and-processes.md) explain the differences.",
         filesystem.trim()
     );
     let backend = if s3 { "S3" } else { "filesystem" };
@@ -167,6 +170,11 @@ fn small_files(mut setup: Setup, s3: bool, count: u32, runs: usize, limits: &Lim
         ] {
             let (mover, cli) = (ours.measure(operation)?, baseline.measure(operation)?);
             sample_times(&mut report, name, mover.seconds, cli.seconds, limits);
+            if s3 && setup.engine == EngineKind::Kopia && operation == Operation::Restore {
+                report
+                    .sample("Restore: mover / CLI", "x", mover.seconds / cli.seconds)
+                    .goal(Goal::MedianAtMost(limits.prefetched_restore_ratio));
+            }
             peaks = [peaks[0].max(mover.mebibytes), peaks[1].max(cli.mebibytes)];
         }
         report
@@ -222,6 +230,7 @@ mod tests {
             mover_mebibytes: 512,
             seconds_ratio: 1.2,
             seconds_floor: 1.0,
+            prefetched_restore_ratio: 0.33,
         };
         for (mover, missed) in [(12.9, false), (13.1, true)] {
             let mut report = Report::default();

@@ -11,12 +11,14 @@ use super::progress;
 use crate::backend::KopiaStorage;
 use crate::{EngineError, ErrorClass, Location, Password};
 use holdfast_protocol::work::Throttle;
+use serde_json::{Map, Value};
 use std::env;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -28,6 +30,9 @@ pub const BINARY_VARIABLE: &str = "KOPIA_BIN";
 /// Default timeout per command. The first connection to a large repository reads every index and can take
 /// minutes.
 const TIMEOUT: Duration = Duration::from_secs(30 * 60);
+
+/// How often the timeout and the cancellation of a command are checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Bytes kept from the end of stderr, where kopia prints its error.
 const STDERR_LIMIT: usize = 64 * 1024;
@@ -85,6 +90,10 @@ pub(super) enum Access {
     ReadOnly,
     /// Read-only and without a local cache.
     Uncached,
+    /// Read-only, with the share of the cache that a prefetcher leaves to its restore.
+    Restoring,
+    /// Read-only, with the share of the cache that holds prefetched packs.
+    Prefetching,
     ReadWrite,
 }
 
@@ -93,6 +102,8 @@ impl Access {
         match self {
             Access::ReadOnly => "reading.config",
             Access::Uncached => "uncached.config",
+            Access::Restoring => "restoring.config",
+            Access::Prefetching => "prefetching.config",
             Access::ReadWrite => "writing.config",
         }
     }
@@ -131,6 +142,8 @@ pub(super) struct Call<'a> {
     pub(super) arguments: Vec<OsString>,
     /// `None` leaves only the Job's deadline.
     pub(super) timeout: Option<Duration>,
+    /// Setting this flag ends the command like a timeout.
+    pub(super) cancel: Option<&'a AtomicBool>,
     pub(super) stderr_limit: usize,
     /// Enables progress output and receives the bytes done.
     pub(super) on_progress: Option<&'a (dyn Fn(u64) + Sync)>,
@@ -148,6 +161,7 @@ impl<'a> Call<'a> {
             access,
             arguments: arguments.into_iter().map(Into::into).collect(),
             timeout: Some(TIMEOUT),
+            cancel: None,
             stderr_limit: STDERR_LIMIT,
             on_progress: None,
             filter: None,
@@ -168,6 +182,11 @@ impl<'a> Call<'a> {
     pub(super) fn without_timeout(mut self) -> Self {
         self.timeout = None;
         self
+    }
+
+    fn is_over(&self, started: Instant) -> bool {
+        self.timeout.is_some_and(|timeout| started.elapsed() >= timeout)
+            || self.cancel.is_some_and(|cancel| cancel.load(Ordering::Relaxed))
     }
 }
 
@@ -215,20 +234,25 @@ impl Session {
             return Ok(original);
         }
         let throttled = self.home.path().join(format!("throttled-{}", access.config()));
-        let write = || {
-            let mut config: serde_json::Map<_, _> = serde_json::from_slice(&fs::read(&original)?)?;
+        copy_config(context, &original, &throttled, |config| {
             let limits = serde_json::json!({
                 "maxUploadSpeedBytesPerSecond": self.throttle.upload,
                 "maxDownloadSpeedBytesPerSecond": self.throttle.download,
             });
             config.insert("throttlingLimits".to_owned(), limits);
-            fs::write(&throttled, serde_json::to_vec(&config)?)
-        };
-        write().map_err(|cause| {
-            let advice = "Check that the Job's pod has a writable temporary directory";
-            EngineError::new(ErrorClass::Failed, context, cause, advice)
         })?;
         Ok(throttled)
+    }
+
+    /// Creates a connection without a kopia process, by editing a copy of the read-only connection's config file.
+    pub(super) fn derive_connection(
+        &self,
+        context: &str,
+        access: Access,
+        edit: impl FnOnce(&mut Map<String, Value>),
+    ) -> Result<(), EngineError> {
+        let [from, to] = [Access::ReadOnly, access].map(|access| self.home.path().join(access.config()));
+        copy_config(context, &from, &to, edit)
     }
 
     /// Passes another secret environment variable to every later command.
@@ -335,12 +359,14 @@ impl Session {
                 let _ = also_done.send(());
                 read
             });
-            let in_time = (0..2).all(|_| match call.timeout {
-                None => finished.recv().is_ok(),
-                Some(timeout) => match finished.recv_timeout(timeout.saturating_sub(started.elapsed())) {
-                    Ok(()) => true,
-                    Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => false,
-                },
+            let in_time = (0..2).all(|_| {
+                loop {
+                    match finished.recv_timeout(POLL_INTERVAL) {
+                        Ok(()) => break true,
+                        Err(RecvTimeoutError::Timeout) if !call.is_over(started) => {}
+                        Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => break false,
+                    }
+                }
             });
             if !in_time {
                 // Killing closes the pipes, which ends the reader threads.
@@ -383,9 +409,26 @@ impl Session {
     }
 
     #[cfg(test)]
-    pub(super) fn home(&self) -> &std::path::Path {
+    pub(super) fn home(&self) -> &Path {
         self.home.path()
     }
+}
+
+fn copy_config(
+    context: &str,
+    from: &Path,
+    to: &Path,
+    edit: impl FnOnce(&mut Map<String, Value>),
+) -> Result<(), EngineError> {
+    let copy = || -> io::Result<()> {
+        let mut config: Map<String, Value> = serde_json::from_slice(&fs::read(from)?)?;
+        edit(&mut config);
+        fs::write(to, serde_json::to_vec(&config)?)
+    };
+    copy().map_err(|cause| {
+        let advice = "Check that the Job's pod has a writable temporary directory";
+        EngineError::new(ErrorClass::Failed, context, cause, advice)
+    })
 }
 
 fn read_all(from: Option<impl Read>) -> io::Result<Vec<u8>> {

@@ -94,6 +94,11 @@ impl Entry {
         self.summ.as_ref().map_or(self.size, |summary| summary.size)
     }
 
+    /// The number of files under the directory, or 1 for any other entry.
+    pub(super) fn files(&self) -> u64 {
+        self.summ.as_ref().map_or(1, |summary| summary.files)
+    }
+
     fn mode(&self) -> u32 {
         posix_mode(u32::from_str_radix(&self.mode, 8).unwrap_or_default())
     }

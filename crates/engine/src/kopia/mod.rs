@@ -9,6 +9,7 @@
 //! and verify deletions with a later listing.
 
 mod cache;
+mod checks;
 mod classify;
 mod command;
 mod foreign_objects;
@@ -18,9 +19,11 @@ mod fuzz_tests;
 mod layout;
 mod maintenance;
 mod measure;
+mod memory;
 mod metadata_diff;
 mod output;
 mod policy;
+mod prefetch;
 mod progress;
 mod replica;
 mod restore;
@@ -28,6 +31,7 @@ mod server;
 mod source_scan;
 #[cfg(test)]
 mod transcript_tests;
+mod unique_id;
 mod verify;
 
 use crate::{
@@ -83,6 +87,7 @@ pub struct Connection {
     unique_id: String,
     backup_progress: Option<ProgressCounter>,
     tuning: VerifyTuning,
+    observed: checks::Observed,
 }
 
 impl Engine for Kopia {
@@ -93,7 +98,7 @@ impl Engine for Kopia {
         }
         let mut connection = Connection::new(self, at, password)?;
         connection.open(CONTEXT, Access::ReadOnly, Phase::Connecting)?;
-        connection.unique_id = connection.status(CONTEXT, Phase::Connecting)?;
+        connection.unique_id = connection.read_unique_id(CONTEXT)?;
         Ok(Box::new(connection))
     }
 
@@ -123,7 +128,7 @@ impl Engine for Kopia {
             });
         }
         connection.open(CONTEXT, Access::ReadOnly, Phase::Connecting)?;
-        connection.unique_id = connection.status(CONTEXT, Phase::Connecting)?;
+        connection.unique_id = connection.read_unique_id(CONTEXT)?;
         Ok(Box::new(connection))
     }
 }
@@ -184,6 +189,7 @@ impl Connection {
             unique_id: String::new(),
             backup_progress: None,
             tuning: VerifyTuning::default(),
+            observed: checks::Observed::default(),
         })
     }
 
@@ -205,11 +211,10 @@ impl Connection {
         arguments
     }
 
+    /// Connects for reading.
     fn open(&self, context: &str, access: Access, phase: Phase) -> Result<(), EngineError> {
         let mut arguments = self.storage("connect", access);
-        if access != Access::ReadWrite {
-            arguments.push("--readonly".into());
-        }
+        arguments.push("--readonly".into());
         self.session
             .run_in(phase, &Call::new(context, access, arguments))
             .map(drop)
@@ -233,7 +238,14 @@ impl Connection {
         if self.session.connected(Access::ReadWrite) {
             return Ok(());
         }
-        self.open(context, Access::ReadWrite, Phase::Working)
+        self.session
+            .derive_connection(context, Access::ReadWrite, |config| {
+                config.remove("readonly");
+            })
+    }
+
+    fn read_unique_id(&self, context: &str) -> Result<String, EngineError> {
+        unique_id::read(&self.at).map_or_else(|| self.status(context, Phase::Connecting), Ok)
     }
 
     fn status(&self, context: &str, phase: Phase) -> Result<String, EngineError> {
@@ -260,6 +272,14 @@ impl Connection {
 
     /// Re-reads the unique id to detect a replaced repository.
     fn verify_identity(&self, context: &str) -> Result<(), EngineError> {
+        if unique_id::read(&self.at).is_some_and(|now| now == self.unique_id) {
+            return Ok(());
+        }
+        self.verify_status(context)
+    }
+
+    /// Like [`Self::verify_identity`], and proves that kopia can open the repository.
+    fn verify_status(&self, context: &str) -> Result<(), EngineError> {
         let now = self.status(context, Phase::Working)?;
         if now == self.unique_id {
             return Ok(());
@@ -327,7 +347,6 @@ impl Connection {
     fn create_snapshot(
         &self,
         request: &BackupRequest,
-        source: &str,
         files: &policy::Files,
     ) -> Result<SnapshotInfo, EngineError> {
         let context = format!("the backup for {} failed", request.snapshot_uid);
@@ -376,7 +395,7 @@ impl Connection {
                 this Holdfast release's image";
             return Err(EngineError::new(ErrorClass::Failed, &context, why, advice));
         }
-        self.read_back(&context, source, &created.id)
+        Ok(created)
     }
 
     fn run_backup(&self, context: &str, arguments: Vec<OsString>) -> Result<command::Output, EngineError> {
@@ -390,20 +409,6 @@ impl Connection {
             call = call.with_progress(&on_progress);
         }
         self.session.run(&call)
-    }
-
-    /// Reads the new snapshot back in a separate process, with the bytes added since its predecessor.
-    fn read_back(&self, context: &str, source: &str, id: &str) -> Result<SnapshotInfo, EngineError> {
-        let latest = self.list_snapshots(context, &[source, "--storage-stats", "--max-results=2"])?;
-        if let Some(info) = latest.find(id) {
-            return Ok(info.clone());
-        }
-        // Not among the latest two: another client wrote the same source, or clocks differ.
-        self.list_snapshots(context, &["--all"])?.find(id).cloned().ok_or_else(|| {
-            let why = format!("kopia created snapshot {id}, but the repository does not list it");
-            let advice = "The backup is retried. Check whether another client deletes snapshots in this repository";
-            EngineError::new(ErrorClass::Failed, context, why, advice)
-        })
     }
 }
 
@@ -480,12 +485,27 @@ impl Repository for Connection {
         Ok(listing)
     }
 
+    fn list_before_backup(&mut self, first: &Source) -> Result<Listing, EngineError> {
+        self.list_and_read_policy(first)
+    }
+
+    fn list_after_backup(&mut self) -> Result<Listing, EngineError> {
+        match self.observed.listing.take() {
+            Some(listing) => self.verify_identity("cannot list snapshots").map(|()| listing),
+            None => self.list(),
+        }
+    }
+
     fn back_up(
         &mut self,
         requests: &[BackupRequest],
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
         const CONTEXT: &str = "the backup failed";
+        let checks::Observed {
+            mut listing,
+            policy: mut first_policy,
+        } = std::mem::take(&mut self.observed);
         if requests.is_empty() {
             return Ok(());
         }
@@ -496,15 +516,21 @@ impl Repository for Connection {
         let mut files = policy::Files::default();
         for (number, request) in requests.iter().enumerate() {
             validate(request)?;
-            let source = request.source.to_string();
             // Requests for the same source may have different options.
             if applied != Some((&request.source, &request.options)) {
-                files = policy::apply(&self.session, &request.source, &request.options)?;
+                let current = match first_policy.take() {
+                    Some((source, current)) if source == request.source => current,
+                    Some(_) | None => policy::read(&self.session, &request.source)?,
+                };
+                files = policy::apply(&self.session, &request.source, &request.options, current)?;
                 applied = Some((&request.source, &request.options));
             }
-            let done = self.create_snapshot(request, &source, &files)?;
+            let created = self.create_snapshot(request, &files)?;
+            let (done, after) = self.read_back(&created, listing.as_ref())?;
+            listing = Some(after);
             taken(number, &done);
         }
+        self.observed.listing = listing;
         Ok(())
     }
 

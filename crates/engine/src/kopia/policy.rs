@@ -264,6 +264,22 @@ pub(super) fn expiring(session: &Session, sources: &[Source]) -> Result<Vec<Sour
     }
 }
 
+/// The effective policies of a source and of its `user@host`.
+pub(super) struct Current {
+    own: EffectivePolicy,
+    inherited: EffectivePolicy,
+}
+
+pub(super) fn read(session: &Session, source: &Source) -> Result<Current, EngineError> {
+    let parent = format!("{}@{}", source.username, source.hostname);
+    let context = "cannot read the kopia policy of the source";
+    let mut displayed = effective(session, context, &[source.to_string(), parent])?.into_iter();
+    Ok(Current {
+        own: displayed.next().unwrap_or_default(),
+        inherited: displayed.next().unwrap_or_default(),
+    })
+}
+
 /// Disables kopia's retention for `source` and applies the backup options. After an error, no snapshot may be
 /// taken.
 /// Returns the effective file policy.
@@ -271,18 +287,14 @@ pub(super) fn apply(
     session: &Session,
     source: &Source,
     options: &BackupOptions,
+    current: Current,
 ) -> Result<Files, EngineError> {
     const CONTEXT: &str = "cannot set the kopia policy of the source";
     let name = source.to_string();
-    let parent = format!("{}@{}", source.username, source.hostname);
-    let mut displayed = effective(session, CONTEXT, &[name.clone(), parent])?.into_iter();
-    let (current, inherited) = (
-        displayed.next().unwrap_or_default(),
-        displayed.next().unwrap_or_default(),
-    );
-    let changes = current.changes(&inherited, options);
+    let Current { own, inherited } = current;
+    let changes = own.changes(&inherited, options);
     if changes.is_empty() {
-        return Ok(current.files);
+        return Ok(own.files);
     }
     let arguments = ["policy".to_owned(), "set".to_owned(), name.clone()];
     let arguments = arguments.into_iter().chain(changes).map(OsString::from);

@@ -179,6 +179,7 @@ fn parents<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> HashSet<&'a Path> {
 struct Source<'a> {
     /// A snapshot id with an optional path.
     name: &'a str,
+    files: u64,
     bytes: u64,
     access: Access,
 }
@@ -197,7 +198,9 @@ impl Connection {
                 "there is no readable snapshot `{id}`"
             )));
         };
-        let bytes = snapshot.sizes.map_or(0, |sizes| sizes.size_bytes);
+        let sizes = snapshot.sizes.unwrap_or_default();
+        let files = sizes.files_new.saturating_add(sizes.files_unchanged);
+        let bytes = sizes.size_bytes;
 
         let mut to = std::path::absolute(to).map_err(|cause| EngineError::target(to, cause))?;
         let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
@@ -210,10 +213,7 @@ impl Connection {
             self.check_symlinks(root, &to, options)?;
         }
         let mut access = Access::ReadOnly;
-        if snapshot
-            .sizes
-            .is_some_and(|sizes| cache::should_bypass(&self.session.cache, sizes))
-        {
+        if self.prefetcher(files, bytes).is_none() && cache::should_bypass(&self.session.cache, sizes) {
             access = Access::Uncached;
             self.open(CONTEXT, access, Phase::Working)?;
         }
@@ -225,6 +225,7 @@ impl Connection {
         }
         let source = Source {
             name: id,
+            files,
             bytes,
             access,
         };
@@ -361,6 +362,7 @@ impl Connection {
             let (name, target) = (format!("{id}/{}", path.display()), to.join(path));
             let source = Source {
                 name: &name,
+                files: entry.files(),
                 bytes: entry.bytes(),
                 access: Access::ReadOnly,
             };
@@ -421,7 +423,12 @@ impl Connection {
         options: &RestoreOptions,
         progress: &ProgressCounter,
     ) -> Result<String, EngineError> {
-        let Source { name, bytes, access } = source;
+        let Source {
+            name,
+            files,
+            bytes,
+            access,
+        } = source;
         // Without `--mode`, a target named `*.tar` or `*.zip` makes kopia write an archive.
         let mut arguments: Vec<OsString> = ["snapshot", "restore", "--mode=local", name]
             .map(Into::into)
@@ -438,11 +445,16 @@ impl Connection {
             let done = done.min(bytes);
             progress.add(done.saturating_sub(reported.fetch_max(done, Ordering::Relaxed)));
         };
-        let mut call = Call::new(CONTEXT, access, arguments).without_timeout();
-        call.stderr_limit = FULL_STDERR_LIMIT;
-        let result = self
-            .session
-            .run_in(Phase::Restoring, &call.with_progress(&on_progress));
+        let restore = |access: Access| {
+            let mut call = Call::new(CONTEXT, access, arguments).without_timeout();
+            call.stderr_limit = FULL_STDERR_LIMIT;
+            self.session
+                .run_in(Phase::Restoring, &call.with_progress(&on_progress))
+        };
+        let result = match self.prefetcher(files, bytes) {
+            Some(prefetcher) => prefetcher.run_during(restore),
+            None => restore(access),
+        };
         if result
             .as_ref()
             .is_err_and(|error| error.class() == ErrorClass::Damaged)
@@ -457,7 +469,7 @@ impl Connection {
 
     pub(super) fn check_reachable(&self) -> Result<(), EngineError> {
         self.require_repository()?;
-        self.verify_identity("cannot read the repository")
+        self.verify_status("cannot read the repository")
     }
 
     /// Makes read-only entries writable if they are in the snapshot, from which kopia then restores their modes.

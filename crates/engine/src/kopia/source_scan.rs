@@ -6,13 +6,13 @@
 use super::policy::Files;
 use crate::{BackupOptions, EngineError, ErrorClass, request};
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
-use ignore::{DirEntry, WalkBuilder};
+use rayon::prelude::*;
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::io::Read;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Arc;
 
 /// kopia reads an entry with this suffix as a reference to repository data.
 const PLACEHOLDER_SUFFIX: &str = ".kopia-entry";
@@ -31,58 +31,156 @@ pub(super) fn omissions(
     policy: &Files,
     options: &BackupOptions,
 ) -> Result<Option<String>, EngineError> {
-    let mut found: BTreeMap<&str, (usize, String)> = BTreeMap::new();
-    let mut note = |kind, path: &Path| found.entry(kind).or_insert_with(|| (0, display(root, path))).0 += 1;
+    let scan = Scan {
+        root,
+        policy,
+        options,
+    };
+    let mut found = Findings::default();
     let requested = options.ignore.as_deref().unwrap_or_default();
     for rule in policy.ignore.iter().filter(|rule| !requested.contains(rule)) {
-        note("matches of the repository's own ignore rules", Path::new(rule));
+        found.note(
+            "matches of the repository's own ignore rules",
+            root,
+            Path::new(rule),
+        );
     }
-    let mut invalid = Vec::new();
-    let mut cache: Option<PathBuf> = None;
-    for entry in walk(root, policy) {
-        let path = entry.path();
-        if cache.as_ref().is_some_and(|cache| path.starts_with(cache)) {
-            continue;
+    // One level at a time, because recursion could overflow the stack.
+    let mut level = vec![Directory {
+        path: root.to_owned(),
+        rules: Vec::new(),
+    }];
+    while !level.is_empty() {
+        let scanned: Vec<Findings> = level
+            .into_par_iter()
+            .map(|directory| scan.directory(directory))
+            .collect();
+        for findings in scanned {
+            found.merge(findings);
         }
-        let name = entry.file_name().to_str();
-        if name.is_none_or(|name| name.ends_with(PLACEHOLDER_SUFFIX)) {
-            invalid.push(display(root, path));
-        }
-        let Ok(metadata) = entry.metadata() else { continue };
-        if metadata.is_dir() {
-            if policy.ignore_cache_dirs != Some(false) && is_cache(path) {
-                cache = Some(path.to_owned());
-                if options.ignore_cache_dirs.is_none() {
-                    note("contents of cache directories", path);
-                }
-            }
-            for file in policy.ignore_dot_files.iter().map(|name| path.join(name)) {
-                if file.is_file() {
-                    note("matches of ignore files", &file);
-                }
-            }
-        } else if !metadata.is_file() && !metadata.is_symlink() {
-            if options.ignore_unknown_types.is_none() {
-                note("sockets, pipes and devices", path);
-            }
-        } else if policy.max_file_size > 0 && metadata.len() > policy.max_file_size {
-            note("files over the repository's size limit", path);
-        } else if metadata.nlink() > 1 {
-            note("hard links, stored as copies", path);
-        }
-        // The container runtime assigns SELinux labels when it mounts the volume.
-        if xattr::list(path).is_ok_and(|mut names| names.any(|name| name != "security.selinux")) {
-            note("extended attributes and ACLs", path);
-        }
+        level = std::mem::take(&mut found.subdirectories);
     }
-    if !invalid.is_empty() {
-        return Err(invalid_names(&invalid));
+    if !found.invalid.is_empty() {
+        return Err(invalid_names(&found.invalid));
     }
     let parts: Vec<String> = found
+        .omitted
         .iter()
         .map(|(kind, (count, example))| format!("{kind} ({count}, such as {example})"))
         .collect();
     Ok((!parts.is_empty()).then(|| parts.join("; ")))
+}
+
+struct Directory {
+    path: PathBuf,
+    /// The ignore rules of its ancestors, outermost first.
+    rules: Vec<Arc<Gitignore>>,
+}
+
+#[derive(Default)]
+struct Findings {
+    /// The count and the first path of each kind of omission.
+    omitted: BTreeMap<&'static str, (usize, String)>,
+    /// The paths whose names kopia cannot store.
+    invalid: Vec<String>,
+    /// The directories to scan next.
+    subdirectories: Vec<Directory>,
+}
+
+impl Findings {
+    fn note(&mut self, kind: &'static str, root: &Path, path: &Path) {
+        self.omitted
+            .entry(kind)
+            .or_insert_with(|| (0, display(root, path)))
+            .0 += 1;
+    }
+
+    fn merge(&mut self, other: Self) {
+        for (kind, (count, example)) in other.omitted {
+            self.omitted.entry(kind).or_insert((0, example)).0 += count;
+        }
+        self.invalid.extend(other.invalid);
+        self.subdirectories.extend(other.subdirectories);
+    }
+}
+
+struct Scan<'a> {
+    root: &'a Path,
+    policy: &'a Files,
+    options: &'a BackupOptions,
+}
+
+impl Scan<'_> {
+    /// Inspects a directory and those of its entries that the policy's rules and the ignore files include.
+    fn directory(&self, mut directory: Directory) -> Findings {
+        let (root, path, mut found) = (self.root, directory.path.as_path(), Findings::default());
+        for file in self.policy.ignore_dot_files.iter().map(|name| path.join(name)) {
+            if file.is_file() {
+                found.note("matches of ignore files", root, &file);
+            }
+        }
+        self.attributes(path, &mut found);
+        if self.policy.ignore_cache_dirs != Some(false) && is_cache(path) {
+            if self.options.ignore_cache_dirs.is_none() {
+                found.note("contents of cache directories", root, path);
+            }
+            return found;
+        }
+        let given: &[String] = if path == root { &self.policy.ignore } else { &[] };
+        let own = rules(path, given, &self.policy.ignore_dot_files);
+        if !own.is_empty() {
+            directory.rules.push(Arc::new(own));
+        }
+        for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+            let (path, is_dir) = (entry.path(), entry.file_type().is_ok_and(|kind| kind.is_dir()));
+            let mut matches = directory
+                .rules
+                .iter()
+                .rev()
+                .map(|rules| rules.matched(&path, is_dir));
+            if matches
+                .find(|rule| !rule.is_none())
+                .is_some_and(|rule| rule.is_ignore())
+            {
+                continue;
+            }
+            let name = entry.file_name();
+            if name
+                .to_str()
+                .is_none_or(|name| name.ends_with(PLACEHOLDER_SUFFIX))
+            {
+                found.invalid.push(display(root, &path));
+            }
+            if is_dir {
+                let rules = directory.rules.clone();
+                found.subdirectories.push(Directory { path, rules });
+            } else if let Ok(metadata) = entry.metadata() {
+                self.file(&path, &metadata, &mut found);
+            }
+        }
+        found
+    }
+
+    /// Inspects any entry other than a directory.
+    fn file(&self, path: &Path, metadata: &Metadata, found: &mut Findings) {
+        if !metadata.is_file() && !metadata.is_symlink() {
+            if self.options.ignore_unknown_types.is_none() {
+                found.note("sockets, pipes and devices", self.root, path);
+            }
+        } else if self.policy.max_file_size > 0 && metadata.len() > self.policy.max_file_size {
+            found.note("files over the repository's size limit", self.root, path);
+        } else if metadata.nlink() > 1 {
+            found.note("hard links, stored as copies", self.root, path);
+        }
+        self.attributes(path, found);
+    }
+
+    fn attributes(&self, path: &Path, found: &mut Findings) {
+        // The container runtime assigns SELinux labels when it mounts the volume.
+        if xattr::list(path).is_ok_and(|mut names| names.any(|name| name != "security.selinux")) {
+            found.note("extended attributes and ACLs", self.root, path);
+        }
+    }
 }
 
 fn invalid_names(paths: &[String]) -> EngineError {
@@ -96,31 +194,6 @@ fn invalid_names(paths: &[String]) -> EngineError {
         "No snapshot was saved. Rename the files, exclude them with spec.files.ignoreRules, or use a \
          Restic repository",
     )
-}
-
-/// Walks the entries that the policy's rules and ignore files include, depth first.
-fn walk(root: &Path, policy: &Files) -> impl Iterator<Item = DirEntry> {
-    let names = policy.ignore_dot_files.clone();
-    // The rules of each directory from the root to the current entry.
-    let stack = Mutex::new(vec![rules(root, &policy.ignore, &names)]);
-    let mut builder = WalkBuilder::new(root);
-    builder.standard_filters(false).filter_entry(move |entry| {
-        let mut stack = stack.lock().unwrap_or_else(PoisonError::into_inner);
-        stack.truncate(entry.depth().max(1));
-        let is_dir = entry.file_type().is_some_and(|kind| kind.is_dir());
-        let mut matches = stack
-            .iter()
-            .rev()
-            .map(|rules| rules.matched(entry.path(), is_dir));
-        let is_ignored = matches
-            .find(|found| !found.is_none())
-            .is_some_and(|found| found.is_ignore());
-        if is_dir && !is_ignored {
-            stack.push(rules(entry.path(), &[], &names));
-        }
-        !is_ignored
-    });
-    builder.build().flatten()
 }
 
 /// The given rules, followed by those of the directory's ignore files, as kopia reads them.

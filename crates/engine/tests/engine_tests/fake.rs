@@ -25,7 +25,7 @@ number=$(cat "$here/$name.count" 2>/dev/null || echo 0)
 number=$((number + 1))
 while [ $number -gt 1 ] && [ ! -e "$here/$name.$number.exit" ]; do number=$((number - 1)); done
 echo $number > "$here/$name.count"
-[ "$name" = repository-connect ] && touch "$KOPIA_CONFIG_PATH"
+[ "$name" = repository-connect ] && echo '{"readonly":true}' > "$KOPIA_CONFIG_PATH"
 cat "$here/$name.$number.out"
 cat "$here/$name.$number.err" >&2
 exit "$(cat "$here/$name.$number.exit")"
@@ -140,8 +140,8 @@ impl FakeKopia {
         self.calls().into_iter().filter(|c| c.contains(verb)).collect()
     }
 
-    pub fn back_up(&self) -> Result<Vec<SnapshotInfo>, EngineError> {
-        let request = BackupRequest {
+    pub fn request(&self) -> BackupRequest {
+        BackupRequest {
             read_from: self.source(),
             source: Source {
                 username: "wiki".to_owned(),
@@ -153,10 +153,13 @@ impl FakeKopia {
             tags: BTreeMap::new(),
             description: Some("before 3.0".to_owned()),
             options: BackupOptions::default(),
-        };
+        }
+    }
+
+    pub fn back_up(&self) -> Result<Vec<SnapshotInfo>, EngineError> {
         let mut taken = Vec::new();
         self.connect()?
-            .back_up(&[request], &mut |_, info| taken.push(info.clone()))?;
+            .back_up(&[self.request()], &mut |_, info| taken.push(info.clone()))?;
         Ok(taken)
     }
 }

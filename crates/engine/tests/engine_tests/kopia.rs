@@ -291,6 +291,7 @@ fn applies_format_and_parameters() {
         serde_json::from_str::<serde_json::Value>(&status).unwrap()
     };
     let initial = status();
+    assert_eq!(initial["uniqueIDHex"], repository.unique_id());
     let format = &initial["contentFormat"];
     assert_eq!(format["encryption"], "CHACHA20-POLY1305-HMAC-SHA256");
     assert_eq!(format["hash"], "BLAKE3-256");

@@ -3,7 +3,7 @@
 
 use crate::conformance::InDirectory;
 use crate::fake::{FakeKopia, policy, recorded, success};
-use holdfast_engine::kopia::{Cache, Kopia};
+use holdfast_engine::kopia::{Cache, FORMAT, Kopia};
 use holdfast_engine::{ErrorClass, Password, Source};
 use holdfast_protocol::work::CacheSizes;
 
@@ -208,6 +208,41 @@ fn new_snapshot_is_read_back() {
     ] {
         assert!(created[0].contains(part), "{created:?}");
     }
+}
+
+#[test]
+fn unchanged_backup_shares_processes_between_its_checks() {
+    let fake = FakeKopia::new();
+    let write_id = |id: &str| {
+        std::fs::write(
+            fake.repository().join(FORMAT),
+            format!(r#"{{"uniqueID":"{id}"}}"#),
+        )
+        .unwrap();
+    };
+    write_id("AAr/");
+    // Gives every recorded snapshot the same root.
+    let [created, listed] = ["snapshot 2", "list"].map(|case| {
+        success(
+            &recorded(case)
+                .stdout
+                .replace("\"obj\":", "\"obj\":\"k0\",\"recorded\":"),
+        )
+    });
+    fake.responses("snapshot-create", &[created]);
+    fake.responses("snapshot-list", &[listed]);
+    let (mut repository, request) = (fake.connect().unwrap(), fake.request());
+    assert_eq!(repository.unique_id(), "000aff");
+    repository.list_before_backup(&request.source).unwrap();
+    let mut added = None;
+    repository
+        .back_up(&[request], &mut |_, info| added = info.sizes.unwrap().bytes_new)
+        .unwrap();
+    assert_eq!(added, Some(0));
+    assert_eq!(repository.list_after_backup().unwrap().snapshots.len(), 5);
+    assert_eq!(fake.calls().len(), 5, "{:#?}", fake.calls());
+    write_id("AAAA");
+    assert_eq!(repository.list().unwrap_err().class(), ErrorClass::Replaced);
 }
 
 #[test]

@@ -13,7 +13,7 @@ const REPLAYS: [(&str, Replay); 35] = [
     }),
     ("create", |run| {
         let kopia = fake_with("repository-create", run);
-        // The id comes from `repository status`, not from the output of `create`.
+        // Without a readable format blob, the id comes from `repository status`, not from the output of `create`.
         assert!(kopia.create().unwrap().unique_id().starts_with("ceafba2b"));
         assert_eq!(kopia.called("repository status").len(), 1);
     }),

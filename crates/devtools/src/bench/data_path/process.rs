@@ -55,9 +55,16 @@ pub fn measure(commands: Vec<Command>) -> Result<Usage> {
 }
 
 /// Sums the kernel's high-water marks of a process and its running descendants, so that a peak between two samples
-/// counts too. The mover starts kopia from its main thread.
+/// counts too.
 fn tree_mebibytes(pid: u32) -> f64 {
-    let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let children: String = threads
+        .filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok())
+        .collect();
+    // Each id ends with a space.
     let children = children.split_whitespace().flat_map(str::parse);
     peak_mebibytes(pid).unwrap_or(0.0) + children.map(tree_mebibytes).sum::<f64>()
 }

@@ -73,6 +73,10 @@ fn hung_command_is_killed() {
     let started = Instant::now();
     let error = session.run(&slow).unwrap_err();
     assert_eq!(error.class(), ErrorClass::Unreachable);
+    let flag = AtomicBool::new(true);
+    let mut cancelled = Call::new("it failed", Access::ReadOnly, ["x"]).without_timeout();
+    cancelled.cancel = Some(&flag);
+    assert!(session.run(&cancelled).is_err());
     assert!(started.elapsed() < Duration::from_secs(30));
 }
 

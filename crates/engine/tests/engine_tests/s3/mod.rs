@@ -2,6 +2,7 @@
 //!
 //! The test server stores a bucket as a directory, so tests can tamper with objects through the filesystem.
 
+mod prefetch;
 mod seaweed;
 
 use crate::conformance::{self, Fixture, InDirectory, PASSWORD, back_up, password};

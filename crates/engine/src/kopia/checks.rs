@@ -1,0 +1,78 @@
+//! The listings that precede and follow a backup.
+//!
+//! Every kopia process spends a third of a second on starting and deriving the key. The checks therefore share their
+//! listings, and independent processes run at the same time.
+
+use super::{Connection, is_unambiguous, memory, policy};
+use crate::{EngineError, ErrorClass, Listing, Repository, SnapshotInfo, Source};
+
+/// Results that one step of a backup passes to the next step, which consumes them.
+#[derive(Default)]
+pub(super) struct Observed {
+    /// The snapshots after the latest successful step.
+    pub(super) listing: Option<Listing>,
+    /// The policy of the source that is backed up first.
+    pub(super) policy: Option<(Source, policy::Current)>,
+}
+
+impl Connection {
+    /// Implements [`Repository::list_before_backup`].
+    pub(super) fn list_and_read_policy(&mut self, source: &Source) -> Result<Listing, EngineError> {
+        self.require_repository()?;
+        let session = &self.session;
+        let (listing, current) = memory::join(
+            || self.list(),
+            || is_unambiguous(source).then(|| policy::read(session, source)),
+        );
+        let listing = listing?;
+        // After an error, the backup reads the policy again and reports the cause.
+        let current = current.and_then(Result::ok);
+        self.observed = Observed {
+            listing: Some(listing.clone()),
+            policy: current.map(|current| (source.clone(), current)),
+        };
+        Ok(listing)
+    }
+
+    /// Reads a new snapshot back in a separate process. Returns it with the bytes added since its predecessor, and all
+    /// snapshots. `before` is a listing from before the backup.
+    pub(super) fn read_back(
+        &self,
+        created: &SnapshotInfo,
+        before: Option<&Listing>,
+    ) -> Result<(SnapshotInfo, Listing), EngineError> {
+        let (id, source) = (&created.id, created.source.to_string());
+        let context = format!("cannot read the new snapshot {id} back");
+        let list = || self.list_snapshots(&context, &["--all"]);
+        let measure =
+            || self.list_snapshots(&context, &[source.as_str(), "--storage-stats", "--max-results=2"]);
+        // Measuring walks both snapshots.
+        let (after, measured) = if before.is_some_and(|before| is_unchanged(created, before)) {
+            (list(), Ok(Listing::default()))
+        } else {
+            memory::join(list, measure)
+        };
+        let (after, measured) = (after?, measured?);
+        // The snapshot is not among the latest two if another client wrote the same source, or if clocks differ.
+        let Some(mut info) = measured.find(id).or_else(|| after.find(id)).cloned() else {
+            let why = "kopia created it, but the repository does not list it";
+            let advice =
+                "The backup is retried. Check whether another client deletes snapshots in this repository";
+            return Err(EngineError::new(ErrorClass::Failed, &context, why, advice));
+        };
+        if is_unchanged(created, &after)
+            && let Some(sizes) = &mut info.sizes
+        {
+            sizes.bytes_new = Some(0);
+        }
+        Ok((info, after))
+    }
+}
+
+/// Whether the previous snapshot of the same source has the same files.
+fn is_unchanged(snapshot: &SnapshotInfo, listing: &Listing) -> bool {
+    let all = listing.snapshots.iter();
+    all.filter(|other| other.source == snapshot.source && other.start < snapshot.start)
+        .max_by_key(|other| other.start)
+        .is_some_and(|previous| previous.root.is_some() && previous.root == snapshot.root)
+}

@@ -1,0 +1,99 @@
+//! Tests that Kopia restores of many small files download whole packs. Requires `KOPIA_BIN`.
+
+use super::{bucket, serve_with_errors};
+use crate::conformance::{Fixture, back_up, password};
+use holdfast_engine::kopia::Kopia;
+use holdfast_engine::{Engine, Location, ProgressCounter, RestoreOptions};
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+const FILES: usize = 1_500;
+
+/// Logs each command, and rejects prefetching once the file `fail` exists.
+const WRAPPER: &str = r#"#!/bin/sh
+here=$(dirname "$0")
+echo "$*" >> "$here/calls"
+case "$*" in *'cache prefetch'*) [ -e "$here/fail" ] && touch "$here/failed" && exit 1 ;; esac
+exec "$here/real" "$@"
+"#;
+
+fn wrap(kopia: &Path, directory: &Path) -> Kopia {
+    std::os::unix::fs::symlink(fs::canonicalize(kopia).unwrap(), directory.join("real")).unwrap();
+    let binary = directory.join("kopia");
+    // Written by a child process to avoid ETXTBSY when another test thread forks.
+    let write = "printf '%s' \"$1\" > \"$0\"; chmod 755 \"$0\"";
+    let written = Command::new("sh")
+        .args(["-c", write])
+        .arg(&binary)
+        .arg(WRAPPER)
+        .status();
+    assert!(written.unwrap().success());
+    Kopia {
+        binary: Some(binary),
+        ..Kopia::default()
+    }
+}
+
+#[test]
+fn packs_are_prefetched_only_for_many_files_and_a_failure_is_harmless() {
+    let Some(kopia) = crate::cli::binary() else { return };
+    let (fixture, scratch) = (Fixture::new(), tempfile::tempdir().unwrap());
+    let scratch = scratch.path();
+    fs::create_dir(fixture.repository()).unwrap();
+    fs::create_dir(fixture.source().join("many")).unwrap();
+    for number in 0..FILES {
+        fs::write(
+            fixture.source().join(format!("many/{number}")),
+            number.to_string(),
+        )
+        .unwrap();
+    }
+    let requests = Arc::new(AtomicUsize::new(0));
+    let (counter, failed) = (Arc::clone(&requests), scratch.join("failed"));
+    let server = serve_with_errors(
+        fixture.repository().parent().unwrap(),
+        Arc::new(move |path| {
+            if path.starts_with("/repository/p") && !failed.exists() {
+                counter.fetch_add(1, Ordering::Relaxed);
+                // The latency of a remote server.
+                std::thread::sleep(Duration::from_millis(30));
+            }
+            None
+        }),
+    );
+    let at = Location::S3(bucket(server, "repository", ""));
+    let mut repository = wrap(&kopia, scratch).initialize(&at, &password()).unwrap();
+    let id = back_up(&fixture, repository.as_mut(), &["one"]).remove(0).id;
+    let calls = || fs::read_to_string(scratch.join("calls")).unwrap();
+    // Returns the number of requests for packs.
+    let restore = |name: &str, path: Option<&str>, files: usize| {
+        let options = RestoreOptions {
+            paths: path.into_iter().map(str::to_owned).collect(),
+            parallel: Some(1),
+            ..RestoreOptions::default()
+        };
+        requests.store(0, Ordering::Relaxed);
+        let to = scratch.join(name);
+        let restored = repository.restore(&id, &to, &options, &ProgressCounter::default());
+        assert_eq!(restored.unwrap().mismatches, Some(Vec::new()), "{name}");
+        for number in 0..files {
+            let text = fs::read_to_string(to.join(format!("many/{number}"))).unwrap();
+            assert_eq!(text, number.to_string(), "{name}");
+        }
+        requests.load(Ordering::Relaxed)
+    };
+
+    restore("one", Some("many/0"), 1);
+    assert!(!calls().contains("cache prefetch"), "{}", calls());
+    let count = restore("all", None, FILES);
+    assert!(count < FILES * 2 / 3, "{count} requests: {}", calls());
+    fs::write(scratch.join("fail"), "").unwrap();
+    restore("directory", Some("many"), FILES);
+    assert!(scratch.join("failed").exists(), "{}", calls());
+    // The engine reads the unique id without kopia.
+    assert!(!calls().contains("repository status"), "{}", calls());
+}
