@@ -34,6 +34,10 @@ rules:
   - apiGroups: [kopiur.home-operations.com]
     resources: [restores, repositoryreplications]
     verbs: [get, list, watch]
+  # Delete the Restore of a browse session that has ended.
+  - apiGroups: [kopiur.home-operations.com]
+    resources: [restores]
+    verbs: [delete]
   # The operator manages a Maintenance for each repository that has none.
   - apiGroups: [kopiur.home-operations.com]
     resources: [maintenances]

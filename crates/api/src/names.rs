@@ -131,7 +131,7 @@ pub const OP_BOOTSTRAP: &str = "repository-bootstrap";
 pub const OP_LIST: &str = "repository-list";
 /// Value of [`OP_LABEL`] on restore Jobs.
 pub const OP_RESTORE: &str = "restore";
-/// Value of [`OP_LABEL`] on Jobs that select the snapshot to restore.
+/// Value of [`OP_LABEL`] on Jobs that select the snapshot to restore, or run a browse session.
 pub const OP_RESOLVE: &str = "restore-resolve";
 /// Value of [`OP_LABEL`] on replication Jobs.
 pub const OP_REPLICATE: &str = "replication";

@@ -33,7 +33,7 @@ use serde_with::skip_serializing_none;
 pub struct RestoreSpec {
     /// Snapshot to restore. Set exactly one of `snapshotRef`, `fromPolicy` and `identity`.
     pub source: RestoreSource,
-    /// Destination. Set exactly one of `pvc`, `pvcRef`, `populator` and `listing`.
+    /// Destination. Set exactly one of `pvc`, `pvcRef`, `populator` and `browse`.
     pub target: RestoreTarget,
     /// Restores only these files or directories. By default, the whole snapshot is restored.
     pub selection: Option<Selection>,
@@ -138,22 +138,22 @@ pub struct RestoreTarget {
     pub pvc_ref: Option<PvcRef>,
     /// Populate each PVC whose `dataSourceRef` names this Restore, before the PVC is bound.
     pub populator: Option<Populator>,
-    /// Restore nothing, and write a list of the files to the Job's log. Used by `kubectl holdfast ls`.
-    pub listing: Option<FileListing>,
+    /// Restore nothing, and look inside the source's snapshots. Used by `kubectl holdfast`.
+    pub browse: Option<Browse>,
     /// Not supported yet.
     pub stream: Option<UnsupportedValue>,
 }
 
-/// The files of a snapshot to list.
+/// Read-only access to the snapshots of a source.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct FileListing {
-    /// Directory or file, relative to the volume's root. Defaults to the root.
-    #[serde(default)]
-    #[schemars(length(max = 1024))]
-    pub path: String,
-    /// Also list the contents of subdirectories.
-    #[serde(default)]
-    pub recursive: bool,
+#[serde(rename_all = "camelCase")]
+pub struct Browse {
+    /// SHA-256 of a secret token, in lowercase hexadecimal. Starts a session: a pod that serves the files by
+    /// port-forward to clients that have the token. The operator deletes the Restore when the session is idle, or
+    /// after an hour. If unset, the Restore only finds the snapshot and records it in `status.resolved`.
+    #[schemars(length(min = 64, max = 64))]
+    pub token_hash: Option<String>,
 }
 
 /// A PVC to create.

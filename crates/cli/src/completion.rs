@@ -97,8 +97,8 @@ fn candidates(before: &[String], partial: &str) -> Candidates {
         );
     };
     match arg.get_id().as_str() {
-        "filename" | "kubeconfig" => Candidates::Files,
-        id @ ("namespace" | "to" | "pvc" | "policy" | "source" | "object") => {
+        "filename" | "kubeconfig" | "destination" => Candidates::Files,
+        id @ ("namespace" | "to" | "pvc" | "policy" | "source" | "other" | "object") => {
             Candidates::Names(id.to_owned())
         }
         _ => Candidates::Words(

@@ -7,6 +7,7 @@
 mod approve;
 mod approve_pending;
 mod backup;
+mod browse;
 mod cluster;
 mod completion;
 mod connect;
@@ -17,7 +18,6 @@ mod forecast;
 mod inventory;
 mod kinds;
 mod logs;
-mod ls;
 mod objects;
 mod output;
 mod prompt;
@@ -66,7 +66,15 @@ enum Command {
     /// List backups, oldest first.
     Snapshots(snapshots::Args),
     /// List the files in a backup.
-    Ls(ls::Args),
+    Ls(browse::LsArgs),
+    /// Print a file from a backup.
+    Cat(browse::CatArgs),
+    /// Copy a file or directory from a backup to this computer.
+    Download(browse::DownloadArgs),
+    /// List every version of a file, in all backups and the recycle bin.
+    Find(browse::FindArgs),
+    /// List the files that differ between two backups.
+    Diff(browse::DiffArgs),
     /// Restore a volume or single paths, and wait for the result.
     Restore(restore::Args),
     /// Stop a workload, return its volume to a backup, and start it again.
@@ -126,7 +134,11 @@ async fn dispatch(cli: &Cli) -> Result<String> {
         Command::Status(args) => status::run(&connect().await?, args, style).await,
         Command::Backup(args) => backup::run(&connect().await?, args).await,
         Command::Snapshots(args) => snapshots::run(&connect().await?, args).await,
-        Command::Ls(args) => ls::run(&connect().await?, args).await,
+        Command::Ls(args) => browse::ls(&connect().await?, args).await,
+        Command::Cat(args) => browse::cat(&connect().await?, args).await,
+        Command::Download(args) => browse::download(&connect().await?, args).await,
+        Command::Find(args) => browse::find(&connect().await?, args).await,
+        Command::Diff(args) => browse::diff(&connect().await?, args).await,
         Command::Restore(args) => restore::run(&connect().await?, args).await,
         Command::Rollback(args) => rollback::run(&connect().await?, args).await,
         Command::Logs(args) => logs::run(&connect().await?, args).await,

@@ -23,7 +23,7 @@ pub struct Selection {
     /// Use the policy's newest backup started by this time: 2026-03-01T12:00:00Z, 2026-03-01 for the end of that day
     /// in UTC, or an age such as 3h or 2d.
     #[arg(long, value_name = "TIME", value_parser = parse_at)]
-    at: Option<Timestamp>,
+    pub at: Option<Timestamp>,
     /// The PVC that was backed up, if the policy has several.
     #[arg(long)]
     pvc: Option<String>,
@@ -41,11 +41,23 @@ pub struct Source {
     pub pvc: Option<String>,
     /// The policy that took the backup, if it exists.
     pub policy: Option<SnapshotPolicy>,
+    /// The snapshot ID, if one snapshot was named and it has data.
+    pub id: Option<String>,
     /// The backup in words.
     pub description: String,
 }
 
 impl Selection {
+    /// Selects by name, without flags.
+    pub fn named(source: &str) -> Self {
+        Self {
+            source: source.to_owned(),
+            at: None,
+            pvc: None,
+            repository: None,
+        }
+    }
+
     /// Looks up the SnapshotPolicy or Snapshot.
     pub async fn resolve(&self, connection: &Connection) -> Result<Source> {
         let (name, namespace) = (&self.source, &connection.namespace);
@@ -85,6 +97,10 @@ impl Selection {
                 policy.as_ref(),
             ),
             pvc: snapshots::pvc(&snapshot).map(str::to_owned),
+            id: snapshot
+                .status
+                .as_ref()
+                .and_then(|status| Some(status.snapshot.as_ref()?.kopia_snapshot_id.clone())),
             description: format!("Snapshot {}", snapshot.name_any()),
             policy,
         })
@@ -127,6 +143,7 @@ impl Selection {
         Ok(Source {
             spec,
             pvc: Some(pvc_name(source).to_owned()),
+            id: None,
             description,
             policy: Some(policy.clone()),
         })
@@ -144,6 +161,7 @@ fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> Source 
         spec,
         pvc: deletions::pvc_of(entry).map(str::to_owned),
         policy: policy.cloned(),
+        id: Some(binned.id.clone()),
         description: format!("the deleted Snapshot {}", binned.name),
     }
 }
@@ -184,7 +202,8 @@ fn spec(source: Value, policy: Option<&SnapshotPolicy>) -> Value {
     spec
 }
 
-fn parse_at(text: &str) -> Result<Timestamp> {
+/// Parses the value of `--at`.
+pub fn parse_at(text: &str) -> Result<Timestamp> {
     parse_time(text, Timestamp::now())
 }
 
@@ -230,7 +249,7 @@ mod tests {
     fn binned_snapshot_yields_a_valid_restore() {
         let mut spec = of_entry(&deletions::tests::entry("x", 1, |_| {}), None).spec;
         assert_eq!(spec["source"]["identity"]["snapshotID"], "id-x");
-        spec["target"] = json!({ "listing": {} });
+        spec["target"] = json!({ "browse": {} });
         assert_eq!(
             holdfast_api::validate::restore(&serde_json::from_value(spec).unwrap(), None),
             []
@@ -267,7 +286,7 @@ mod tests {
             spec["mover"]["podSecurityContext"],
             json!({ "supplementalGroups": [2000] })
         );
-        spec["target"] = json!({ "listing": {} });
+        spec["target"] = json!({ "browse": {} });
         assert_eq!(
             holdfast_api::validate::restore(&serde_json::from_value(spec).unwrap(), None),
             []

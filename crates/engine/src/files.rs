@@ -1,10 +1,12 @@
 //! Describes the files in a snapshot in the same way for Kopia and Restic.
 
-use crate::{EngineError, ErrorClass};
+use crate::{EngineError, ErrorClass, SnapshotInfo};
 use jiff::Timestamp;
+use std::ffi::OsString;
+use std::io::Write;
 use std::path::Path;
 
-pub(crate) const CONTEXT: &str = "cannot list the snapshot's files";
+pub(crate) const CONTEXT: &str = "cannot read the snapshot's files";
 
 /// Receives a path relative to the snapshot's root, and returns whether to enter it if it is a directory.
 pub type Visitor<'a> = &'a mut dyn FnMut(&Path, FileInfo) -> bool;
@@ -33,11 +35,82 @@ pub struct FileInfo {
     pub modified: Option<Timestamp>,
 }
 
+/// A directory entry that a [`Reader`] can read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Entry {
+    /// The name as recorded. It is untrusted, and may be `..` or contain `/`.
+    pub name: OsString,
+    /// The recorded metadata.
+    pub info: FileInfo,
+    /// Bytes of a file's contents or of a link's target; otherwise 0.
+    pub size: u64,
+    /// Identifies the contents. Entries of one type with the same object have the same contents.
+    pub object: OsString,
+}
+
+impl Entry {
+    pub(crate) fn new(name: OsString, mut info: FileInfo, size: u64, object: OsString) -> Self {
+        let size = match &mut info.kind {
+            FileKind::File(recorded) => {
+                *recorded = size;
+                size
+            }
+            FileKind::Symlink => size,
+            FileKind::Directory | FileKind::Special => 0,
+        };
+        Self {
+            name,
+            info,
+            size,
+            object,
+        }
+    }
+
+    /// A snapshot's root directory, whose own metadata is not read.
+    #[must_use]
+    pub fn root(object: &str) -> Self {
+        let info = FileInfo {
+            kind: FileKind::Directory,
+            access: (0, 0, 0o755),
+            modified: None,
+        };
+        Self::new(OsString::new(), info, 0, object.into())
+    }
+
+    /// Whether the entry is a directory, and not a link to one.
+    #[must_use]
+    pub fn is_directory(&self) -> bool {
+        self.info.kind == FileKind::Directory
+    }
+}
+
+/// Receives a directory's index in the request, and its entries.
+pub type DirectoryVisitor<'a> = &'a mut dyn FnMut(usize, Vec<Entry>) -> Result<(), EngineError>;
+
+/// Reads directories and files of any snapshot without restoring it. One call for many entries is much faster than
+/// one call for each.
+pub trait Reader: Send {
+    /// The directory that a restore would write to the target.
+    fn root(&self, snapshot: &SnapshotInfo) -> Entry;
+
+    /// Calls `visit` for each directory, in order.
+    ///
+    /// # Errors
+    /// At the first directory that cannot be read or for which `visit` fails.
+    fn directories(&self, directories: &[&Entry], visit: DirectoryVisitor<'_>) -> Result<(), EngineError>;
+
+    /// Writes the contents of files and the targets of links to `to`, in order and without separators.
+    ///
+    /// # Errors
+    /// If data is damaged or unreachable, or `to` fails. A part may have been written.
+    fn contents(&self, files: &[&Entry], to: &mut dyn Write) -> Result<(), EngineError>;
+}
+
 pub(crate) fn failed(why: &str) -> EngineError {
     EngineError::new(
         ErrorClass::Failed,
         CONTEXT,
         why,
-        "List a smaller directory, or restore the snapshot",
+        "Try again, or use another snapshot",
     )
 }

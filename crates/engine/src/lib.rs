@@ -278,6 +278,15 @@ pub trait Repository: Send {
     /// If a directory cannot be read. Some entries may have been visited.
     fn walk_files(&self, snapshot: &SnapshotInfo, visit: files::Visitor<'_>) -> Result<(), EngineError>;
 
+    /// Returns a reader for the snapshots that exist now. It takes no lock, so reads of a snapshot that is deleted
+    /// meanwhile can fail.
+    ///
+    /// # Errors
+    /// If the repository's index cannot be read.
+    fn reader(&self) -> Result<Box<dyn files::Reader + '_>, EngineError> {
+        Err(files::failed("the engine cannot read single files"))
+    }
+
     /// Checks that the data of these snapshots exists and reads a random `read_percent` of it. Returns every
     /// snapshot that references data found to be damaged, in the given order.
     ///

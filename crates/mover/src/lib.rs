@@ -7,8 +7,8 @@
 mod access;
 mod backup;
 mod bootstrap;
+mod browse;
 mod delete;
-mod files;
 mod list;
 mod location;
 mod maintain;

@@ -5,6 +5,7 @@
 //! rejected, and so is a restore that would keep the files of an unfinished one. Metadata that cannot be restored is logged and counted.
 
 use crate::access;
+use crate::browse::tree;
 use crate::marker::Marker;
 use crate::post::ResultsClient;
 use crate::resolve::all_readable;
@@ -43,9 +44,6 @@ pub(crate) fn run(
     let to = Path::new(&item.to);
     let snapshots = repository.list()?;
     let id = pick(&snapshots, item)?;
-    if let Some(query) = &item.listing {
-        return crate::files::run(repository, &snapshots, id, query);
-    }
     // kopia renames complete files into place unless it writes to an empty target.
     let renames = engine == EngineKind::Kopia;
     let prepared = prepare(to, item, renames)?;
@@ -75,7 +73,13 @@ pub(crate) fn run(
     let restored = with_progress(&meter, client, || repository.restore(&id, to, &options, &meter));
     let restored = match restored {
         Ok(restored) => restored,
-        Err(error) if !meter.has_started_writing() => return Err(error.into()),
+        Err(error) if !meter.has_started_writing() => {
+            let is_rejected = error.class() == holdfast_engine::ErrorClass::Failed && !item.paths.is_empty();
+            let advice = is_rejected
+                .then(|| locate_missing(repository, &id, item))
+                .flatten();
+            return Err(advice.unwrap_or_else(|| error.into()));
+        }
         Err(error) => {
             // Overwriting again could destroy what the application has written in the meantime.
             let can_resume = item.paths.is_empty()
@@ -103,6 +107,21 @@ pub(crate) fn run(
         }
     }
     to_result(id, restored, item.options.strict_metadata)
+}
+
+/// If the snapshot `id` lacks a selected path that another snapshot of the source has, an error that names the newest.
+fn locate_missing(repository: &dyn Repository, id: &str, item: &RestoreItem) -> Option<Failed> {
+    let (listing, reader) = (repository.list().ok()?, repository.reader().ok()?);
+    let selected = [listing.find(id)?];
+    let mut paths = item.paths.iter().map(|path| tree::relative(path));
+    let path = paths.find(|path| matches!(tree::look_up(&*reader, &selected, path)[..], [Ok(None)]))?;
+    let all = Vec::from_iter(listing.snapshots.iter().filter(|info| info.source == item.source));
+    let time = tree::newest_with(&*reader, &all, &path)?.start;
+    let message = format!(
+        "{path:?} is not in the snapshot. Nothing was written. The newest backup that has it started at {time:.0}: \
+         select it with --at {time:.0}. If it is in the recycle bin, `kubectl holdfast find` shows its name"
+    );
+    Some(failure(FailureClass::OperationFailed, message).into())
 }
 
 fn engine_options(item: &RestoreItem, resumed: bool) -> RestoreOptions {
@@ -392,7 +411,6 @@ mod tests {
 
     fn item(id: &str, start: Option<i64>) -> RestoreItem {
         RestoreItem {
-            listing: None,
             checks: Default::default(),
             uid: "uid".to_owned(),
             snapshot_id: id.to_owned(),

@@ -5,8 +5,8 @@
 
 use crate::settings::Settings;
 use crate::{
-    access, backup, bootstrap, delete, list, location, maintain, pin, replicate, resolve, restore, serve,
-    verify,
+    access, backup, bootstrap, browse, delete, list, location, maintain, pin, replicate, resolve, restore,
+    serve, verify,
 };
 use holdfast_engine::kopia::{Cache, Connection, Kopia};
 use holdfast_engine::restic::Restic;
@@ -214,6 +214,9 @@ fn dispatch(
         } => serve::run(require_kopia(repository)?, address, *read_only, login.as_deref()),
         Operation::List { measure } => list::run(repository, *measure, spec.results.as_ref(), settings),
         Operation::Resolve { wanted } => resolve::run(repository, &spec.cluster, wanted),
+        Operation::Browse { wanted, session } => {
+            browse::run(repository, &spec.cluster, &clusters, wanted, session)
+        }
         Operation::Restore { item } => {
             let results = spec.results.as_ref();
             restore::run(repository, item, spec.repository.engine, results, settings)

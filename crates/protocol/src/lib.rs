@@ -9,8 +9,8 @@
 //! files.
 
 pub mod backend;
+pub mod browse;
 pub mod chunks;
-pub mod files;
 pub mod metadata;
 pub mod outcome;
 pub mod replication;

@@ -76,8 +76,6 @@ pub struct RestoreItem {
     pub paths: Vec<String>,
     /// How files are written.
     pub options: WriteOptions,
-    /// Lists these files instead of restoring.
-    pub listing: Option<crate::files::FileQuery>,
     /// Optional permission checks before anything is written.
     #[serde(default)]
     pub checks: AccessChecks,

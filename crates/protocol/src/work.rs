@@ -182,6 +182,13 @@ pub enum Operation {
         /// The selection criteria.
         wanted: SnapshotQuery,
     },
+    /// Serve the files of a source's snapshots on loopback until the session is idle. Read-only.
+    Browse {
+        /// The source. Each client selects its own snapshot.
+        wanted: SnapshotQuery,
+        /// How to serve.
+        session: crate::browse::Session,
+    },
     /// Write the content of a snapshot into a mounted volume. The repository is only read.
     Restore {
         /// The snapshot and the target.

@@ -407,12 +407,12 @@ pub const RESTORE: &[Rule] = rules! {
             => "spec.source needs exactly one of snapshotRef, fromPolicy, identity",
     }
     "spec.target" {
-        "(has(self.pvc) ? 1 : 0) + (has(self.pvcRef) ? 1 : 0) + (has(self.populator) ? 1 : 0) + (has(self.listing) ? 1 : 0) == 1"
-            => "spec.target needs exactly one of pvc, pvcRef, populator, listing",
+        "(has(self.pvc) ? 1 : 0) + (has(self.pvcRef) ? 1 : 0) + (has(self.populator) ? 1 : 0) + (has(self.browse) ? 1 : 0) == 1"
+            => "spec.target needs exactly one of pvc, pvcRef, populator, browse",
     }
     "spec" {
-        "!has(self.target.listing) || !(has(self.selection) || has(self.options))"
-            => "spec.target.listing writes no files: remove spec.selection and spec.options",
+        "!has(self.target.browse) || !(has(self.selection) || has(self.options))"
+            => "spec.target.browse writes no files: remove spec.selection and spec.options",
         "!has(self.source.identity) || has(self.repository)"
             => "spec.repository is required with source.identity: name the repository",
         "!has(self.source.snapshotRef) || !has(self.repository)"

@@ -200,7 +200,7 @@ async fn check_pods(connection: &Connection, workloads: &[Workload], pvc: &str) 
     Ok(())
 }
 
-/// Finds the backup in the repository by listing its files, which also proves that it is readable.
+/// Finds the backup in the repository, which also proves that the repository can be opened.
 async fn plan(
     connection: &Connection,
     args: &Args,
@@ -218,7 +218,7 @@ async fn plan(
     if args.privileged {
         spec["mover"]["privilegedMode"] = json!(true);
     }
-    spec["target"] = json!({ "listing": {} });
+    spec["target"] = json!({ "browse": {} });
     eprintln!("Looking up {}.", source.description);
     let lookup = manifest(connection, "Restore", &format!("{name}-check"), spec.clone());
     let found = submit::wait::<Restore>(

@@ -78,7 +78,7 @@ impl Cluster {
     fn run(&mut self, plural: &str, mut object: Value) -> Option<Value> {
         let (step, success) = match plural {
             "snapshots" => ("backup", "Succeeded"),
-            _ if object["spec"]["target"]["listing"].is_object() => ("lookup", "Completed"),
+            _ if object["spec"]["target"]["browse"].is_object() => ("lookup", "Completed"),
             _ => ("restore", "Completed"),
         };
         if self.outage == Some(step) {

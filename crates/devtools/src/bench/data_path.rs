@@ -1,6 +1,7 @@
 //! `cargo xtask bench data-path`: compares the time and memory of the mover, the program in Holdfast's backup and
 //! restore Jobs, with the restic and kopia CLIs. All programs run as local processes, so no cluster is needed.
 
+mod browse;
 mod files;
 mod process;
 mod repository;
@@ -182,6 +183,7 @@ fn small_files(mut setup: Setup, s3: bool, count: u32, runs: usize, limits: &Lim
             .goal(Goal::AtMost(limits.mover_mebibytes.into()));
         report.sample("Peak memory: CLI", "MiB", peaks[1]);
     }
+    browse::sample(&mut report, &setup, count, runs)?;
     Ok(report)
 }
 

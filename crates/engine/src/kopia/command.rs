@@ -398,6 +398,42 @@ impl Session {
         })
     }
 
+    /// Runs a command, and passes its output to `consume` while it runs. Only the Job's deadline limits the time.
+    pub(super) fn stream(
+        &self,
+        call: &Call<'_>,
+        consume: impl FnOnce(std::process::ChildStdout) -> Result<(), EngineError>,
+    ) -> Result<(), EngineError> {
+        let run_error =
+            |cause: io::Error| EngineError::new(ErrorClass::Failed, call.context, cause, "Try again");
+        let mut command = self.command(call);
+        if call.timeout.is_none() {
+            command.env(
+                "KOPIA_CONFIG_PATH",
+                self.throttled_config(call.context, call.access)?,
+            );
+        }
+        let mut child = KillOnDrop(command.args(&call.arguments).spawn().map_err(run_error)?);
+        let (out, stderr) = (child.0.stdout.take(), child.0.stderr.take());
+        let (consumed, stderr) = thread::scope(|scope| {
+            let stderr = scope.spawn(move || read_tail(stderr, STDERR_LIMIT, None));
+            (out.map_or(Ok(()), consume), stderr.join())
+        });
+        let status = child.0.wait().map_err(run_error)?;
+        // If `consume` stops early, SIGPIPE ends kopia.
+        if status.success() || (consumed.is_err() && status.code().is_none()) {
+            return consumed;
+        }
+        let (stderr, truncated) = stderr.ok().and_then(Result::ok).unwrap_or_default();
+        let output = Output {
+            success: false,
+            stdout: Vec::new(),
+            stderr: self.redact(&String::from_utf8_lossy(&stderr)),
+            truncated,
+        };
+        Err(classify::failed(call.context, Phase::Working, &output))
+    }
+
     /// Skips very short secrets: replacing them would garble the error message.
     fn redact(&self, text: &str) -> String {
         self.storage

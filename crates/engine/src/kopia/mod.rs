@@ -25,6 +25,7 @@ mod output;
 mod policy;
 mod prefetch;
 mod progress;
+mod reader;
 mod replica;
 mod restore;
 mod server;
@@ -601,6 +602,10 @@ impl Repository for Connection {
         let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
         self.walk(root, |path, entry| Ok(visit(path, entry.info())))
             .map_err(|why| crate::files::failed(&why))
+    }
+
+    fn reader(&self) -> Result<Box<dyn crate::files::Reader + '_>, EngineError> {
+        Ok(Box::new(reader::Objects(&self.session)))
     }
 
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {

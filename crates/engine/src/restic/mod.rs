@@ -12,6 +12,7 @@ mod local;
 mod maintenance;
 mod measure;
 mod memory_limit;
+mod reader;
 mod restore;
 mod root_dir;
 mod source_errors;
@@ -520,6 +521,14 @@ impl Repository for Connection {
         catch_panic(CONTEXT, || {
             self.visit_files(id, visit).map_err(|e| failed(CONTEXT, &e))
         })
+    }
+
+    fn reader(&self) -> Result<Box<dyn crate::files::Reader + '_>, EngineError> {
+        use crate::files::CONTEXT;
+        let blobs = catch_panic(CONTEXT, || {
+            reader::Blobs::open(self).map_err(|e| failed(CONTEXT, &e))
+        })?;
+        Ok(Box::new(blobs))
     }
 
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {

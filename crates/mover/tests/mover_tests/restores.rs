@@ -2,7 +2,6 @@
 
 use crate::privileged::is_root;
 use crate::support::{Fixture, Run, source};
-use holdfast_protocol::files::{FileQuery, Line};
 use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
 use holdfast_protocol::restore::{
     Existing, Rejection, ResolvedSnapshot, RestoreItem, RestoreResult, SnapshotQuery, Unrestored,
@@ -46,7 +45,6 @@ impl Fixture {
 
 pub fn restore_item(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing) -> RestoreItem {
     RestoreItem {
-        listing: None,
         checks: Default::default(),
         uid: "restore-uid".to_owned(),
         snapshot_id: taken.snapshot_id.clone(),
@@ -326,33 +324,21 @@ fn ignore_errors_is_never_a_plain_success() {
 }
 
 #[test]
-fn listing_logs_the_requested_files_and_writes_nothing() {
+fn missing_path_names_the_newest_backup_that_has_it() {
     let fixture = Fixture::new();
-    let taken = fixture.back_up(0..1).remove(0);
-    let list = |path: &str, recursive| {
-        let mut item = restore_item(&fixture, &taken, Existing::Reject);
-        item.listing = Some(FileQuery {
-            path: path.to_owned(),
-            recursive,
-        });
-        let run = fixture.run(Operation::Restore { item });
-        let files = run
-            .stdout
-            .lines()
-            .filter_map(|line| match serde_json::from_str(line) {
-                Ok(Line::File(file)) => Some(file.path),
-                _ => None,
-            });
-        let files = files.collect::<Vec<_>>().join(" ");
-        run.class().is_none().then_some(files)
-    };
-    assert_eq!(list("", false).unwrap(), "a sub");
-    assert_eq!(list(".", true).unwrap(), "a sub sub/b");
-    assert_eq!(list("/sub/", false).unwrap(), "sub/b");
-    assert_eq!(list("sub/b", false).unwrap(), "sub/b");
-    assert_eq!(list("su", true), None);
-    assert_eq!(list("..", true), None);
-    assert!(!fixture.path("target").exists());
+    let had_it = fixture.back_up(0..1).remove(0);
+    fs::remove_file(fixture.path("source/sub/b")).unwrap();
+    let newest = fixture.back_up(1..2).remove(0);
+    fixture.directory("target", 0o755);
+    let mut item = restore_item(&fixture, &newest, Existing::Replace);
+    item.paths = vec!["a".to_owned(), "/sub/b".to_owned()];
+    let run = fixture.run(Operation::Restore { item });
+    let expected = format!("--at {:.0}", had_it.start_time);
+    assert!(
+        run.message.contains("sub/b") && run.message.contains(&expected),
+        "{}",
+        run.message
+    );
 }
 
 #[test]

@@ -97,7 +97,7 @@ impl Profile {
             Operation::Verify { .. } => VERIFY,
             Operation::Pin { .. } => PIN,
             Operation::Backup { .. } => BACKUP,
-            Operation::Resolve { .. } => RESOLVE,
+            Operation::Resolve { .. } | Operation::Browse { .. } => RESOLVE,
             Operation::Restore { .. } => RESTORE,
             Operation::Replicate(_) => REPLICATE,
             Operation::Maintain { .. } => MAINTAIN,

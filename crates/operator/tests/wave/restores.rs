@@ -92,6 +92,65 @@ async fn policy_for_other_repository_cannot_grant_foreign_identity() {
     }
 }
 
+/// Starts a browse session, and returns the reason of `Ready` and whether a Job was created.
+async fn browse(fixture: &Fixture, repository: Value, source: Value) -> (String, bool) {
+    fixture.add_restore(repository, source);
+    fixture.server.edit(&restore_path(), |r| {
+        r["spec"]["target"] = json!({ "browse": { "tokenHash": "0".repeat(64) } })
+    });
+    fixture
+        .server
+        .set_created(&restore_path(), fixture.ctx.clock.now());
+    let (reason, _, has_job) = fixture.resolve_restore().await;
+    (reason, has_job)
+}
+
+#[tokio::test]
+async fn browse_session_passes_the_checks_of_a_restore() {
+    let foreign = json!({ "identity": { "username": "db", "hostname": "bank.lab" } });
+    let other_namespace = json!({ "fromPolicy": { "name": "p", "namespace": "bank" } });
+    for (source, expected) in [(foreign, "IdentityNotAllowed"), (other_namespace, "InvalidSpec")] {
+        assert_eq!(
+            browse(&lab(), vault(), source).await,
+            (expected.to_owned(), false)
+        );
+    }
+}
+
+#[tokio::test]
+async fn browse_session_has_one_job_and_is_deleted_when_it_ends() {
+    for cause in ["idle", "old", "revoked", "failed"] {
+        let fixture = lab();
+        let own = json!({ "identity": { "username": "p", "hostname": "backup.lab" } });
+        assert_eq!(browse(&fixture, vault(), own).await, ("Running".to_owned(), true));
+        let (path, job) = fixture.only_job();
+        let work = crate::pod_fields::work(&job);
+        assert_eq!(
+            work["operation"]["browse"]["session"]["tokenHash"],
+            "0".repeat(64),
+            "{work}"
+        );
+        assert_eq!(job["spec"]["activeDeadlineSeconds"], 3600);
+        let hour_ago = fixture.ctx.clock.now() - jiff::SignedDuration::from_hours(1);
+        match cause {
+            "idle" => fixture.end(&path, r#"{"version":1,"result":"none"}"#, true),
+            "old" => fixture.server.set_created(&restore_path(), hour_ago),
+            "revoked" => fixture.server.edit(SHARED, |r| {
+                r["spec"]["allowedNamespaces"] = json!({ "list": ["bank"] })
+            }),
+            _ => {
+                fixture.end(&path, "", false);
+                assert_eq!(fixture.resolve_restore().await.0, "OperationFailed");
+                fixture.server.set_created(&restore_path(), hour_ago);
+            }
+        }
+        restore::reconcile(&fixture.ctx, &ObjectKey::new("backup", "back"))
+            .await
+            .unwrap();
+        assert_eq!(fixture.server.get(&restore_path()), None, "{cause}");
+    }
+}
+
 #[tokio::test]
 async fn missing_repository_does_not_fail_restore_permanently() {
     for source in [

@@ -122,7 +122,7 @@ impl<'a> Repository<'a> {
         }
     }
 
-    fn run_mover(&mut self, home: &Path, operation: Value) -> Result<Usage> {
+    pub fn run_mover(&mut self, home: &Path, operation: Value) -> Result<Usage> {
         let backend = match &self.setup.s3 {
             Some(server) => json!({ "s3": {
                 "name": BUCKET, "prefix": self.prefix(), "endpoint": server.address, "disableTls": true,

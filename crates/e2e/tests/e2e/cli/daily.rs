@@ -21,6 +21,30 @@ impl User {
     }
 }
 
+/// Between the backups `first` and `second`, notes 1 and 2 were changed and note 3 was deleted.
+async fn look_inside(tenant: &User, viewer: &User) -> Result<()> {
+    assert_eq!(tenant.expect("cat data notes/1.txt", 0, "").await?, "damaged\n");
+    tenant
+        .expect("cat data notes/3.txt", 1, "with snapshot/first")
+        .await?;
+    let versions = tenant
+        .expect("find data notes/1.txt", 0, "snapshot/first")
+        .await?;
+    assert!(versions.contains("snapshot/second"), "{versions}");
+    let changes = tenant.expect("diff data", 0, "removed").await?;
+    assert_eq!(changes.matches("notes/").count(), 3, "{changes}");
+    assert_eq!(tenant.expect("diff first second", 0, "").await?, changes);
+    let directory = tempfile::tempdir()?;
+    let download = format!("download first notes {}", directory.path().display());
+    tenant.expect(&download, 0, "Downloaded").await?;
+    let note = std::fs::read_to_string(directory.path().join("notes/1.txt"))?;
+    assert!(note.ends_with("\n400\n"), "{note}");
+    tenant.expect(&download, 1, "already exists").await?;
+    // The viewer has the same key and so the session's token, but may not forward ports.
+    viewer.expect("cat first notes/1.txt", 3, "may not").await?;
+    Ok(())
+}
+
 #[tokio::test]
 async fn tenant_backs_up_lists_and_restores() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
@@ -76,11 +100,13 @@ async fn tenant_backs_up_lists_and_restores() -> Result<()> {
     }
 
     viewer.expect("ls first", 3, "may not create restores").await?;
-    tenant
-        .expect("ls first notes -R --timeout 4m", 0, "notes/4.txt")
-        .await?;
-
-    on_volume("echo damaged > notes/1.txt; echo newer > notes/2.txt").await?;
+    on_volume("echo damaged > notes/1.txt; echo newer > notes/2.txt; rm notes/3.txt").await?;
+    // The session starts while the backup runs, and sees it afterwards.
+    tokio::try_join!(
+        tenant.expect("ls data notes -R --timeout 4m", 0, "notes/4.txt"),
+        tenant.expect("backup data --name second --timeout 4m", 0, "succeeded"),
+    )?;
+    look_inside(&tenant, &viewer).await?;
     tenant
         .expect("restore data --path notes/1.txt", 4, "OVERWRITTEN")
         .await?;
@@ -88,7 +114,10 @@ async fn tenant_backs_up_lists_and_restores() -> Result<()> {
         .api::<Restore>(&scenario.namespace)
         .list(&Default::default())
         .await?;
-    assert!(restores.items.is_empty(), "{restores:?}");
+    assert!(
+        matches!(&restores.items[..], [only] if only.spec.target.browse.is_some()),
+        "one session serves all commands: {restores:?}"
+    );
     let started = status["timing"]["startTime"].as_str().context("no start time")?;
     let restore = format!(
         "restore data --at {}Z --path notes/1.txt --yes --timeout 5m",

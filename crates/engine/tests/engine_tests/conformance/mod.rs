@@ -688,6 +688,46 @@ pub fn only_owner_runs_maintenance(engine: &dyn Engine) {
     }
 }
 
+pub fn reader_returns_directories_and_contents(engine: &dyn Engine) {
+    use holdfast_engine::files::Entry;
+    let fixture = Fixture::new();
+    // Larger than the largest chunk of either engine.
+    let large = "0123456789abcdef".repeat(550_000);
+    fs::write(fixture.source().join("large"), &large).unwrap();
+    fs::create_dir(fixture.source().join("empty")).unwrap();
+    std::os::unix::fs::symlink("sub/b", fixture.source().join("link")).unwrap();
+    let mut repository = engine.create(&fixture.repository(), &password()).unwrap();
+    let taken = back_up(&fixture, repository.as_mut(), &["one"]);
+    let reader = repository.reader().unwrap();
+    let read = |directories: &[&Entry]| {
+        let mut all: Vec<Vec<Entry>> = Vec::new();
+        let result = reader.directories(directories, &mut |index, mut entries| {
+            assert_eq!(index, all.len());
+            entries.sort_by(|a, b| a.name.cmp(&b.name));
+            all.push(entries);
+            Ok(())
+        });
+        result.map(|()| all)
+    };
+    let top = read(&[&reader.root(&taken[0])]).unwrap().remove(0);
+    let [a, empty, big, link, sub] = &top[..] else {
+        panic!("{top:?}");
+    };
+    assert_eq!([a.size, empty.size, big.size, link.size], [1000, 0, 8_800_000, 5]);
+    let below = read(&[empty, sub]).unwrap();
+    assert_eq!((below[0].len(), below[1].len()), (0, 1), "{below:?}");
+    let mut contents: Vec<u8> = Vec::new();
+    reader
+        .contents(&[a, link, big, &below[1][0]], &mut contents)
+        .unwrap();
+    let expected = format!("{}sub/b{large}{}", "a".repeat(1000), "b".repeat(500));
+    assert!(contents == expected.as_bytes(), "got {} bytes", contents.len());
+
+    let mut full = [0_u8; 10];
+    assert!(reader.contents(&[big], &mut &mut full[..]).is_err());
+    assert!(read(&[&Entry::root("--help")]).is_err());
+}
+
 /// Defines a test for each case that needs only an engine. The tests are skipped if `$engine` is `None`.
 macro_rules! suite {
     ($engine:expr) => {
@@ -708,6 +748,7 @@ macro_rules! suite {
             partial_id_deletes_nothing,
             listing_is_not_cached,
             replaced_repository_is_detected,
+            reader_returns_directories_and_contents,
             restore_matches_source,
             restore_applies_existing_file_options,
             maintenance_marks_only_unreferenced_data,

@@ -3,7 +3,7 @@
 use super::decide::Step;
 use super::observe::Facts;
 use super::pvcs::{Pvc, SELECTED_NODE};
-use super::{credentials, finish, job, pvcs, report};
+use super::{credentials, finish, job, pvcs, report, session};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
@@ -52,14 +52,13 @@ pub async fn apply(ctx: &Context, facts: &Facts, step: Step, now: Timestamp) -> 
         Step::Restart => restart(ctx, facts, now).await,
         Step::Select(resolved) => record_resolved(ctx, facts, *resolved, now).await,
         Step::StartQuery(query, repository) => {
-            let wanted = query.wanted;
-            start(ctx, facts, &repository, Operation::Resolve { wanted }, None, now).await
+            let operation = session::operation(ctx, &facts.view, &repository, query.wanted);
+            start(ctx, facts, &repository, operation, None, now).await
         }
         Step::StartRestore(repository, target) => {
             let item = job::item(&facts.view, facts.resolved().ok_or(Error::Conflict)?);
             let operation = Operation::Restore { item };
-            let target = (!facts.lists_files()).then_some(target);
-            start(ctx, facts, &repository, operation, target, now).await
+            start(ctx, facts, &repository, operation, Some(target), now).await
         }
         Step::CreatePvc => create_target(ctx, facts, now).await,
         Step::CreatePrime(pvc) => {
@@ -195,7 +194,7 @@ async fn record_resolved(
         status.job = None;
         status.attempts = None;
         status.next_attempt_at = None;
-        if !facts.populates() && !facts.lists_files() {
+        if !facts.populates() && !facts.browses() {
             status.target = Some(TargetStatus {
                 pvc_ref: Some(PvcIdentity {
                     name: job::target(&facts.view),
@@ -306,7 +305,10 @@ fn set_started(
     status.job = Some(JobStatus { name });
     status.next_attempt_at = None;
     let Some(pvc) = target else {
-        let message = format!("Job {key} is searching the repository for the snapshot.");
+        let message = match session::token_hash(&facts.view) {
+            Some(_) => format!("Job {key} runs the browse session."),
+            None => format!("Job {key} is searching the repository for the snapshot."),
+        };
         return report::set_phase(status, facts, RestoreReason::Resolving, &message, now);
     };
     status.timing.insert(Timing::default()).start_time = Some(now);

@@ -262,7 +262,7 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
     };
     let found = found.map(|found| job::resolved(&found, query.repository.as_ref(), job, now));
     // The restore Job also finds a known snapshot whose ID has changed.
-    if let Some(mut known) = query.known.clone() {
+    if let Some(mut known) = query.known.clone().filter(|_| !facts.browses()) {
         if let Some(found) = found {
             (known.backup_user, known.application_user) = (found.backup_user, found.application_user);
             (known.owners, known.volume) = (found.owners, found.volume);
@@ -289,7 +289,7 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
 
 /// An empty newest snapshot after ones with data is probably of a volume that was waiting for its restore.
 fn reject_empty_snapshot(facts: &Facts, found: &ResolvedRestore) -> Option<Step> {
-    let is_empty = found.size_bytes == Some(0) && !allows_empty(facts) && !facts.lists_files();
+    let is_empty = found.size_bytes == Some(0) && !allows_empty(facts) && !facts.browses();
     let time = found.larger_snapshot_time.filter(|_| is_empty)?;
     let problem = format!(
         "The newest snapshot is empty, but the snapshot of {time} has data. Nothing was written. To restore \
@@ -396,6 +396,10 @@ fn prevent_empty_volume(facts: &Facts, problem: &str, own: u64) -> Step {
 }
 
 fn write(facts: &Facts, resolved: &ResolvedRestore) -> Step {
+    if facts.browses() {
+        let message = "The snapshot is in status.resolved. Nothing was restored.";
+        return Step::Finish(RestoreReason::RestoreSucceeded, message.into());
+    }
     if facts.is_written() {
         return rebind(facts, RestoreReason::RestoreSucceeded);
     }
@@ -649,9 +653,6 @@ fn waiting_for_volume(pvc: &Pvc) -> Step {
 }
 
 pub(super) fn done_message(facts: &Facts) -> String {
-    if facts.lists_files() {
-        return "The Job's log lists the files. Nothing was restored.".to_owned();
-    }
     let status = facts.view.status.clone().unwrap_or_default();
     let progress = status.progress.unwrap_or_default();
     let count = status

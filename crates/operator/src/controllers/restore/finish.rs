@@ -200,8 +200,8 @@ pub async fn end(
 }
 
 async fn publish_result(ctx: &Context, facts: &Facts, reason: RestoreReason, message: &str, now: Timestamp) {
-    // A mistyped path in `kubectl holdfast ls` must not count as a failed restore.
-    if facts.lists_files() {
+    // Looking inside a backup does not count as a restore.
+    if facts.browses() {
         return;
     }
     let failed = reason.class() == ReasonClass::Failed;

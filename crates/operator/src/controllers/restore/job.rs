@@ -12,7 +12,6 @@ use holdfast_api::restore::{
 use holdfast_api::shared::Identity;
 use holdfast_api::{Restore, names};
 use holdfast_protocol::RESTORE_DIR;
-use holdfast_protocol::files::FileQuery;
 use holdfast_protocol::metadata::BackupUser;
 use holdfast_protocol::restore::{AccessChecks, Existing, ResolvedSnapshot, RestoreItem, WriteOptions};
 use holdfast_protocol::work::{Operation, Source};
@@ -149,6 +148,10 @@ pub fn mover(
     if target.is_none() {
         mover.active_deadline_seconds = RESOLVE_DEADLINE_SECONDS;
     }
+    if super::session::token_hash(restore).is_some() {
+        mover.active_deadline_seconds = holdfast_protocol::browse::LIFETIME_SECONDS;
+        mover.run_once();
+    }
     mover.privileged = target.is_some() && restore.spec.mover.iter().any(MoverSpec::requests_privileges);
     if target.is_some() && runs_once(restore) {
         mover.run_once();
@@ -209,10 +212,6 @@ pub fn item(restore: &Restore, resolved: &ResolvedRestore) -> RestoreItem {
             .clone()
             .map(|s| s.paths)
             .unwrap_or_default(),
-        listing: restore.spec.target.listing.clone().map(|listing| FileQuery {
-            path: listing.path,
-            recursive: listing.recursive,
-        }),
         options: write_options(restore.spec.options.as_ref()),
         checks: AccessChecks::default(),
     }

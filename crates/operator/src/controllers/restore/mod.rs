@@ -4,6 +4,7 @@
 //! - Restore Jobs only read the repository and never wait for deletions or backup quota.
 //! - A finished Restore never runs again, except as a volume populator, where it runs once per PVC.
 //! - A PVC created for `spec.target.pvc` has no owner and outlives the Restore.
+//! - A Restore that runs a browse session is deleted when the session ends.
 //!
 //! No other pod is expected to write to the target during the restore.
 
@@ -15,6 +16,7 @@ mod job;
 mod observe;
 mod pvcs;
 mod report;
+mod session;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -33,6 +35,9 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     }
     let now = ctx.clock.now();
     let facts = observe::facts(ctx, view).await?;
+    if let Some(next) = session::supervise(ctx, &facts, now).await? {
+        return Ok(next);
+    }
     let step = decide::decide(&facts, now);
     Box::pin(act::apply(ctx, &facts, step, now)).await
 }

@@ -43,7 +43,7 @@ pub enum Target {
     Existing(Option<Pvc>),
     /// `spec.target.populator`.
     Populate(Populate),
-    /// Not read, because the Restore is finished, invalid or only lists files.
+    /// Not read, because the Restore is finished, invalid or only browses.
     Unread,
 }
 
@@ -75,10 +75,10 @@ impl Facts {
         }
     }
 
-    /// Whether the Restore only lists the snapshot's files.
+    /// Whether the Restore has the target `browse`, and so writes nothing.
     #[must_use]
-    pub fn lists_files(&self) -> bool {
-        self.view.spec.target.listing.is_some()
+    pub fn browses(&self) -> bool {
+        self.view.spec.target.browse.is_some()
     }
 
     /// Whether the Restore is a volume populator.
@@ -229,7 +229,7 @@ async fn target(ctx: &Context, facts: &Facts) -> Result<Target, Error> {
     let restore = &facts.view;
     let namespace = ObjectKey::of(restore.as_ref()).namespace;
     let spec = &restore.spec.target;
-    if facts.lists_files() {
+    if facts.browses() {
         return Ok(Target::Unread);
     }
     if let Some(new) = &spec.pvc {

@@ -97,6 +97,13 @@ pub async fn missing_consent(ctx: &Context, restore: &Restore) -> Result<Option<
 }
 
 pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<Source, Error> {
+    // A session also serves the recycle bin, which a namespace's consent does not cover.
+    if super::session::token_hash(restore).is_some() && namespace(restore) != ObjectKey::of(restore).namespace
+    {
+        let message = "spec.target.browse.tokenHash requires a source in the Restore's own namespace. Create the \
+            Restore in the source's namespace.";
+        return Ok(Source::Rejected(RestoreReason::InvalidSpec, message.into()));
+    }
     if let Some(message) = missing_consent(ctx, restore).await? {
         return Ok(Source::Pending(
             RestoreReason::Blocked(Reason::RestoreNotAllowed),
@@ -230,7 +237,7 @@ fn query_for_user(restore: &Restore, namespace: &str, source: &Source) -> Option
     };
     let mover = restore.spec.mover.as_ref();
     let is_root = mover.is_some_and(|m| m.requests_privileges() && m.inherit_security_context_from.is_none());
-    if (is_root && restore.spec.target.pvc.is_none()) || restore.spec.target.listing.is_some() {
+    if is_root && restore.spec.target.pvc.is_none() && restore.spec.target.browse.is_none() {
         return None;
     }
     let identity = known.identity.clone()?;
@@ -364,7 +371,7 @@ pub fn owning_namespace(
     identity::assigned_namespace(cache, view, named).unwrap_or_else(|| by_hostname.to_owned())
 }
 
-fn ownership_error(
+pub(super) fn ownership_error(
     cache: &Cache,
     view: &RepositoryView,
     named: &SourceIdentity,

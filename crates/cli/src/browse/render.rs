@@ -1,0 +1,155 @@
+//! Formats the files, versions and differences that a browse session reports.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use holdfast_protocol::browse::{Backup, Change, File, Kind};
+use serde_json::{Value, json};
+
+use super::client::path_of;
+use crate::output::{Output, cell, table};
+use crate::style::bytes;
+
+/// `snapshot/NAME` or `deletedsnapshot/NAME`, by snapshot ID.
+pub type Names = BTreeMap<String, String>;
+
+/// The type in words.
+pub fn kind(file: &File) -> &'static str {
+    match file.kind {
+        Kind::File => "file",
+        Kind::Directory => "directory",
+        Kind::Symlink => "symlink",
+        Kind::Special => "special",
+    }
+}
+
+fn size(file: &File) -> String {
+    cell((file.kind == Kind::File).then(|| bytes(file.size)))
+}
+
+fn modified(file: &File) -> String {
+    cell(file.modified.map(|time| format!("{time:.0}")))
+}
+
+fn suffix(file: &File) -> &'static str {
+    if file.kind == Kind::Directory { "/" } else { "" }
+}
+
+/// The error for a path that a backup lacks.
+pub fn missing(path: &str, newest: Option<&Backup>, names: &Names) -> String {
+    let Some(Backup { id, started }) = newest else {
+        return format!(
+            "found no backup that has {path:?}. Paths are relative to the volume's root and have no wildcards"
+        );
+    };
+    let argument = names
+        .get(id)
+        .cloned()
+        .unwrap_or_else(|| format!("--at {started:.0}"));
+    format!(
+        "{path:?} is not in this backup. The newest backup that has it is of {started:.0}: select it with {argument}, \
+         or list all versions with `kubectl holdfast find`"
+    )
+}
+
+/// The output of `ls`.
+pub fn files(files: &[File], output: Output) -> Result<String> {
+    if output.is_structured() {
+        return output.serialize(&files);
+    }
+    let wide = output == Output::Wide;
+    let columns = [
+        ("TYPE", wide),
+        ("MODE", wide),
+        ("OWNER", wide),
+        ("SIZE", true),
+        ("MODIFIED", true),
+        ("PATH", true),
+    ];
+    let rows = files.iter().map(|file| {
+        [
+            kind(file).to_owned(),
+            format!("{:04o}", file.mode),
+            format!("{}:{}", file.uid, file.gid),
+            size(file),
+            modified(file),
+            format!("{}{}", file.path, suffix(file)),
+        ]
+    });
+    Ok(table(columns, rows))
+}
+
+/// The output of `find`. The table shows only the newest of consecutive backups with the same contents.
+pub fn versions(found: &[(Backup, File)], names: &Names, output: Output) -> Result<String> {
+    if output.is_structured() {
+        let all: Vec<Value> = found
+            .iter()
+            .map(|(backup, file)| {
+                json!({ "name": names.get(&backup.id), "id": backup.id, "started": backup.started, "file": file })
+            })
+            .collect();
+        return output.serialize(&all);
+    }
+    let wide = output == Output::Wide;
+    let columns = [
+        ("BACKUP", true),
+        ("STARTED", true),
+        ("BACKUPS", !wide),
+        ("TYPE", wide),
+        ("SIZE", true),
+        ("MODIFIED", true),
+        ("FINGERPRINT", wide),
+    ];
+    let runs = found.chunk_by(|(_, a), (_, b)| !wide && a.kind == b.kind && a.fingerprint == b.fingerprint);
+    let rows = runs.filter_map(|run| {
+        let (backup, file) = run.last()?;
+        Some([
+            cell(names.get(&backup.id)),
+            format!("{:.0}", backup.started),
+            run.len().to_string(),
+            kind(file).to_owned(),
+            size(file),
+            modified(file),
+            file.fingerprint.clone(),
+        ])
+    });
+    Ok(table(columns, rows))
+}
+
+/// The output of `diff`.
+pub fn changes(changes: &[Change], output: Output) -> Result<String> {
+    if output.is_structured() {
+        return output.serialize(&changes);
+    }
+    if changes.is_empty() {
+        return Ok(String::new());
+    }
+    let rows = changes.iter().map(|change| {
+        let (before, after) = (change.before.as_ref(), change.after.as_ref());
+        let what = match (before, after) {
+            (None, _) => "added",
+            (_, None) => "removed",
+            (Some(a), Some(b))
+                if a.kind == b.kind && (a.kind == Kind::Directory || a.fingerprint == b.fingerprint) =>
+            {
+                "permissions"
+            }
+            (Some(_), Some(_)) => "modified",
+        };
+        [
+            what.to_owned(),
+            cell(before.map(size)),
+            cell(after.map(size)),
+            format!("{}{}", path_of(change), after.or(before).map_or("", suffix)),
+        ]
+    });
+    Ok(table(
+        [
+            ("CHANGE", true),
+            ("BEFORE", true),
+            ("AFTER", true),
+            ("PATH", true),
+        ],
+        rows,
+    ))
+}

@@ -1,0 +1,93 @@
+//! Reads the directories and files of Kopia snapshots, with many objects per kopia process.
+
+use super::command::{Access, Call, Session};
+use super::{metadata_diff, output};
+use crate::files::{CONTEXT, DirectoryVisitor, Entry, Reader, failed};
+use crate::{EngineError, SnapshotInfo};
+use serde::Deserialize;
+use std::io::{self, BufReader, Write};
+
+const OBJECTS_PER_CALL: usize = 1_000;
+
+pub(super) struct Objects<'a>(pub(super) &'a Session);
+
+#[derive(Deserialize)]
+struct Directory {
+    /// `None` for an empty directory.
+    entries: Option<Vec<metadata_diff::Entry>>,
+}
+
+/// The object ID, unless kopia could take it for a flag or a path.
+fn id(entry: &Entry) -> Option<&str> {
+    let id = entry.object.to_str()?;
+    (!id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric())).then_some(id)
+}
+
+/// An uppercase prefix marks an object that has several chunks or its own compression.
+fn is_single_chunk(entry: &Entry) -> bool {
+    id(entry).is_some_and(|id| !id.starts_with(|first: char| first.is_ascii_uppercase()))
+}
+
+/// Groups the entries, in order, by the kopia process that prints them.
+fn batches<'a>(entries: &'a [&'a Entry]) -> impl Iterator<Item = &'a [&'a Entry]> {
+    entries
+        .chunk_by(|a, b| is_single_chunk(a) && is_single_chunk(b))
+        .flat_map(|run| run.chunks(OBJECTS_PER_CALL))
+}
+
+fn show(batch: &[&Entry]) -> Result<Call<'static>, EngineError> {
+    let mut arguments = if batch.len() == 1 {
+        vec!["show"]
+    } else {
+        vec!["content", "show"]
+    };
+    for entry in batch {
+        arguments.push(id(entry).ok_or_else(|| failed("the snapshot has an invalid object ID"))?);
+    }
+    Ok(Call::new(CONTEXT, Access::ReadOnly, arguments))
+}
+
+impl Reader for Objects<'_> {
+    fn root(&self, snapshot: &SnapshotInfo) -> Entry {
+        let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
+        Entry::root(root.unwrap_or_default())
+    }
+
+    fn directories(&self, directories: &[&Entry], visit: DirectoryVisitor<'_>) -> Result<(), EngineError> {
+        let mut index = 0;
+        for batch in batches(directories) {
+            self.0.stream(&show(batch)?, |output| {
+                let mut records =
+                    serde_json::Deserializer::from_reader(BufReader::new(output)).into_iter::<Directory>();
+                for _ in batch {
+                    let record = records
+                        .next()
+                        .ok_or_else(|| failed("kopia omitted a directory"))?;
+                    let record = record.map_err(|cause| failed(&cause.to_string()))?;
+                    let entries = record.entries.into_iter().flatten().map(|entry| {
+                        let (info, size) = (entry.info(), entry.bytes());
+                        Entry::new(entry.name.into(), info, size, entry.obj.into())
+                    });
+                    visit(index, entries.collect())?;
+                    index += 1;
+                }
+                // Reading to the end lets kopia exit normally.
+                match records.next() {
+                    None => Ok(()),
+                    Some(_) => Err(failed("kopia printed more than the requested directories")),
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    fn contents(&self, files: &[&Entry], to: &mut dyn Write) -> Result<(), EngineError> {
+        for batch in batches(files) {
+            self.0.stream(&show(batch)?.without_timeout(), |mut output| {
+                let copied = io::copy(&mut output, &mut *to);
+                copied.map(drop).map_err(|cause| failed(&cause.to_string()))
+            })?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,104 @@
+//! Reads the directories and files of Restic snapshots.
+//!
+//! The object of an entry is a directory's tree ID, a file's blob IDs separated by spaces, or a link's target.
+
+use super::convert::failed;
+use super::tree::{Indexed, Root};
+use super::{Connection, catch_panic, files, parse_id, unopened};
+use crate::files::{CONTEXT, DirectoryVisitor, Entry, FileKind, Reader};
+use crate::{EngineError, SnapshotInfo};
+use rustic_core::repofile::{BlobType, Node, SnapshotFile};
+use rustic_core::{BlobId, Credentials, Id, RusticResult, TreeId};
+use std::ffi::OsString;
+use std::io::Write;
+use std::path::Path;
+
+/// Precedes the snapshot ID in the object of a root, which may have no tree of its own.
+const ROOT: &str = "snapshot ";
+
+pub(super) struct Blobs(Indexed);
+
+impl Blobs {
+    pub(super) fn open(connection: &Connection) -> RusticResult<Self> {
+        let indexed = unopened(connection.storage.backend(&connection.source_errors)?)?
+            .open(&Credentials::Masterkey(connection.opened.key()))?
+            .to_indexed()?;
+        Ok(Self(indexed))
+    }
+
+    fn nodes(&self, directory: &Entry) -> Result<Vec<Node>, EngineError> {
+        let object = directory.object.to_string_lossy();
+        let nodes = match object.strip_prefix(ROOT) {
+            Some(snapshot) => self
+                .0
+                .get_file::<SnapshotFile>(&parse_id(CONTEXT, snapshot)?)
+                .and_then(|file| Root::find(&self.0, &file, Path::new("")))
+                .map(|root| root.children),
+            None => self
+                .0
+                .get_tree(&TreeId::from(parse(&object)?))
+                .map(|tree| tree.nodes),
+        };
+        nodes.map_err(|error| failed(CONTEXT, &error))
+    }
+
+    fn entry(&self, node: &Node) -> Entry {
+        let (size, object): (u64, OsString) = if node.is_symlink() {
+            let target = node.node_type.to_link().as_os_str();
+            (target.len() as u64, target.to_owned())
+        } else if node.is_dir() {
+            let tree = node.subtree.map(|tree| tree.to_hex().as_str().to_owned());
+            (0, tree.unwrap_or_default().into())
+        } else {
+            let blobs = || node.content.iter().flatten();
+            // The recorded size predates the read, so it is wrong if the file changed during the backup.
+            let size: Option<u64> = blobs()
+                .map(|id| Some(u64::from(self.0.get_index_entry(id).ok()?.data_length())))
+                .sum();
+            let ids: Vec<String> = blobs().map(|id| id.to_hex().as_str().to_owned()).collect();
+            (size.unwrap_or(node.meta.size), ids.join(" ").into())
+        };
+        Entry::new(node.name().into_owned(), files::info(node), size, object)
+    }
+}
+
+fn parse(id: &str) -> Result<Id, EngineError> {
+    id.parse()
+        .map_err(|_| crate::files::failed("the snapshot has an invalid object ID"))
+}
+
+impl Reader for Blobs {
+    fn root(&self, snapshot: &SnapshotInfo) -> Entry {
+        Entry::root(&format!("{ROOT}{}", snapshot.id))
+    }
+
+    fn directories(&self, directories: &[&Entry], visit: DirectoryVisitor<'_>) -> Result<(), EngineError> {
+        catch_panic(CONTEXT, || {
+            for (index, directory) in directories.iter().enumerate() {
+                let nodes = self.nodes(directory)?;
+                visit(index, nodes.iter().map(|node| self.entry(node)).collect())?;
+            }
+            Ok(())
+        })
+    }
+
+    fn contents(&self, files: &[&Entry], to: &mut dyn Write) -> Result<(), EngineError> {
+        let mut write = |bytes: &[u8]| {
+            to.write_all(bytes)
+                .map_err(|cause| crate::files::failed(&cause.to_string()))
+        };
+        catch_panic(CONTEXT, || {
+            for file in files {
+                if file.info.kind == FileKind::Symlink {
+                    write(file.object.as_encoded_bytes())?;
+                    continue;
+                }
+                for id in file.object.to_string_lossy().split_whitespace() {
+                    let blob = self.0.get_blob_cached(&BlobId::from(parse(id)?), BlobType::Data);
+                    write(&blob.map_err(|error| failed(CONTEXT, &error))?)?;
+                }
+            }
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,141 @@
+//! The browse operation: serves the files of one source's snapshots to the kubectl plugin (`docs/design/browse.md`).
+//!
+//! The repository is only read. File names and contents go only to authenticated clients, never to the log.
+
+mod requests;
+pub(crate) mod tree;
+
+use crate::run::{Failed, failure, log};
+use holdfast_engine::{EngineError, Repository, SnapshotInfo};
+use holdfast_protocol::browse::{Request, Response, Session, digest, receive, send};
+use holdfast_protocol::outcome::{FailureClass, OperationResult};
+use holdfast_protocol::restore::SnapshotQuery;
+use requests::View;
+use std::io::{self, BufReader, BufWriter, Write as _};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::thread::{self, ScopedJoinHandle};
+use std::time::{Duration, Instant};
+
+/// Each connection holds an index or runs kopia processes. Further clients wait.
+const MAX_CONNECTIONS: usize = 4;
+const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
+const ACCEPT_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Serves until the session has been idle. `clusters` are the IDs under which this cluster took snapshots.
+pub(crate) fn run(
+    repository: &dyn Repository,
+    cluster: &str,
+    clusters: &[&str],
+    source: &SnapshotQuery,
+    session: &Session,
+) -> Result<OperationResult, Failed> {
+    let listener = listen(session.port).map_err(|cause| {
+        let port = session.port;
+        let message =
+            format!("cannot listen on port {port}: {cause}. Check whether a sidecar uses that port");
+        failure(FailureClass::OperationFailed, message)
+    })?;
+    // Each connection sees the current snapshots. The index is read afterwards, so that it covers all of them.
+    let view = || {
+        let mut listing = repository.list()?;
+        listing
+            .snapshots
+            .retain(|snapshot| is_served(snapshot, source, session, clusters));
+        Ok::<_, EngineError>(View {
+            listing,
+            reader: repository.reader()?,
+            source,
+            cluster,
+        })
+    };
+    let idle = Duration::from_secs(session.idle_seconds);
+    thread::scope(|scope| {
+        let mut connections: Vec<ScopedJoinHandle<'_, io::Result<()>>> = Vec::new();
+        let mut last_used = Instant::now();
+        loop {
+            if !connections.is_empty() {
+                last_used = Instant::now();
+            } else if last_used.elapsed() >= idle {
+                break;
+            }
+            connections.retain(|connection| !connection.is_finished());
+            if connections.len() < MAX_CONNECTIONS
+                && let Ok((stream, _)) = listener.accept()
+                && let Ok(input) = authenticate(stream, &session.token_hash)
+            {
+                let opened = view();
+                connections.push(scope.spawn(move || serve(input, opened, idle)));
+            } else {
+                thread::sleep(ACCEPT_INTERVAL);
+            }
+        }
+    });
+    log("the session is idle and ends");
+    Ok(OperationResult::None)
+}
+
+fn listen(port: u16) -> io::Result<TcpListener> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
+    listener.set_nonblocking(true)?;
+    log(&format!("listening on {}", listener.local_addr()?));
+    Ok(listener)
+}
+
+fn is_served(snapshot: &SnapshotInfo, source: &SnapshotQuery, session: &Session, clusters: &[&str]) -> bool {
+    let is_ours = snapshot
+        .cluster
+        .as_deref()
+        .is_some_and(|id| clusters.contains(&id));
+    snapshot.source.username == source.username
+        && snapshot.source.hostname == source.hostname
+        && source
+            .path
+            .as_ref()
+            .is_none_or(|path| *path == snapshot.source.path)
+        && (session.other_clusters || is_ours || source.snapshot_id.as_ref() == Some(&snapshot.id))
+}
+
+fn authenticate(stream: TcpStream, token_hash: &str) -> io::Result<BufReader<TcpStream>> {
+    stream.set_nonblocking(false)?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(AUTHENTICATION_TIMEOUT))?;
+    let mut input = BufReader::new(stream);
+    let request: Request = receive(&mut input)?;
+    // The hash is public, so the comparison need not take constant time.
+    if matches!(&request, Request::Open { token } if digest(token.as_bytes()) == token_hash) {
+        return Ok(input);
+    }
+    log("rejected a connection without the session's token");
+    let message = "the session belongs to another user".to_owned();
+    send(input.get_mut(), &Response::Error(message))?;
+    Err(io::ErrorKind::PermissionDenied.into())
+}
+
+/// Answers requests until the client disconnects or stalls.
+fn serve(
+    mut input: BufReader<TcpStream>,
+    view: Result<View<'_>, EngineError>,
+    idle: Duration,
+) -> io::Result<()> {
+    let stream = input.get_ref().try_clone()?;
+    stream.set_read_timeout(Some(idle))?;
+    stream.set_write_timeout(Some(idle))?;
+    let mut output = BufWriter::with_capacity(64 << 10, stream);
+    let view = match view {
+        Ok(view) => view,
+        Err(error) => return send(output.get_mut(), &Response::Error(error.to_string())),
+    };
+    let mut last = Response::Done;
+    loop {
+        send(&mut output, &last)?;
+        output.flush()?;
+        // A failed write may have left a part of a message.
+        if matches!(last, Response::Error(_)) {
+            return Ok(());
+        }
+        let request: Request = receive(&mut input)?;
+        last = view
+            .answer(&request, &mut output)
+            .unwrap_or_else(|error| Response::Error(error.to_string()));
+    }
+}

@@ -1,0 +1,253 @@
+//! Answers the requests of one connection to a browse session.
+
+use super::tree;
+use crate::resolve::resolve_in;
+use holdfast_engine::files::{Entry, FileKind, Reader};
+use holdfast_engine::{EngineError, ErrorClass, Listing, SnapshotInfo};
+use holdfast_protocol::browse::{
+    Backup, Change, FRAME_LIMIT, File, Kind, Request, Response, Wanted, digest, send,
+};
+use holdfast_protocol::outcome::OperationResult;
+use holdfast_protocol::restore::{RestoreResult, SnapshotQuery};
+use std::fmt::Display;
+use std::io::{self, Write};
+use std::path::Path;
+
+/// The number of files whose contents are requested from the engine at once.
+const FILES_PER_READ: usize = 1_000;
+
+/// The last message of an answer.
+type Answer = Result<Response, EngineError>;
+
+/// What one connection can read. Requests name snapshots and paths, never the repository's objects.
+pub(super) struct View<'a> {
+    /// Only the snapshots that the session serves.
+    pub(super) listing: Listing,
+    pub(super) reader: Box<dyn Reader + 'a>,
+    pub(super) source: &'a SnapshotQuery,
+    pub(super) cluster: &'a str,
+}
+
+fn failed(why: impl Display) -> EngineError {
+    let advice = "List the backups with `kubectl holdfast snapshots`";
+    EngineError::new(ErrorClass::Failed, "cannot read the backup", why, advice)
+}
+
+fn emit(output: &mut impl Write, response: &Response) -> Result<(), EngineError> {
+    send(output, response).map_err(failed)
+}
+
+impl View<'_> {
+    pub(super) fn answer(&self, request: &Request, output: &mut impl Write) -> Answer {
+        match request {
+            Request::Open { .. } => Ok(Response::Done),
+            Request::Select(wanted) => self.select(wanted, output),
+            Request::List {
+                backup,
+                path,
+                recursive,
+            } => self.list(backup, &tree::relative(path), *recursive, output),
+            Request::Read { backup, path } => self.read(backup, &tree::relative(path), output),
+            Request::Find { path } => self.find(&tree::relative(path), output),
+            Request::Diff { from, to, path } => self.diff(from, to, &tree::relative(path), output),
+        }
+    }
+
+    fn entry(&self, id: &str, path: &Path) -> tree::Found {
+        let snapshot = self.listing.find(id);
+        let snapshot = snapshot.ok_or_else(|| failed(format!("the source has no snapshot {id}")))?;
+        tree::look_up(&*self.reader, &[snapshot], path).remove(0)
+    }
+
+    fn missing(&self, path: &Path) -> Response {
+        let all = Vec::from_iter(&self.listing.snapshots);
+        Response::Missing(tree::newest_with(&*self.reader, &all, path).map(backup))
+    }
+
+    fn select(&self, wanted: &Wanted, output: &mut impl Write) -> Answer {
+        let query = SnapshotQuery {
+            snapshot_id: wanted.id.clone(),
+            as_of: wanted.as_of,
+            binned: wanted.binned.clone(),
+            offset: 0,
+            others: None,
+            ..self.source.clone()
+        };
+        match resolve_in(&self.listing, self.cluster, &query) {
+            Ok(OperationResult::Restore(RestoreResult::Resolved {
+                found: Some(found), ..
+            })) => {
+                let (id, started) = (found.snapshot_id, found.start_time);
+                emit(output, &Response::Backup(Backup { id, started }))?;
+                Ok(Response::Done)
+            }
+            Ok(_) => Ok(Response::Done),
+            Err(error) => Ok(Response::Error(error.failure.message)),
+        }
+    }
+
+    fn list(&self, id: &str, start: &Path, recursive: bool, output: &mut impl Write) -> Answer {
+        let Some(top) = self.entry(id, start)? else {
+            return Ok(self.missing(start));
+        };
+        let mut skip_top = top.is_directory();
+        tree::walk(
+            &*self.reader,
+            (start.to_owned(), [None, Some(top)]),
+            |path, pair| {
+                if std::mem::take(&mut skip_top) {
+                    return Ok(true);
+                }
+                if let Some(entry) = &pair[1] {
+                    emit(output, &Response::File(describe(path, entry)))?;
+                }
+                Ok(recursive)
+            },
+        )?;
+        Ok(Response::Done)
+    }
+
+    fn read(&self, id: &str, start: &Path, output: &mut impl Write) -> Answer {
+        let Some(top) = self.entry(id, start)? else {
+            return Ok(self.missing(start));
+        };
+        let mut pending = Vec::new();
+        tree::walk(
+            &*self.reader,
+            (start.to_owned(), [None, Some(top)]),
+            |path, pair| {
+                match &pair[1] {
+                    Some(entry) if entry.size > 0 => pending.push((describe(path, entry), entry.clone())),
+                    Some(entry) => emit(output, &Response::File(describe(path, entry)))?,
+                    None => {}
+                }
+                if pending.len() >= FILES_PER_READ {
+                    self.send_contents(&std::mem::take(&mut pending), output)?;
+                }
+                Ok(true)
+            },
+        )?;
+        self.send_contents(&pending, output)?;
+        Ok(Response::Done)
+    }
+
+    fn send_contents(&self, files: &[(File, Entry)], output: &mut impl Write) -> Result<(), EngineError> {
+        let entries: Vec<&Entry> = files.iter().map(|(_, entry)| entry).collect();
+        let mut splitter = Splitter {
+            output,
+            files,
+            left: 0,
+        };
+        self.reader.contents(&entries, &mut splitter)?;
+        if splitter.left > 0 || !splitter.files.is_empty() {
+            return Err(failed("a file is shorter than the snapshot records"));
+        }
+        Ok(())
+    }
+
+    fn find(&self, path: &Path, output: &mut impl Write) -> Answer {
+        let mut all = Vec::from_iter(&self.listing.snapshots);
+        all.sort_by_key(|snapshot| snapshot.start);
+        for (snapshot, found) in all.iter().zip(tree::look_up(&*self.reader, &all, path)) {
+            match found {
+                Ok(None) => {}
+                Ok(Some(entry)) => emit(
+                    output,
+                    &Response::Version(backup(snapshot), describe(path, &entry)),
+                )?,
+                Err(error) => emit(output, &Response::Unreadable(backup(snapshot), error.to_string()))?,
+            }
+        }
+        Ok(Response::Done)
+    }
+
+    fn diff(&self, from: &str, to: &str, start: &Path, output: &mut impl Write) -> Answer {
+        let top = [self.entry(from, start)?, self.entry(to, start)?];
+        if top.iter().all(Option::is_none) {
+            return Ok(self.missing(start));
+        }
+        tree::walk(&*self.reader, (start.to_owned(), top), |path, pair| {
+            let (same_contents, is_same) = match pair {
+                [Some(a), Some(b)] => {
+                    let same_contents = a.info.kind == b.info.kind && a.object == b.object;
+                    let directories = a.is_directory() && b.is_directory();
+                    (
+                        same_contents,
+                        (same_contents || directories) && a.info.access == b.info.access,
+                    )
+                }
+                _ => (false, false),
+            };
+            if !is_same {
+                let [before, after] = pair
+                    .each_ref()
+                    .map(|side| side.as_ref().map(|entry| describe(path, entry)));
+                emit(output, &Response::Change(Box::new(Change { before, after })))?;
+            }
+            Ok(!same_contents)
+        })?;
+        Ok(Response::Done)
+    }
+}
+
+/// Divides the concatenated contents of non-empty files into `File` and `Data` messages.
+struct Splitter<'a, W> {
+    output: &'a mut W,
+    /// The files that have not begun.
+    files: &'a [(File, Entry)],
+    /// Bytes that the current file still lacks.
+    left: u64,
+}
+
+impl<W: Write> Write for Splitter<'_, W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.left == 0 {
+            let Some(((file, _), rest)) = self.files.split_first() else {
+                return Err(io::Error::other("a file is longer than the snapshot records"));
+            };
+            send(self.output, &Response::File(file.clone()))?;
+            (self.files, self.left) = (rest, file.size);
+        }
+        let length = self.left.min(bytes.len().min(FRAME_LIMIT) as u64) as usize;
+        send(self.output, &Response::Data(length))?;
+        self.output.write_all(&bytes[..length])?;
+        self.left -= length as u64;
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
+    }
+}
+
+fn backup(snapshot: &SnapshotInfo) -> Backup {
+    Backup {
+        id: snapshot.id.clone(),
+        started: snapshot.start,
+    }
+}
+
+fn describe(path: &Path, entry: &Entry) -> File {
+    let (uid, gid, mode) = entry.info.access;
+    let mut fingerprint = digest(entry.object.as_encoded_bytes());
+    fingerprint.truncate(16);
+    File {
+        path: path.to_string_lossy().into_owned(),
+        raw_path: path
+            .to_str()
+            .is_none()
+            .then(|| path.as_os_str().as_encoded_bytes().to_vec()),
+        kind: match entry.info.kind {
+            FileKind::File(_) => Kind::File,
+            FileKind::Directory => Kind::Directory,
+            FileKind::Symlink => Kind::Symlink,
+            FileKind::Special => Kind::Special,
+        },
+        size: entry.size,
+        mode,
+        uid,
+        gid,
+        modified: entry.info.modified,
+        fingerprint,
+    }
+}

@@ -1,0 +1,176 @@
+//! Searches and compares the directory trees of snapshots, one level at a time, so that the engine can read many
+//! directories at once. Symlinks are never followed.
+
+use holdfast_engine::files::{Entry, Reader};
+use holdfast_engine::{EngineError, ErrorClass, SnapshotInfo};
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::path::{Component, Path, PathBuf};
+
+/// A path's entry in one snapshot, if it exists.
+pub(crate) type Found = Result<Option<Entry>, EngineError>;
+
+/// A path's entries in an older and in a newer snapshot.
+pub(crate) type Pair = [Option<Entry>; 2];
+
+/// Makes a user's path relative to the snapshot's root.
+pub(crate) fn relative(path: &str) -> PathBuf {
+    let parts = Path::new(path).components();
+    parts
+        .filter(|part| !matches!(part, Component::RootDir | Component::CurDir))
+        .collect()
+}
+
+/// Finds `path` in each snapshot. A directory that several snapshots share is read once.
+pub(crate) fn look_up(reader: &dyn Reader, snapshots: &[&SnapshotInfo], path: &Path) -> Vec<Found> {
+    let mut found: Vec<Found> = snapshots
+        .iter()
+        .map(|snapshot| Ok(Some(reader.root(snapshot))))
+        .collect();
+    for name in path {
+        let mut parents: Vec<&Entry> = found.iter().flatten().flatten().collect();
+        parents.retain(|entry| entry.is_directory());
+        parents.sort_by(|a, b| a.object.cmp(&b.object));
+        parents.dedup_by(|a, b| a.object == b.object);
+        let children = children(reader, &parents, name);
+        for slot in &mut found {
+            if let Ok(Some(parent)) = slot {
+                let child = children.get(&parent.object).filter(|_| parent.is_directory());
+                *slot = child.cloned().unwrap_or(Ok(None));
+            }
+        }
+    }
+    found
+}
+
+/// The entry `name` of each directory, by the directory's object. A damaged directory does not hide the others.
+fn children(reader: &dyn Reader, mut parents: &[&Entry], name: &OsStr) -> BTreeMap<OsString, Found> {
+    let mut found: BTreeMap<OsString, Found> = BTreeMap::new();
+    while !parents.is_empty() {
+        let mut done = 0;
+        let read = reader.directories(parents, &mut |index, entries| {
+            let child = entries.into_iter().find(|entry| entry.name == name);
+            found.insert(parents[index].object.clone(), Ok(child));
+            done = index + 1;
+            Ok(())
+        });
+        let Err(error) = read else { break };
+        let is_outage = matches!(
+            error.class(),
+            ErrorClass::Unreachable | ErrorClass::CredentialsRefused
+        );
+        let failed = if is_outage { parents.len() } else { 1 };
+        for parent in parents.iter().skip(done).take(failed) {
+            found.insert(parent.object.clone(), Err(error.clone()));
+        }
+        parents = parents.get(done + failed..).unwrap_or_default();
+    }
+    found
+}
+
+/// The newest of the snapshots that has `path`.
+pub(crate) fn newest_with<'a>(
+    reader: &dyn Reader,
+    snapshots: &[&'a SnapshotInfo],
+    path: &Path,
+) -> Option<&'a SnapshotInfo> {
+    let found = snapshots.iter().copied().zip(look_up(reader, snapshots, path));
+    found
+        .filter(|(_, entry)| matches!(entry, Ok(Some(_))))
+        .map(|(snapshot, _)| snapshot)
+        .max_by_key(|snapshot| snapshot.start)
+}
+
+/// Visits `start`, and then the entries of each directory for which `visit` returns true.
+pub(crate) fn walk(
+    reader: &dyn Reader,
+    start: (PathBuf, Pair),
+    mut visit: impl FnMut(&Path, &Pair) -> Result<bool, EngineError>,
+) -> Result<(), EngineError> {
+    let mut step = |path: PathBuf, pair: Pair, next: &mut Vec<(PathBuf, Pair)>| {
+        if visit(&path, &pair)? && pair.iter().flatten().any(Entry::is_directory) {
+            next.push((path, pair.map(|side| side.filter(Entry::is_directory))));
+        }
+        Ok::<(), EngineError>(())
+    };
+    let mut next = Vec::new();
+    step(start.0, start.1, &mut next)?;
+    while !next.is_empty() {
+        let level = std::mem::take(&mut next);
+        let (mut directories, mut origins) = (Vec::new(), Vec::new());
+        for (path, pair) in &level {
+            for (side, directory) in pair.iter().enumerate() {
+                if let Some(directory) = directory {
+                    directories.push(directory);
+                    origins.push((path, side, side == 1 || pair[1].is_none()));
+                }
+            }
+        }
+        let mut children: BTreeMap<OsString, Pair> = BTreeMap::new();
+        reader.directories(&directories, &mut |index, entries| {
+            let (path, side, is_last_side) = origins[index];
+            for entry in entries {
+                let pair = children.entry(entry.name.clone()).or_default();
+                pair[side] = Some(entry);
+            }
+            if is_last_side {
+                for (name, pair) in std::mem::take(&mut children) {
+                    step(path.join(name), pair, &mut next)?;
+                }
+            }
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_support::snapshot;
+    use holdfast_engine::files::DirectoryVisitor;
+    use std::cell::Cell;
+
+    /// Counts the directories that it reads. Each has one subdirectory, `d`, except that `damaged` is unreadable.
+    #[derive(Default)]
+    struct Counting(Cell<usize>);
+
+    impl Reader for Counting {
+        fn root(&self, snapshot: &SnapshotInfo) -> Entry {
+            Entry::root(&snapshot.id)
+        }
+
+        fn directories(
+            &self,
+            directories: &[&Entry],
+            visit: DirectoryVisitor<'_>,
+        ) -> Result<(), EngineError> {
+            for (index, directory) in directories.iter().enumerate() {
+                self.0.set(self.0.get() + 1);
+                if directory.object == "damaged" {
+                    return Err(EngineError::new(ErrorClass::Damaged, "read", "damaged", ""));
+                }
+                let mut child = Entry::root("shared");
+                child.name = "d".into();
+                visit(index, vec![child])?;
+            }
+            Ok(())
+        }
+
+        fn contents(&self, _: &[&Entry], _: &mut dyn std::io::Write) -> Result<(), EngineError> {
+            panic!("unexpected call to contents");
+        }
+    }
+
+    #[test]
+    fn search_reads_shared_directories_once_and_continues_after_damage() {
+        let snapshots = ["a", "damaged", "z"].map(|id| snapshot(id, "/data"));
+        let reader = Counting::default();
+        let found = look_up(&reader, &snapshots.each_ref(), Path::new("d/d/d"));
+        assert!(
+            matches!(found[..], [Ok(Some(_)), Err(_), Ok(Some(_))]),
+            "{found:?}"
+        );
+        assert_eq!(reader.0.get(), 5, "three roots, then one directory per level");
+    }
+}

@@ -1,0 +1,184 @@
+//! Tests a browse session of the mover binary through its socket.
+
+use crate::support::{Fixture, source};
+use holdfast_protocol::browse::{Request, Response, Session, Wanted, digest, receive, send};
+use holdfast_protocol::restore::SnapshotQuery;
+use holdfast_protocol::work::{EngineKind, Operation, short_id};
+use std::fs;
+use std::io::{BufRead as _, BufReader, Read as _};
+use std::net::TcpStream;
+use std::process::{Child, Stdio};
+
+struct Mover(Child);
+
+impl Drop for Mover {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// The answer in words, with the backups numbered by their position in `ids`.
+fn ask(stream: &mut BufReader<TcpStream>, ids: &[&str], request: &Request) -> String {
+    send(stream.get_mut(), request).unwrap();
+    let number = |id: &str| ids.iter().position(|known| *known == id).unwrap();
+    let mut text = String::new();
+    loop {
+        let word = match receive::<Response>(stream).unwrap() {
+            Response::Done => return text.trim().to_owned(),
+            Response::Error(message) => return format!("error: {message}"),
+            Response::Missing(newest) => {
+                return format!("missing {:?}", newest.map(|backup| number(&backup.id)));
+            }
+            Response::Backup(backup) => format!(" {}", number(&backup.id)),
+            Response::File(file) => format!(" {}:", file.path),
+            Response::Version(backup, file) => format!(" {}={}", number(&backup.id), file.size),
+            Response::Change(change) => match (change.before, change.after) {
+                (Some(_), Some(file)) => format!(" ~{}", file.path),
+                (Some(file), None) => format!(" -{}", file.path),
+                (None, file) => format!(" +{}", file.unwrap().path),
+            },
+            Response::Data(length) => {
+                let mut data = vec![0_u8; length];
+                stream.read_exact(&mut data).unwrap();
+                String::from_utf8(data).unwrap()
+            }
+            Response::Unreadable(_, cause) => panic!("{cause}"),
+        };
+        text.push_str(&word);
+    }
+}
+
+/// Takes two backups of the source, one of another namespace, and one of the source from another cluster.
+fn history(fixture: &Fixture) -> Vec<String> {
+    fs::write(fixture.path("source/sub/secret-name"), "old").unwrap();
+    let mut taken = fixture.back_up(0..1);
+    fs::remove_file(fixture.path("source/a")).unwrap();
+    fs::write(fixture.path("source/sub/b"), "new").unwrap();
+    fs::write(fixture.path("source/sub/c"), "").unwrap();
+    let mut foreign = fixture.item("foreign");
+    foreign.source.hostname = "other".to_owned();
+    let items = vec![fixture.item("second"), foreign];
+    taken.extend(fixture.run(Operation::Backup { items }).taken());
+    let items = vec![fixture.item("elsewhere")];
+    let mut spec = fixture.spec(Operation::Backup { items });
+    spec.cluster = "another-cluster".to_owned();
+    taken.extend(fixture.run_spec(&spec).taken());
+    assert_eq!(taken.len(), 4);
+    taken.into_iter().map(|taken| taken.snapshot_id).collect()
+}
+
+fn session() -> Operation {
+    let source = source();
+    Operation::Browse {
+        wanted: SnapshotQuery {
+            username: source.username,
+            hostname: source.hostname,
+            path: Some(source.path),
+            snapshot_id: None,
+            offset: 0,
+            as_of: None,
+            others: None,
+            binned: Vec::new(),
+        },
+        session: Session {
+            token_hash: digest(b"token"),
+            port: 0,
+            idle_seconds: 2,
+            other_clusters: false,
+        },
+    }
+}
+
+fn serves_only_its_source_to_the_token_holder(engine: EngineKind) {
+    let fixture = Fixture::with(engine);
+    let ids = history(&fixture);
+    let ids = Vec::from_iter(ids.iter().map(String::as_str));
+    let mut command = fixture.command(&fixture.spec(session()));
+    let mut mover = Mover(command.stdout(Stdio::piped()).spawn().unwrap());
+    let mut log = BufReader::new(mover.0.stdout.take().unwrap())
+        .lines()
+        .map(Result::unwrap);
+    let address = log
+        .find_map(|line| line.strip_prefix("listening on ").map(str::to_owned))
+        .unwrap();
+    assert!(address.starts_with("127.0.0.1:"), "{address}");
+    let connect = || BufReader::new(TcpStream::connect(&address).unwrap());
+
+    let open = |token: &str| Request::Open {
+        token: token.to_owned(),
+    };
+    let list = |n: usize, path: &str, recursive| Request::List {
+        backup: ids[n].into(),
+        path: path.into(),
+        recursive,
+    };
+    let read = |n: usize, path: &str| Request::Read {
+        backup: ids[n].into(),
+        path: path.into(),
+    };
+    let diff = |path: &str| Request::Diff {
+        from: ids[0].into(),
+        to: ids[1].into(),
+        path: path.into(),
+    };
+    for request in [open(&digest(b"token")), read(0, "a")] {
+        assert_eq!(
+            ask(&mut connect(), &ids, &request),
+            "error: the session belongs to another user"
+        );
+    }
+    let mut stream = connect();
+    let binned = vec![short_id(ids[1]).to_owned()];
+    for (request, expected) in [
+        (open("token"), ""),
+        (Request::Select(Wanted::default()), "1"),
+        (
+            Request::Select(Wanted {
+                binned,
+                ..Wanted::default()
+            }),
+            "0",
+        ),
+        (
+            Request::Select(Wanted {
+                id: Some(ids[2].into()),
+                ..Wanted::default()
+            }),
+            "",
+        ),
+        (list(0, "/", false), "a: sub:"),
+        (list(1, ".", true), "sub: sub/b: sub/c: sub/secret-name:"),
+        (list(0, "/sub/b", false), "sub/b:"),
+        (list(0, "sub/..", false), "missing None"),
+        (read(1, "sub"), "sub: sub/c: sub/b:new sub/secret-name:old"),
+        (read(1, "a"), "missing Some(0)"),
+        (Request::Find { path: "sub/b".into() }, "0=500 1=3"),
+        (diff(""), "-a ~sub/b +sub/c"),
+        (diff("sub/secret-name"), ""),
+    ] {
+        assert_eq!(ask(&mut stream, &ids, &request), expected, "{request:?}");
+    }
+    for hidden in [2, 3] {
+        let mut second = connect();
+        assert_eq!(ask(&mut second, &ids, &open("token")), "");
+        let answer = ask(&mut second, &ids, &read(hidden, "sub/b"));
+        assert!(answer.contains("has no snapshot"), "{answer}");
+    }
+    drop(stream);
+    let rest = Vec::from_iter(log).join("\n");
+    assert!(rest.contains("idle") && !rest.contains("secret-name"), "{rest}");
+    assert!(mover.0.wait().unwrap().success());
+}
+
+#[test]
+fn restic_session_serves_only_its_source_to_the_token_holder() {
+    serves_only_its_source_to_the_token_holder(EngineKind::Restic);
+}
+
+#[test]
+fn kopia_session_serves_only_its_source_to_the_token_holder() {
+    if crate::kopia::is_available() {
+        serves_only_its_source_to_the_token_holder(EngineKind::Kopia);
+    }
+}
