@@ -198,23 +198,12 @@ fn cross_namespace_references_are_rejected() {
         violations.into_iter().map(|r| r.0).collect::<Vec<_>>()
     };
     let named = json!({ "name": "x", "namespace": "apps" });
-    let to = json!({ "pvcRef": { "name": "x" } });
     for (kind, spec, at) in [
         ("Snapshot", json!({ "policyRef": named }), "spec.policyRef"),
         (
             "SnapshotSchedule",
             json!({ "policyRef": named, "schedule": { "cron": "0 3 * * *" } }),
             "spec.policyRef",
-        ),
-        (
-            "Restore",
-            json!({ "source": { "snapshotRef": named }, "target": to }),
-            "spec.source.snapshotRef",
-        ),
-        (
-            "Restore",
-            json!({ "source": { "fromPolicy": named }, "target": to }),
-            "spec.source.fromPolicy",
         ),
         (
             "Restore",

@@ -105,6 +105,8 @@ const REPLAYS: [(&str, Replay); 35] = [
     }),
     ("verify", |run| {
         let kopia = fake_with("snapshot-verify", run);
+        // Only the exit code of this command matters if it finds nothing.
+        kopia.responses("content-verify", &[recorded("connect")]);
         let snapshots = listed(recorded("list after")).snapshots;
         assert_eq!(kopia.connect().unwrap().verify(&snapshots, 100).unwrap(), []);
         assert!(kopia.called("snapshot verify")[0].contains("--verify-files-percent=100"));
