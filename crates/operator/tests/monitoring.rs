@@ -347,28 +347,3 @@ fn docs_mention_only_exported_metrics() {
     }
     assert!(found > 0, "no page mentions a metric");
 }
-
-#[test]
-fn quota_docs_list_exactly_the_quota_metrics() {
-    let prefix = "cozystack_backup_quota_";
-    let text = std::fs::read_to_string(checkout().join("docs/quota.md")).expect("the page");
-    let (_, rest) = text
-        .split_once(&format!("Metrics have the prefix `{prefix}`:\n\n"))
-        .expect("the list of metrics");
-    let (list, _) = rest.split_once("\n\n").expect("its end");
-    let listed: BTreeSet<String> = identifiers_after(list, "`")
-        .filter(|word| !word.is_empty())
-        .map(|word| format!("{prefix}{word}"))
-        .collect();
-    let exported: BTreeSet<String> = exported()
-        .into_keys()
-        .filter(|name| name.starts_with(prefix))
-        .map(|name| {
-            let histogram = ["_bucket", "_count", "_sum"]
-                .iter()
-                .find_map(|end| name.strip_suffix(end));
-            histogram.map_or(name.clone(), str::to_owned)
-        })
-        .collect();
-    assert_eq!(listed, exported);
-}

@@ -118,8 +118,15 @@ impl Cluster {
     }
 
     async fn request(&self, name: &str) -> String {
+        let (server, policy) = (
+            &self.fixture.server,
+            snapshot_path("p").replace("/snapshots/", "/snapshotpolicies/"),
+        );
+        let status = server.get(&policy).unwrap()["status"].clone();
         self.fixture.run(name);
         self.fixture.policy(self.keep, 1);
+        // The status has the rules that make a prune routine.
+        server.edit(&policy, |p| p["status"] = status.clone());
         self.reconcile(name).await
     }
 
@@ -254,8 +261,8 @@ async fn prunes_that_delete_nothing_make_no_room() {
 async fn binned_snapshots_stay_charged_and_routine_prunes_free_their_count() {
     let cluster = Cluster::new(2, json!({ QUOTA_COUNT: "2" })).await;
     cluster.fixture.set_window("48h");
-    assert_eq!(cluster.request("a").await, "Running");
-    cluster.succeed("a").await;
+    assert_eq!(cluster.request("s2").await, "Running");
+    cluster.succeed("s2").await;
     cluster.fixture.retention().await;
     cluster.fixture.reconcile().await;
     assert_eq!(cluster.fixture.causes(), ["Routine"]);
@@ -264,7 +271,7 @@ async fn binned_snapshots_stay_charged_and_routine_prunes_free_their_count() {
     cluster.delete("s1");
     cluster.fixture.reconcile().await;
     assert_eq!(cluster.fixture.causes(), ["Routine", "External"]);
-    cluster.scan(&[(0, 100), (1, 100)]).await;
+    cluster.scan(&[(0, 100), (1, 100), (2, 100)]).await;
     let cluster = cluster.restarted();
     assert_eq!(cluster.used().await, (300, 2));
     assert_eq!(cluster.request("b").await, "QuotaExceeded");
