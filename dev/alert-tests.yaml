@@ -70,3 +70,25 @@ tests:
       - eval_time: 11m
         expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
         exp_samples: []
+  - name: Failed backups, a failed Restore and an unavailable repository fire until they recover
+    interval: 1m
+    input_series:
+      - series: kopiur_snapshot_consecutive_failures{namespace="a", name="p", policy="p"}
+        values: 3x19 0x9
+      - series: kopiur_resource_phase{kind="Restore", namespace="a", name="back", phase="Failed"}
+        values: 1x19 stale
+      - series: kopiur_resource_phase{kind="Repository", namespace="a", name="r", phase="Degraded"}
+        values: 1x19 stale
+      - series: kopiur_resource_phase{kind="Repository", namespace="a", name="fine", phase="Ready"}
+        values: 1x29
+    promql_expr_test:
+      - eval_time: 16m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="KopiurSnapshotFailed", namespace="a", policy="p"}', value: 1 }
+          - { labels: '{alertname="KopiurBackupConsecutiveFailures", namespace="a", policy="p"}', value: 1 }
+          - { labels: '{alertname="KopiurRestoreFailed", namespace="a", name="back"}', value: 1 }
+          - { labels: '{alertname="KopiurRepositoryNotReady", kind="Repository", namespace="a", name="r"}', value: 1 }
+      - eval_time: 22m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples: []

@@ -1,5 +1,7 @@
 # Values of Kopiur's chart that are accepted but have no effect. NOTES.txt lists the ones a user sets.
 # Must match the "No effect" entries of values.schema.json, which templates cannot read.
+extraArgs: use extraEnv.
+fullnameOverride: object names are fixed.
 image.controller: use image.operator.
 image.digest: use image.operator.
 image.registry: use image.operator and image.mover.
@@ -7,14 +9,22 @@ image.repository: use image.operator.
 image.tag: use image.operator.
 image.webhook: Holdfast has no separate webhook pod.
 installCRDs: use crds.enabled.
+installScope: the operator always has cluster-wide permissions and manages every namespace.
 leaderElection.enabled: leader election is always on.
+leaderElection.flowSchema: the chart installs no FlowSchema.
+leaderElection.timings: use leaseDurationSeconds, renewDeadlineSeconds and retryPeriodSeconds under leaderElection.
+livenessProbe: the probes are fixed.
+metrics.port: metrics are served on port 8081.
 metrics.prometheusRule.enabled: use monitoring.prometheusRule.enabled.
 metrics.serviceMonitor.enabled: use monitoring.serviceMonitor.enabled.
-monitoring.prometheusRule.backupStaleAfterSeconds: the ScheduleStalled alert reports overdue backups.
 mover.image: use image.mover.
+nameOverride: object names are fixed.
 observability.otlp: Holdfast does not export OpenTelemetry data.
 podDisruptionBudget.minAvailable: the budget always allows one unavailable pod.
+rbac.browseRole: browsing backups needs no separate role.
+readinessProbe: the probes are fixed.
 secretProjection.enabled: use features.credentialProjection.enabled.
+ui: Holdfast has no web console; use kubectl holdfast, or kopia's web UI with features.kopiaUi.enabled.
 webhook.affinity: Holdfast has no separate webhook pod.
 webhook.certManager.enabled: use webhook.tls.mode.
 webhook.enabled: the CRDs validate backup resources.

@@ -6,7 +6,6 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-installScope: cluster
 replicaCount: 2
 reconcileConcurrency: 0
 streamingLists: false
@@ -74,6 +73,7 @@ features:
 monitoring:
   dashboards:
     enabled: false
+    namespace: ""
     labels:
       grafana_dashboard: "1"
     label: ""
@@ -89,11 +89,14 @@ monitoring:
     enabled: false
     labels: {}
     runbooks: ""
+    backupStaleAfterSeconds: 172800
   serviceMonitor:
     enabled: false
     labels: {}
     interval: 30s
     scrapeTimeout: ""
+    relabelings: []
+    metricRelabelings: []
 
 podDisruptionBudget:
   enabled: true

@@ -100,13 +100,77 @@
       summary: Verification of SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} is failing
       description: Verification found damaged snapshots or could not run.
       runbook_url: docs/runbooks/verification-failing.md
-  - alert: SnapshotsFailing
-    expr: sum by (namespace, policy) (increase(kopiur_snapshots_completed_total{result="failed"}[1d])) > 0 unless
-      sum by (namespace, policy) (increase(kopiur_snapshots_completed_total{result="succeeded"}[1d])) > 0
-    for: 1h
+  # The following alerts have Kopiur's names, so that existing routes and silences apply.
+  - alert: KopiurSnapshotFailed
+    expr: max by (namespace, policy) (kopiur_snapshot_consecutive_failures) > 0
+    for: 10m
     labels:
       severity: warning
     annotations:
-      summary: SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} has failed for a day
-      description: Every backup of the SnapshotPolicy failed during the last day.
+      summary: The last backup of SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} failed
+      description: A backup failed, and no later backup of the same source has succeeded.
       runbook_url: docs/runbooks/snapshots-failing.md
+  - alert: KopiurBackupConsecutiveFailures
+    expr: max by (namespace, policy) (kopiur_snapshot_consecutive_failures) >= 3
+    for: 15m
+    labels:
+      severity: warning
+    annotations:
+      summary: SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} keeps failing
+      description: At least three backups of the same source failed in a row.
+      runbook_url: docs/runbooks/snapshots-failing.md
+  # templates/monitoring/prometheusrule.yaml replaces the threshold.
+  - alert: KopiurBackupStale
+    expr: time() - max by (namespace, policy) (kopiur_policy_last_backup_success_timestamp_seconds) > 172800
+    for: 30m
+    labels:
+      severity: warning
+    annotations:
+      summary: SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} has no recent backup
+      description: The last successful backup is older than monitoring.prometheusRule.backupStaleAfterSeconds.
+      runbook_url: docs/runbooks/snapshots-failing.md
+  - alert: KopiurSnapshotsGated
+    expr: max by (namespace, policy) (kopiur_snapshot_gated) > 0
+    for: 30m
+    labels:
+      severity: warning
+    annotations:
+      summary: Backups of SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} cannot start
+      description: Snapshots stay Pending. Their Ready condition names what they wait for.
+      runbook_url: docs/runbooks/snapshots-failing.md
+  - alert: KopiurRestoreFailed
+    expr: max by (namespace, name) (kopiur_resource_phase{kind="Restore", phase="Failed"}) > 0
+    for: 5m
+    labels:
+      severity: warning
+    annotations:
+      summary: Restore {{ $labels.namespace }}/{{ $labels.name }} failed
+      description: The data was not restored. The alert resolves when the Restore is deleted.
+      runbook_url: docs/runbooks/restore-failed.md
+  - alert: KopiurRepositoryNotReady
+    expr: max by (kind, namespace, name) (kopiur_resource_phase{kind=~"Repository|ClusterRepository", phase=~"Degraded|Failed"}) > 0
+    for: 15m
+    labels:
+      severity: critical
+    annotations:
+      summary: '{{ $labels.kind }} {{ $labels.name }} is not ready'
+      description: The repository is degraded or has failed, so no backups to it start.
+      runbook_url: docs/runbooks/repository-unavailable.md
+  - alert: KopiurRepositoryBreakerOpen
+    expr: max by (namespace, repo_kind, repo_name) (kopiur_repository_breaker_open) > 0
+    for: 15m
+    labels:
+      severity: warning
+    annotations:
+      summary: '{{ $labels.repo_kind }} {{ $labels.repo_name }} fails its health probes'
+      description: A repository that was connected can no longer be reached or opened.
+      runbook_url: docs/runbooks/repository-unavailable.md
+  - alert: KopiurRepositoryConnectSlow
+    expr: sum(increase(kopiur_repository_health_probe_failures_total{outcome="slow"}[2h])) >= 3
+    for: 0s
+    labels:
+      severity: warning
+    annotations:
+      summary: Connections to a repository time out
+      description: At least three health probes exceeded their deadline within two hours.
+      runbook_url: docs/runbooks/repository-unavailable.md

@@ -21,3 +21,12 @@
       description: Holdfast is paused because another operator for kopiur.home-operations.com is or may be running
         (ConflictingOperator).
       runbook_url: docs/runbooks/conflicting-operator.md
+  - alert: KopiurReconcileErrorsHigh
+    expr: sum by (kind) (rate(kopiur_controller_reconcile_errors_total[10m])) > 0.2
+    for: 15m
+    labels:
+      severity: warning
+    annotations:
+      summary: Reconciles of {{ $labels.kind }} objects keep failing
+      description: More than one reconcile in five seconds fails. The operator's log has the errors.
+      runbook_url: docs/runbooks/reconcile-errors.md

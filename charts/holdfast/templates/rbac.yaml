@@ -83,11 +83,11 @@ rules:
     resources: [secrets]
     verbs: [create, update, delete]
   {{- end }}
-  # Check that an S3 backend's CA bundle exists.
+  # Read an S3 backend's CA bundle.
   - apiGroups: [""]
     resources: [configmaps]
     verbs: [get]
-  # Check source and repository PVCs, find PVCs to populate, create restore targets, and notice deleted PVCs.
+  # Select and check PVCs, find PVCs to populate, create restore targets, and notice deleted PVCs.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list, watch, create]

@@ -77,7 +77,8 @@ pub struct S3Tls {
     pub ca_bundle_ref: Option<ConfigMapKeyRef>,
 }
 
-/// Reference to one key of a ConfigMap in the namespace where the mover runs.
+/// Reference to one key of a ConfigMap in the namespace where the mover runs or, for a ClusterRepository, in the
+/// operator's namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ConfigMapKeyRef {

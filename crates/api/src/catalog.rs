@@ -1,7 +1,7 @@
 //! Settings and status of catalog scans, which list a repository and create a discovered Snapshot object for
 //! each snapshot that has none.
 
-use crate::shared::{AdoptionMode, UnsupportedValue, duration};
+use crate::shared::{AdoptionMode, duration};
 use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -26,8 +26,22 @@ pub struct Catalog {
     pub fallback_namespace: Option<String>,
     /// Default for `spec.adoption` of the SnapshotPolicies that use this repository. Defaults to Adopt.
     pub adoption: Option<AdoptionMode>,
-    /// Not supported yet.
-    pub foreign_snapshots: Option<UnsupportedValue>,
+    /// Whether snapshots whose hostname has the suffix of another `identityDefaults.cluster` get Snapshot objects.
+    /// Ignore creates none. With Fallback, the default, a ClusterRepository creates them in `fallbackNamespace`.
+    pub foreign_snapshots: Option<ForeignSnapshots>,
+}
+
+/// How a scan treats the snapshots of other clusters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum ForeignSnapshots {
+    /// They get no Snapshot objects.
+    Ignore,
+    /// They are discovered like other snapshots.
+    Fallback,
+    /// Written by a newer version.
+    #[serde(other)]
+    #[schemars(skip)]
+    Unknown,
 }
 
 /// Limits on the Snapshot objects with origin `discovered`.
@@ -57,7 +71,7 @@ impl Catalog {
             retain: _,
             fallback_namespace: _,
             adoption: _,
-            foreign_snapshots: _, // Unsupported.
+            foreign_snapshots: _,
         } = self;
         let configured = refresh_interval.as_deref().and_then(duration);
         let every = configured.unwrap_or(SignedDuration::from_hours(1));

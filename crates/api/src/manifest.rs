@@ -24,6 +24,10 @@ impl std::fmt::Display for ManifestError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::OtherApiVersion => write!(f, "apiVersion is not {}", names::API_VERSION),
+            Self::NoSuchKind(kind) if kind == "SnapshotReplication" => write!(
+                f,
+                "this release has no kind {kind}: use a RepositoryReplication, or a policy's spec.repositories"
+            ),
             Self::NoSuchKind(kind) => write!(f, "this release has no kind {kind}"),
             Self::Malformed(message) => f.write_str(message),
         }
@@ -50,7 +54,12 @@ pub fn violations(object: &Value) -> Result<Vec<Violation>, ManifestError> {
     match object["kind"].as_str().unwrap_or_default() {
         "Repository" => read::<Repository>(object, |o| validate::repository(&o.spec)),
         "ClusterRepository" => read::<ClusterRepository>(object, |o| validate::cluster_repository(&o.spec)),
-        "SnapshotPolicy" => read::<SnapshotPolicy>(object, |o| validate::policy(&o.spec)),
+        "SnapshotPolicy" => read::<SnapshotPolicy>(object, |o| {
+            let mut violations = validate::policy(&o.spec);
+            violations.extend(namespace.and_then(|own| validate::selected_namespaces(&o.spec, own)));
+            violations.dedup();
+            violations
+        }),
         "SnapshotSchedule" => read::<SnapshotSchedule>(object, |o| validate::schedule(&o.spec, namespace)),
         "Snapshot" => read::<Snapshot>(object, |o| validate::snapshot(&o.spec, namespace)),
         "Maintenance" => read::<Maintenance>(object, |o| validate::maintenance(&o.spec)),

@@ -81,6 +81,8 @@ pub const REVERIFY_REQUESTED_AT: &str = "kopiur.home-operations.com/reverify-req
 pub const SCAN_REQUESTED_AT: &str = "kopiur.home-operations.com/catalog-scan-requested-at";
 /// Annotation on a mover Job: its owner, as `<name>` or, for a repository, `<Kind>/<namespace>/<name>`.
 pub const JOB_OWNER: &str = "kopiur.home-operations.com/job-owner";
+/// Annotation on a mover pod: a copy of a ClusterRepository's CA bundle, if the pod's namespace has none.
+pub const CA_BUNDLE: &str = "kopiur.home-operations.com/ca-bundle";
 /// Annotation on a backup or restore Job: seconds to keep it after it finishes.
 pub const TTL_SECONDS_AFTER_FINISHED: &str = "kopiur.home-operations.com/ttl-seconds-after-finished";
 

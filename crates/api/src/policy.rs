@@ -2,7 +2,9 @@
 
 use crate::hooks::Hooks;
 use crate::mover::MoverSpec;
-use crate::shared::{AdoptionMode, DeletionPolicy, LocalRef, ProjectionUse, RepositoryRef, UnsupportedValue};
+use crate::shared::{
+    AdoptionMode, DeletionPolicy, LabelSelector, LocalRef, ProjectionUse, RepositoryRef, UnsupportedValue,
+};
 use crate::source_options::{Compression, ErrorHandling, Files, Upload};
 use crate::verification::{Verification, VerificationRun};
 use jiff::Timestamp;
@@ -67,8 +69,8 @@ pub struct SnapshotPolicySpec {
     pub volume_snapshot_class_name: Option<String>,
     /// Settings of the temporary PVC for `copyMethod: Snapshot` and `Clone`.
     pub staging: Option<Staging>,
-    /// None gives each source its own VolumeSnapshot. VolumeGroupSnapshot is accepted only with a single source,
-    /// where it has the same result.
+    /// None gives each source its own VolumeSnapshot. VolumeGroupSnapshot is accepted only with a single named
+    /// PVC, where it has the same result.
     #[schemars(length(max = 32))]
     pub group_by: Option<String>,
     /// Whether to adopt discovered snapshots with this policy's identity. Defaults to the repository's
@@ -94,12 +96,80 @@ pub struct SnapshotPolicySpec {
     pub credential_projection: Option<ProjectionUse>,
     /// Not supported yet.
     pub extra_args: Option<UnsupportedValue>,
+    /// Not supported yet.
+    pub kopia_args: Option<UnsupportedValue>,
 }
 
 impl SnapshotPolicySpec {
     /// The entries of `repository` or `repositories`.
     pub fn repository_refs(&self) -> impl Iterator<Item = &RepositoryRef> {
         self.repository.iter().chain(&self.repositories)
+    }
+
+    /// Whether a source has a `pvcSelector`.
+    #[must_use]
+    pub fn has_selector(&self) -> bool {
+        self.sources.iter().any(|source| source.pvc_selector.is_some())
+    }
+
+    /// Whether the policy can back up more than one PVC.
+    #[must_use]
+    pub fn has_several_sources(&self) -> bool {
+        self.sources.len() > 1 || self.has_selector()
+    }
+
+    /// The index of the first source whose `pvcSelector` matches a PVC with these labels.
+    #[must_use]
+    pub fn selector_of(&self, labels: &BTreeMap<String, String>) -> Option<usize> {
+        self.sources.iter().position(|source| {
+            let selector = source.pvc_selector.as_ref();
+            selector.is_some_and(|selector| selector.label_selector.selects(labels))
+        })
+    }
+
+    /// The index of the source that names `pvc`, or else of the first selector, whether it matches or not. All
+    /// selectors of a valid policy give a PVC the same path.
+    #[must_use]
+    pub fn source_index_of(&self, pvc: &str) -> Option<usize> {
+        let is_named = |source: &PolicySource| source.pvc.as_ref().is_some_and(|own| own.name == pvc);
+        let named = self.sources.iter().position(is_named);
+        named.or_else(|| {
+            self.sources
+                .iter()
+                .position(|source| source.pvc_selector.is_some())
+        })
+    }
+
+    /// The path that a policy in `namespace` records for `pvc`. The PVC need not exist.
+    #[must_use]
+    pub fn path_of(&self, namespace: &str, pvc: &str) -> Option<String> {
+        self.sources[self.source_index_of(pvc)?]
+            .for_pvc(namespace, pvc)
+            .path()
+    }
+
+    /// The inverse of [`Self::path_of`].
+    #[must_use]
+    pub fn pvc_at<'a>(&'a self, namespace: &str, path: &'a str) -> Option<&'a str> {
+        let named = self
+            .sources
+            .iter()
+            .filter_map(|source| Some(source.pvc.as_ref()?.name.as_str()));
+        let last_segment = path.rsplit('/').next().filter(|name| !name.is_empty());
+        named
+            .chain(last_segment)
+            .find(|pvc| self.path_of(namespace, pvc).as_deref() == Some(path))
+    }
+}
+
+impl SnapshotPolicy {
+    /// The PVCs that the spec names, followed by those that the status reports as selected.
+    #[must_use]
+    pub fn reported_pvcs(&self) -> Vec<&str> {
+        let sources = self.spec.sources.iter();
+        let named = sources.filter_map(|source| Some(source.pvc.as_ref()?.name.as_str()));
+        let selected = self.status.iter().flat_map(|status| &status.selected_pvcs);
+        named.chain(selected.map(String::as_str)).collect()
     }
 }
 
@@ -117,15 +187,15 @@ pub struct PolicyIdentity {
     pub hostname: Option<String>,
 }
 
-/// A volume to back up.
+/// One or several volumes to back up. Set exactly one of `pvc` and `pvcSelector`.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicySource {
-    /// PVC in the policy's namespace. Required.
+    /// PVC in the policy's namespace.
     pub pvc: Option<LocalRef>,
-    /// Not supported yet.
-    pub pvc_selector: Option<UnsupportedValue>,
+    /// Selects PVCs in the policy's namespace by label. A PVC that no longer matches keeps its snapshots.
+    pub pvc_selector: Option<PvcSelector>,
     /// Not supported yet.
     pub nfs: Option<UnsupportedValue>,
     /// Not supported yet.
@@ -133,7 +203,8 @@ pub struct PolicySource {
     /// Absolute path to record with the snapshots instead of `/pvc/<name>`. The whole PVC is still backed up.
     #[schemars(length(max = 4096))]
     pub source_path_override: Option<String>,
-    /// Only PvcName, the default, is supported: the recorded path is `/pvc/<name>`.
+    /// The recorded path: `/pvc/<name>` with PvcName, the default, or `/pvc/<namespace>/<name>` with
+    /// PvcNamespacedName, which requires `pvcSelector`.
     #[schemars(length(max = 32))]
     pub source_path_strategy: Option<String>,
     /// If false, the kubelet applies the pod's fsGroup to the temporary copy, so that the backup can read every file.
@@ -152,6 +223,43 @@ impl PolicySource {
         let default = format!("/pvc/{}", self.pvc.as_ref()?.name);
         Some(self.source_path_override.clone().unwrap_or(default))
     }
+
+    /// A copy in which a selector is replaced with the PVC `name` and its path.
+    #[must_use]
+    pub fn for_pvc(&self, namespace: &str, name: &str) -> Self {
+        let mut source = self.clone();
+        if source.pvc_selector.take().is_some() {
+            source.pvc = Some(LocalRef {
+                name: name.to_owned(),
+            });
+            if source.source_path_strategy.take().as_deref() == Some("PvcNamespacedName") {
+                source.source_path_override = Some(format!("/pvc/{namespace}/{name}"));
+            }
+        }
+        source
+    }
+}
+
+/// Selects PVCs by label.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PvcSelector {
+    /// Labels of the PVCs. An empty selector matches every PVC except temporary ones and the repository's own.
+    #[serde(default)]
+    pub label_selector: LabelSelector,
+    /// If set, must name only the policy's namespace.
+    pub namespace_selector: Option<NamespaceSelector>,
+}
+
+/// Selects namespaces by name.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct NamespaceSelector {
+    /// Names of the namespaces.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 100), inner(length(max = 63)))]
+    pub match_names: Vec<String>,
 }
 
 /// Settings of the temporary PVC that a backup reads.
@@ -257,6 +365,9 @@ pub struct SnapshotPolicyStatus {
     /// Snapshot identities in the other entries of `spec.repositories`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub resolved_in_other_repositories: Vec<PolicyResolved>,
+    /// Names of the PVCs that `pvcSelector` currently adds to the sources.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub selected_pvcs: Vec<String>,
     /// Status of retention.
     pub retention: Option<RetentionStatus>,
     /// Status of adopting discovered snapshots.

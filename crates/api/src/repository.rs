@@ -109,6 +109,9 @@ pub struct ClusterRepositorySpec {
     /// Controls copying the repository's Secrets to the namespaces where Jobs run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential_projection: Option<ProjectionGrant>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub execution: Option<UnsupportedValue>,
 }
 
 /// A ClusterRepository's opt-in to credential projection (`docs/movers.md`).

@@ -141,7 +141,7 @@ pub struct RestoreTarget {
     /// Restore nothing, and look inside the source's snapshots. Used by `kubectl holdfast`.
     pub browse: Option<Browse>,
     /// Not supported yet.
-    pub stream: Option<UnsupportedValue>,
+    pub stream_exec: Option<UnsupportedValue>,
 }
 
 /// Read-only access to the snapshots of a source.

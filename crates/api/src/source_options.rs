@@ -46,8 +46,8 @@ pub struct Files {
     /// Exclude directories marked with `CACHEDIR.TAG`. Defaults to the repository's kopia policy (initially
     /// true), and to false for Restic.
     pub ignore_cache_dirs: Option<bool>,
-    /// Not supported yet.
-    pub ignore_identical_snapshots: Option<UnsupportedValue>,
+    /// No effect: every backup creates a snapshot, and unchanged data takes no extra space.
+    pub ignore_identical_snapshots: Option<bool>,
 }
 
 /// Read errors to tolerate. Skipped entries are counted in the Snapshot's `status.stats.filesFailed`.

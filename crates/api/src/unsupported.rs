@@ -53,9 +53,9 @@ impl Unsupported {
 
 const REMOVE: &str = "remove the field";
 const BACKEND: &str = "use spec.backend.filesystem or spec.backend.s3";
-const PVC: &str = "use sources[].pvc";
 
 const ZONE: &str = "set the schedule's timezone, which applies to both quick and full";
+const KOPIA_OPTIONS: &str = "use spec.compression, spec.files, spec.errorHandling and spec.upload";
 const BACKUPS_ONLY: &str = "remove the field; it applies only to backups";
 const EPOCH: &str = "remove the field; kopia's safety margins depend on it";
 
@@ -88,9 +88,6 @@ pub const REPOSITORY: &[Unsupported] = fields! {
         readOpsPerSecond: Integer => BYTES_ONLY,
         writeOpsPerSecond: Integer => BYTES_ONLY,
     }
-    "spec.catalog" {
-        foreignSnapshots: String => REMOVE,
-    }
     "spec.maintenance.schedule.quick" {
         timezone: String => ZONE,
     }
@@ -107,7 +104,7 @@ pub const REPOSITORY: &[Unsupported] = fields! {
         refreshFrequency: String => EPOCH,
     }
     "spec" {
-        seed: Object => REMOVE,
+        seed: Object => "copy the existing repository first, with a RepositoryReplication or kopia repository sync-to",
     }
     "spec.backend" {
         azure: Object => BACKEND,
@@ -124,7 +121,11 @@ pub const REPOSITORY: &[Unsupported] = fields! {
 };
 
 /// Additional unsupported fields of ClusterRepository.
-pub const CLUSTER_REPOSITORY: &[Unsupported] = &[];
+pub const CLUSTER_REPOSITORY: &[Unsupported] = fields! {
+    "spec" {
+        execution: Object => "remove the field; Jobs run in the namespace of their PVC, where spec.credentialProjection can provide the credentials",
+    }
+};
 
 /// Unsupported fields of SnapshotPolicy.
 pub const POLICY: &[Unsupported] = fields! {
@@ -132,9 +133,6 @@ pub const POLICY: &[Unsupported] = fields! {
     "spec.mover" {
         scratch: Object => DEFAULTS_ONLY,
         throttle: Object => DEFAULTS_ONLY,
-    }
-    "spec.files" {
-        ignoreIdenticalSnapshots: Boolean => "remove the field; every backup creates a snapshot, and unchanged data takes no extra space",
     }
     "spec.upload" {
         maxParallelSnapshots: Integer => "remove the field; each Job takes one snapshot",
@@ -145,8 +143,9 @@ pub const POLICY: &[Unsupported] = fields! {
         jitter: String => "move it under quick.schedule",
     }
     "spec" {
-        preflight: Object => REMOVE,
-        extraArgs: Strings => REMOVE,
+        preflight: Object => "backups already wait for the repository's spec.health.probe; for other checks, use a beforeSnapshot hook",
+        extraArgs: Strings => KOPIA_OPTIONS,
+        kopiaArgs: Object => KOPIA_OPTIONS,
     }
     "spec.hooks.beforeSnapshot[]" {
         runJob: Object => "use workloadExec",
@@ -157,9 +156,8 @@ pub const POLICY: &[Unsupported] = fields! {
         httpRequest: Object => "use workloadExec",
     }
     "spec.sources[]" {
-        pvcSelector: Object => PVC,
-        nfs: Object => PVC,
-        stream: Object => PVC,
+        nfs: Object => "bind a PVC to an NFS PersistentVolume, and name it in sources[].pvc with copyMethod: Direct",
+        stream: Object => "write the dump to a PVC in a beforeSnapshot hook, and name it in sources[].pvc",
         acknowledgeLiveMutation: Boolean => REMOVE,
     }
     "spec.mover.inheritSecurityContextFrom" {
@@ -246,6 +244,6 @@ pub const RESTORE: &[Unsupported] = fields! {
         pvcConsumer: Object => "use snapshot or workloadSelector",
     }
     "spec.target" {
-        stream: Object => "restore to a PVC and read the data from there",
+        streamExec: Object => "restore to a PVC and read the data from there",
     }
 };

@@ -18,6 +18,7 @@ pub mod naming;
 pub mod queue;
 pub mod recycle_bin;
 pub mod retention;
+pub mod selection;
 mod state;
 mod store;
 pub mod targets;

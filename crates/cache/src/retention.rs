@@ -31,6 +31,8 @@ pub struct Facts {
     pub policy: Arc<SnapshotPolicy>,
     /// One entry for each combination of a source and a repository.
     pub targets: Vec<TargetFacts>,
+    /// The reason and message if the selectors give the policy no targets. `targets` then has placeholders.
+    pub selection_problem: Option<(Reason, String)>,
     /// Every Snapshot that names this policy.
     pub snapshots: Vec<Arc<SnapshotView>>,
 }
@@ -154,8 +156,14 @@ pub struct Prune {
 /// Collects the inputs of [`decide`] from the cache.
 #[must_use]
 pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> Facts {
+    let (mut all, mut selection_problem) = (targets::of(cache, &policy), None);
+    if all.is_empty() {
+        all = targets::placeholders(&policy);
+        selection_problem = targets::selection_problem(cache, &policy);
+    }
     Facts {
-        targets: targets::of(&policy)
+        selection_problem,
+        targets: all
             .into_iter()
             .map(|target| TargetFacts::observe(cache, key, target))
             .collect(),
@@ -201,11 +209,15 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Decision {
     };
     let inactive = inactive(policy);
     let paused = inactive.is_some() || facts.targets.iter().all(TargetFacts::pauses_retention);
-    if let Some((reason, message)) =
-        inactive.or_else(|| facts.targets.iter().find_map(TargetFacts::reported_problem))
+    if let Some((reason, message)) = inactive
+        .or_else(|| facts.selection_problem.clone())
+        .or_else(|| facts.targets.iter().find_map(TargetFacts::reported_problem))
     {
         decision.ready = false;
-        decision.stalled = !matches!(reason, Reason::Suspended | Reason::RepositoryNotFound);
+        decision.stalled = !matches!(
+            reason,
+            Reason::Suspended | Reason::RepositoryNotFound | Reason::SourcePvcMissing
+        );
         (decision.reason, decision.message) = (reason, message);
     }
     if paused {

@@ -4,7 +4,7 @@
 use super::keys::{self, ObjectKey, QueueKey, RepositoryKey};
 use super::store::{Store, Stored, Term};
 use super::views::{JobView, RepositoryView, SnapshotView, allows};
-use super::{Dirty, Pending, ResolvedTo, recycle_bin, targets};
+use super::{Dirty, Pending, ResolvedTo, recycle_bin, selection, targets};
 use holdfast_api::repository::AllowedNamespaces;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{
@@ -42,11 +42,13 @@ pub enum Kind {
     Job,
     /// Namespace.
     Namespace,
+    /// PersistentVolumeClaim.
+    Pvc,
 }
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Kind; 11] = [
+    pub const ALL: [Kind; 12] = [
         Kind::Repository,
         Kind::ClusterRepository,
         Kind::Policy,
@@ -58,6 +60,7 @@ impl Kind {
         Kind::Replication,
         Kind::Job,
         Kind::Namespace,
+        Kind::Pvc,
     ];
 }
 
@@ -84,6 +87,8 @@ pub enum Observed {
     Job(Box<JobView>),
     /// A namespace by name.
     Namespace(String, NamespaceView),
+    /// A PVC with the result of [`selection::selectable`].
+    Pvc(ObjectKey, Option<selection::Labels>),
 }
 
 /// The cached fields of a namespace.
@@ -137,6 +142,7 @@ pub(super) enum AnyKey {
     Replication(ObjectKey),
     Job(ObjectKey),
     Namespace(String),
+    Pvc(ObjectKey),
 }
 
 #[derive(Default)]
@@ -152,6 +158,7 @@ pub struct State {
     pub(super) maintenances: HashMap<ObjectKey, Arc<Maintenance>>,
     pub(super) replications: HashMap<ObjectKey, Arc<RepositoryReplication>>,
     pub(super) namespaces: HashMap<String, NamespaceView>,
+    pub(super) selection: selection::Index,
     pub(super) jobs: HashMap<ObjectKey, Arc<JobView>>,
     pub(super) jobs_by_owner: HashMap<String, BTreeSet<ObjectKey>>,
     pub(super) batch_jobs: BTreeSet<ObjectKey>,
@@ -281,6 +288,7 @@ impl State {
             Observed::Replication(r) => (Kind::Replication, AnyKey::Replication(ObjectKey::of(r.as_ref()))),
             Observed::Job(j) => (Kind::Job, AnyKey::Job(j.key())),
             Observed::Namespace(name, _) => (Kind::Namespace, AnyKey::Namespace(name.clone())),
+            Observed::Pvc(key, _) => (Kind::Pvc, AnyKey::Pvc(key.clone())),
         }
     }
 
@@ -298,6 +306,7 @@ impl State {
             Kind::Replication => AnyKey::Replication(key),
             Kind::Job => AnyKey::Job(key),
             Kind::Namespace => AnyKey::Namespace(name),
+            Kind::Pvc => AnyKey::Pvc(key),
         }
     }
 
@@ -341,6 +350,7 @@ impl State {
                 .collect(),
             Kind::Job => self.jobs.keys().cloned().map(AnyKey::Job).collect(),
             Kind::Namespace => self.namespaces.keys().cloned().map(AnyKey::Namespace).collect(),
+            Kind::Pvc => self.selection.pvcs().cloned().map(AnyKey::Pvc).collect(),
         }
     }
 
@@ -369,6 +379,7 @@ impl State {
                 self.replications.insert(key.clone(), Arc::new(*new));
                 dirty.insert(Dirty::Replication(key));
             }
+            Observed::Pvc(key, labels) => self.set_pvc(&key, labels, dirty),
             Observed::Job(new) => self.set_job(Arc::new(*new), dirty),
             Observed::Namespace(name, view) => {
                 let before = self.namespaces.insert(name.clone(), view.clone());
@@ -391,6 +402,7 @@ impl State {
             AnyKey::Policy(key) => {
                 if let Some(old) = self.policies.remove(key) {
                     self.unlink_policy(key, &old);
+                    self.selection.remove_policy(key);
                     self.policy_changed(key, dirty);
                 }
             }
@@ -418,6 +430,7 @@ impl State {
             }
             AnyKey::Restore(key) => {
                 self.restores.remove(key);
+                dirty.insert(Dirty::Restore(key.clone()));
             }
             AnyKey::Maintenance(key) => {
                 if let Some(old) = self.maintenances.remove(key) {
@@ -434,6 +447,7 @@ impl State {
                     self.job_changed(&old, dirty);
                 }
             }
+            AnyKey::Pvc(key) => self.set_pvc(key, None, dirty),
             AnyKey::Namespace(name) => {
                 if self.namespaces.remove(name).is_some() {
                     self.namespace_changed(name, dirty);
@@ -557,6 +571,7 @@ impl State {
         if let Some(old) = &old {
             self.unlink_policy(&key, old);
         }
+        self.selection.set_policy(&key, &new);
         for repository in targets::repositories(&new) {
             link(&mut self.policies_by_repository, repository, key.clone());
         }
@@ -564,6 +579,12 @@ impl State {
         let relevant = |p: &SnapshotPolicy| (p.metadata.generation, p.metadata.labels.clone());
         if old.is_none_or(|o| relevant(&o) != relevant(&new)) {
             self.policy_changed(&key, dirty);
+        }
+    }
+
+    fn set_pvc(&mut self, key: &ObjectKey, labels: Option<selection::Labels>, dirty: &mut BTreeSet<Dirty>) {
+        for policy in self.selection.set_pvc(key, labels) {
+            self.policy_changed(&policy, dirty);
         }
     }
 

@@ -1,17 +1,21 @@
 //! Splits a SnapshotPolicy into backup targets: one for each combination of a source PVC and a repository.
 //!
 //! Each target has its own Snapshots, identity, retention and verification, so a failing target does not stop the
-//! others.
+//! others. A `pvcSelector` contributes one source for each PVC that it matches (ADR 40).
 
 use crate::Cache;
 use crate::keys::{self, ObjectKey, RepositoryKey};
 use crate::retention;
 use crate::views::SnapshotView;
-use holdfast_api::SnapshotPolicy;
 use holdfast_api::policy::PolicySource;
 use holdfast_api::shared::{LocalRef, RepositoryKind, RepositoryRef};
+use holdfast_api::{SnapshotPolicy, validate};
+use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use std::sync::Arc;
+
+/// The most targets that selectors may give a policy. The CRD has the same limit for named PVCs.
+const MAX_TARGETS: usize = 100;
 
 /// One source in one repository.
 #[derive(Debug, Clone)]
@@ -20,24 +24,126 @@ pub struct Target {
     pub policy: Arc<SnapshotPolicy>,
     source_index: usize,
     repository_index: usize,
-    /// `spec.pvc` of the target's Snapshots. Set only if the policy has several sources.
+    /// `spec.pvc` of the target's Snapshots. Set only if the policy can have several PVCs.
     pub pvc: Option<LocalRef>,
     /// `spec.repository` of the target's Snapshots. Set only if the policy has `spec.repositories`.
     pub repository: Option<RepositoryRef>,
 }
 
-/// Returns the targets in the order of the spec, grouped by repository.
+/// Returns the targets, grouped by repository: named PVCs in the order of the spec, then selected ones by name. Empty
+/// if there is a [`selection_problem`].
 #[must_use]
-pub fn of(policy: &Arc<SnapshotPolicy>) -> Vec<Target> {
-    let spec = &policy.spec;
-    let mut targets = Vec::new();
+pub fn of(cache: &Cache, policy: &Arc<SnapshotPolicy>) -> Vec<Target> {
+    sources(cache, policy).map_or_else(|_| Vec::new(), |sources| combine(policy, &sources))
+}
+
+/// The reason and message if the policy's selectors leave it without targets.
+#[must_use]
+pub fn selection_problem(cache: &Cache, policy: &SnapshotPolicy) -> Option<(Reason, String)> {
+    sources(cache, policy).err()
+}
+
+/// The targets that a PVC has or would have if a selector matched it. Its history outlives the match.
+#[must_use]
+pub fn of_pvc(policy: &Arc<SnapshotPolicy>, pvc: &str) -> Vec<Target> {
+    let index = policy.spec.source_index_of(pvc);
+    combine(
+        policy,
+        &Vec::from_iter(index.map(|index| (index, Some(pvc.to_owned())))),
+    )
+}
+
+/// One target without a PVC for each repository, so that retention continues while nothing is selected.
+pub(crate) fn placeholders(policy: &Arc<SnapshotPolicy>) -> Vec<Target> {
+    let index = policy
+        .spec
+        .sources
+        .iter()
+        .position(|source| source.pvc_selector.is_some());
+    combine(policy, &Vec::from_iter(index.map(|index| (index, None))))
+}
+
+/// Whether the policy names the PVC, selects it, or has Snapshots of it.
+#[must_use]
+pub fn knows_pvc(cache: &Cache, policy: &SnapshotPolicy, pvc: &str) -> bool {
+    let has_snapshots = || {
+        let snapshots = cache.snapshots_of_policy(&ObjectKey::of(policy));
+        snapshots.iter().any(|view| view.recorded_pvc() == Some(pvc))
+    };
+    let is_selected = cache.read().selection.selector_of(policy, pvc).is_some();
+    is_named(policy, pvc) || is_selected || (policy.spec.has_selector() && has_snapshots())
+}
+
+fn is_named(policy: &SnapshotPolicy, pvc: &str) -> bool {
+    let mut named = policy
+        .spec
+        .sources
+        .iter()
+        .filter_map(|source| source.pvc.as_ref());
+    named.any(|own| own.name == pvc)
+}
+
+/// An index into `spec.sources` and the name of a PVC.
+type Entry = (usize, Option<String>);
+
+fn sources(cache: &Cache, policy: &SnapshotPolicy) -> Result<Vec<Entry>, (Reason, String)> {
+    let (spec, key) = (&policy.spec, ObjectKey::of(policy));
+    let named = spec
+        .sources
+        .iter()
+        .enumerate()
+        .filter(|(_, source)| source.pvc_selector.is_none());
+    let mut all: Vec<Entry> = named
+        .map(|(index, source)| (index, source.pvc.as_ref().map(|pvc| pvc.name.clone())))
+        .collect();
+    if !spec.has_selector() {
+        return Ok(all);
+    }
+    if let Some(violation) = validate::selected_namespaces(spec, &key.namespace) {
+        return Err((Reason::InvalidSpec, violation.0));
+    }
+    let views: Vec<_> = repositories(policy)
+        .filter_map(|key| cache.repository(&key))
+        .collect();
+    let stores_repository = |pvc: &str| views.iter().any(|view| view.storage().pvc_name() == Some(pvc));
+    let limit = MAX_TARGETS / spec.repositories.len().max(1);
+    let state = cache.read();
+    for pvc in state.selection.matching(&key).into_iter().flatten() {
+        if is_named(policy, pvc) || stores_repository(pvc) {
+            continue;
+        }
+        all.extend(
+            state
+                .selection
+                .selector_of(policy, pvc)
+                .map(|index| (index, Some(pvc.clone()))),
+        );
+        if all.len() > limit {
+            let message = format!(
+                "No backups run, because spec.sources matches more than {limit} PVCs. Narrow pvcSelector, and \
+                 use several policies."
+            );
+            return Err((Reason::FanoutTooLarge, message));
+        }
+    }
+    if all.is_empty() {
+        let message =
+            "spec.sources[].pvcSelector matches no PVC. Create or label a PVC, or correct the selector.";
+        return Err((Reason::SourcePvcMissing, message.to_owned()));
+    }
+    Ok(all)
+}
+
+fn combine(policy: &Arc<SnapshotPolicy>, sources: &[Entry]) -> Vec<Target> {
+    let (spec, mut targets) = (&policy.spec, Vec::new());
+    let has_several = spec.has_several_sources();
     for repository_index in 0..spec.repositories.len().max(1) {
-        for (source_index, source) in spec.sources.iter().enumerate() {
+        for (source_index, pvc) in sources {
             targets.push(Target {
                 policy: Arc::clone(policy),
-                source_index,
+                source_index: *source_index,
                 repository_index,
-                pvc: source.pvc.clone().filter(|_| spec.sources.len() > 1),
+                pvc: pvc.clone().filter(|_| has_several).map(|name| LocalRef { name }),
                 repository: spec.repositories.get(repository_index).cloned(),
             });
         }
@@ -56,8 +162,8 @@ pub fn repositories(policy: &SnapshotPolicy) -> impl Iterator<Item = RepositoryK
 
 /// The targets that match a Snapshot's `spec.pvc` and `spec.repository`. An unset field matches every target.
 #[must_use]
-pub fn requested(policy: &Arc<SnapshotPolicy>, view: &SnapshotView) -> Vec<Target> {
-    let mut targets = of(policy);
+pub fn requested(cache: &Cache, policy: &Arc<SnapshotPolicy>, view: &SnapshotView) -> Vec<Target> {
+    let mut targets = of(cache, policy);
     targets.retain(|target| target.is_requested_by(view));
     targets
 }
@@ -67,11 +173,14 @@ impl Target {
     /// make a policy larger than a megabyte. Validate the original instead of the copy.
     #[must_use]
     pub fn reduced(&self) -> Arc<SnapshotPolicy> {
-        if self.is_whole_policy() {
+        if self.is_whole_policy() && self.policy.spec.sources.len() == 1 {
             return Arc::clone(&self.policy);
         }
         let mut copy = SnapshotPolicy::clone(&self.policy);
-        copy.spec.sources = vec![self.source().clone()];
+        copy.spec.sources = vec![match &self.pvc {
+            Some(pvc) => self.source().for_pvc(self.namespace(), &pvc.name),
+            None => self.source().clone(),
+        }];
         copy.spec.repository = self.reference().cloned();
         copy.spec.repositories.clear();
         if self
@@ -83,10 +192,18 @@ impl Target {
         Arc::new(copy)
     }
 
-    /// The entry of `spec.sources`.
-    #[must_use]
-    pub fn source(&self) -> &PolicySource {
+    fn source(&self) -> &PolicySource {
         &self.policy.spec.sources[self.source_index]
+    }
+
+    fn namespace(&self) -> &str {
+        self.policy.metadata.namespace.as_deref().unwrap_or_default()
+    }
+
+    /// Whether a `pvcSelector` contributed the PVC.
+    #[must_use]
+    pub fn is_selected(&self) -> bool {
+        self.pvc.is_some() && self.source().pvc_selector.is_some()
     }
 
     fn reference(&self) -> Option<&RepositoryRef> {
@@ -102,16 +219,16 @@ impl Target {
     /// The name of the source PVC; empty if the policy is invalid.
     #[must_use]
     pub fn pvc_name(&self) -> &str {
-        self.source().pvc.as_ref().map_or("", |pvc| &pvc.name)
+        self.pvc
+            .as_ref()
+            .or(self.source().pvc.as_ref())
+            .map_or("", |pvc| &pvc.name)
     }
 
     /// The repository; `None` if the policy is invalid.
     #[must_use]
     pub fn repository_key(&self) -> Option<RepositoryKey> {
-        keys::resolve(
-            self.reference()?,
-            self.policy.metadata.namespace.as_deref().unwrap_or_default(),
-        )
+        keys::resolve(self.reference()?, self.namespace())
     }
 
     /// `<kind>/<repository>/<PVC>`, which is unique within a valid policy.

@@ -125,6 +125,7 @@ fn cache() -> std::sync::Arc<Cache> {
             | Kind::Maintenance
             | Kind::Replication
             | Kind::Job
+            | Kind::Pvc
             | Kind::Namespace => None,
         };
         if let Some(object) = object {

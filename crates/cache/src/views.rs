@@ -378,6 +378,7 @@ impl RepositoryView {
             repository,
             allowed_namespaces,
             credential_projection,
+            execution: _, // Unsupported.
         } = object.spec;
         Self {
             key: RepositoryKey::ClusterRepository {

@@ -19,7 +19,7 @@ use crate::connect::{Connection, RequestInfo, list_matching, scoped};
 use crate::kinds::{KINDS, Kind};
 use crate::objects::{self, Object, Scope};
 use crate::read::{DEPLOYMENT, enforces_quota};
-use crate::{failure, source, style};
+use crate::{failure, style};
 
 /// The objects in the selected namespaces.
 #[derive(Debug, Default)]
@@ -160,13 +160,8 @@ impl Inventory {
     pub fn uncovered_pvcs(&self) -> Vec<String> {
         let mut covered = BTreeSet::new();
         for policy in self.typed::<SnapshotPolicy>() {
-            covered.extend(
-                policy
-                    .spec
-                    .sources
-                    .iter()
-                    .map(|s| (policy.namespace(), source::pvc_name(s).to_owned())),
-            );
+            let pvcs = policy.reported_pvcs().into_iter();
+            covered.extend(pvcs.map(|pvc| (policy.namespace(), pvc.to_owned())));
         }
         for (_, object) in &self.objects {
             for field in ["backend", "destination"] {
@@ -175,19 +170,11 @@ impl Inventory {
             }
         }
         let uncovered = self.pvcs.iter().filter(|pvc| {
-            let ours = pvc
-                .labels()
-                .get(names::MANAGED_BY_LABEL)
-                .is_some_and(|by| by == names::MANAGED_BY);
-            let temporary = pvc
-                .owner_references()
-                .iter()
-                .any(|owner| ours || owner.kind == "Pod");
             // A ClusterRepository uses the PVC of that name in every namespace.
             let known = [pvc.namespace(), None]
                 .into_iter()
                 .any(|namespace| covered.contains(&(namespace, pvc.name_any())));
-            !temporary && !known && pvc.metadata.deletion_timestamp.is_none()
+            !known && holdfast_cache::selection::selectable(&pvc.metadata).is_some()
         });
         uncovered
             .map(|pvc| format!("{}/{}", pvc.namespace().unwrap_or_default(), pvc.name_any()))

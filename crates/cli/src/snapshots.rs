@@ -111,7 +111,7 @@ pub fn pvc(snapshot: &Snapshot) -> Option<&str> {
     // Kopiur records `namespace/name`.
     recorded
         .and_then(|source| source.pvc.rsplit('/').next())
-        .or_else(|| path(snapshot)?.strip_prefix("/pvc/"))
+        .or_else(|| path(snapshot)?.strip_prefix("/pvc/")?.rsplit('/').next())
 }
 
 /// The source path recorded in the repository.

@@ -2,7 +2,6 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::mover::InheritSecurityContext;
-use holdfast_api::policy::PolicySource;
 use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy};
 use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
@@ -107,21 +106,25 @@ impl Selection {
     }
 
     fn of_policy(&self, policy: &SnapshotPolicy) -> Result<Source> {
-        let (name, sources) = (policy.name_any(), &policy.spec.sources);
-        let mut matching = sources
-            .iter()
-            .filter(|source| self.pvc.as_ref().is_none_or(|pvc| pvc == pvc_name(source)));
-        let (Some(source), None) = (matching.next(), matching.next()) else {
-            let names: Vec<&str> = sources.iter().map(pvc_name).collect();
-            bail!(
-                "SnapshotPolicy {name} backs up {}: choose one with --pvc",
-                names.join(", ")
-            );
+        let (name, pvcs) = (policy.name_any(), policy.reported_pvcs());
+        let namespace = policy.namespace().unwrap_or_default();
+        // With a selector, --pvc may name a PVC that no longer exists.
+        let pvc = self
+            .pvc
+            .as_deref()
+            .or(pvcs.first().copied().filter(|_| pvcs.len() == 1));
+        let Some((pvc, path)) = pvc.and_then(|pvc| Some((pvc, policy.spec.path_of(&namespace, pvc)?))) else {
+            let names = if pvcs.is_empty() {
+                "no PVC at present".to_owned()
+            } else {
+                pvcs.join(", ")
+            };
+            bail!("SnapshotPolicy {name} backs up {names}: choose one with --pvc");
         };
         let mut from = json!({ "name": name });
         let mut description = format!("the newest backup of SnapshotPolicy {name}");
-        if sources.len() > 1 {
-            from["sourcePath"] = json!(source.path());
+        if policy.spec.has_several_sources() {
+            from["sourcePath"] = json!(path);
         }
         if let Some(at) = self.at {
             from["asOf"] = json!(at);
@@ -142,7 +145,7 @@ impl Selection {
         }
         Ok(Source {
             spec,
-            pvc: Some(pvc_name(source).to_owned()),
+            pvc: Some(pvc.to_owned()),
             id: None,
             description,
             policy: Some(policy.clone()),
@@ -164,11 +167,6 @@ fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> Source 
         id: Some(binned.id.clone()),
         description: format!("the deleted Snapshot {}", binned.name),
     }
-}
-
-/// The name of a source's PVC.
-pub fn pvc_name(source: &PolicySource) -> &str {
-    source.pvc.as_ref().map_or("", |pvc| pvc.name.as_str())
 }
 
 /// The Job gets the policy's credentials and pod settings, which are known to reach the repository.
@@ -291,5 +289,26 @@ mod tests {
             holdfast_api::validate::restore(&serde_json::from_value(spec).unwrap(), None),
             []
         );
+    }
+
+    #[test]
+    fn pvc_that_a_selector_no_longer_matches_can_be_chosen() {
+        let spec = json!({
+            "repository": { "name": "r" },
+            "sources": [{ "pvcSelector": {}, "sourcePathStrategy": "PvcNamespacedName" }],
+        });
+        let mut policy = SnapshotPolicy::new("p", serde_json::from_value(spec).unwrap());
+        policy.metadata.namespace = Some("shop".into());
+        policy.status.get_or_insert_default().selected_pvcs = vec!["data-0".into()];
+        for (pvc, path) in [(None, "/pvc/shop/data-0"), (Some("gone"), "/pvc/shop/gone")] {
+            let selection = Selection {
+                source: "p".into(),
+                at: None,
+                pvc: pvc.map(str::to_owned),
+                repository: None,
+            };
+            let spec = selection.of_policy(&policy).unwrap().spec;
+            assert_eq!(spec["source"]["fromPolicy"]["sourcePath"], path);
+        }
     }
 }

@@ -17,8 +17,8 @@ use crate::doctor::{Finding, checks};
 use crate::inventory::{Inventory, Limit, conditions_of};
 use crate::objects::Scope;
 use crate::output::{Output, cell, table};
+use crate::snapshots;
 use crate::style::{Style, ago, bytes};
-use crate::{snapshots, source};
 
 /// Length of the timeline.
 const DAYS: i64 = 14;
@@ -291,8 +291,13 @@ fn policy_rows(
         .filter_map(|s| Some(s.status.as_ref()?.next_schedule.as_ref()?.at))
         .min();
     let mut rows = Vec::new();
-    for source in &policy.spec.sources {
-        let (pvc, path) = (source::pvc_name(source), source.path().unwrap_or_default());
+    let (namespace, mut pvcs) = (policy.namespace().unwrap_or_default(), policy.reported_pvcs());
+    // A policy that selects nothing still gets a row with its state.
+    if pvcs.is_empty() {
+        pvcs.push("<none>");
+    }
+    for pvc in pvcs {
+        let path = policy.spec.path_of(&namespace, pvc).unwrap_or_default();
         for repository in policy.spec.repository_refs() {
             let is_of_row = |s: &&Snapshot| {
                 (snapshots::pvc(s) == Some(pvc) || snapshots::path(s) == Some(path.as_str()))

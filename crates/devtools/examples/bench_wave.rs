@@ -156,6 +156,7 @@ fn fill(cache: &Cache, size: usize) -> Result<()> {
             | Kind::Restore
             | Kind::Maintenance
             | Kind::Replication
+            | Kind::Pvc
             | Kind::Job => {}
         }
         cache.apply(Change::ListEnds(kind), now);

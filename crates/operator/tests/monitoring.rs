@@ -21,6 +21,14 @@ use std::time::Duration;
 /// Label names by metric name.
 type Exported = BTreeMap<String, BTreeSet<String>>;
 
+/// Exported only for Kopiur's dashboard. Holdfast's shows the `kopiur_policy_last_backup_` metrics instead.
+const ALIASES: [&str; 4] = [
+    "kopiur_snapshot_size_bytes",
+    "kopiur_snapshot_duration_seconds",
+    "kopiur_snapshot_files",
+    "kopiur_snapshot_last_success_timestamp_seconds",
+];
+
 fn checkout() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
@@ -51,6 +59,23 @@ fn scrape() -> String {
     metrics.restored(BackupResult::Failed, 1.0);
     metrics.last_backup("a", "b", Some(jiff::Timestamp::UNIX_EPOCH));
     metrics.scheduled();
+    let summary = holdfast_operator::metrics::PolicySummary {
+        last: Some(Default::default()),
+        ..Default::default()
+    };
+    metrics.policy(
+        &holdfast_operator::cache::keys::ObjectKey::new("a", "b"),
+        Some(summary),
+    );
+    let scanned = json!({
+        "phase": "Ready", "storageStats": { "totalSizeBytes": 1, "snapshotCount": 1 },
+        "catalog": { "discoveredBackupCount": 1 },
+    });
+    metrics.repository(
+        &repository,
+        Some(&serde_json::from_value(scanned).expect("a status")),
+    );
+    metrics.refused("a", Reason::RepositoryReadOnly);
     metrics.replication("a", "b", Some(jiff::Timestamp::UNIX_EPOCH), true);
     metrics.verification("a", "b", Some(jiff::Timestamp::UNIX_EPOCH), true);
     metrics.schedule_stalled(
@@ -312,6 +337,7 @@ fn dashboards_parse_and_use_exported_metrics() {
         .filter(|name| !shown.contains(*name))
         // Redundant with the panels for backup runs.
         .filter(|name| *name != "kopiur_schedule_snapshots_created_total")
+        .filter(|name| !ALIASES.contains(&name.as_str()))
         .collect();
     assert!(missing.is_empty(), "no dashboard shows {missing:?}");
 }

@@ -12,7 +12,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ $dashboards.namespace | default $.Release.Namespace }}
   labels:
     {{- include "holdfast.labels" $ | nindent 4 }}
     {{- if and $labels (not $operator.enabled) }}
@@ -31,7 +31,7 @@ apiVersion: grafana.integreatly.org/v1beta1
 kind: GrafanaDashboard
 metadata:
   name: holdfast-{{ trimSuffix ".json" $file }}
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ $dashboards.namespace | default $.Release.Namespace }}
   labels:
     {{- include "holdfast.labels" $ | nindent 4 }}
 spec:

@@ -21,6 +21,9 @@ spec:
     {{- end }}
     {{- range $groups }}
     {{- $rules := $.Files.Get (printf "alerts/%s.yaml" .) }}
+    {{- with $.Values.monitoring.prometheusRule.backupStaleAfterSeconds }}
+    {{- $rules = $rules | replace "> 172800" (printf "> %d" (int64 .)) }}
+    {{- end }}
     {{- with $.Values.monitoring.prometheusRule.runbooks }}
     {{- $rules = $rules | replace "docs/runbooks/" (printf "%s/" (trimSuffix "/" .)) }}
     {{- end }}

@@ -23,4 +23,10 @@ spec:
       {{- with .Values.monitoring.serviceMonitor.scrapeTimeout }}
       scrapeTimeout: {{ . }}
       {{- end }}
+      {{- with .Values.monitoring.serviceMonitor.relabelings }}
+      relabelings: {{ toJson . }}
+      {{- end }}
+      {{- with .Values.monitoring.serviceMonitor.metricRelabelings }}
+      metricRelabelings: {{ toJson . }}
+      {{- end }}
 {{- end }}

@@ -15,6 +15,9 @@ pub const USERNAME: &str = "spec.identity.username must have 1 to 253 bytes, mus
 /// Message for an invalid hostname.
 pub const HOSTNAME: &str = "spec.identity.hostname must have 1 to 253 bytes, must not contain '@', ':', '/' or control \
  characters, and must not start with '-' or start or end with whitespace";
+/// Message for a `pvcSelector` that reaches beyond its policy's namespace.
+pub const OTHER_NAMESPACES: &str = "spec.sources[].pvcSelector.namespaceSelector may name only the policy's own namespace: \
+ create a SnapshotPolicy in each namespace";
 const CRON: &str = r"self.cron.matches('^\\S+( +\\S+){4}$')";
 const JITTER: &str = r"!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))";
 const VALUES_MATCH_OPERATOR: &str =
@@ -252,8 +255,13 @@ pub const POLICY: &[Rule] = rules! {
             => "spec.sources lists a PVC twice: remove the duplicate",
         "self.copyMethod != 'Direct' || !has(self.staging)"
             => "spec.staging does not apply to copyMethod: Direct: remove it",
-        "!has(self.groupBy) || self.groupBy == 'None' || (self.groupBy == 'VolumeGroupSnapshot' && size(self.sources) == 1)"
-            => "spec.groupBy: group snapshots of several sources are not supported by this release: use None",
+        "!has(self.groupBy) || self.groupBy == 'None' || (self.groupBy == 'VolumeGroupSnapshot' && size(self.sources) == 1 && self.sources.all(a, !has(a.pvcSelector)))"
+            => "spec.groupBy: group snapshots of several PVCs are not supported by this release: use None",
+        "self.sources.all(a, !has(a.pvcSelector) || (has(a.sourcePathStrategy) && a.sourcePathStrategy == 'PvcNamespacedName')) || self.sources.all(a, !has(a.sourcePathStrategy) || a.sourcePathStrategy != 'PvcNamespacedName')"
+            => "spec.sources[].sourcePathStrategy must be the same for every pvcSelector",
+        "self.sources.all(a, !has(a.pvcSelector)) || self.sources.all(a, !has(a.sourcePathOverride) || (has(a.pvc) && !a.sourcePathOverride.startsWith('/pvc/')))"
+            => "spec.sources[].sourcePathOverride could give two PVCs the same path: in a policy with a pvcSelector, \
+                set it only for a named PVC, and outside /pvc/",
         "!has(self.credentialProjection) || !self.credentialProjection.enabled || (has(self.repository) && self.repository.kind == 'ClusterRepository') || (has(self.repositories) && self.repositories.exists(r, r.kind == 'ClusterRepository'))"
             => PROJECTION,
         "self.copyMethod != 'Direct' || self.sources.all(a, a.readOnly)"
@@ -303,9 +311,18 @@ pub const POLICY: &[Rule] = rules! {
         "!has(self.sourcePathOverride) || (self.sourcePathOverride.matches('^(/[^/[:cntrl:]]+)+$') && !self.sourcePathOverride.matches('/[.][.]?(/|$)'))"
             => "spec.sources[].sourcePathOverride must be an absolute path such as /data, without empty, '.' or \
                 '..' segments",
-        "!has(self.sourcePathStrategy) || self.sourcePathStrategy == 'PvcName'"
-            => "spec.sources[].sourcePathStrategy supports only PvcName: use sourcePathOverride",
-        "has(self.pvc)" => "spec.sources[].pvc is required: name a PVC in this namespace",
+        "!has(self.sourcePathStrategy) || self.sourcePathStrategy == 'PvcName' || (has(self.pvcSelector) && self.sourcePathStrategy == 'PvcNamespacedName')"
+            => "spec.sources[].sourcePathStrategy must be PvcName, or PvcNamespacedName with a pvcSelector: for a \
+                named PVC, use sourcePathOverride",
+        "has(self.pvc) != has(self.pvcSelector)" => "spec.sources[] needs exactly one of pvc and pvcSelector",
+    }
+    "spec.sources[].pvcSelector.labelSelector.matchExpressions[]" {
+        VALUES_MATCH_OPERATOR
+            => "spec.sources[].pvcSelector.labelSelector.matchExpressions[].values must be set for In and NotIn, and \
+                empty for other operators",
+    }
+    "spec.sources[].pvcSelector.namespaceSelector" {
+        "!has(self.matchNames) || size(self.matchNames) <= 1" => OTHER_NAMESPACES,
     }
     "spec.identity" {
         r"!has(self.username) || self.username.matches('^[^-@:/[:cntrl:][:space:]]([^@:/[:cntrl:]]*[^@:/[:cntrl:][:space:]])?$')"
@@ -396,11 +413,6 @@ pub const RESTORE: &[Rule] = rules! {
     }
     "spec.mover" {
         ROOT_ONLY_IF_PRIVILEGED => ROOT_WITHOUT_PRIVILEGED_MODE,
-    }
-    "spec.mover.cache" {
-        "!has(self.mode) || self.mode != 'Persistent'"
-            => "spec.mover.cache.mode: Persistent is not supported on a Restore, which has no later run to use the \
-                cache: remove the field",
     }
     "spec.source" {
         "(has(self.snapshotRef) ? 1 : 0) + (has(self.fromPolicy) ? 1 : 0) + (has(self.identity) ? 1 : 0) == 1"

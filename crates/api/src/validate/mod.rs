@@ -86,6 +86,7 @@ pub fn policy(spec: &SnapshotPolicySpec) -> Vec<Violation> {
         group_by: _,
         preflight: _,
         extra_args: _,
+        kopia_args: _,
     } = spec;
     violations.check_affinity("spec.mover", mover.as_ref().map(|mover| &mover.own));
     // Comparing every pair of paths would exceed the API server's CEL cost limit.
@@ -112,6 +113,17 @@ pub fn policy(spec: &SnapshotPolicySpec) -> Vec<Violation> {
         }
     }
     violations.0
+}
+
+/// Checks that the selectors of a SnapshotPolicy stay within its `namespace`, which CEL rules cannot read.
+#[must_use]
+pub fn selected_namespaces(spec: &SnapshotPolicySpec, namespace: &str) -> Option<Violation> {
+    let sources = spec.sources.iter();
+    let selectors = sources.filter_map(|source| source.pvc_selector.as_ref()?.namespace_selector.as_ref());
+    let mut names = selectors.flat_map(|selector| &selector.match_names);
+    names
+        .any(|name| name != namespace)
+        .then(|| Violation(rules::OTHER_NAMESPACES.to_owned()))
 }
 
 /// Validates a SnapshotSchedule in `namespace`, if known. `holdfast_core` parses the cron fields and time zone.

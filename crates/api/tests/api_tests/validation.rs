@@ -542,11 +542,6 @@ fn restore_source_target_and_options_are_validated() {
             json!({ "onMissingSnapshot": "Ask" }),
             "has an unsupported value",
         ),
-        (
-            "spec.mover.cache.mode",
-            json!("Persistent"),
-            "Persistent is not supported",
-        ),
         ("spec.target.pvc.capacity", json!("0"), "capacity must be a size"),
         (
             "spec.target.pvc.capacity",

@@ -502,9 +502,14 @@ impl<'a> SourceReview<'a> {
                     .iter()
                     .any(|(e, _)| e.spec.snapshot.policy.as_ref() == Some(&key.name))
             };
+            // A selected PVC counts while it is missing, as a named one does.
+            let candidates = || match policy.spec.pvc_at(&key.namespace, &self.key.source.path) {
+                Some(pvc) => targets::of_pvc(&policy, pvc),
+                None => targets::of(self.cache, &policy),
+            };
             key.namespace == self.key.namespace
                 && policy.metadata.deletion_timestamp.is_none()
-                && targets::of(&policy).iter().any(|target| {
+                && candidates().iter().any(|target| {
                     identity::source(self.cache, &key, &target.reduced())
                         .map_or_else(named, |source| source == self.key.source)
                 })

@@ -45,9 +45,10 @@ fn facts(spec: Value, snapshots: Vec<Arc<SnapshotView>>) -> Facts {
     .unwrap();
     let policy = Arc::new(policy);
     Facts {
+        selection_problem: None,
         targets: vec![TargetFacts {
             namespace_excluded: false,
-            target: crate::targets::of(&policy).remove(0),
+            target: crate::targets::of(&crate::Cache::new(), &policy).remove(0),
             repository_exists: true,
             unsupported: Vec::new(),
             identity: Ok(Resolved {

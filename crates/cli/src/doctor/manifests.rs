@@ -15,6 +15,8 @@ use crate::kinds::Kind;
 /// The file name of standard input in findings.
 const STDIN: &str = "stdin";
 
+const RENDER_FLUX: &str = "kubectl kustomize DIRECTORY | flux envsubst | kubectl holdfast doctor -f -";
+
 #[derive(Default)]
 struct Checker {
     findings: Vec<Finding>,
@@ -110,12 +112,60 @@ impl Checker {
         let [kind, name] =
             [&object["kind"], &object["metadata"]["name"]].map(|field| field.as_str().unwrap_or("?"));
         let title = format!("{file}: {kind} {name}");
+        let has_variables = object["spec"].to_string().contains("${");
         for message in &messages {
             let mut finding = Finding::new(Severity::Error, &title, Reason::InvalidSpec, message);
+            if has_variables {
+                finding
+                    .message
+                    .push_str(". The spec contains ${...} variables: substitute them first.");
+                finding.commands.push(RENDER_FLUX.to_owned());
+            }
+            finding.commands.extend(edit(file));
+            self.findings.push(finding.command(explain(kind, message)));
+        }
+        for message in kopiur_differences(kind, &object["spec"]) {
+            let mut finding = Finding::new(Severity::Warning, &title, "DiffersFromKopiur", message);
             finding.commands.extend(edit(file));
             self.findings.push(finding.command(explain(kind, message)));
         }
     }
+}
+
+/// Explains each part of a spec that is accepted, but means something else in Kopiur (`docs/kopiur-differences.md`).
+fn kopiur_differences(kind: &str, spec: &Value) -> Vec<&'static str> {
+    let options = &spec["options"];
+    let sources = spec["sources"].as_array().map_or(&[][..], Vec::as_slice);
+    let has_several = sources.len() > 1 || sources.iter().any(|source| source["pvcSelector"].is_object());
+    [
+        (
+            kind.ends_with("Repository") && spec["create"]["enabled"].is_null() && spec["mode"] != "ReadOnly",
+            "spec.create.enabled is not set. Unlike Kopiur, Holdfast then only connects to an existing repository. \
+             Set it to true for a new repository, or else to false.",
+        ),
+        (
+            spec["target"]["pvcRef"].is_object()
+                && spec["selection"].is_null()
+                && options["overwriteFiles"].is_null()
+                && options["skipExisting"] != true
+                && options["enableFileDeletion"] != true,
+            "spec.options.overwriteFiles is not set. Unlike Kopiur, Holdfast then fails the Restore if the PVC has \
+             data. Set it to true to restore over the files, or else to false.",
+        ),
+        (
+            has_several && spec["groupBy"].is_null(),
+            "spec.groupBy is not set. Unlike Kopiur, Holdfast does not copy the PVCs at the same instant. Set it to \
+             None if the application tolerates that.",
+        ),
+        (
+            spec["files"]["ignoreIdenticalSnapshots"] == true,
+            "spec.files.ignoreIdenticalSnapshots has no effect. Every backup creates a snapshot, which takes no \
+             extra space but counts toward keepLatest. Remove the field.",
+        ),
+    ]
+    .into_iter()
+    .filter_map(|(applies, message)| applies.then_some(message))
+    .collect()
 }
 
 /// The command that opens the file. File names in a shared Git repository are untrusted.
@@ -179,7 +229,7 @@ mod tests {
             messages,
             [
                 "spec.pinn is not a field of Snapshot",
-                "this release has no kind SnapshotReplication"
+                "this release has no kind SnapshotReplication: use a RepositoryReplication, or a policy's spec.repositories"
             ]
         );
         assert_eq!(checker.objects, 3);
@@ -187,6 +237,53 @@ mod tests {
         assert_eq!(unknown_field[0], "${EDITOR:-vi} a.yaml");
         assert!(unknown_field[1].starts_with("kubectl explain snapshots.spec --api-version="));
         assert!(unknown_kind[1].starts_with("kubectl api-resources "));
+    }
+
+    fn findings(kind: &str, spec: &Value) -> Vec<Finding> {
+        let object = serde_json::json!({
+            "apiVersion": names::API_VERSION, "kind": kind, "metadata": { "name": "x" }, "spec": spec,
+        });
+        let mut checker = Checker::default();
+        checker.object("a.yaml", &object);
+        checker.findings
+    }
+
+    #[test]
+    fn defaults_that_differ_from_kopiur_are_warnings_until_set() {
+        use serde_json::json;
+        let repository = json!({
+            "backend": { "filesystem": { "volume": { "pvc": { "name": "r" } } } },
+            "encryption": { "passwordSecretRef": { "name": "s" } },
+        });
+        let restore =
+            json!({ "source": { "fromPolicy": { "name": "p" } }, "target": { "pvcRef": { "name": "c" } } });
+        let policy = json!({ "repository": { "name": "r" }, "sources": [{ "pvcSelector": {} }] });
+        for (kind, mut spec, field, value) in [
+            ("Repository", repository, "create", json!({ "enabled": false })),
+            ("Restore", restore, "options", json!({ "overwriteFiles": true })),
+            ("SnapshotPolicy", policy, "groupBy", json!("None")),
+        ] {
+            let found = findings(kind, &spec);
+            assert!(
+                found.len() == 1
+                    && found[0].severity == Severity::Warning
+                    && found[0].message.contains(field),
+                "{found:?}"
+            );
+            spec[field] = value;
+            let found = findings(kind, &spec);
+            assert!(found.is_empty(), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn unsubstituted_variable_gets_a_hint_to_render() {
+        let spec = serde_json::json!({
+            "repository": { "name": "r" }, "sources": [{ "pvc": { "name": "c" } }],
+            "mover": { "securityContext": { "runAsUser": "${PUID:=1000}" } },
+        });
+        let found = findings("SnapshotPolicy", &spec);
+        assert_eq!(found[0].commands[0], RENDER_FLUX, "{found:?}");
     }
 
     #[test]

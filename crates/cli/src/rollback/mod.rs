@@ -279,7 +279,7 @@ fn safety_backup(connection: &Connection, source: &Source, pvc: &str, name: &str
     )?;
     let mut spec = json!({ "policyRef": { "name": policy.name_any() }, "description": "Safety backup before a rollback" });
     // Otherwise the operator adds a Snapshot for each other source and repository.
-    if policy.spec.sources.len() > 1 {
+    if policy.spec.has_several_sources() {
         spec["pvc"] = json!({ "name": pvc });
     }
     if let [first, _, ..] = &Vec::from_iter(policy.spec.repository_refs())[..] {

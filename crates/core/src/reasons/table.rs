@@ -162,7 +162,7 @@ reasons! {
         ReplacedActiveRun: Normal, NoCommand, "The schedule cancelled the previous backup (`concurrencyPolicy: Replace`).";
         ReplacementHeld: Normal, NoCommand, "The run was skipped because the previous backup has not started, so replacing it would not help.";
         BlockedOnUnreadableRun: Error, Upgrade, "A Snapshot of this schedule has an unrecognized phase. Upgrade Holdfast.";
-        FanoutTooLarge: Error, Edit(This, "narrow spec.policySelector"), "`spec.policySelector` matches too many policies, so runs are skipped. Narrow it, or use several schedules.";
+        FanoutTooLarge: Error, Edit(This, "narrow spec.policySelector or the policy's pvcSelector"), "A schedule's `policySelector` or a policy's `pvcSelector` matches too many objects, so no backups run. Narrow it, or use several schedules or policies.";
         RepositoryDefaultsDisagree: Warning, Edit(This, "set spec.schedule.timezone"), "The repositories of the selected policies have conflicting `scheduleDefaults`. Unset fields fall back to UTC and no jitter.";
         BackupFailed: Error, CHECK_BACKUPS, "The last backup failed. A schedule continues, and is ready again after a success.";
         BackupsOverdue: Error, CHECK_BACKUPS, "A policy has had no successful backup for two scheduled runs and 15 minutes. Check its latest Snapshot.";
@@ -173,7 +173,7 @@ reasons! {
         SnapshotSplit: Normal, NoCommand, "The Snapshot was replaced by one for each source and repository of its policy.";
         SourceNotInPolicy: Error, NewBackup, "The SnapshotPolicy does not list `spec.pvc` or `spec.repository`. Create a new Snapshot.";
         RecreatedAfterPrune: Error, NewBackup, "Retention pruned a Snapshot with this name and it was recreated, so the backup does not run. [Remove it from the applied manifests](../retention.md#snapshots-managed-by-gitops).";
-        SourcePvcMissing: Error, Edit(Policy, "correct spec.sources, unless you create the PVC"), "The PVC to back up does not exist. Create it.";
+        SourcePvcMissing: Error, Edit(Policy, "correct spec.sources, unless you create the PVC"), "The PVC to back up does not exist, or `pvcSelector` matches no PVC. Create or label the PVC.";
         SourceUnreadable: Error, SET_USER, "The backup pod's user cannot read a file. See [backup pod permissions](../movers.md#privileged-movers) and [`errorHandling`](../sources.md).";
         SnapshotIncompleteUnreadableEntries: Warning, SET_USER, "The snapshot omits unreadable files, as `errorHandling` allows. Retention never prefers it to a complete one.";
         WaitingForRestore: Transient, Run(&["kubectl get kopiarestore -n {namespace}  # let the Restore in the message finish, or delete it"]),

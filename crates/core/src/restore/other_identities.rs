@@ -60,9 +60,11 @@ pub fn other_names(candidates: &[Candidate], wanted: &Wanted, scope: &SearchScop
     sources.into_keys().map(name).collect()
 }
 
-/// The PVC that a default source path names.
+/// The PVC that a path `/pvc/<name>` or `/pvc/<namespace>/<name>` names.
 fn pvc_of_path(path: &str) -> Option<&str> {
-    path.strip_prefix("/pvc/").filter(|pvc| !pvc.contains('/'))
+    let rest = path.strip_prefix("/pvc/")?;
+    let pvc = rest.split_once('/').map_or(rest, |(_, name)| name);
+    (!pvc.contains('/')).then_some(pvc)
 }
 
 /// Hostnames recorded by this cluster keep their namespace when the repository's cluster suffix changes.

@@ -24,7 +24,7 @@ pub fn ready_condition(wait: Option<ScheduleWait>, missed: Option<Timestamp>) ->
         ),
         ScheduleWait::PolicyNotReady => (
             false,
-            "No referenced SnapshotPolicy is ready: it is missing, invalid, suspended or terminating. Check the policy's conditions. The backup starts once a policy is ready.",
+            "No referenced SnapshotPolicy is ready: it is missing, invalid, suspended or terminating, or selects no PVC. Check the policy's conditions. The backup starts once a policy is ready.",
         ),
         ScheduleWait::FanoutTooLarge => (false, too_many.as_str()),
         ScheduleWait::PreviousRunPending | ScheduleWait::ReplacementHeld => (

@@ -219,7 +219,7 @@ fn other_paths_are_reported_except_other_pvcs() {
         other_names(&all, &wanted(0, None), &scope).into_iter().collect()
     };
     assert_eq!(
-        reported(&["/data", "/pvc/n/a", "/pvc/b"]),
+        reported(&["/data", "/pvc/n/a", "/pvc/b", "/pvc/n/b"]),
         ["p@n:/data", "p@n:/pvc/n/a"]
     );
     assert!(

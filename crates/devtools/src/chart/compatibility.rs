@@ -10,12 +10,7 @@ use super::{Chart, of_kind};
 
 /// Runs all compatibility checks.
 pub fn check(chart: &Chart) -> Result<()> {
-    for key in [
-        "installScope",
-        "webhook.tls.mode",
-        "webhook.replicas",
-        "observability.otel",
-    ] {
+    for key in ["webhook.tls.mode", "webhook.replicas", "observability.otel"] {
         let output = chart.helm("template", &[&format!("{key}=namespaced")]).output()?;
         let error = String::from_utf8_lossy(&output.stderr);
         let name = key.rsplit('.').next().unwrap_or(key);
@@ -74,6 +69,7 @@ fn dashboards(chart: &Chart) -> Result<()> {
     ensure!(of_kind(&sidecar, "GrafanaDashboard").is_empty());
     let objects = chart.render(&[
         enabled,
+        "monitoring.dashboards.namespace=grafana",
         "monitoring.dashboards.grafanaOperator.enabled=true",
         "monitoring.dashboards.grafanaOperator.folder=Platform",
         "monitoring.dashboards.grafanaOperator.matchLabels.team=sre",
@@ -88,6 +84,11 @@ fn dashboards(chart: &Chart) -> Result<()> {
         let key = spec["configMapRef"]["key"].as_str().unwrap_or_default();
         let config_map = find(&objects, "ConfigMap", name)?;
         ensure!(config_map["data"][key].is_string());
+        ensure!(
+            [dashboard, config_map]
+                .iter()
+                .all(|object| object["metadata"]["namespace"] == "grafana")
+        );
         ensure!(config_map["metadata"]["labels"]["grafana_dashboard"].is_null());
         let metadata = &find(&sidecar, "ConfigMap", name)?["metadata"];
         ensure!(metadata["annotations"]["target"] == "Backups");

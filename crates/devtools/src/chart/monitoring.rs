@@ -87,6 +87,12 @@ fn rules_are_the_files(workspace: &Path, chart: &Chart) -> Result<()> {
         "with enforcement alone the quota alerts are missing"
     );
 
+    let weekly = groups(&chart.render(&[on, "monitoring.prometheusRule.backupStaleAfterSeconds=1209600"])?)?;
+    ensure!(
+        Value::from(weekly).to_string().contains("> 1209600"),
+        "backupStaleAfterSeconds does not reach the alert"
+    );
+
     let elsewhere =
         groups(&chart.render(&[on, "monitoring.prometheusRule.runbooks=https://example.org/r/"])?)?;
     for rule in elsewhere
@@ -107,6 +113,8 @@ fn scrapes_the_metrics_service(chart: &Chart) -> Result<()> {
         "monitoring.serviceMonitor.enabled=true",
         "monitoring.serviceMonitor.interval=15s",
         "monitoring.serviceMonitor.scrapeTimeout=5s",
+        "monitoring.serviceMonitor.relabelings[0].action=keep",
+        "monitoring.serviceMonitor.metricRelabelings[0].action=drop",
     ])?;
     let monitors = of_kind(&objects, "ServiceMonitor");
     let [monitor] = monitors.as_slice() else {
@@ -118,6 +126,11 @@ fn scrapes_the_metrics_service(chart: &Chart) -> Result<()> {
         "it scrapes {endpoint}"
     );
     ensure!(endpoint["scrapeTimeout"] == "5s", "it scrapes {endpoint}");
+    ensure!(
+        endpoint["relabelings"][0]["action"] == "keep"
+            && endpoint["metricRelabelings"][0]["action"] == "drop",
+        "it scrapes {endpoint}"
+    );
     let labels = monitor["spec"]["selector"]["matchLabels"]
         .as_object()
         .context("no selector")?;

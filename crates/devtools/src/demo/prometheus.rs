@@ -26,6 +26,7 @@ const NOT_IN_DEMO: &[&str] = &[
     "_failures",
     "_errors_total",
     "_breaker_open",
+    "_refusals_total",
     "_invalid_keys",
     "_unreported_artifacts",
     "_stranded_bytes",

@@ -417,11 +417,6 @@ of_restore("spec", json!({ "source": { "snapshotRef": { "name": "s" } }, "target
             Some(json!({ "securityContext": { "runAsUser": -1 } })),
         ),
         (
-            "Restore",
-            "spec.mover",
-            Some(json!({ "cache": { "mode": "Persistent" } })),
-        ),
-        (
             "ClusterRepository",
             "spec.scheduleDefaults",
             Some(json!({ "jitter": "soon" })),
@@ -509,6 +504,17 @@ of_restore("spec", json!({ "source": { "snapshotRef": { "name": "s" } }, "target
             Some(json!("PvcNamespacedName")),
         ),
         ("SnapshotPolicy", "spec.sources", Some(json!([{}]))),
+        (
+            "SnapshotPolicy",
+            "spec.sources",
+            Some(json!([
+                { "pvcSelector": { "namespaceSelector": { "matchNames": ["a", "b"] } }, "sourcePathOverride": "/data" },
+                {
+                    "pvcSelector": { "labelSelector": { "matchExpressions": [{ "key": "tier", "operator": "In" }] } },
+                    "sourcePathStrategy": "PvcNamespacedName",
+                },
+            ])),
+        ),
         ("SnapshotPolicy", "spec.sources[].readOnly", Some(json!(false))),
         (
             "SnapshotPolicy",

@@ -1,9 +1,9 @@
-//! Watches the backup custom resources, Holdfast's Jobs and Namespaces, and keeps the cache up to date.
+//! Watches the backup custom resources, Holdfast's Jobs, Namespaces and PVCs, and keeps the cache up to date.
 
-use crate::cache::foreign_writes;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::cache::{Change, Dirty, Kind, NamespaceView, Observed};
+use crate::cache::{foreign_writes, selection};
 use crate::context::Context;
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -12,7 +12,7 @@ use holdfast_api::names;
 use holdfast_runtime::supervisor::Tasks;
 use holdfast_runtime::write::Object;
 use holdfast_runtime::{read, watch};
-use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::core::PartialObjectMeta;
 use kube::runtime::watcher::Event;
@@ -49,6 +49,9 @@ pub fn start(ctx: &Arc<Context>, sink: Sink) -> Tasks {
     feed(Kind::Namespace).start::<PartialObjectMeta<Namespace>>(&mut tasks, |o| {
         let view = NamespaceView::of(&o.metadata);
         Observed::Namespace(o.metadata.name.unwrap_or_default(), view)
+    });
+    feed(Kind::Pvc).start::<PartialObjectMeta<PersistentVolumeClaim>>(&mut tasks, |o| {
+        Observed::Pvc(ObjectKey::of(&*o), selection::selectable(&o.metadata))
     });
     tasks
 }

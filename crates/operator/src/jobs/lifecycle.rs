@@ -60,7 +60,9 @@ pub async fn start_if(
 pub async fn pod_template(ctx: &Context, mover: &Mover) -> Result<PodTemplateSpec, StartError> {
     super::mirror::apply(ctx, mover).await?;
     ensure_service_account(ctx, &mover.owner.key.namespace).await?;
-    Ok(mover.job()?.spec.unwrap_or_default().template)
+    let mut template = mover.job()?.spec.unwrap_or_default().template;
+    Box::pin(super::ca_bundle::provide(ctx, mover, &mut template)).await?;
+    Ok(template)
 }
 
 /// Returns the concurrency limit or repository lock that would make [`start`] wait right now. Reserves nothing.
@@ -151,6 +153,8 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
     }
     super::mirror::apply(ctx, mover).await?;
     super::cache_volume::ensure_pvc(ctx, mover).await?;
+    let template = &mut job.spec.get_or_insert_default().template;
+    Box::pin(super::ca_bundle::provide(ctx, mover, template)).await?;
     let created = async {
         ensure_service_account(ctx, &key.namespace).await?;
         ctx.writer.create(&ctx.api(&key.namespace), &job).await

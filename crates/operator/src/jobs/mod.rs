@@ -18,6 +18,7 @@ mod application;
 mod backend;
 pub mod backup;
 mod blocked;
+mod ca_bundle;
 mod cache_volume;
 pub mod colocation;
 mod drive;

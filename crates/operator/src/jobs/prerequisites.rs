@@ -1,15 +1,15 @@
 //! Checks that the Secrets, PVC and CA bundle that a Job needs to reach its repository exist.
 
-use super::{Blocked, StartError, blocked, projection};
+use super::{Blocked, StartError, blocked, ca_bundle, projection};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use holdfast_api::backend::{ConfigMapKeyRef, Storage};
+use holdfast_api::backend::Storage;
 use holdfast_api::conditions::secret_forbidden;
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::read::find;
 use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Secret};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kube::Api;
 use kube::core::PartialObjectMeta;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +40,8 @@ async fn check(
     let version = Credentials::read(ctx, repository, secret_namespace)
         .await?
         .version;
-    check_volume(ctx, repository.storage(), namespace, version).await
+    let fallback = ca_bundle::fallback(ctx, repository);
+    check_volume(ctx, repository.storage(), namespace, fallback, version).await
 }
 
 /// Checks the Secret, PVC and CA bundle of storage other than the Job's repository.
@@ -48,7 +49,7 @@ pub async fn check_storage(ctx: &Context, storage: Storage<'_>, namespace: &str)
     if let Some(secret) = storage.secret() {
         require_secret(ctx, namespace, &secret.reference.name, secret.required_keys).await?;
     }
-    check_volume(ctx, storage, namespace, String::new())
+    check_volume(ctx, storage, namespace, None, String::new())
         .await
         .map(drop)
 }
@@ -70,27 +71,18 @@ async fn check_volume(
     ctx: &Context,
     storage: Storage<'_>,
     namespace: &str,
+    ca_fallback: Option<&str>,
     version: String,
 ) -> Result<String, StartError> {
     if let Some(name) = storage.pvc_name() {
         require_pvc(ctx, namespace, name, Reason::PvcNotFound).await?;
     }
-    let Some(ConfigMapKeyRef {
-        config_map_name: name,
-        key,
-    }) = storage.ca_bundle()
-    else {
+    let Some(reference) = storage.ca_bundle() else {
         return Ok(version);
     };
-    let map = find(&ctx.api::<ConfigMap>(namespace), name).await?;
-    let Some(map) = map.filter(|map| map.data.iter().any(|data| data.contains_key(key))) else {
-        let message = format!(
-            "ConfigMap {namespace}/{name} does not exist or has no key {key}. Create it, or correct the \
-             repository's tls.caBundleRef."
-        );
-        return Err(blocked(Reason::MissingCaBundle, message));
-    };
-    let ca_version = map.metadata.resource_version.unwrap_or_default();
+    let ca_version = Box::pin(ca_bundle::read(ctx, reference, namespace, ca_fallback))
+        .await?
+        .version;
     Ok(format!("{version}|{ca_version}"))
 }
 

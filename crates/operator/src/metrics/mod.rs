@@ -4,6 +4,7 @@
 //! single Snapshot.
 
 mod labels;
+mod objects;
 
 use crate::cache::keys::RepositoryKey;
 use holdfast_runtime::metrics::{Metrics, declare};
@@ -11,6 +12,7 @@ pub use labels::{
     BackupResult, BatchOutcome, DeletionOutcome, MaintenanceMode, MaintenanceResult, MemberOutcome,
     ProbeOutcome, RepositoryKind,
 };
+pub use objects::{LastBackup, PolicySummary};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -138,6 +140,7 @@ fn set<L: Clone + Eq + std::hash::Hash>(family: &Family<L, Gauge>, labels: &L, v
 pub struct BackupMetrics {
     /// The registry and the metrics common to all controllers.
     pub runtime: Arc<Metrics>,
+    objects: objects::Families,
     deletions: Family<Deletion, Counter>,
     cascade_retained: Family<ByNamespace, Counter>,
     policy_cascade_retained: Family<ByNamespace, Counter>,
@@ -175,6 +178,7 @@ impl BackupMetrics {
     #[must_use]
     pub fn new(runtime: Arc<Metrics>) -> Self {
         let metrics = Self {
+            objects: objects::Families::new(&runtime),
             deletions: runtime.metric(
                 "kopiur_snapshot_deletions",
                 "Deleted Snapshot objects, by what happened to their data",

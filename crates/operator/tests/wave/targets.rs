@@ -315,12 +315,9 @@ async fn restore_selects_source_and_repository_and_never_guesses() {
 
 #[tokio::test]
 async fn targets_share_one_copy_of_the_policy() {
-    let policy = two_by_two()
-        .ctx
-        .cache
-        .policy(&ObjectKey::new("backup", "p"))
-        .unwrap();
-    let targets = holdfast_operator::cache::targets::of(&policy);
+    let cache = two_by_two().ctx.cache;
+    let policy = cache.policy(&ObjectKey::new("backup", "p")).unwrap();
+    let targets = holdfast_operator::cache::targets::of(&cache, &policy);
     assert_eq!(
         targets
             .iter()

@@ -5,6 +5,7 @@ mod data;
 mod docs;
 mod lost_history;
 mod repositories;
+mod stateful_set;
 mod tenants;
 
 mod sources;

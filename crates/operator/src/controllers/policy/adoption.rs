@@ -107,7 +107,7 @@ pub async fn request_scan(
         return Ok(false);
     }
     let (mut actions, mut initial_scan_target, mut to_scan) = (Vec::new(), Vec::new(), BTreeMap::new());
-    for target in targets::of(policy) {
+    for target in targets::of(&ctx.cache, policy) {
         let Some(repository) = repositories
             .iter()
             .find(|r| Some(&r.key) == target.repository_key().as_ref())

@@ -6,6 +6,7 @@
 mod act;
 mod adoption;
 mod cleanup;
+mod metrics;
 mod report;
 
 use crate::cache::keys::ObjectKey;
@@ -29,6 +30,9 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let status = policy.as_ref().and_then(|p| p.status.as_ref());
     let last_backup = status.and_then(|s| s.last_successful_snapshot);
     ctx.metrics.last_backup(&key.namespace, &key.name, last_backup);
+    if policy.is_none() {
+        ctx.metrics.policy(key, None);
+    }
     let Some(policy) = policy.filter(|_| ctx.cache.is_synced()) else {
         return Ok(Next::Settled);
     };
@@ -59,6 +63,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     };
 
     let facts = observe(&ctx.cache, key, policy);
+    ctx.metrics.policy(key, Some(metrics::summarize(&facts)));
     let decision = decide(&facts, now);
     let next = act::apply(ctx, facts, decision, now).await?;
     Ok(if next == Next::Settled { when_idle } else { next })

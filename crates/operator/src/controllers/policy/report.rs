@@ -9,6 +9,7 @@ use holdfast_api::policy::{PolicyResolved, ResolvedIdentity, SnapshotPolicyStatu
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use std::collections::BTreeSet;
 
 /// `pruned` counts the deleted Snapshots, and `completed` means that retention left nothing undone.
 pub async fn update(
@@ -23,6 +24,9 @@ pub async fn update(
     let before = policy.status.clone().unwrap_or_default();
     let mut status = before.clone();
     status.observed_generation = policy.metadata.generation;
+    let selected = facts.targets.iter().filter(|t| t.target.is_selected());
+    let selected = BTreeSet::from_iter(selected.map(|t| t.target.pvc_name().to_owned()));
+    status.selected_pvcs = selected.into_iter().collect();
     let retention = status.retention.get_or_insert_default();
     // Avoid one status update for each of thousands of adopted Snapshots.
     if !is_adopting(policy) {

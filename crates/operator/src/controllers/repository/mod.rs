@@ -30,7 +30,10 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     if !ctx.cache.is_synced() {
         return Ok(Next::Settled);
     }
-    let Some(view) = ctx.cache.repository(key) else {
+    let view = ctx.cache.repository(key);
+    ctx.metrics
+        .repository(key, view.as_ref().map(|view| &view.status));
+    let Some(view) = view else {
         ctx.metrics.forget_repository(key);
         ctx.metrics.object_lock(key, None);
         return Ok(Next::Settled);

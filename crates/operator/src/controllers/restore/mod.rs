@@ -27,7 +27,9 @@ use holdfast_runtime::queue::Next;
 
 /// Reconciles one Restore.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
-    let Some(view) = ctx.cache.restore(key) else {
+    let view = ctx.cache.restore(key);
+    ctx.metrics.restore_phase(key, view.as_deref());
+    let Some(view) = view else {
         return Ok(Next::Settled);
     };
     if view.metadata.deletion_timestamp.is_some() || !ctx.cache.is_synced() {

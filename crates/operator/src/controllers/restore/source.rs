@@ -21,6 +21,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::Api;
 use kube::core::PartialObjectMeta;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// The newest binned snapshots that a query excludes, so that it fits the job spec.
 const MAX_BINNED: usize = 4_000;
@@ -177,7 +179,7 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
     if !errors.is_empty() {
         return invalid(Vec::from_iter(errors.iter().map(ToString::to_string)).join("; "));
     }
-    let policy = match select_target(targets::of(&policy), restore, spec) {
+    let policy = match select_target(&ctx.cache, &policy, restore, spec) {
         Ok(target) => target.reduced(),
         Err(cause) => return invalid(cause),
     };
@@ -269,22 +271,37 @@ pub fn lacks_source(cache: &Cache, restore: &Restore, pvc: &str) -> bool {
         .as_ref()
         .filter(|spec| spec.source_path.is_none());
     let policy = spec.and_then(|spec| cache.policy(&ObjectKey::new(namespace(restore), &spec.name)));
-    policy.is_some_and(|policy| {
-        policy.spec.sources.len() > 1 && targets::of(&policy).iter().all(|target| target.pvc_name() != pvc)
-    })
+    policy.is_some_and(|policy| policy.spec.has_several_sources() && !targets::knows_pvc(cache, &policy, pvc))
 }
 
 /// Chooses among a policy's sources and repositories, or explains what the Restore has to specify.
-fn select_target(mut all: Vec<Target>, restore: &Restore, spec: &FromPolicy) -> Result<Target, String> {
-    let paths: std::collections::BTreeSet<_> = all.iter().filter_map(|t| t.source().path()).collect();
-    if spec.source_path.is_some() {
-        all.retain(|target| target.source().path() == spec.source_path);
-    } else if paths.len() > 1 {
-        let pvcs = super::observe::target_names(restore);
-        all.retain(|target| pvcs.iter().any(|name| name == target.pvc_name()));
-    }
+fn select_target(
+    cache: &Cache,
+    policy: &Arc<SnapshotPolicy>,
+    restore: &Restore,
+    spec: &FromPolicy,
+) -> Result<Target, String> {
+    let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
+    let mut all = match &spec.source_path {
+        Some(path) => {
+            let pvc = policy.spec.pvc_at(namespace, path);
+            pvc.map(|pvc| targets::of_pvc(policy, pvc)).unwrap_or_default()
+        }
+        // Also if a selector matches only one PVC: a new replica must not receive the data of the first.
+        None if policy.spec.has_several_sources() => {
+            let mut pvcs = super::observe::target_names(restore).into_iter();
+            let pvc = pvcs.find(|pvc| targets::knows_pvc(cache, policy, pvc));
+            pvc.map(|pvc| targets::of_pvc(policy, &pvc)).unwrap_or_default()
+        }
+        None => targets::of(cache, policy),
+    };
     if all.is_empty() {
-        let paths = Vec::from_iter(paths).join(", ");
+        let paths = policy
+            .spec
+            .sources
+            .iter()
+            .filter_map(|source| source.for_pvc(namespace, "<PVC name>").path());
+        let paths = Vec::from_iter(BTreeSet::from_iter(paths)).join(", ");
         return Err(format!(
             "no source matches this Restore. Use a Restore whose spec.source.fromPolicy.sourcePath is one of: {paths}"
         ));

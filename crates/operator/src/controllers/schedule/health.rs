@@ -31,7 +31,15 @@ fn baseline(observed: &Observed, member: &ScheduledPolicy) -> Timestamp {
 
 fn deadline(observed: &Observed, member: &ScheduledPolicy) -> Option<Timestamp> {
     let timetable = observed.timetable.as_ref().ok()?;
-    let since = baseline(observed, member);
+    let mut since = baseline(observed, member);
+    if member.target.is_selected() {
+        // No backup of a PVC was due before the first run that selected it.
+        let created = member
+            .children
+            .iter()
+            .filter_map(|c| c.metadata.creation_timestamp.as_ref());
+        since = since.max(created.map(|time| time.0).min()?);
+    }
     // An unfinished run blocks later runs, even if it was due before the last success, such as a manual backup.
     let unfinished = member
         .children

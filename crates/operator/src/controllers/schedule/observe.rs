@@ -67,7 +67,7 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
     let ready: Vec<ScheduledPolicy> = policies
         .into_iter()
         .filter(|p| is_ready(p))
-        .flat_map(|policy| targets::of(&policy))
+        .flat_map(|policy| targets::of(&ctx.cache, &policy))
         .map(|target| ScheduledPolicy {
             children: children_of(&schedule, &target, &children),
             last_success: target.last_success(&ctx.cache),

@@ -44,6 +44,14 @@ const WATCHED: &[Reason] = &[
     Reason::ConcurrencyLimitReached,
 ];
 
+/// Obstacles that result from a deliberate restriction, counted in `kopiur_snapshot_refusals_total`.
+const REFUSALS: &[Reason] = &[
+    Reason::RepositoryReadOnly,
+    Reason::NamespaceNotAllowed,
+    Reason::PrivilegedMoverNotPermitted,
+    Reason::QuotaExceeded,
+];
+
 /// Obstacles that also set a more specific condition to False.
 const DETAIL_CONDITIONS: &[(Reason, &conditions::Type)] = &[
     (Reason::MissingCredentialsSecret, CREDENTIALS_AVAILABLE),
@@ -65,7 +73,7 @@ pub async fn apply(
 ) -> Result<Option<Next>, Error> {
     let mut next = Next::Settled;
     match step {
-        Step::AddFinalizer => _ = ctx.writer.add_finalizer(view, names::FINALIZER).await?,
+        Step::AddFinalizer => add_finalizer_and_label(ctx, view).await?,
         Step::Initialize(origin) => {
             let pending = Some(SnapshotPhase::Pending);
             update(ctx, view, |s| (s.phase, s.origin) = (pending, Some(origin))).await?;
@@ -117,6 +125,25 @@ pub async fn apply(
         Step::DeleteJob(job) => next = delete_job(ctx, &job).await?,
     }
     Ok(Some(next))
+}
+
+/// Scripts find a policy's Snapshots by the `config` label, which a manually created Snapshot lacks.
+async fn add_finalizer_and_label(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
+    let mut finalizers = view.metadata.finalizers.clone().unwrap_or_default();
+    finalizers.push(names::FINALIZER.to_owned());
+    let mut patch = serde_json::json!({ "metadata": { "finalizers": finalizers } });
+    // A name that no policy can have may not be a valid label value either.
+    let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
+    let is_valid = |name: &str| {
+        name.starts_with(is_alphanumeric)
+            && name.ends_with(is_alphanumeric)
+            && name.chars().all(|c| is_alphanumeric(c) || c == '-' || c == '.')
+    };
+    if let Some(policy) = view.policy().filter(|key| is_valid(&key.name)) {
+        patch["metadata"]["labels"][names::CONFIG_LABEL] = job_name(&policy.name).into();
+    }
+    ctx.writer.update(view, patch).await?;
+    Ok(())
 }
 
 async fn delete_job(ctx: &Context, job: &MoverJob) -> Result<Next, Error> {
@@ -183,6 +210,9 @@ async fn report_blocked(
     .await?;
     if reason == Reason::PrivilegedMoverNotPermitted && !has_reason(view, reason) {
         ctx.events.warn(view, reason, &message, "AnnotateNamespace").await;
+    }
+    if REFUSALS.contains(&reason) && !has_reason(view, reason) {
+        ctx.metrics.refused(&view.key().namespace, reason);
     }
     if WATCHED.contains(&reason) {
         return Ok(Next::Settled);
@@ -359,7 +389,7 @@ fn backup_options(policy: &SnapshotPolicySpec) -> BackupOptions {
     let Files {
         ignore_rules: _, // Has a default: see `ignore` below.
         ignore_cache_dirs,
-        ignore_identical_snapshots: _, // Unsupported.
+        ignore_identical_snapshots: _, // Accepted for compatibility with Kopiur.
     } = policy.files.clone().unwrap_or_default();
     let ErrorHandling {
         ignore_file_errors,

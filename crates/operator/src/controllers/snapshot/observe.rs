@@ -18,8 +18,11 @@ use holdfast_api::{SnapshotPolicy, conditions, names};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::recreated::{self, Pruned};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use std::sync::Arc;
+
+/// How long a Snapshot waits for a selector to match its PVC, because the PVC watch can lag.
+const SELECTION_GRACE: SignedDuration = SignedDuration::from_mins(1);
 
 #[derive(Debug, Clone)]
 pub struct Facts {
@@ -105,7 +108,9 @@ fn schedule_will_complete(ctx: &Context, view: &SnapshotView) -> bool {
     let slot = schedule.status.as_ref().and_then(|s| s.next_schedule.as_ref());
     let policy = view.spec.policy_ref.as_ref().map_or("", |p| p.name.as_str());
     let found = view.policy().and_then(|key| ctx.cache.policy(&key));
-    let targets = found.map(|policy| targets::of(&policy)).unwrap_or_default();
+    let targets = found
+        .map(|policy| targets::of(&ctx.cache, &policy))
+        .unwrap_or_default();
     schedule.metadata.uid.as_deref() == Some(uid)
         && slot.is_some_and(|slot| {
             child_name(&schedule, policy, slot.at) == key.name
@@ -134,7 +139,7 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
     let errors = validate::snapshot(&snapshot.spec, Some(&namespace));
     require_valid(Reason::InvalidSpec, "", &errors)?;
     let (key, policy) = active_policy(ctx, view)?;
-    let policy = select_target(view, &key, &policy)?;
+    let policy = select_target(ctx, view, &key, &policy)?;
     hooks::configured(ctx, view, &policy.spec)?;
     let repository = policy_repository(ctx, &key, &policy)?;
     repository
@@ -205,16 +210,35 @@ fn active_policy(ctx: &Context, view: &SnapshotView) -> Checked<(ObjectKey, Arc<
 
 /// Reduces the policy to the source and repository of this Snapshot.
 fn select_target(
+    ctx: &Context,
     view: &SnapshotView,
     key: &ObjectKey,
     policy: &Arc<SnapshotPolicy>,
 ) -> Checked<Arc<SnapshotPolicy>> {
-    let all = targets::requested(policy, view);
+    let all = targets::requested(&ctx.cache, policy, view);
     if all.len() > 1 && split::applies_to(view) {
         // The policy changed during this reconcile.
         return Err(Error::Conflict.into());
     }
     let Some(target) = all.iter().find(|target| target.covers(view)).or(all.first()) else {
+        if let Some((reason, message)) = targets::selection_problem(&ctx.cache, policy)
+            && (view.spec.pvc.is_none() || reason != Reason::SourcePvcMissing)
+        {
+            // InvalidSpec would blame this Snapshot.
+            let reason = if reason == Reason::InvalidSpec {
+                Reason::PolicyNotReady
+            } else {
+                reason
+            };
+            return Err(blocked(reason, format!("SnapshotPolicy {key}: {message}")));
+        }
+        let created = view.metadata.creation_timestamp.as_ref();
+        let is_new = created.is_some_and(|at| ctx.clock.now().duration_since(at.0) < SELECTION_GRACE);
+        if is_new && view.spec.pvc.is_some() && policy.spec.has_selector() {
+            let message =
+                format!("Waiting for SnapshotPolicy {key} to select the PVC in spec.pvc. Check its labels.");
+            return Err(blocked(Reason::SourcePvcMissing, message));
+        }
         let message = format!(
             "SnapshotPolicy {key} does not list this Snapshot's spec.pvc or spec.repository. Create a Snapshot that matches the policy."
         );

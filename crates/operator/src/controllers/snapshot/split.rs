@@ -35,7 +35,7 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<bool, Start
     let policy =
         policy.filter(|p| p.metadata.deletion_timestamp.is_none() && validate::policy(&p.spec).is_empty());
     let all = policy
-        .map(|policy| targets::requested(&policy, view))
+        .map(|policy| targets::requested(&ctx.cache, &policy, view))
         .unwrap_or_default();
     let Some((first, others)) = all.split_first().filter(|_| all.len() > 1) else {
         return Ok(false);

@@ -40,7 +40,7 @@ pub(super) async fn apply(
 }
 
 async fn drive(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob) -> Result<Progress, Error> {
-    let repository = target_of(policy, job).and_then(|target| target.repository_key());
+    let repository = target_of(ctx, policy, job).and_then(|target| target.repository_key());
     let overrides = start::pod_settings(policy);
     let inputs = Inputs {
         repository: repository.as_ref().and_then(|key| ctx.cache.repository(key)),

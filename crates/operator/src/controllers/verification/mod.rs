@@ -42,9 +42,9 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
 }
 
 /// The source and repository that a Job checks; `None` if the policy no longer lists them.
-fn target_of(policy: &Arc<SnapshotPolicy>, job: &MoverJob) -> Option<Target> {
+fn target_of(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob) -> Option<Target> {
     let id = job.job.annotation(names::VERIFICATION_TARGET);
-    targets::of(policy)
+    targets::of(&ctx.cache, policy)
         .into_iter()
         .find(|target| id.is_none_or(|id| id == target.id()))
 }

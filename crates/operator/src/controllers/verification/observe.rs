@@ -20,7 +20,7 @@ pub(super) fn checks(ctx: &Context, policy: &Arc<SnapshotPolicy>) -> Vec<((Targe
     let request = policy.annotations().get(names::RUN_REQUESTED);
     let created = policy.creation_timestamp().map(|t| t.0).unwrap_or_default();
     let mut checks = Vec::new();
-    for target in targets::of(policy) {
+    for target in targets::of(&ctx.cache, policy) {
         let has_backup = target.last_success(&ctx.cache).is_some();
         for (mode, schedule) in quick.into_iter().chain(deep) {
             let last = last_run(&target, mode);

@@ -28,7 +28,7 @@ enum Verdict {
 /// Records a finished Job, unless that was already done.
 pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob) -> Result<(), Error> {
     let (mut status, now) = (policy.status.clone().unwrap_or_default(), ctx.clock.now());
-    let Some(target) = target_of(policy, job) else {
+    let Some(target) = target_of(ctx, policy, job) else {
         return Ok(());
     };
     let mode = match job.job.annotation(names::RUN_MODE) {
@@ -153,7 +153,7 @@ pub async fn write(
     let spec = policy.spec.verification.clone().unwrap_or_default();
     let modes = [spec.quick.map(|_| Mode::Quick), spec.deep.map(|_| Mode::Deep)];
     let (mut runs, mut keys, mut successes) = (Vec::new(), Vec::new(), Vec::new());
-    for target in targets::of(policy) {
+    for target in targets::of(&ctx.cache, policy) {
         let last_success = |mode| run_in(&status, &target, mode)?.last_success_at;
         successes.push(last_success(Mode::Quick).max(last_success(Mode::Deep)));
         keys.extend([Mode::Quick, Mode::Deep].map(|mode| run_key(&target, mode)));

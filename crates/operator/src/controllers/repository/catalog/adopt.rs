@@ -59,7 +59,7 @@ pub fn adopters(cache: &Cache, repository: &RepositoryView) -> Vec<AdoptingPolic
             && adoption::mode(policy, repository) == AdoptionMode::Adopt
     });
     selected
-        .flat_map(|policy| targets::of(&policy))
+        .flat_map(|policy| targets::of(cache, &policy))
         .filter(|target| target.repository_key().as_ref() == Some(&repository.key))
         .filter_map(|target| {
             let policy = Arc::clone(&target.policy);

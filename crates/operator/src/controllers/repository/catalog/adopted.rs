@@ -100,15 +100,10 @@ fn recorded(
     let listed = adoptee.listed;
     let mut status = discovered::listed_status(repository, listed);
     status.timing.get_or_insert_default().end_time = Some(listed.start_time);
-    let pvc_source = adoptee
-        .policy
-        .spec
-        .sources
-        .iter()
-        .find(|s| s.path().as_ref() == Some(&listed.source.path))
-        .and_then(|s| s.pvc.as_ref());
-    let source = pvc_source.map(|pvc| ResolvedSource {
-        pvc: pvc.name.clone(),
+    let namespace = adoptee.policy.metadata.namespace.as_deref().unwrap_or_default();
+    let pvc = adoptee.policy.spec.pvc_at(namespace, &listed.source.path);
+    let source = pvc.map(|pvc| ResolvedSource {
+        pvc: pvc.to_owned(),
         source_path: listed.source.path.clone(),
     });
     status.resolved.get_or_insert_default().sources.extend(source);

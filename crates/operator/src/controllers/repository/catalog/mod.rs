@@ -32,6 +32,7 @@ use crate::repository::batch_log::BatchLog;
 use crate::repository::journal::Journal;
 use crate::repository::scan::{self, ScanRequest, ScanSummary};
 use crate::repository::{status, usage, verification};
+use holdfast_api::catalog::ForeignSnapshots;
 use holdfast_api::repository::{RepositoryStatus, StorageStats};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
@@ -118,7 +119,14 @@ async fn synchronize(
     };
     let plan = plan::plan(&scan, |listed| namespace_for(ctx, view, listed));
     let mut summary = apply::apply(ctx, &scan, &plan, &journal).await?;
-    warn_unplaced(ctx, view, plan.unplaced).await;
+    if plan.unplaced
+        > listing
+            .iter()
+            .filter(|listed| is_ignored(ctx, view, listed))
+            .count()
+    {
+        warn_unplaced(ctx, view, plan.unplaced).await;
+    }
     let other_clusters = other_clusters::report(ctx, view, listing).await;
     let all_recorded_at = summary.is_all_recorded().then_some(started);
     if let Err(error) = usage::listed(ctx, view, started, listing, |listed| {
@@ -207,9 +215,26 @@ async fn warn_unplaced(ctx: &Context, view: &RepositoryView, count: usize) {
     }
 }
 
+/// Whether `foreignSnapshots: Ignore` applies, because the hostname has another cluster's suffix.
+fn is_ignored(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> bool {
+    let mode = view.spec.catalog.as_ref().and_then(|c| c.foreign_snapshots);
+    let own = view
+        .spec
+        .identity_defaults
+        .as_ref()
+        .and_then(|d| d.cluster.as_deref());
+    let suffix = listed.source.hostname.rsplit_once('.').map(|(_, suffix)| suffix);
+    mode == Some(ForeignSnapshots::Ignore)
+        && listed.cluster.as_ref() != Some(&ctx.cluster)
+        && own.zip(suffix).is_some_and(|(own, suffix)| own != suffix)
+}
+
 /// The namespace for a discovered Snapshot: the Repository's own or, for a ClusterRepository, the one in the hostname,
 /// or else `fallbackNamespace`.
 fn namespace_for(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> Option<String> {
+    if is_ignored(ctx, view, listed) {
+        return None;
+    }
     let named = SourceIdentity {
         username: listed.source.username.clone(),
         hostname: listed.source.hostname.clone(),

@@ -1,0 +1,101 @@
+//! Tracks which PVCs the `pvcSelector` of each SnapshotPolicy matches.
+//!
+//! A PVC event is compared only with the selecting policies of its namespace, and only if the PVC's labels changed.
+
+use crate::keys::ObjectKey;
+use holdfast_api::{SnapshotPolicy, names};
+use kube::core::ObjectMeta;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The labels of a PVC.
+pub type Labels = BTreeMap<String, String>;
+
+/// The PVC's labels, or `None` if it is terminating, ephemeral, or one of Holdfast's temporary or cache volumes.
+#[must_use]
+pub fn selectable(pvc: &ObjectMeta) -> Option<Labels> {
+    let labels = pvc.labels.clone().unwrap_or_default();
+    let is_ours = labels
+        .get(names::MANAGED_BY_LABEL)
+        .is_some_and(|by| by == names::MANAGED_BY);
+    // The PVC that a Restore creates has the label, but no owner.
+    let mut owners = pvc.owner_references.iter().flatten();
+    let is_temporary = owners.any(|owner| is_ours || owner.kind == "Pod");
+    (!is_temporary && pvc.deletion_timestamp.is_none()).then_some(labels)
+}
+
+#[derive(Default)]
+pub(crate) struct Index {
+    pvcs: BTreeMap<ObjectKey, Labels>,
+    /// The policies that have a selector, each with the names of the matching PVCs.
+    policies: BTreeMap<ObjectKey, (Arc<SnapshotPolicy>, BTreeSet<String>)>,
+}
+
+impl Index {
+    pub(crate) fn pvcs(&self) -> impl Iterator<Item = &ObjectKey> {
+        self.pvcs.keys()
+    }
+
+    /// Stores or removes a PVC, and returns the policies that now treat it differently.
+    pub(crate) fn set_pvc(&mut self, key: &ObjectKey, labels: Option<Labels>) -> Vec<ObjectKey> {
+        let mut changed = Vec::new();
+        let old = self.pvcs.get(key);
+        if old == labels.as_ref() {
+            return changed;
+        }
+        let from = self.policies.range_mut(ObjectKey::new(&key.namespace, "")..);
+        for (policy_key, (policy, matching)) in from.take_while(|(own, _)| own.namespace == key.namespace) {
+            let before = old.and_then(|labels| policy.spec.selector_of(labels));
+            let after = labels.as_ref().and_then(|labels| policy.spec.selector_of(labels));
+            if after.is_some() {
+                matching.insert(key.name.clone());
+            } else {
+                matching.remove(&key.name);
+            }
+            if before != after {
+                changed.push(policy_key.clone());
+            }
+        }
+        match labels {
+            Some(labels) => _ = self.pvcs.insert(key.clone(), labels),
+            None => _ = self.pvcs.remove(key),
+        }
+        changed
+    }
+
+    /// Stores a policy. Only a change of its sources reads the namespace's PVCs.
+    pub(crate) fn set_policy(&mut self, key: &ObjectKey, policy: &Arc<SnapshotPolicy>) {
+        let old = self.policies.remove(key);
+        if !policy.spec.has_selector() {
+            return;
+        }
+        let matching = match old {
+            Some((old, matching)) if old.spec.sources == policy.spec.sources => matching,
+            Some(_) | None => self
+                .pvcs
+                .range(ObjectKey::new(&key.namespace, "")..)
+                .take_while(|(pvc, _)| pvc.namespace == key.namespace)
+                .filter(|(_, labels)| policy.spec.selector_of(labels).is_some())
+                .map(|(pvc, _)| pvc.name.clone())
+                .collect(),
+        };
+        self.policies.insert(key.clone(), (Arc::clone(policy), matching));
+    }
+
+    pub(crate) fn remove_policy(&mut self, key: &ObjectKey) {
+        self.policies.remove(key);
+    }
+
+    /// The index of the source that selects the PVC.
+    pub(crate) fn selector_of(&self, policy: &SnapshotPolicy, pvc: &str) -> Option<usize> {
+        let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
+        policy
+            .spec
+            .selector_of(self.pvcs.get(&ObjectKey::new(namespace, pvc))?)
+    }
+
+    /// The names of the PVCs that the cached version of a policy matches, in order.
+    pub(crate) fn matching(&self, policy: &ObjectKey) -> Option<&BTreeSet<String>> {
+        self.policies.get(policy).map(|(_, matching)| matching)
+    }
+}

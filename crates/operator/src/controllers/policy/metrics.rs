@@ -1,0 +1,65 @@
+//! Derives a SnapshotPolicy's gauges from its Snapshots, so that they survive a restart of the operator.
+
+use crate::cache::retention::Facts;
+use crate::cache::views::SnapshotView;
+use crate::metrics::{LastBackup, PolicySummary};
+use holdfast_api::snapshot::SnapshotPhase;
+use jiff::Timestamp;
+
+/// With several targets, sizes add up, and the worst target determines the other values.
+pub(super) fn summarize(facts: &Facts) -> PolicySummary {
+    let in_phase = |phase: SnapshotPhase| -> Vec<&SnapshotView> {
+        let all = facts.snapshots.iter().map(|view| &**view);
+        all.filter(|view| view.phase() == Some(phase) && view.metadata.deletion_timestamp.is_none())
+            .collect()
+    };
+    let (succeeded, failed) = (
+        in_phase(SnapshotPhase::Succeeded),
+        in_phase(SnapshotPhase::Failed),
+    );
+    let mut summary = PolicySummary {
+        pending: in_phase(SnapshotPhase::Pending).len(),
+        ..PolicySummary::default()
+    };
+    for target in facts.targets.iter().map(|facts| &facts.target) {
+        let own = succeeded.iter().copied().filter(|view| target.covers(view));
+        let newest = own.max_by_key(|view| started(view));
+        let since = newest.and_then(started);
+        let failures = failed
+            .iter()
+            .filter(|view| target.covers(view) && started(view) > since);
+        summary.consecutive_failures = summary.consecutive_failures.max(failures.count());
+        if let Some(own) = newest.and_then(measure) {
+            summary.last = Some(summary.last.map_or(own, |other| LastBackup {
+                ended_at: own.ended_at.min(other.ended_at),
+                seconds: own.seconds.max(other.seconds),
+                bytes: own.bytes.saturating_add(other.bytes),
+                files: own.files.saturating_add(other.files),
+            }));
+        }
+    }
+    summary
+}
+
+/// A backup that failed early has no start time.
+fn started(view: &SnapshotView) -> Option<Timestamp> {
+    let recorded = view
+        .status
+        .as_ref()
+        .and_then(|status| status.timing.as_ref()?.start_time);
+    recorded.or(view.metadata.creation_timestamp.as_ref().map(|time| time.0))
+}
+
+fn measure(view: &SnapshotView) -> Option<LastBackup> {
+    let status = view.status.as_ref()?;
+    let (timing, stats) = (status.timing.as_ref()?, status.stats.clone().unwrap_or_default());
+    Some(LastBackup {
+        ended_at: timing.end_time?.as_second(),
+        seconds: timing.duration_seconds.unwrap_or_default(),
+        bytes: stats.size_bytes,
+        files: stats
+            .files_new
+            .saturating_add(stats.files_modified)
+            .saturating_add(stats.files_unchanged),
+    })
+}

@@ -1,0 +1,221 @@
+//! Metrics that describe the state of policies, repositories and Restores, with the names and labels that Kopiur's
+//! dashboard and alerts query.
+
+use super::{BackupMetrics, ByName, set};
+use crate::cache::keys::{ObjectKey, RepositoryKey};
+use holdfast_api::Restore;
+use holdfast_api::repository::RepositoryStatus;
+use holdfast_core::reasons::Reason;
+use holdfast_runtime::metrics::Metrics;
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+
+/// The state of a policy's backups.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PolicySummary {
+    /// Failed Snapshots that started after the last successful one.
+    pub consecutive_failures: usize,
+    /// Snapshots that have not started.
+    pub pending: usize,
+    /// The last successful backup, if there is one.
+    pub last: Option<LastBackup>,
+}
+
+/// Measurements of a successful backup.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct LastBackup {
+    /// Unix time in seconds.
+    pub ended_at: i64,
+    /// Duration.
+    pub seconds: i64,
+    /// Logical size.
+    pub bytes: i64,
+    /// Number of files.
+    pub files: i64,
+}
+
+/// A gauge's name, help text and value. `None` removes the series.
+type Definition<T> = (&'static str, &'static str, fn(&T) -> Option<i64>);
+
+const POLICY_GAUGES: [Definition<PolicySummary>; 9] = [
+    (
+        "kopiur_snapshot_consecutive_failures",
+        "Failed Snapshots of a policy since its last successful backup",
+        |s| s.consecutive_failures.try_into().ok(),
+    ),
+    (
+        "kopiur_snapshot_gated",
+        "Snapshots of a policy that are waiting to start",
+        |s| s.pending.try_into().ok(),
+    ),
+    (
+        "kopiur_policy_last_backup_size_bytes",
+        "Logical size of a policy's last successful backup",
+        |s| Some(s.last?.bytes),
+    ),
+    (
+        "kopiur_policy_last_backup_duration_seconds",
+        "Duration of a policy's last successful backup",
+        |s| Some(s.last?.seconds),
+    ),
+    (
+        "kopiur_policy_last_backup_files",
+        "Files in a policy's last successful backup",
+        |s| Some(s.last?.files),
+    ),
+    // Kopiur has one series of these for each Snapshot.
+    (
+        "kopiur_snapshot_size_bytes",
+        "Alias of kopiur_policy_last_backup_size_bytes",
+        |s| Some(s.last?.bytes),
+    ),
+    (
+        "kopiur_snapshot_duration_seconds",
+        "Alias of kopiur_policy_last_backup_duration_seconds",
+        |s| Some(s.last?.seconds),
+    ),
+    (
+        "kopiur_snapshot_files",
+        "Alias of kopiur_policy_last_backup_files",
+        |s| Some(s.last?.files),
+    ),
+    (
+        "kopiur_snapshot_last_success_timestamp_seconds",
+        "Unix time at which a policy's newest successful Snapshot finished",
+        |s| Some(s.last?.ended_at),
+    ),
+];
+
+const REPOSITORY_GAUGES: [Definition<RepositoryStatus>; 3] = [
+    (
+        "kopiur_repo_size_bytes",
+        "Total logical size of a repository's snapshots at the last scan",
+        |s| s.storage_stats.as_ref()?.total_size,
+    ),
+    (
+        "kopiur_repo_snapshot_count",
+        "Snapshots in a repository at the last scan",
+        |s| s.storage_stats.as_ref()?.snapshot_count,
+    ),
+    (
+        "kopiur_repo_discovered_snapshots",
+        "Discovered Snapshot objects of a repository after the last scan",
+        |s| s.catalog.as_ref()?.discovered_backup_count,
+    ),
+];
+
+const REPOSITORY_PHASES: [&str; 5] = ["Pending", "Initializing", "Ready", "Degraded", "Failed"];
+const RESTORE_PHASES: [&str; 5] = ["Pending", "Resolving", "Restoring", "Completed", "Failed"];
+
+/// Kopiur's queries identify the policy by either `name` or `policy`.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct OfPolicy {
+    namespace: String,
+    name: String,
+    policy: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct Phase {
+    kind: &'static str,
+    namespace: String,
+    name: String,
+    phase: &'static str,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct Refusal {
+    namespace: String,
+    reason: &'static str,
+}
+
+pub(super) struct Families {
+    policies: [Family<OfPolicy, Gauge>; POLICY_GAUGES.len()],
+    repositories: [Family<ByName, Gauge>; REPOSITORY_GAUGES.len()],
+    phases: Family<Phase, Gauge>,
+    refusals: Family<Refusal, Counter>,
+}
+
+impl Families {
+    pub(super) fn new(runtime: &Metrics) -> Self {
+        Self {
+            policies: POLICY_GAUGES.map(|(name, help, _)| runtime.leader_gauge(name, help)),
+            repositories: REPOSITORY_GAUGES.map(|(name, help, _)| runtime.leader_gauge(name, help)),
+            phases: runtime.leader_gauge(
+                "kopiur_resource_phase",
+                "1 for the current phase of a Repository, ClusterRepository or Restore",
+            ),
+            refusals: runtime.metric(
+                "kopiur_snapshot_refusals",
+                "Backups blocked by a read-only repository, a missing permission or a quota",
+            ),
+        }
+    }
+
+    fn set_phase(&self, kind: &'static str, object: &ByName, all: [&'static str; 5], current: Option<&str>) {
+        for phase in all {
+            let ByName { namespace, name } = object.clone();
+            let labels = Phase {
+                kind,
+                namespace,
+                name,
+                phase,
+            };
+            set(&self.phases, &labels, (current == Some(phase)).then_some(1));
+        }
+    }
+}
+
+impl BackupMetrics {
+    /// Sets a policy's gauges. `None` removes the series.
+    pub fn policy(&self, key: &ObjectKey, summary: Option<PolicySummary>) {
+        let labels = OfPolicy {
+            namespace: key.namespace.clone(),
+            name: key.name.clone(),
+            policy: key.name.clone(),
+        };
+        for (family, (_, _, value)) in self.objects.policies.iter().zip(POLICY_GAUGES) {
+            set(family, &labels, summary.as_ref().and_then(value));
+        }
+    }
+
+    /// Sets the phase and size of a repository object. `None` removes the series.
+    pub fn repository(&self, key: &RepositoryKey, status: Option<&RepositoryStatus>) {
+        let labels = ByName {
+            namespace: key.namespace().unwrap_or_default().to_owned(),
+            name: key.name().to_owned(),
+        };
+        for (family, (_, _, value)) in self.objects.repositories.iter().zip(REPOSITORY_GAUGES) {
+            set(family, &labels, status.and_then(value));
+        }
+        let phase = status
+            .and_then(|status| status.phase)
+            .map(|phase| format!("{phase:?}"));
+        self.objects
+            .set_phase(key.kind(), &labels, REPOSITORY_PHASES, phase.as_deref());
+    }
+
+    /// Sets the phase of a Restore. `None` removes the series, and a Restore that only lists files has none.
+    pub fn restore_phase(&self, key: &ObjectKey, restore: Option<&Restore>) {
+        let labels = ByName {
+            namespace: key.namespace.clone(),
+            name: key.name.clone(),
+        };
+        let restore = restore.filter(|restore| restore.spec.target.listing.is_none());
+        let phase = restore.and_then(|restore| restore.status.as_ref()?.phase);
+        let phase = phase.map(|phase| format!("{phase:?}"));
+        self.objects
+            .set_phase("Restore", &labels, RESTORE_PHASES, phase.as_deref());
+    }
+
+    /// Counts a backup that a restriction keeps from starting.
+    pub fn refused(&self, namespace: &str, reason: Reason) {
+        let labels = Refusal {
+            namespace: namespace.to_owned(),
+            reason: reason.as_str(),
+        };
+        self.objects.refusals.get_or_create(&labels).inc();
+    }
+}
