@@ -220,8 +220,20 @@ impl PolicySource {
     /// source names no PVC.
     #[must_use]
     pub fn path(&self) -> Option<String> {
-        let default = format!("/pvc/{}", self.pvc.as_ref()?.name);
-        Some(self.source_path_override.clone().unwrap_or(default))
+        let Self {
+            pvc,
+            source_path_override,
+            // `for_pvc` turns these into the fields above.
+            pvc_selector: _,
+            source_path_strategy: _,
+            read_only: _, // Read by the backup Job.
+            // Unsupported.
+            nfs: _,
+            stream: _,
+            acknowledge_live_mutation: _,
+        } = self;
+        let default = format!("/pvc/{}", pvc.as_ref()?.name);
+        Some(source_path_override.clone().unwrap_or(default))
     }
 
     /// A copy in which a selector is replaced with the PVC `name` and its path.

@@ -197,13 +197,13 @@ impl BackupMetrics {
             .set_phase(key.kind(), &labels, REPOSITORY_PHASES, phase.as_deref());
     }
 
-    /// Sets the phase of a Restore. `None` removes the series, and a Restore that only lists files has none.
+    /// Sets the phase of a Restore. `None` removes the series, and a Restore that only browses files has none.
     pub fn restore_phase(&self, key: &ObjectKey, restore: Option<&Restore>) {
         let labels = ByName {
             namespace: key.namespace.clone(),
             name: key.name.clone(),
         };
-        let restore = restore.filter(|restore| restore.spec.target.listing.is_none());
+        let restore = restore.filter(|restore| restore.spec.target.browse.is_none());
         let phase = restore.and_then(|restore| restore.status.as_ref()?.phase);
         let phase = phase.map(|phase| format!("{phase:?}"));
         self.objects
