@@ -340,7 +340,7 @@ mod tests {
         let text = text(all, "s00");
         assert!(
             text.contains(
-                "the object is removed and its data is kept, RetainOnScheduleDelete, by rule 6 \
+                "the object is removed and its data is kept, SnapshotRetainedOnScheduleDelete, by rule 6 \
                  (ScheduleGuard)."
             ),
             "{text}"
