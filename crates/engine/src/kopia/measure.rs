@@ -107,7 +107,7 @@ mod tests {
             manifest("only", "/b", "checkpoint", 50),
             manifest("c", "/c", "", 7),
         ]);
-        let found = shares(serde_json::from_value(manifests).unwrap()).unwrap();
+        let found = shares(serde_json::from_value(manifests).expect("manifests")).expect("sizes");
         let found: Vec<_> = found.iter().map(|(s, bytes)| (s.id.as_str(), *bytes)).collect();
         assert_eq!(found, [("a", 1000), ("c", 7)]);
     }
