@@ -9,7 +9,7 @@ use crate::context::{Context, Error};
 use crate::jobs::{self, Blocked, MoverJob, Owner, StartError, blocked, privileged};
 use crate::repository::access;
 use holdfast_api::Restore;
-use holdfast_api::restore::{ResolvedRestore, RestorePhase};
+use holdfast_api::restore::{ResolvedRestore, RestorePhase, RestoreTarget};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
@@ -228,14 +228,20 @@ async fn usable_repository(ctx: &Context, facts: &Facts) -> Result<Arc<Repositor
 async fn target(ctx: &Context, facts: &Facts) -> Result<Target, Error> {
     let restore = &facts.view;
     let namespace = ObjectKey::of(restore.as_ref()).namespace;
-    let spec = &restore.spec.target;
-    if facts.browses() {
+    let RestoreTarget {
+        pvc: new_pvc,
+        pvc_ref,
+        browse,
+        populator: _,   // The remaining case.
+        stream_exec: _, // Unsupported.
+    } = &restore.spec.target;
+    if browse.is_some() {
         return Ok(Target::Unread);
     }
-    if let Some(new) = &spec.pvc {
+    if let Some(new) = new_pvc {
         return Ok(Target::New(pvcs::get(ctx, &namespace, &new.name).await?));
     }
-    if let Some(existing) = &spec.pvc_ref {
+    if let Some(existing) = pvc_ref {
         return Ok(Target::Existing(
             pvcs::get(ctx, &namespace, &existing.name).await?,
         ));
