@@ -69,6 +69,8 @@ features:
   hooks:
     enabled: false
     namespaces: []
+  workloadIdentity:
+    serviceAccountNames: []
 
 monitoring:
   dashboards:

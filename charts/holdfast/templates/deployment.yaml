@@ -114,6 +114,10 @@ spec:
             - name: HOLDFAST_HOOK_NAMESPACES
               value: {{ join "," .Values.features.hooks.namespaces | default "*" | quote }}
             {{- end }}
+            {{- with .Values.features.workloadIdentity.serviceAccountNames }}
+            - name: HOLDFAST_WORKLOAD_IDENTITY_SERVICE_ACCOUNTS
+              value: {{ join "," . | quote }}
+            {{- end }}
             - name: KOPIUR_MAX_CONCURRENT_DELETE_JOBS
               value: {{ .Values.maxConcurrentDeleteJobs | quote }}
             - name: KOPIUR_LEASE_DURATION_SECONDS

@@ -91,15 +91,24 @@ pub struct ConfigMapKeyRef {
     pub key: String,
 }
 
-/// Credentials of an S3 backend.
+/// Credentials of an S3 backend. Exactly one field must be set.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct S3Auth {
     /// The Secret with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and, with temporary keys, `AWS_SESSION_TOKEN`.
     pub secret_ref: Option<SecretRef>,
-    /// Not supported yet.
-    pub workload_identity: Option<UnsupportedValue>,
+    /// Uses the IAM role of a ServiceAccount instead of stored keys.
+    pub workload_identity: Option<WorkloadIdentity>,
+}
+
+/// A ServiceAccount that IAM roles for service accounts (IRSA) or EKS Pod Identity binds to a role.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct WorkloadIdentity {
+    /// ServiceAccount in the Job's namespace. The Helm value `features.workloadIdentity.serviceAccountNames` must list it.
+    #[schemars(length(min = 1, max = 253))]
+    pub service_account_name: String,
 }
 
 /// Reference to a whole Secret.
@@ -248,22 +257,29 @@ impl<'a> Storage<'a> {
         }
     }
 
+    /// The ServiceAccount whose cloud identity a Job uses instead of a Secret.
+    #[must_use]
+    pub fn service_account(self) -> Option<&'a str> {
+        Some(&self.s3()?.auth.workload_identity.as_ref()?.service_account_name)
+    }
+
+    /// The settings of S3, which is the only storage with TLS options, versions and workload identity.
+    #[must_use]
+    pub fn s3(self) -> Option<&'a S3Backend> {
+        let Self::S3(s3) = self else { return None };
+        Some(s3)
+    }
+
     /// The CA certificates that replace the public CAs.
     #[must_use]
     pub fn ca_bundle(self) -> Option<&'a ConfigMapKeyRef> {
-        match self {
-            Self::S3(s3) => s3.tls.as_ref()?.ca_bundle_ref.as_ref(),
-            Self::Filesystem(_) | Self::Invalid => None,
-        }
+        self.s3()?.tls.as_ref()?.ca_bundle_ref.as_ref()
     }
 
     /// The past time at which the storage is opened, read-only.
     #[must_use]
     pub fn point_in_time(self) -> Option<Timestamp> {
-        match self {
-            Self::S3(s3) => s3.point_in_time,
-            Self::Filesystem(_) | Self::Invalid => None,
-        }
+        self.s3()?.point_in_time
     }
 
     /// The name of the PVC that holds the data.

@@ -115,9 +115,6 @@ pub const REPOSITORY: &[Unsupported] = fields! {
         rclone: Object => BACKEND,
         gdrive: Object => BACKEND,
     }
-    "spec.backend.s3.auth" {
-        workloadIdentity: Object => "use auth.secretRef, with a Secret that holds the keys",
-    }
 };
 
 /// Additional unsupported fields of ClusterRepository.
@@ -217,9 +214,6 @@ pub const REPLICATION: &[Unsupported] = fields! {
     }
     "spec.destination.s3" {
         pointInTime: String => REMOVE,
-    }
-    "spec.destination.s3.auth" {
-        workloadIdentity: Object => "use auth.secretRef",
     }
     "spec.destination" {
         azure: Object => DESTINATION,

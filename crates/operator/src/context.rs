@@ -81,7 +81,11 @@ impl Context {
             },
             events: Events::new(client.clone(), &settings.pod_name),
             metrics: BackupMetrics::new(Arc::default()),
-            results: Results::new(reviews, leadership.clone()),
+            results: Results::new(
+                reviews,
+                leadership.clone(),
+                settings.workload_identity_service_accounts.clone(),
+            ),
             endpoint: RwLock::default(),
             cluster: cluster.to_owned(),
             identity: leader::identity(&settings.pod_name),

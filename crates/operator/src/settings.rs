@@ -60,6 +60,13 @@ pub struct Settings {
     /// Namespaces in which the hooks of SnapshotPolicies may run, or `*` for all. Requires RBAC for `pods/exec`.
     #[arg(long, env = "HOLDFAST_HOOK_NAMESPACES", value_delimiter = ',')]
     pub hook_namespaces: Vec<String>,
+    /// Names of the ServiceAccounts that a backend's `auth.workloadIdentity` may use.
+    #[arg(
+        long,
+        env = "HOLDFAST_WORKLOAD_IDENTITY_SERVICE_ACCOUNTS",
+        value_delimiter = ','
+    )]
+    pub workload_identity_service_accounts: Vec<String>,
     /// For tests: deletions require exclusive repository access with every engine
     /// (`docs/design/deletion.md#repository-lock`).
     #[arg(long, env = "HOLDFAST_TEST_EXCLUSIVE_DELETES", default_value_t = false, action = clap::ArgAction::Set, hide = true)]

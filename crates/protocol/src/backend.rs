@@ -42,4 +42,7 @@ pub struct BucketAccess {
     pub private_ca: bool,
     /// Open the bucket read-only, as it was at this time. Kopia only.
     pub point_in_time: Option<Timestamp>,
+    /// Obtain credentials with the pod's identity instead of reading them from files.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub workload_identity: bool,
 }

@@ -1,8 +1,8 @@
 //! HTTPS endpoints to which the operator's Jobs (movers) upload snapshot listings and restore progress.
 //! Listings are too large for a pod's termination message, so they arrive here in chunks.
 //!
-//! A controller registers a scan before creating its Job. The leader accepts chunks only from the mover
-//! ServiceAccount of that namespace, authenticates before reading them, and limits their total size. An
+//! A controller registers a scan before creating its Job. The leader accepts chunks only from the movers'
+//! ServiceAccounts in that namespace, authenticates before reading them, and limits their total size. An
 //! incomplete listing is discarded. When a limit is reached, listings of the namespace that uses the most are
 //! discarded to make room for other namespaces.
 
@@ -52,6 +52,7 @@ struct Inner {
     progress: RestoreTracker,
     reviews: Reviews,
     leadership: Leadership,
+    other_accounts: Vec<String>,
     scans: Mutex<Scans>,
     bodies: Semaphore,
 }
@@ -110,13 +111,14 @@ impl Scans {
 }
 
 impl Results {
-    /// Creates an empty buffer.
+    /// Creates an empty buffer. `other_accounts` names the ServiceAccounts that movers use for workload identity.
     #[must_use]
-    pub fn new(reviews: Reviews, leadership: Leadership) -> Self {
+    pub fn new(reviews: Reviews, leadership: Leadership, other_accounts: Vec<String>) -> Self {
         Self(Arc::new(Inner {
             progress: RestoreTracker::default(),
             reviews,
             leadership,
+            other_accounts,
             scans: Mutex::default(),
             bodies: Semaphore::new(MAX_BODIES),
         }))
@@ -204,7 +206,7 @@ impl Results {
             .filter(|token| !token.is_empty())
             .ok_or_else(Rejection::no_token)?;
         match self.0.reviews.user(token).await {
-            Ok(Verdict::User(user)) => mover_namespace(&user)
+            Ok(Verdict::User(user)) => mover_namespace(&user, &self.0.other_accounts)
                 .map(str::to_owned)
                 .ok_or_else(Rejection::no_mover),
             Ok(Verdict::Refused) => Err(Rejection::bad_token()),
@@ -257,9 +259,10 @@ impl Results {
 }
 
 /// Returns the namespace if `user` is a mover ServiceAccount.
-fn mover_namespace(user: &str) -> Option<&str> {
+fn mover_namespace<'a>(user: &'a str, other_accounts: &[String]) -> Option<&'a str> {
     let (namespace, account) = user.strip_prefix("system:serviceaccount:")?.split_once(':')?;
-    (account == MOVER_SERVICE_ACCOUNT && !namespace.is_empty()).then_some(namespace)
+    let is_mover = account == MOVER_SERVICE_ACCOUNT || other_accounts.iter().any(|other| other == account);
+    (is_mover && !namespace.is_empty()).then_some(namespace)
 }
 
 async fn post_chunk(

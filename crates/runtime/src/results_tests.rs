@@ -12,7 +12,11 @@ impl Reviewer for RejectAll {
 }
 
 fn results() -> Results {
-    Results::new(Reviews::new(Arc::new(RejectAll)), Leadership::always())
+    Results::new(
+        Reviews::new(Arc::new(RejectAll)),
+        Leadership::always(),
+        Vec::new(),
+    )
 }
 
 fn rejected(outcome: Result<impl std::fmt::Debug, Rejection>) -> StatusCode {
@@ -20,11 +24,14 @@ fn rejected(outcome: Result<impl std::fmt::Debug, Rejection>) -> StatusCode {
 }
 
 #[test]
-fn only_the_mover_service_account_is_accepted() {
-    assert_eq!(
-        mover_namespace("system:serviceaccount:a:holdfast-mover"),
-        Some("a")
-    );
+fn only_the_service_accounts_of_movers_are_accepted() {
+    let allowed = ["backup".to_owned()];
+    for mover in [
+        "system:serviceaccount:a:holdfast-mover",
+        "system:serviceaccount:a:backup",
+    ] {
+        assert_eq!(mover_namespace(mover, &allowed), Some("a"), "{mover}");
+    }
     for other in [
         "system:serviceaccount:a:default",
         "system:serviceaccount::holdfast-mover",
@@ -34,7 +41,7 @@ fn only_the_mover_service_account_is_accepted() {
         "a:holdfast-mover",
         "",
     ] {
-        assert_eq!(mover_namespace(other), None, "{other}");
+        assert_eq!(mover_namespace(other, &allowed), None, "{other}");
     }
 }
 

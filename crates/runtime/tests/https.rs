@@ -58,7 +58,7 @@ async fn operator(leadership: Leadership) -> Operator {
     let certs = Certs::default();
     certs.load(&material()).expect("served");
     let tokens = Arc::new(Tokens::default());
-    let results = Results::new(Reviews::new(tokens.clone()), leadership.clone());
+    let results = Results::new(Reviews::new(tokens.clone()), leadership.clone(), Vec::new());
     let listener = server::bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("bound");
     let address = listener.local_addr().expect("an address");
     let end = CancellationToken::new();

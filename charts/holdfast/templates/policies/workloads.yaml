@@ -68,7 +68,8 @@ spec:
         + ': the operator may run only the mover image (Helm value image.mover), with its default command. This clears'
         + ' when an upgrade completes. Otherwise, exempt Holdfast Jobs from webhooks that modify them.'
     - expression: >-
-        variables.pod.?serviceAccountName.orValue('') == 'holdfast-mover'
+        variables.pod.?serviceAccountName.orValue('') in ['holdfast-mover'
+        {{- range .Values.features.workloadIdentity.serviceAccountNames }}, '{{ . }}'{{ end }}]
         && variables.pod.?automountServiceAccountToken.orValue(true) == false
         && variables.volumes.all(volume, volume.?projected.?sources.orValue([]).all(source,
         !has(source.serviceAccountToken) || source.serviceAccountToken.?audience.orValue('') == 'holdfast-results'))
@@ -76,7 +77,8 @@ spec:
       message: movers may not have an API token
       messageExpression: >-
         request.userInfo.username + ' may not create ' + variables.workload
-        + ': movers must use the ServiceAccount holdfast-mover, without an API token. Report this as a Holdfast bug.'
+        + ': movers must use the ServiceAccount holdfast-mover or one that is allowed for workload identity,'
+        + ' without an API token. Report this as a Holdfast bug.'
     - expression: >-
         ['hostNetwork', 'hostPID', 'hostIPC'].all(field, variables.pod[?field].orValue(false) == false)
         && !has(variables.container.ports)

@@ -40,7 +40,7 @@ const NOT_ROOT: &str =
 const NO_ROOT_GROUP: &str = "(!has(self.fsGroup) || self.fsGroup > 0) && (!has(self.supplementalGroups) || self.supplementalGroups.all(g, g > 0))";
 
 const ONE_BACKEND: &str = "has(self.filesystem) != has(self.s3)";
-const HAS_S3_CREDENTIALS: &str = "has(self.secretRef) || has(self.workloadIdentity)";
+const ONE_CREDENTIAL: &str = "has(self.secretRef) != has(self.workloadIdentity)";
 const BARE_ENDPOINT: &str = "!has(self.endpoint) || !self.endpoint.contains('/')";
 const CLEAN_PREFIX: &str = "!has(self.prefix) || !(self.prefix.startsWith('/') || self.prefix.contains('//') || self.prefix.split('/').exists(part, part == '.' || part == '..'))";
 const ONE_TLS_OPTION: &str = "(has(self.disableTls) && self.disableTls ? 1 : 0) + (has(self.insecureSkipVerify) && self.insecureSkipVerify ? 1 : 0) + (has(self.caBundleRef) ? 1 : 0) <= 1";
@@ -174,8 +174,7 @@ pub const REPOSITORY: &[Rule] = rules! {
         ONE_BACKEND => "spec.backend needs exactly one key: set spec.backend.filesystem or spec.backend.s3",
     }
     "spec.backend.s3.auth" {
-        HAS_S3_CREDENTIALS
-            => "spec.backend.s3.auth.secretRef is required: name the Secret that holds the S3 credentials",
+        ONE_CREDENTIAL => "spec.backend.s3.auth needs exactly one of secretRef and workloadIdentity",
     }
     "spec.backend.s3" {
         BARE_ENDPOINT => "spec.backend.s3.endpoint must be host or host:port, without a scheme or path",
@@ -508,8 +507,7 @@ pub const REPLICATION: &[Rule] = rules! {
         ONE_BACKEND => "spec.destination needs exactly one key: set spec.destination.filesystem or spec.destination.s3",
     }
     "spec.destination.s3.auth" {
-        HAS_S3_CREDENTIALS
-            => "spec.destination.s3.auth.secretRef is required: name the Secret that holds the S3 credentials",
+        ONE_CREDENTIAL => "spec.destination.s3.auth needs exactly one of secretRef and workloadIdentity",
     }
     "spec.destination.s3" {
         BARE_ENDPOINT => "spec.destination.s3.endpoint must be host or host:port, without a scheme or path",

@@ -298,9 +298,10 @@ fn s3_backend_is_validated() {
         ("spec.backend.s3.prefix", json!({ "prefix": "/a" })),
         ("spec.backend.s3.prefix", json!({ "prefix": "a//b" })),
         ("spec.backend.s3.prefix", json!({ "prefix": "a/../b" })),
+        ("spec.backend.s3.auth needs exactly one", json!({ "auth": {} })),
         (
-            "spec.backend.s3.auth.secretRef is required",
-            json!({ "auth": {} }),
+            "spec.backend.s3.auth needs exactly one",
+            json!({ "auth": { "secretRef": { "name": "keys" }, "workloadIdentity": { "serviceAccountName": "a" } } }),
         ),
         (
             "spec.backend.s3.auth.secretRef.namespace is only",

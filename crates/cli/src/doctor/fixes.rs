@@ -209,7 +209,15 @@ impl Problem<'_> {
                 upgrade(&format!("--set-json 'rbac.secrets=[ENTRIES,{entry}]'"), "ENTRIES are the current entries, from helm get values")
             }),
             Remedy::EditSecret(pointer, note) => {
-                let reference = self.repository_spec().pointer(pointer).unwrap_or(&Value::Null);
+                let spec = self.repository_spec();
+                let backend = spec["backend"].as_object().and_then(|kinds| kinds.keys().next());
+                let pointer = pointer.replace('*', backend.map_or("", String::as_str));
+                let reference = spec.pointer(&pointer).unwrap_or(&Value::Null);
+                let account = name(&spec["backend"]["s3"]["auth"]["workloadIdentity"]["serviceAccountName"]);
+                if let Some(account) = account.filter(|_| reference.is_null()) {
+                    let note = "check the role's trust policy and bucket permissions";
+                    return vec![format!("kubectl describe serviceaccount {account} -n {namespace}  # {note}")];
+                }
                 let namespace = name(&reference["namespace"]).unwrap_or(namespace);
                 let secret = name(&reference["name"]).unwrap_or("NAME");
                 vec![edit(&format!("secret {secret} -n {namespace}"), note)]
@@ -555,6 +563,27 @@ mod tests {
         let found = commands("SnapshotPolicy", Reason::NamespaceNotAllowed, spec);
         let expected = format!("kubectl edit clusterrepository.{GROUP}/shared  # add shop ");
         assert!(found[0].starts_with(&expected), "{found:?}");
+    }
+
+    #[test]
+    fn refused_credentials_name_the_secret_or_service_account() {
+        for (backend, expected) in [
+            (
+                json!({ "sftp": { "auth": { "secretRef": { "name": "ssh" } } } }),
+                "kubectl edit secret ssh -n shop ",
+            ),
+            (
+                json!({ "s3": { "auth": { "workloadIdentity": { "serviceAccountName": "backup" } } } }),
+                "kubectl describe serviceaccount backup -n shop ",
+            ),
+        ] {
+            let found = commands(
+                "Repository",
+                Reason::CredentialsRefused,
+                json!({ "backend": backend }),
+            );
+            assert!(found[0].starts_with(expected), "{found:?}");
+        }
     }
 
     #[test]

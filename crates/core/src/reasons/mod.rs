@@ -66,7 +66,8 @@ pub enum Remedy {
     CreateSecret,
     /// Add a key to a referenced Secret.
     AddSecretKey,
-    /// Correct the Secret that the repository's spec references at this JSON pointer, as the text says.
+    /// Correct the Secret that the repository's spec references at this JSON pointer, as the text says. `*` stands for
+    /// the kind of backend.
     EditSecret(&'static str, &'static str),
     /// Let the operator access a referenced Secret.
     AllowSecret,

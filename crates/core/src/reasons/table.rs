@@ -101,6 +101,8 @@ reasons! {
         MissingCredentialsSecret: Error, CreateSecret, "The Secret with the password or bucket credentials does not exist in the namespace of the Job. Create it.";
         MissingCredentialsKey: Error, AddSecretKey, "A Secret has no valid value for the key that the message names. Add the key, or correct the reference.";
         SecretAccessDenied: Error, AllowSecret, "The operator may not read or copy a Secret. Add the Secret's name to the Helm value `rbac.secrets`.";
+        ServiceAccountUnavailable: Error, Run(&["kubectl get serviceaccounts -n {namespace}  # create the ServiceAccount in the message, and list it in the Helm value features.workloadIdentity.serviceAccountNames"]),
+            "The ServiceAccount in `auth.workloadIdentity` is missing from the namespace of the Job, or the Helm value `features.workloadIdentity.serviceAccountNames` does not list it.";
         MissingCaBundle: Error, CreateCaBundle, "The CA bundle ConfigMap is missing from the namespace of the Job, or lacks the key. Create it, or correct `tls.caBundleRef`.";
         PvcNotFound: Error, Run(&["kubectl get pvc -n {namespace}  # create the PVC in the message, or correct the reference to it"]),
             "The PVC of the repository or of the restore target does not exist. Create it.";
@@ -122,8 +124,8 @@ reasons! {
         Reachable: Normal, NoCommand, "The last health probe succeeded.";
         InvalidPassword: Error, EditSecret("/encryption/passwordSecretRef", "correct the password"),
             "The repository password is wrong. Correct the Secret; the operator retries as soon as it changes.";
-        CredentialsRefused: Error, EditSecret("/backend/s3/auth/secretRef", "correct the keys, or else the bucket permissions"),
-            "The object store rejected the credentials or denied access. Correct the Secret or the bucket permissions. A backup fails after four consecutive attempts.";
+        CredentialsRefused: Error, EditSecret("/backend/*/auth/secretRef", "correct the keys, or else the permissions on the storage"),
+            "The storage rejected the credentials or denied access. Correct the Secret or the permissions. A backup fails after four consecutive attempts.";
         RepositoryNotInitialized: Error, Edit(Repository, "correct spec.engine or spec.backend, or set spec.create.enabled for a new repository"),
             "The storage location contains no repository. Set `spec.create.enabled: true` to create one. A previously connected repository is never recreated: restore its data, or create a new object.";
         RepositoryReplaced: Error, Edit(Repository, "point spec.backend at the original repository"),

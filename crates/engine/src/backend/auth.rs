@@ -7,7 +7,7 @@ pub(crate) const ADVICE: &str = "Check the Secret with the S3 credentials: they 
 
 /// S3 error codes and messages, lowercased because servers differ. The HTTP status is not enough: AWS returns
 /// 400 for some, and kopia only prints the message or the code.
-const AUTH_ERRORS: [&str; 17] = [
+const AUTH_ERRORS: &[&str] = &[
     "accessdenied",
     "access denied",
     "is not authorized to perform",
@@ -25,13 +25,17 @@ const AUTH_ERRORS: [&str; 17] = [
     "difference between the request time and the",
     "notsignedup",
     "not signed up",
+    // AWS STS
+    "accessdeniedexception",
+    "expiredtokenexception",
+    "invalididentitytoken",
 ];
 
 /// Whether `text` reports rejected credentials. Matches inside a path or file name do not count.
 pub(crate) fn is_auth_error(text: &str) -> bool {
     let text = text.to_lowercase();
     let is_name_char = |c: char| c.is_alphanumeric() || matches!(c, '/' | '\\' | '-' | '_');
-    AUTH_ERRORS.into_iter().any(|pattern| {
+    AUTH_ERRORS.iter().any(|&pattern| {
         text.match_indices(pattern).any(|(at, _)| {
             let (before, after) = (&text[..at], &text[at + pattern.len()..]);
             // A dot may end the sentence or start a file extension.

@@ -2,6 +2,7 @@
 //! directory from remote storage. `Debug` and `Display` never print secrets.
 
 pub(crate) mod auth;
+mod identity;
 pub(crate) mod lock;
 mod object_lock;
 mod s3;
@@ -41,7 +42,9 @@ impl Location {
     /// Combines a job spec's backend with the credentials and CA bundle in the directory `mount`.
     ///
     /// # Errors
-    /// [`ErrorClass::Unreachable`] if a required file is missing, or a file is empty or not UTF-8.
+    /// [`ErrorClass::Unreachable`] if a required file is missing, or a file is empty or not UTF-8. With workload
+    /// identity, [`ErrorClass::CredentialsRefused`] if the pod has no token or AWS rejects it, and
+    /// [`ErrorClass::Unreachable`] if AWS does not answer.
     pub fn load(access: &BackendAccess, mount: &Path) -> Result<Self, EngineError> {
         let files = |backend| MountedFiles { mount, backend };
         Ok(match access {
@@ -72,6 +75,15 @@ impl Location {
         match self {
             Self::Directory(_) => None,
             Self::S3(bucket) => bucket.access.point_in_time,
+        }
+    }
+
+    /// The environment variables with which kopia finds the workload identity, if the location uses one.
+    pub(crate) fn identity_environment(&self) -> Vec<(&'static str, String)> {
+        if matches!(self, Self::S3(Bucket { keys: None, .. })) {
+            identity::environment()
+        } else {
+            Vec::new()
         }
     }
 
@@ -214,16 +226,18 @@ mod tests {
             "{message}"
         );
         write("AWS_SECRET_ACCESS_KEY", "hidden\n");
-        let bucket = || match load().expect("a location") {
-            Location::S3(bucket) => bucket,
-            other => panic!("{other}"),
+        let bucket = || {
+            let Ok(Location::S3(bucket)) = load() else {
+                panic!("not a bucket: {:?}", load());
+            };
+            (bucket.keys.expect("keys"), bucket.ca_bundle)
         };
-        let Bucket { keys, ca_bundle, .. } = bucket();
+        let (keys, ca_bundle) = bucket();
         assert_eq!((keys.id.as_str(), keys.secret.expose()), ("id", "hidden"));
         assert_eq!(ca_bundle.as_deref(), Some("PEM"));
         assert!(keys.session.is_none());
         write("AWS_SESSION_TOKEN", "hidden too");
-        assert_eq!(bucket().keys.session.expect("a token").expose(), "hidden too");
+        assert_eq!(bucket().0.session.expect("a token").expose(), "hidden too");
 
         let location = load().expect("a location");
         let arguments = location.kopia_storage(dir.path()).expect("arguments").arguments;

@@ -6,7 +6,7 @@ use super::{Bucket, Error};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
-use object_store::aws::{AwsAuthorizer, AwsCredential};
+use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{HttpClient, HttpConnector, HttpRequest, ReqwestConnector};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
@@ -33,15 +33,7 @@ pub(super) fn extend(
 ) -> Result<(), Error> {
     let client = Client {
         http: ReqwestConnector::default().connect(&bucket.client_options()?)?,
-        credential: AwsCredential {
-            key_id: bucket.keys.id.clone(),
-            secret_key: bucket.keys.secret.expose().to_owned(),
-            token: bucket
-                .keys
-                .session
-                .as_ref()
-                .map(|token| token.expose().to_owned()),
-        },
+        credentials: bucket.credentials()?,
         bucket,
         mode,
         until,
@@ -59,7 +51,7 @@ pub(super) fn extend(
 
 struct Client<'a> {
     http: HttpClient,
-    credential: AwsCredential,
+    credentials: AwsCredentialProvider,
     bucket: &'a Bucket,
     mode: &'a str,
     until: Timestamp,
@@ -115,7 +107,8 @@ impl Client<'_> {
                 .headers_mut()
                 .insert("x-amz-sdk-checksum-algorithm", "SHA256".parse()?);
         }
-        AwsAuthorizer::new(&self.credential, "s3", self.bucket.signing_region())
+        let credential = self.credentials.get_credential().await?;
+        AwsAuthorizer::new(&credential, "s3", self.bucket.signing_region())
             .try_authorize(&mut request, None)?;
         let response = self.http.execute(request).await?;
         let status = response.status();

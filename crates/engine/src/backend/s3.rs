@@ -1,13 +1,15 @@
 //! The S3 backend: its credentials, kopia's arguments for it, and its client.
 
-use super::{KopiaStorage, MountedFiles, path_flag};
+use super::{KopiaStorage, MountedFiles, identity, path_flag};
 use crate::{EngineError, Password};
 use holdfast_protocol::BACKEND_CA;
 use holdfast_protocol::backend::BucketAccess;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential, AwsCredentialProvider};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
-use object_store::{Certificate, ClientOptions, RetryConfig};
+use object_store::{Certificate, ClientOptions, RetryConfig, StaticCredentialProvider};
+use std::ffi::OsString;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, fs, io};
 
@@ -23,8 +25,8 @@ pub struct Bucket {
     pub access: BucketAccess,
     /// PEM CA bundle to trust instead of the system's.
     pub ca_bundle: Option<String>,
-    /// Credentials for the bucket.
-    pub keys: S3Credentials,
+    /// Credentials for the bucket. `None` uses the pod's workload identity.
+    pub keys: Option<S3Credentials>,
 }
 
 /// S3 credentials.
@@ -49,10 +51,15 @@ impl Bucket {
                 .private_ca
                 .then(|| files.required(BACKEND_CA))
                 .transpose()?,
-            keys: S3Credentials {
-                id: files.required(KEY_ID)?,
-                secret: Password::new(files.required(SECRET_KEY)?),
-                session: files.optional(SESSION_TOKEN)?.map(Password::new),
+            keys: if access.workload_identity {
+                identity::check()?;
+                None
+            } else {
+                Some(S3Credentials {
+                    id: files.required(KEY_ID)?,
+                    secret: Password::new(files.required(SECRET_KEY)?),
+                    session: files.optional(SESSION_TOKEN)?.map(Password::new),
+                })
             },
         })
     }
@@ -67,6 +74,7 @@ impl Bucket {
             insecure_skip_verify,
             private_ca: _,
             point_in_time,
+            workload_identity: _,
         } = &self.access;
         let flags = [
             Some("s3".to_owned()),
@@ -78,18 +86,27 @@ impl Bucket {
             insecure_skip_verify.then(|| "--disable-tls-verification".to_owned()),
             point_in_time.map(|time| format!("--point-in-time={time}")),
         ];
-        let mut arguments = Vec::from_iter(flags.into_iter().flatten().map(Into::into));
+        let mut arguments = Vec::<OsString>::from_iter(flags.into_iter().flatten().map(Into::into));
         if let Some(pem) = &self.ca_bundle {
             let file = home.join(BACKEND_CA);
             fs::write(&file, pem)?;
             arguments.push(path_flag("--root-ca-pem-path=", &file));
         }
-        let mut secrets = vec![(SECRET_KEY, self.keys.secret.clone())];
-        secrets.extend(self.keys.session.clone().map(|token| (SESSION_TOKEN, token)));
+        let Some(keys) = &self.keys else {
+            // kopia requires both flags, and looks for an identity if they are empty.
+            arguments.extend(["--access-key=", "--secret-access-key="].map(OsString::from));
+            return Ok(KopiaStorage {
+                arguments,
+                environment: identity::environment(),
+                secrets: Vec::new(),
+            });
+        };
+        let mut secrets = vec![(SECRET_KEY, keys.secret.clone())];
+        secrets.extend(keys.session.clone().map(|token| (SESSION_TOKEN, token)));
         Ok(KopiaStorage {
             arguments,
             // The access key ID is not secret and may be a common word.
-            environment: vec![(KEY_ID, self.keys.id.clone())],
+            environment: vec![(KEY_ID, keys.id.clone())],
             secrets,
         })
     }
@@ -107,14 +124,24 @@ impl Bucket {
         }
     }
 
+    pub(super) fn credentials(&self) -> Result<AwsCredentialProvider, String> {
+        let Some(keys) = &self.keys else {
+            return identity::provider();
+        };
+        Ok(Arc::new(StaticCredentialProvider::new(AwsCredential {
+            key_id: keys.id.clone(),
+            secret_key: keys.secret.expose().to_owned(),
+            token: keys.session.as_ref().map(|token| token.expose().to_owned()),
+        })))
+    }
+
     pub(super) fn store(&self) -> Result<AmazonS3, String> {
         let options = self.client_options()?;
-        let mut builder = AmazonS3Builder::new()
+        let builder = AmazonS3Builder::new()
             .with_bucket_name(&self.access.name)
             .with_region(self.signing_region())
             .with_endpoint(self.url())
-            .with_access_key_id(&self.keys.id)
-            .with_secret_access_key(self.keys.secret.expose())
+            .with_credentials(self.credentials()?)
             .with_virtual_hosted_style_request(false)
             .with_client_options(options)
             .with_retry(RetryConfig {
@@ -122,9 +149,6 @@ impl Bucket {
                 retry_timeout: Duration::from_secs(120),
                 ..RetryConfig::default()
             });
-        if let Some(session) = &self.keys.session {
-            builder = builder.with_token(session.expose());
-        }
         builder.build().map_err(|cause| cause.to_string())
     }
 

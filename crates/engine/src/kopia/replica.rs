@@ -76,6 +76,9 @@ impl<'a> Replica<'a> {
             extra: Vec::new(),
         };
         replica.repository.unique_id.clone_from(&source.unique_id);
+        // The source's config file has its keys, but not its workload identity.
+        let identity = source.at.identity_environment();
+        replica.copier.session.storage.environment.extend(identity);
         let exists = replica.connect()?;
         let foreign = match at.directory() {
             Some(root) => {

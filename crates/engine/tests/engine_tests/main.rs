@@ -11,5 +11,6 @@ mod kopia_fake;
 mod kopia_race;
 mod kopia_transcripts;
 mod measure;
+mod network;
 mod restic;
 mod s3;

@@ -52,6 +52,7 @@ impl LockedBucket {
             insecure_skip_verify: false,
             private_ca: false,
             point_in_time: self.point_in_time,
+            workload_identity: false,
         });
         let mut command = self.fixture.command(&spec);
         command.env("HOLDFAST_BACKEND_DIR", self.fixture.path("secret"));

@@ -123,7 +123,7 @@ fn bucket(s3: &S3Backend) -> BucketAccess {
         region,
         tls,
         point_in_time,
-        auth: _, // Read by `credentials`.
+        auth,
     } = s3.clone();
     let S3Tls {
         disable_tls,
@@ -139,5 +139,6 @@ fn bucket(s3: &S3Backend) -> BucketAccess {
         insecure_skip_verify,
         private_ca: ca_bundle_ref.is_some(),
         point_in_time,
+        workload_identity: auth.workload_identity.is_some(),
     }
 }

@@ -49,6 +49,8 @@ pub struct Mover {
     pub(super) fs_group_changes_sources: bool,
     /// Further volumes.
     pub extra_mounts: Vec<Mount>,
+    /// The ServiceAccount for workload identity. `None` uses the movers' own.
+    pub service_account: Option<String>,
     /// The Secret that mirrors credentials from other namespaces, if the Job needs one.
     pub(super) mirror: Option<String>,
     pub(super) name: String,
@@ -137,6 +139,7 @@ impl Mover {
             sources: Vec::new(),
             fs_group_changes_sources: false,
             extra_mounts: Vec::new(),
+            service_account: repository.storage().service_account().map(str::to_owned),
             mirror: None,
             name,
             owner,

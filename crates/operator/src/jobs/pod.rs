@@ -188,7 +188,13 @@ pub(super) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
     };
     Ok(PodSpec {
         restart_policy: Some("Never".into()),
-        service_account_name: Some(names::MOVER_SERVICE_ACCOUNT.into()),
+        service_account_name: Some(
+            mover
+                .service_account
+                .as_deref()
+                .unwrap_or(names::MOVER_SERVICE_ACCOUNT)
+                .to_owned(),
+        ),
         automount_service_account_token: Some(false),
         enable_service_links: Some(false),
         termination_grace_period_seconds: Some(10),

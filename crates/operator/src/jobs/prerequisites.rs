@@ -1,4 +1,4 @@
-//! Checks that the Secrets, PVC and CA bundle that a Job needs to reach its repository exist.
+//! Checks that the Secrets, ServiceAccount, PVC and CA bundle that a Job needs to reach its repository exist.
 
 use super::{Blocked, StartError, blocked, ca_bundle, projection};
 use crate::cache::views::RepositoryView;
@@ -9,7 +9,7 @@ use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::read::find;
 use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret, ServiceAccount};
 use kube::Api;
 use kube::core::PartialObjectMeta;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +41,7 @@ async fn check(
         .await?
         .version;
     let fallback = ca_bundle::fallback(ctx, repository);
-    check_volume(ctx, repository.storage(), namespace, fallback, version).await
+    check_references(ctx, repository.storage(), namespace, fallback, version).await
 }
 
 /// Checks the Secret, PVC and CA bundle of storage other than the Job's repository.
@@ -49,7 +49,7 @@ pub async fn check_storage(ctx: &Context, storage: Storage<'_>, namespace: &str)
     if let Some(secret) = storage.secret() {
         require_secret(ctx, namespace, &secret.reference.name, secret.required_keys).await?;
     }
-    check_volume(ctx, storage, namespace, None, String::new())
+    check_references(ctx, storage, namespace, None, String::new())
         .await
         .map(drop)
 }
@@ -66,14 +66,20 @@ pub async fn require_secret(
     Ok(credentials.version)
 }
 
-/// Checks a backend's PVC or CA bundle, and appends the bundle's resourceVersion to `version`.
-async fn check_volume(
+/// Checks a backend's PVC, ServiceAccount and CA bundle, and appends the resourceVersions of the last two to `version`.
+async fn check_references(
     ctx: &Context,
     storage: Storage<'_>,
     namespace: &str,
     ca_fallback: Option<&str>,
-    version: String,
+    mut version: String,
 ) -> Result<String, StartError> {
+    if let Some(name) = storage.service_account() {
+        version = format!(
+            "{version}|{}",
+            require_service_account(ctx, namespace, name).await?
+        );
+    }
     if let Some(name) = storage.pvc_name() {
         require_pvc(ctx, namespace, name, Reason::PvcNotFound).await?;
     }
@@ -84,6 +90,23 @@ async fn check_volume(
         .await?
         .version;
     Ok(format!("{version}|{ca_version}"))
+}
+
+/// Returns the resourceVersion of a ServiceAccount that exists and that an administrator has allowed. Otherwise the
+/// author of a Repository could use the cloud permissions of any application in the namespace.
+async fn require_service_account(ctx: &Context, namespace: &str, name: &str) -> Result<String, StartError> {
+    let allowed = &ctx.settings.workload_identity_service_accounts;
+    let message = if !allowed.iter().any(|account| account == name) {
+        format!(
+            "Jobs may not run as ServiceAccount {name}. Add the name to the Helm value \
+             features.workloadIdentity.serviceAccountNames."
+        )
+    } else if let Some(account) = find(&ctx.api::<ServiceAccount>(namespace), name).await? {
+        return Ok(account.metadata.resource_version.unwrap_or_default());
+    } else {
+        format!("ServiceAccount {namespace}/{name} does not exist. Create it and bind it to an IAM role.")
+    };
+    Err(blocked(Reason::ServiceAccountUnavailable, message))
 }
 
 /// Blocks with `reason` if the PVC is missing or terminating.

@@ -204,6 +204,50 @@ async fn bucket_destination_has_its_own_credentials() {
 }
 
 #[tokio::test]
+async fn workload_identity_runs_as_an_allowed_service_account_without_an_api_token() {
+    let bucket = |name: &str, auth: Value| json!({ "s3": { "bucket": name, "auth": auth } });
+    let identity = json!({ "workloadIdentity": { "serviceAccountName": "cloud" } });
+    let volume = json!({ "filesystem": { "volume": { "nfs": { "server": "far", "path": "/tank" } } } });
+    for (source, destination) in [
+        (None, bucket("copy", identity.clone())),
+        (Some(bucket("main", identity.clone())), volume),
+    ] {
+        let mut fixture = kopia_fixture();
+        if let Some(backend) = source {
+            fixture
+                .server
+                .edit(&repository_path(), |r| r["spec"]["backend"] = backend.clone());
+            let with_keys = bucket("copy", json!({ "secretRef": { "name": "far" } }));
+            create(&fixture, json!({ "destination": with_keys }));
+            assert_eq!(reconcile(&fixture).await, "InvalidSpec");
+        }
+        create(&fixture, json!({ "destination": destination }));
+        let path = "/api/v1/namespaces/backup/serviceaccounts/cloud";
+        let account = json!({ "metadata": { "name": "cloud" } });
+        fixture.server.put(path, account.clone());
+        assert_eq!(
+            reconcile(&fixture).await,
+            "ServiceAccountUnavailable",
+            "not allowed"
+        );
+        fixture.ctx.settings.workload_identity_service_accounts = vec!["cloud".to_owned()];
+        fixture.server.remove(path);
+        assert_eq!(reconcile(&fixture).await, "ServiceAccountUnavailable", "missing");
+        fixture.server.put(path, account);
+        assert_eq!(reconcile(&fixture).await, "Running");
+        let job = fixture.only_job().1;
+        let pod = &job["spec"]["template"]["spec"];
+        assert_eq!(pod["serviceAccountName"], "cloud");
+        assert_eq!(pod["automountServiceAccountToken"], false);
+        assert!(!pod.to_string().contains("AWS_"), "{pod}");
+        assert!(
+            work(&job).to_string().contains(r#""workloadIdentity":true"#),
+            "{job}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn unusable_source_or_destination_starts_no_job() {
     let same = json!({ "filesystem": { "volume": { "pvc": { "name": "store" } } } });
     let foreign =

@@ -4,8 +4,10 @@
 
 mod prefetch;
 mod seaweed;
+mod workload_identity;
 
 use crate::conformance::{self, Fixture, InDirectory, PASSWORD, back_up, password};
+use crate::network::listen;
 use holdfast_engine::kopia::{Kopia, Replica};
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{
@@ -19,7 +21,6 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use tokio::net::TcpListener;
 
 const SECRET: &str = "not to be seen anywhere";
 
@@ -33,23 +34,6 @@ impl Servers {
         *all.entry(directory.to_owned())
             .or_insert_with(|| serve(directory))
     }
-}
-
-/// Starts a server on a background thread and returns its address.
-fn listen(serve: impl AsyncFnOnce(TcpListener) + Send + 'static) -> SocketAddr {
-    let (sender, receiver) = std::sync::mpsc::channel();
-    std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
-        runtime.block_on(async {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            sender.send(listener.local_addr().unwrap()).unwrap();
-            serve(listener).await
-        })
-    });
-    receiver.recv().unwrap()
 }
 
 fn serve(directory: &Path) -> SocketAddr {
@@ -85,13 +69,14 @@ fn bucket(server: SocketAddr, name: &str, prefix: &str) -> Bucket {
             insecure_skip_verify: false,
             private_ca: false,
             point_in_time: None,
+            workload_identity: false,
         },
         ca_bundle: None,
-        keys: S3Credentials {
+        keys: Some(S3Credentials {
             id: "key-id".to_owned(),
             secret: Password::new(SECRET),
             session: None,
-        },
+        }),
     }
 }
 
@@ -254,9 +239,9 @@ fn wrong_credentials_are_classified() {
             .unwrap();
         back_up(fixture, repository.as_mut(), &["one"]);
         let mut secret = present.clone();
-        secret.keys.secret = Password::new("another secret");
+        secret.keys.as_mut().unwrap().secret = Password::new("another secret");
         let mut id = present.clone();
-        id.keys.id = "another-id".to_owned();
+        id.keys.as_mut().unwrap().id = "another-id".to_owned();
         let mut empty_prefix = secret.clone();
         empty_prefix.access.prefix = "not-there/".to_owned();
         for wrong in [secret, id, empty_prefix] {
@@ -501,7 +486,7 @@ fn kopia_replicates_between_servers_with_different_credentials() {
         session: None,
     };
     let mut copy = bucket(server, "copy", "a-");
-    (copy.keys, copy.ca_bundle, copy.access.disable_tls) = (keys, Some(ca), false);
+    (copy.keys, copy.ca_bundle, copy.access.disable_tls) = (Some(keys), Some(ca), false);
     let at = Location::S3(copy);
     let source = &*repository.as_kopia().unwrap();
     let open = || Replica::open(source, &at, &password());

@@ -64,5 +64,8 @@ pub async fn mover(
         source.unique_id().unwrap_or_default(),
     );
     mover.extra_mounts.push(mount);
+    if let Some(name) = storage.service_account() {
+        mover.service_account = Some(name.to_owned());
+    }
     Ok(mover)
 }

@@ -6,6 +6,7 @@ use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::jobs::blocked;
 use crate::repository::access;
+use holdfast_api::backend::Storage;
 use holdfast_api::repository::{Engine, RepositoryPhase};
 use holdfast_api::{RepositoryReplication, validate};
 use holdfast_core::reasons::Reason;
@@ -32,10 +33,19 @@ pub fn resolve(ctx: &Context, replication: &RepositoryReplication) -> Checked<Ar
         "spec.sourceRef: a repository with pointInTime cannot be replicated. Name the live repository."
     } else if source.storage().overlaps(spec.destination.storage()) {
         "spec.destination overlaps with the source. Use another volume, bucket or prefix."
+    } else if identities_conflict(source.storage(), spec.destination.storage()) {
+        "spec.destination.s3.auth: the source uses workloadIdentity, so the destination must use it too, with the \
+         same serviceAccountName."
     } else {
         return Ok(source);
     };
     Err(blocked(Reason::InvalidSpec, problem))
+}
+
+/// A pod has one ServiceAccount, and kopia would prefer the destination's S3 keys to the source's identity.
+fn identities_conflict(source: Storage<'_>, destination: Storage<'_>) -> bool {
+    let account = source.service_account();
+    account.is_some() && destination.s3().is_some() && account != destination.service_account()
 }
 
 pub fn check_ready(source: &RepositoryView) -> Checked<()> {

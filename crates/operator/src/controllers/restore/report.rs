@@ -23,6 +23,7 @@ const MISSING_REFERENT: &[RestoreReason] = &[
     RestoreReason::Blocked(Reason::CredentialProjectionNotAllowed),
     RestoreReason::Blocked(Reason::PvcNotFound),
     RestoreReason::Blocked(Reason::MissingCaBundle),
+    RestoreReason::Blocked(Reason::ServiceAccountUnavailable),
     RestoreReason::TargetNotFound,
     RestoreReason::SnapshotMissing,
 ];

@@ -58,6 +58,7 @@ const DETAIL_CONDITIONS: &[(Reason, &conditions::Type)] = &[
     (Reason::MissingCredentialsKey, CREDENTIALS_AVAILABLE),
     (Reason::CredentialProjectionNotAllowed, CREDENTIALS_AVAILABLE),
     (Reason::SecretAccessDenied, CREDENTIALS_AVAILABLE),
+    (Reason::ServiceAccountUnavailable, CREDENTIALS_AVAILABLE),
     (Reason::StagingFailed, SOURCE_STAGED),
     (Reason::StagedClassMismatch, SOURCE_STAGED),
     (Reason::WaitingForVolumeSnapshot, SOURCE_STAGED),

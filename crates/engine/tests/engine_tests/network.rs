@@ -1,0 +1,86 @@
+//! Loopback servers that stand in for the endpoints of cloud providers.
+
+use holdfast_testkit::tls;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::thread;
+use tokio::net::TcpListener;
+
+/// Starts a server on a background thread and returns its address.
+pub fn listen(serve: impl AsyncFnOnce(TcpListener) + Send + 'static) -> SocketAddr {
+    let (sender, receiver) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
+        runtime.block_on(async {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            sender.send(listener.local_addr().unwrap()).unwrap();
+            serve(listener).await
+        })
+    });
+    receiver.recv().unwrap()
+}
+
+/// Handles each connection on its own thread. Disconnects are expected.
+fn accept(handle: impl Fn(TcpStream) -> io::Result<()> + Copy + Send + 'static) -> SocketAddr {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    thread::spawn(move || {
+        while let Ok((client, _)) = listener.accept() {
+            thread::spawn(move || handle(client));
+        }
+    });
+    address
+}
+
+/// Reads one HTTP request, including its body.
+fn read_request(client: &TcpStream) -> io::Result<String> {
+    let (mut reader, mut request) = (BufReader::new(client), String::new());
+    while reader.read_line(&mut request)? > 2 {}
+    let length = request
+        .to_lowercase()
+        .lines()
+        .find_map(|line| line.strip_prefix("content-length: ")?.parse::<u64>().ok());
+    reader.take(length.unwrap_or(0)).read_to_string(&mut request)?;
+    Ok(request)
+}
+
+/// Starts an HTTP server. `respond` maps the text of a request to a status code and a body.
+pub fn http(respond: fn(&str) -> (u16, String)) -> SocketAddr {
+    accept(move |mut client| {
+        let (status, body) = respond(&read_request(&client)?);
+        let length = body.len();
+        write!(
+            client,
+            "HTTP/1.1 {status} Status\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
+        )
+    })
+}
+
+/// Makes the plain HTTP server `inner` answer for `https://HOST`, so that clients run with their production addresses.
+/// Returns the value for `HTTPS_PROXY` and the PEM certificate to trust.
+pub fn impersonate(host: &str, inner: SocketAddr) -> (String, String) {
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let generated = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
+    let (certificate, key) = (generated.cert.pem(), generated.signing_key.serialize_pem());
+    let secure = listen(async move |listener| {
+        let _ = tls::serve(listener, &certificate, &key, inner).await;
+    });
+    let proxy = accept(move |mut client| {
+        read_request(&client)?;
+        let server = TcpStream::connect(secure)?;
+        client.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
+        let forward = |mut from: &TcpStream, mut to: &TcpStream| {
+            let _ = io::copy(&mut from, &mut to);
+            let _ = to.shutdown(Shutdown::Write);
+        };
+        thread::scope(|scope| {
+            scope.spawn(|| forward(&client, &server));
+            forward(&server, &client);
+        });
+        Ok(())
+    });
+    (format!("http://{proxy}"), generated.cert.pem())
+}
