@@ -20,8 +20,8 @@ pub struct Backend {
     pub filesystem: Option<FilesystemBackend>,
     /// A bucket on an S3 server.
     pub s3: Option<S3Backend>,
-    /// Not supported yet.
-    pub azure: Option<UnsupportedValue>,
+    /// A container in Azure Blob Storage. Kopia only.
+    pub azure: Option<AzureBackend>,
     /// Not supported yet.
     pub gcs: Option<UnsupportedValue>,
     /// Not supported yet.
@@ -111,6 +111,35 @@ pub struct WorkloadIdentity {
     pub service_account_name: String,
 }
 
+/// Credentials of a cloud storage service other than S3.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CloudAuth {
+    /// The Secret with the credentials.
+    pub secret_ref: Option<SecretRef>,
+    /// Not supported yet.
+    pub workload_identity: Option<UnsupportedValue>,
+}
+
+/// A container in Azure Blob Storage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct AzureBackend {
+    /// Name of the storage account.
+    #[schemars(length(min = 1, max = 63))]
+    pub storage_account: String,
+    /// Name of an existing container.
+    #[schemars(length(min = 1, max = 63))]
+    pub container: String,
+    /// Object name prefix. It is used exactly as written, so end it with `/`. Defaults to the root.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schemars(length(max = 512))]
+    pub prefix: String,
+    /// The Secret needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. The token is used if it has both.
+    pub auth: CloudAuth,
+}
+
 /// Reference to a whole Secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -170,6 +199,8 @@ pub enum Storage<'a> {
     Filesystem(&'a FilesystemBackend),
     /// A prefix in an S3 bucket.
     S3(&'a S3Backend),
+    /// A container in Azure Blob Storage.
+    Azure(&'a AzureBackend),
     /// The spec sets no supported backend, or several. Validation reports it, and no Job is created.
     Invalid,
 }
@@ -190,10 +221,11 @@ impl Backend {
             gdrive,
         } = self;
         // A field that gets its own type no longer compiles here, and moves to the list below.
-        let _: [&Option<UnsupportedValue>; _] = [azure, gcs, b2, sftp, web_dav, rclone, gdrive];
+        let _: [&Option<UnsupportedValue>; _] = [gcs, b2, sftp, web_dav, rclone, gdrive];
         let all = [
             filesystem.as_ref().map(Storage::Filesystem),
             s3.as_ref().map(Storage::S3),
+            azure.as_ref().map(Storage::Azure),
         ];
         let mut selected = all.into_iter().flatten();
         match (selected.next(), selected.next()) {
@@ -208,7 +240,7 @@ impl Backend {
 pub struct BackendSecret<'a> {
     /// The value of `auth.secretRef`.
     pub reference: &'a SecretRef,
-    /// Keys that must have a value.
+    /// Keys that must have a value. If there are none, one of the optional keys must.
     pub required_keys: &'static [&'static str],
     /// Keys that are used if they exist.
     pub optional_keys: &'static [&'static str],
@@ -221,6 +253,7 @@ impl<'a> Storage<'a> {
         match self {
             Self::Filesystem(_) => "filesystem",
             Self::S3(_) => "s3",
+            Self::Azure(_) => "azure",
             Self::Invalid => "unknown",
         }
     }
@@ -234,12 +267,10 @@ impl<'a> Storage<'a> {
                 (None, Some(nfs)) => Some(Location::Nfs(nfs)),
                 (Some(_), _) | (None, None) => None,
             },
-            Self::S3(s3) => Some(Location::Remote(Remote {
-                scheme: "s3",
-                endpoint: s3.endpoint.as_deref(),
-                bucket: &s3.bucket,
-                prefix: &s3.prefix,
-            })),
+            Self::S3(s3) => Remote::bucket("s3", s3.endpoint.as_deref(), &s3.bucket, &s3.prefix).located(),
+            Self::Azure(at) => {
+                Remote::bucket("azure", Some(&at.storage_account), &at.container, &at.prefix).located()
+            }
             Self::Invalid => None,
         }
     }
@@ -252,6 +283,11 @@ impl<'a> Storage<'a> {
                 reference: s3.auth.secret_ref.as_ref()?,
                 required_keys: &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
                 optional_keys: &["AWS_SESSION_TOKEN"],
+            }),
+            Self::Azure(azure) => Some(BackendSecret {
+                reference: azure.auth.secret_ref.as_ref()?,
+                required_keys: &[],
+                optional_keys: &["AZURE_STORAGE_KEY", "AZURE_STORAGE_SAS_TOKEN"],
             }),
             Self::Filesystem(_) | Self::Invalid => None,
         }
@@ -303,10 +339,10 @@ impl<'a> Storage<'a> {
     /// The parts of the address that [`Self::location`] does not display: the endpoint, or the path on the volume.
     #[must_use]
     pub fn address_details(self) -> Option<&'a str> {
-        match self {
-            Self::Filesystem(filesystem) => Some(&filesystem.path),
-            Self::S3(_) | Self::Invalid => self.remote()?.endpoint,
+        if let Self::Filesystem(filesystem) = self {
+            return Some(&filesystem.path);
         }
+        self.remote()?.endpoint
     }
 
     /// Whether both use the same PVC, or one's NFS export or key prefix contains the other's. PVC names are assumed
@@ -360,6 +396,19 @@ pub struct Remote<'a> {
 }
 
 impl<'a> Remote<'a> {
+    fn bucket(scheme: &'static str, endpoint: Option<&'a str>, bucket: &'a str, prefix: &'a str) -> Self {
+        Self {
+            scheme,
+            endpoint,
+            bucket,
+            prefix,
+        }
+    }
+
+    fn located(self) -> Option<Location<'a>> {
+        Some(Location::Remote(self))
+    }
+
     /// The rest of `inner`'s prefix, if it is in the same bucket and starts with this prefix.
     #[must_use]
     pub fn relative_prefix(self, inner: Self) -> Option<&'a str> {

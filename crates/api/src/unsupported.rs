@@ -34,7 +34,7 @@ pub enum Shape {
 }
 
 impl Unsupported {
-    /// The whole path, e.g. `spec.backend.gcs`.
+    /// The whole path, e.g. `spec.backend.b2`.
     #[must_use]
     pub fn path(&self) -> String {
         format!("{}.{}", self.parent, self.field)
@@ -52,7 +52,9 @@ impl Unsupported {
 }
 
 const REMOVE: &str = "remove the field";
-const BACKEND: &str = "use spec.backend.filesystem or spec.backend.s3";
+const BACKEND: &str = "use another backend";
+const B2: &str = "use s3 with the bucket's S3-compatible endpoint";
+const SECRET: &str = "use auth.secretRef, with a Secret that holds the credentials";
 
 const ZONE: &str = "set the schedule's timezone, which applies to both quick and full";
 const KOPIA_OPTIONS: &str = "use spec.compression, spec.files, spec.errorHandling and spec.upload";
@@ -107,13 +109,15 @@ pub const REPOSITORY: &[Unsupported] = fields! {
         seed: Object => "copy the existing repository first, with a RepositoryReplication or kopia repository sync-to",
     }
     "spec.backend" {
-        azure: Object => BACKEND,
         gcs: Object => BACKEND,
-        b2: Object => BACKEND,
+        b2: Object => B2,
         sftp: Object => BACKEND,
         webDav: Object => BACKEND,
         rclone: Object => BACKEND,
         gdrive: Object => BACKEND,
+    }
+    "spec.backend.azure.auth" {
+        workloadIdentity: Object => SECRET,
     }
 };
 
@@ -190,7 +194,7 @@ pub const MAINTENANCE: &[Unsupported] = fields! {
     }
 };
 
-const DESTINATION: &str = "use spec.destination.filesystem or spec.destination.s3";
+const DESTINATION: &str = "use another backend";
 
 /// Unsupported fields of RepositoryReplication.
 pub const REPLICATION: &[Unsupported] = fields! {
@@ -215,10 +219,12 @@ pub const REPLICATION: &[Unsupported] = fields! {
     "spec.destination.s3" {
         pointInTime: String => REMOVE,
     }
+    "spec.destination.azure.auth" {
+        workloadIdentity: Object => SECRET,
+    }
     "spec.destination" {
-        azure: Object => DESTINATION,
         gcs: Object => DESTINATION,
-        b2: Object => DESTINATION,
+        b2: Object => B2,
         sftp: Object => DESTINATION,
         webDav: Object => DESTINATION,
         rclone: Object => DESTINATION,

@@ -23,6 +23,7 @@ const PREBUILT_KUBERNETES: &str = "1.34.3";
 const PREBUILT_HELM: &str = "4.2.0";
 const NEXTEST: &str = "0.9.132";
 const SEAWEEDFS: &str = "4.18";
+const AZURITE: &str = "3.35.0";
 
 const CONTROL_PLANE: [&str; 4] = [
     "kube-apiserver",
@@ -175,6 +176,37 @@ pub fn nextest() -> Result<PathBuf> {
 /// Returns the SeaweedFS binary, an independent S3 server for tests, or `None` without micromamba.
 pub fn weed() -> Result<Option<PathBuf>> {
     Ok(conda::fetch("seaweedfs", SEAWEEDFS, &["seaweedfs"], &["weed"])?.map(|dir| dir.join("weed")))
+}
+
+/// Returns the servers that the conformance tests of the storage backends start.
+pub fn storage_servers() -> Result<Vec<PathBuf>> {
+    Ok(vec![azurite()?])
+}
+
+/// Returns Microsoft's emulator of Azure Blob Storage.
+fn azurite() -> Result<PathBuf> {
+    if !available("npm") {
+        packages::install(&["npm"])?;
+    }
+    let dir = component_dir("azurite", AZURITE)?;
+    populate(&dir, &["node_modules"], |staging| {
+        let mut command = cmd(
+            "npm",
+            [
+                "install",
+                "--ignore-scripts",
+                "--no-audit",
+                "--no-fund",
+                "--prefix",
+            ],
+        );
+        run(
+            "install Azurite",
+            command.arg(staging).arg(format!("azurite@{AZURITE}")),
+        )
+        .map(drop)
+    })?;
+    Ok(dir.join("node_modules/.bin/azurite-blob"))
 }
 
 /// Where the cache keeps `version` of `component`.

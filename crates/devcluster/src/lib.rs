@@ -38,7 +38,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 
-pub use self::binaries::{DEFAULT_MINOR, MINORS, helm, nextest, weed};
+pub use self::binaries::{DEFAULT_MINOR, MINORS, helm, nextest, storage_servers, weed};
 pub use self::packages::{etcd, prometheus, restic};
 use self::processes::Namespaces;
 pub use self::processes::Process;

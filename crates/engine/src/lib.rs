@@ -19,7 +19,7 @@ pub mod restic;
 mod restore;
 mod selection;
 
-pub use backend::{Bucket, Location, S3Credentials};
+pub use backend::{Bucket, Location, S3Credentials, Service};
 pub use error::{EngineError, ErrorClass};
 pub use holdfast_protocol::work::{BackupOptions, Effort, Source};
 pub use restore::{Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored, Skipped};

@@ -4,7 +4,8 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
-/// The storage of a repository.
+/// The storage of a repository. The credentials of a network service are files in [`crate::BACKEND_DIR`], named after
+/// the Secret's keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub enum BackendAccess {
@@ -15,9 +16,18 @@ pub enum BackendAccess {
     },
     /// A prefix in an S3 bucket.
     S3(BucketAccess),
+    /// A container in Azure Blob Storage.
+    Azure {
+        /// Storage account name.
+        account: String,
+        /// Container name.
+        container: String,
+        /// Blob name prefix.
+        prefix: String,
+    },
 }
 
-/// An S3 bucket. The credentials are files in [`crate::BACKEND_DIR`], named after the Secret's keys.
+/// An S3 bucket.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]

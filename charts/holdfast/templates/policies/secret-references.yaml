@@ -28,8 +28,11 @@ spec:
       expression: >-
         variables.password[?'namespace'].orValue('') == ''
         ? '{{ .Release.Namespace }}' : string(variables.password['namespace'])
+    # The CRD allows exactly one kind of backend.
     - name: backend
-      expression: dyn(object.spec).backend.?s3.?auth.?secretRef.orValue(variables.password)
+      expression: >-
+        dyn(object.spec).backend.map(kind, dyn(object.spec).backend[kind])[0]
+        .?auth.?secretRef.orValue(variables.password)
     - name: backendNamespace
       expression: >-
         variables.backend[?'namespace'].orValue('') == ''

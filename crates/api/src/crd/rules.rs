@@ -39,7 +39,10 @@ const NOT_ROOT: &str =
     "(!has(self.runAsUser) || self.runAsUser > 0) && (!has(self.runAsGroup) || self.runAsGroup > 0)";
 const NO_ROOT_GROUP: &str = "(!has(self.fsGroup) || self.fsGroup > 0) && (!has(self.supplementalGroups) || self.supplementalGroups.all(g, g > 0))";
 
-const ONE_BACKEND: &str = "has(self.filesystem) != has(self.s3)";
+const ONE_BACKEND: &str =
+    "(has(self.filesystem) ? 1 : 0) + (has(self.s3) ? 1 : 0) + (has(self.azure) ? 1 : 0) == 1";
+const ENGINE_HAS_BACKEND: &str = "self.engine == 'Kopia' || !(has(self.backend.azure))";
+const HAS_CREDENTIALS: &str = "has(self.secretRef) || has(self.workloadIdentity)";
 const ONE_CREDENTIAL: &str = "has(self.secretRef) != has(self.workloadIdentity)";
 const BARE_ENDPOINT: &str = "!has(self.endpoint) || !self.endpoint.contains('/')";
 const CLEAN_PREFIX: &str = "!has(self.prefix) || !(self.prefix.startsWith('/') || self.prefix.contains('//') || self.prefix.split('/').exists(part, part == '.' || part == '..'))";
@@ -103,6 +106,7 @@ pub const REPOSITORY: &[Rule] = rules! {
         "self.engine == 'Kopia' || !has(self.maintenance) || !has(self.maintenance.takeoverPolicy)"
             => "spec.maintenance.takeoverPolicy requires engine Kopia, because Restic repositories record no \
                 maintenance owner: remove the field",
+        ENGINE_HAS_BACKEND => "spec.backend must be filesystem or s3 with engine Restic: use one of them, or engine Kopia",
         "self.engine == 'Kopia' || !has(self.server)" => "spec.server requires engine Kopia: remove the field",
         "self.engine == 'Kopia' || !has(self.health) || !has(self.health.indexBlobWarnThreshold)"
             => "spec.health.indexBlobWarnThreshold requires engine Kopia: remove the field",
@@ -171,7 +175,7 @@ pub const REPOSITORY: &[Rule] = rules! {
             => "spec.parameters.epoch.minDuration must be a duration of at least 1h, such as 90m or 6h",
     }
     "spec.backend" {
-        ONE_BACKEND => "spec.backend needs exactly one key: set spec.backend.filesystem or spec.backend.s3",
+        ONE_BACKEND => "spec.backend needs exactly one of filesystem, s3 and azure",
     }
     "spec.backend.s3.auth" {
         ONE_CREDENTIAL => "spec.backend.s3.auth needs exactly one of secretRef and workloadIdentity",
@@ -194,6 +198,9 @@ pub const REPOSITORY: &[Rule] = rules! {
     }
     "spec.backend.s3.tls" {
         ONE_TLS_OPTION => "spec.backend.s3.tls accepts at most one of disableTls, insecureSkipVerify and caBundleRef",
+    }
+    "spec.backend.azure.auth" {
+        HAS_CREDENTIALS => "spec.backend.azure.auth.secretRef is required: name the Secret that holds the credentials",
     }
     "spec.backend.filesystem.volume" {
         ONE_VOLUME => "spec.backend.filesystem.volume needs exactly one key: set volume.pvc.name or volume.nfs",
@@ -218,6 +225,10 @@ pub const NAMESPACED_REPOSITORY: &[Rule] = rules! {
         "!has(self.__namespace__)"
             => "spec.backend.s3.auth.secretRef.namespace is only for a ClusterRepository: remove the field and put \
                 the Secret in the Repository's namespace",
+    }
+    "spec.backend.azure.auth.secretRef" {
+        "!has(self.__namespace__)"
+            => "spec.backend.azure.auth.secretRef.namespace is only for a ClusterRepository: remove the field",
     }
 };
 
@@ -504,7 +515,7 @@ pub const MAINTENANCE: &[Rule] = rules! {
 /// Rules for RepositoryReplication.
 pub const REPLICATION: &[Rule] = rules! {
     "spec.destination" {
-        ONE_BACKEND => "spec.destination needs exactly one key: set spec.destination.filesystem or spec.destination.s3",
+        ONE_BACKEND => "spec.destination needs exactly one of filesystem, s3 and azure",
     }
     "spec.destination.s3.auth" {
         ONE_CREDENTIAL => "spec.destination.s3.auth needs exactly one of secretRef and workloadIdentity",
@@ -516,6 +527,9 @@ pub const REPLICATION: &[Rule] = rules! {
     "spec.destination.s3.tls" {
         ONE_TLS_OPTION
             => "spec.destination.s3.tls accepts at most one of disableTls, insecureSkipVerify and caBundleRef",
+    }
+    "spec.destination.azure.auth" {
+        HAS_CREDENTIALS => "spec.destination.azure.auth.secretRef is required: name the Secret that holds the credentials",
     }
     "spec.destination.filesystem.volume" {
         ONE_VOLUME => "spec.destination.filesystem.volume needs exactly one key: set volume.pvc.name or volume.nfs",

@@ -112,8 +112,10 @@ fn check<T: serde::de::DeserializeOwned>(
     assert_eq!(validate(&good), vec![], "the base object must be accepted");
     for row in table {
         let mut base = base.clone();
-        if row.parent.starts_with("spec.backend.s3") {
-            base["backend"] = json!({ "s3": { "bucket": "b", "auth": {} } });
+        for (kind, backend) in kopia_only_backends() {
+            if row.parent.starts_with(&format!("spec.backend.{kind}.")) {
+                base["backend"] = json!({ kind: backend });
+            }
         }
         if row.field == "timezone" {
             base = with(&base, row.parent, json!({ "cron": "0 3 * * *" }));
@@ -318,6 +320,43 @@ fn s3_backend_is_validated() {
             }
         });
         assert!(errors.starts_with(path), "{path}: {errors}");
+    }
+}
+
+/// A valid value of each field of `spec.backend` that requires Kopia.
+fn kopia_only_backends() -> Vec<(&'static str, Value)> {
+    let auth = json!({ "secretRef": { "name": "keys" } });
+    vec![(
+        "azure",
+        json!({ "storageAccount": "acct", "container": "c", "auth": auth }),
+    )]
+}
+
+#[test]
+fn kopia_only_backends_are_validated() {
+    for (kind, backend) in kopia_only_backends() {
+        let errors = |spec: Value| -> Vec<String> {
+            let spec: RepositorySpec = serde_json::from_value(spec).expect("decodes");
+            assert_eq!(spec.backend.storage().name(), kind);
+            repository(&spec)
+                .into_iter()
+                .map(|violation| violation.0)
+                .collect()
+        };
+        let good =
+            json!({ "backend": { kind: backend }, "encryption": { "passwordSecretRef": { "name": "s" } } });
+        assert_eq!(errors(good.clone()), Vec::<String>::new(), "{kind}");
+        let namespace = format!("spec.backend.{kind}.auth.secretRef.namespace");
+        for (path, value, expected) in [
+            ("spec.engine", "Restic", "spec.backend must be filesystem or s3"),
+            (namespace.as_str(), "other", namespace.as_str()),
+        ] {
+            let found = errors(with(&good, path, json!(value)));
+            assert!(
+                found.len() == 1 && found[0].starts_with(expected),
+                "{kind} {path}: {found:?}"
+            );
+        }
     }
 }
 

@@ -163,8 +163,12 @@ async fn unsupported_fields_are_rejected_by_name() -> Result<()> {
         );
         for field in fields {
             let mut good = good.clone();
-            if field.parent.starts_with("spec.backend.s3") {
-                good["spec"]["backend"] = json!({ "s3": { "bucket": "b", "auth": {} } });
+            for (name, backend) in invalid_backends() {
+                for parent in ["backend", "destination"] {
+                    if field.parent.starts_with(&format!("spec.{parent}.{name}.")) {
+                        good["spec"][parent] = json!({ name: backend });
+                    }
+                }
             }
             if field.parent.starts_with("spec.destination.s3") {
                 good["spec"]["destination"] = bucket("Repository", json!({}));
@@ -196,6 +200,20 @@ async fn unsupported_fields_are_rejected_by_name() -> Result<()> {
     }
     assert!(asked > 80, "only {asked} fields were checked");
     Ok(())
+}
+
+/// The backends that require Kopia. Each satisfies the schema and violates the rules, if any, that all kinds share.
+fn invalid_backends() -> Vec<(&'static str, Value)> {
+    vec![(
+        "azure",
+        json!({ "storageAccount": "acct", "container": "c", "auth": {} }),
+    )]
+}
+
+/// The same backend with other credentials.
+fn with_secret(name: &str, mut backend: Value, secret: &Value) -> Value {
+    backend["auth"] = json!({ "secretRef": secret });
+    json!({ name: backend })
 }
 
 /// A violation of each rule: kind, path and value (`None` removes the field).
@@ -257,6 +275,24 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
         kopia["spec"]["backend"] = bucket(kind, json!({ "pointInTime": "2026-01-01T00:00:00Z" }));
         kopia["spec"]["create"] = json!({ "enabled": true });
         list.push((kind, "spec", Some(kopia["spec"].clone())));
+        let mut restic = kopia["spec"].clone();
+        restic["engine"] = json!("Restic");
+        let (name, backend) = invalid_backends().remove(0);
+        restic["backend"] = with_secret(name, backend, &json!({ "name": "secret" }));
+        list.push((kind, "spec", Some(restic)));
+        for (name, backend) in invalid_backends() {
+            if kind == "Repository" {
+                let foreign = json!({ "name": "secret", "namespace": "x" });
+                list.push((
+                    kind,
+                    "spec.backend",
+                    Some(with_secret(name, backend.clone(), &foreign)),
+                ));
+            }
+            if backend["auth"] == json!({}) {
+                list.push((kind, "spec.backend", Some(json!({ name: backend }))));
+            }
+        }
         // Only a ClusterRepository may name the Secret's namespace.
         if kind == "Repository" {
             list.push((kind, "spec.backend", Some(bucket("ClusterRepository", json!({})))));
@@ -318,6 +354,15 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
         ("spec.schedule", json!({ "cron": "0 3 * *", "jitter": "25h" })),
     ] {
         list.push(("RepositoryReplication", path, Some(value)));
+    }
+    for (name, backend) in invalid_backends() {
+        if backend["auth"] == json!({}) {
+            list.push((
+                "RepositoryReplication",
+                "spec.destination",
+                Some(json!({ name: backend })),
+            ));
+        }
     }
     let of_restore = |path, value| ("Restore", path, Some(value));
     list.extend([

@@ -1,11 +1,11 @@
-//! Recognizes S3 authentication and authorization errors in error text.
+//! Recognizes a storage service's authentication and authorization errors in error text.
 //!
 //! Such an error is [`crate::ErrorClass::CredentialsRefused`]. It never means that an object is absent.
 
-pub(crate) const ADVICE: &str = "Check the Secret with the S3 credentials: they must be valid and allowed to list, read, write and \
- delete objects in the bucket";
+pub(crate) const ADVICE: &str = "Check the Secret with the backend's credentials, or the role of its workload identity: they must \
+ be valid and allowed to list, read, write and delete objects";
 
-/// S3 error codes and messages, lowercased because servers differ. The HTTP status is not enough: AWS returns
+/// Error codes and messages, lowercased because servers differ. For S3, the HTTP status is not enough: AWS returns
 /// 400 for some, and kopia only prints the message or the code.
 const AUTH_ERRORS: &[&str] = &[
     "accessdenied",
@@ -29,6 +29,10 @@ const AUTH_ERRORS: &[&str] = &[
     "accessdeniedexception",
     "expiredtokenexception",
     "invalididentitytoken",
+    // Azure
+    "response 401",
+    "response 403",
+    "decode account key",
 ];
 
 /// Whether `text` reports rejected credentials. Matches inside a path or file name do not count.

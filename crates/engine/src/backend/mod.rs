@@ -6,12 +6,14 @@ mod identity;
 pub(crate) mod lock;
 mod object_lock;
 mod s3;
+mod service;
 
 use crate::{EngineError, ErrorClass, Password};
 use holdfast_protocol::backend::BackendAccess;
 use jiff::Timestamp;
 use object_store::ObjectStore;
 pub use s3::{Bucket, S3Credentials};
+pub use service::Service;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -26,6 +28,8 @@ pub enum Location {
     Directory(PathBuf),
     /// A prefix in an S3 bucket.
     S3(Bucket),
+    /// A network service that only kopia can reach.
+    Service(Service),
 }
 
 /// What the kopia CLI needs to reach a location.
@@ -50,6 +54,11 @@ impl Location {
         Ok(match access {
             BackendAccess::Filesystem { path } => Self::Directory(path.into()),
             BackendAccess::S3(bucket) => Self::S3(Bucket::load(bucket, &files("s3"))?),
+            BackendAccess::Azure {
+                account,
+                container,
+                prefix,
+            } => Self::Service(Service::azure(account, container, prefix, &files("azure"))?),
         })
     }
 
@@ -58,8 +67,13 @@ impl Location {
     pub fn directory(&self) -> Option<&Path> {
         match self {
             Self::Directory(path) => Some(path),
-            Self::S3(_) => None,
+            Self::S3(_) | Self::Service(_) => None,
         }
+    }
+
+    /// Whether Holdfast has no client of its own for the storage.
+    pub(crate) fn is_kopia_only(&self) -> bool {
+        matches!(self, Self::Service(_))
     }
 
     /// The text that precedes the name of every remote object.
@@ -67,13 +81,14 @@ impl Location {
         match self {
             Self::Directory(_) => "",
             Self::S3(bucket) => &bucket.access.prefix,
+            Self::Service(service) => &service.prefix,
         }
     }
 
     /// The past time at which the storage is opened, read-only.
     pub(crate) fn point_in_time(&self) -> Option<Timestamp> {
         match self {
-            Self::Directory(_) => None,
+            Self::Directory(_) | Self::Service(_) => None,
             Self::S3(bucket) => bucket.access.point_in_time,
         }
     }
@@ -101,6 +116,7 @@ impl Location {
                 ..KopiaStorage::default()
             }),
             Self::S3(bucket) => bucket.kopia_storage(home),
+            Self::Service(service) => service.kopia_storage(home),
         }
     }
 
@@ -109,6 +125,7 @@ impl Location {
         match self {
             Self::Directory(_) => Err("a directory is not an object store".into()),
             Self::S3(bucket) => Ok(Box::new(bucket.store()?)),
+            Self::Service(_) => Err("the backend requires engine Kopia".into()),
         }
     }
 
@@ -117,6 +134,7 @@ impl Location {
         match self {
             Self::Directory(_) => Err("a directory is not an object store".into()),
             Self::S3(bucket) => bucket.any_key(),
+            Self::Service(_) => Err("only kopia can list the backend".into()),
         }
     }
 
@@ -129,7 +147,7 @@ impl Location {
         timeout: Duration,
     ) -> Result<(), Error> {
         match self {
-            Self::Directory(_) => Err("the backend has no object locks".into()),
+            Self::Directory(_) | Self::Service(_) => Err("the backend has no object locks".into()),
             Self::S3(bucket) => object_lock::extend(bucket, names, mode, until, timeout),
         }
     }
@@ -146,6 +164,7 @@ impl fmt::Display for Location {
         match self {
             Self::Directory(path) => path.display().fmt(f),
             Self::S3(bucket) => bucket.fmt(f),
+            Self::Service(service) => service.fmt(f),
         }
     }
 }

@@ -119,13 +119,23 @@ pub(super) fn summary(stderr: &str) -> String {
         .lines()
         .map(str::trim)
         .filter(|line| !line.is_empty() && !is_file_error(line) && !line.starts_with("Snapshotting "))
+        .filter(|line| !line.starts_with("-----"))
         .collect();
-    // The message may span lines ("encountered 2 errors:").
-    let begin = lines
+    // The message may span lines: "encountered 2 errors:", or the response of Azure or GCS below the error.
+    let response = lines
         .iter()
-        .rposition(|line| line.ends_with(':'))
+        .rposition(|line| line.starts_with("RESPONSE ") || line.starts_with("Response: "));
+    let begin = response
+        .map(|at| at.saturating_sub(1))
+        .or_else(|| lines.iter().rposition(|line| line.ends_with(':')))
         .unwrap_or(lines.len().saturating_sub(1));
-    let text = lines[begin.min(lines.len())..].join(" ");
+    let is_body = |line: &str| line.trim_start_matches('\u{feff}').starts_with("<?xml");
+    let message = lines
+        .iter()
+        .skip(begin)
+        .copied()
+        .take_while(|line| !is_body(line));
+    let text = message.collect::<Vec<_>>().join(" ");
     if text.is_empty() {
         return "kopia gave no reason".to_owned();
     }
@@ -156,7 +166,7 @@ pub(super) fn failed(context: &str, phase: Phase, result: &Output) -> EngineErro
     EngineError::new(class, context, summary(&stderr), advice(class))
 }
 
-fn advice(class: ErrorClass) -> &'static str {
+pub(super) fn advice(class: ErrorClass) -> &'static str {
     match class {
         ErrorClass::InvalidPassword => "Check the Secret and key named in spec.encryption.passwordSecretRef",
         ErrorClass::NotInitialized => "Check spec.backend, or set spec.create.enabled to create a repository",

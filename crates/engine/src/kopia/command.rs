@@ -392,7 +392,12 @@ impl Session {
         }
         Ok(Output {
             success: status.success(),
-            stdout,
+            // The JSON report of a failed backup or verification quotes errors too.
+            stdout: if status.success() {
+                stdout
+            } else {
+                redact_signatures(&String::from_utf8_lossy(&stdout)).into_bytes()
+            },
             stderr: self.redact(&progress::strip(&String::from_utf8_lossy(&stderr))),
             truncated,
         })
@@ -441,7 +446,9 @@ impl Session {
             .iter()
             .map(|(_, value)| value.expose())
             .filter(|value| value.len() >= 4)
-            .fold(text.to_owned(), |text, value| text.replace(value, "(secret)"))
+            .fold(redact_signatures(text), |text, value| {
+                text.replace(value, "(secret)")
+            })
     }
 
     #[cfg(test)]
@@ -473,6 +480,23 @@ fn read_all(from: Option<impl Read>) -> io::Result<Vec<u8>> {
         from.read_to_end(&mut all)?;
     }
     Ok(all)
+}
+
+/// Removes the secret part of Azure SAS tokens. kopia prints it in URLs, with the token's parameters in another order.
+pub(super) fn redact_signatures(text: &str) -> String {
+    /// A signature has 44 characters before it is percent-encoded.
+    const MIN_LENGTH: usize = 40;
+    let mut parts = text.split("sig=");
+    let mut redacted = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let rest = part.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "%+/=".contains(c));
+        if part.len() - rest.len() >= MIN_LENGTH {
+            redacted.extend(["sig=(secret)", rest]);
+        } else {
+            redacted.extend(["sig=", part]);
+        }
+    }
+    redacted
 }
 
 /// Reads to EOF and keeps the first matching lines.

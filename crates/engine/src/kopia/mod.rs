@@ -24,6 +24,7 @@ mod metadata_diff;
 mod output;
 mod policy;
 mod prefetch;
+mod probe;
 mod progress;
 mod reader;
 mod replica;
@@ -98,6 +99,7 @@ impl Engine for Kopia {
             check_directory(CONTEXT, path)?;
         }
         let mut connection = Connection::new(self, at, password)?;
+        connection.probe(CONTEXT)?;
         connection.open(CONTEXT, Access::ReadOnly, Phase::Connecting)?;
         connection.unique_id = connection.read_unique_id(CONTEXT)?;
         Ok(Box::new(connection))

@@ -79,12 +79,14 @@ impl<'a> Replica<'a> {
         // The source's config file has its keys, but not its workload identity.
         let identity = source.at.identity_environment();
         replica.copier.session.storage.environment.extend(identity);
-        let exists = replica.connect()?;
+        let is_empty = replica.repository.probe_is_empty(CONTEXT)?;
+        let exists = is_empty != Some(true) && replica.connect()?;
         let foreign = match at.directory() {
             Some(root) => {
                 foreign_entry(root, exists).map_err(|cause| EngineError::unreadable(root, &cause))?
             }
-            None if exists => None,
+            None if exists || is_empty == Some(true) => None,
+            None if is_empty == Some(false) => return Err(occupied(at, "objects but no repository")),
             None => at.any_object().map_err(|cause| {
                 EngineError::new(
                     ErrorClass::Unreachable,

@@ -109,6 +109,44 @@ fn classifies_recorded_auth_errors() {
     }
 }
 
+/// Recorded against the servers of the `backends` stage. The GCS errors came from a stub, because the emulator checks
+/// no credentials.
+#[test]
+fn classifies_and_summarizes_recorded_backend_errors() {
+    #[derive(Deserialize)]
+    struct Failure {
+        case: String,
+        class: String,
+        /// The cause, which the message must keep.
+        says: String,
+        stderr: String,
+    }
+    let text = include_str!("../../tests/fixtures/kopia-backend-errors.json");
+    let failures: Vec<Failure> = serde_json::from_str(text).unwrap();
+    for Failure {
+        case,
+        class,
+        says,
+        stderr,
+    } in failures
+    {
+        let result = Output {
+            success: false,
+            stdout: Vec::new(),
+            stderr: super::command::redact_signatures(&stderr),
+            truncated: false,
+        };
+        let error = classify::failed("it failed", Phase::Connecting, &result);
+        assert_eq!(format!("{:?}", error.class()), class, "{case}: {error}");
+        let message = error.to_string();
+        assert!(message.contains(&says), "{case}: {message}");
+        assert!(
+            !message.contains("<?xml") && !message.contains("ClientConfig"),
+            "{case}: {message}"
+        );
+    }
+}
+
 #[test]
 fn parses_recorded_listings() {
     let all = listing("list");

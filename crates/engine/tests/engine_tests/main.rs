@@ -1,6 +1,7 @@
 //! Integration tests of the Kopia and Restic engines.
 #![allow(clippy::unwrap_used, missing_docs)]
 
+mod backends;
 mod cli;
 mod cli_differential;
 mod conformance;

@@ -3,7 +3,7 @@
 
 use super::{BuildError, Mount, pod};
 use crate::cache::views::RepositoryView;
-use holdfast_api::backend::{Location, NfsVolume, S3Backend, S3Tls, Storage};
+use holdfast_api::backend::{AzureBackend, Location, NfsVolume, S3Backend, S3Tls, Storage};
 use holdfast_api::repository::Engine;
 use holdfast_protocol::backend::{BackendAccess, BucketAccess};
 use holdfast_protocol::work::{EngineKind, RepositoryAccess, Throttle};
@@ -46,7 +46,10 @@ fn credentials(storage: Storage<'_>, name: Option<&str>) -> Vec<VolumeProjection
             }),
             ..VolumeProjection::default()
         };
-        sources.push(projection(secret.required_keys, None));
+        // A projection without items would expose every key.
+        if !secret.required_keys.is_empty() {
+            sources.push(projection(secret.required_keys, None));
+        }
         sources.extend(
             secret
                 .optional_keys
@@ -88,6 +91,17 @@ fn backend_access(storage: Storage<'_>, mount: &str) -> BackendAccess {
     match storage {
         Storage::Filesystem(filesystem) => directory(&filesystem.path),
         Storage::S3(s3) => BackendAccess::S3(bucket(s3)),
+        // `credentials` reads the field `auth` of each of the following.
+        Storage::Azure(AzureBackend {
+            storage_account,
+            container,
+            prefix,
+            auth: _,
+        }) => BackendAccess::Azure {
+            account: storage_account.clone(),
+            container: container.clone(),
+            prefix: prefix.clone(),
+        },
         // No mover reads this, because `mount` fails.
         Storage::Invalid => directory(""),
     }

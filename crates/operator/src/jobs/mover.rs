@@ -446,7 +446,7 @@ pub(super) mod tests {
         let mut both = pvc_backend();
         both["s3"] = json!({ "bucket": "b", "auth": { "secretRef": { "name": "keys" } } });
         for backend in [
-            json!({ "azure": {} }),
+            json!({ "b2": {} }),
             json!({ "filesystem": { "volume": {} } }),
             both,
         ] {

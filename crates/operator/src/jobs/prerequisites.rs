@@ -3,7 +3,7 @@
 use super::{Blocked, StartError, blocked, ca_bundle, projection};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use holdfast_api::backend::Storage;
+use holdfast_api::backend::{BackendSecret, Storage};
 use holdfast_api::conditions::secret_forbidden;
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
@@ -47,7 +47,9 @@ async fn check(
 /// Checks the Secret, PVC and CA bundle of storage other than the Job's repository.
 pub async fn check_storage(ctx: &Context, storage: Storage<'_>, namespace: &str) -> Result<(), StartError> {
     if let Some(secret) = storage.secret() {
-        require_secret(ctx, namespace, &secret.reference.name, secret.required_keys).await?;
+        Credentials::default()
+            .load_backend(&ctx.api(namespace), secret)
+            .await?;
     }
     check_references(ctx, storage, namespace, None, String::new())
         .await
@@ -150,14 +152,34 @@ impl Credentials {
         let value = data.remove(&password.key).unwrap_or_default();
         all.data.insert(names::PASSWORD_KEY.to_owned(), value);
         if let Some(secret) = repository.storage().secret() {
-            let mut data = all
-                .load(&backend_api, &secret.reference.name, secret.required_keys)
-                .await?;
+            let mut data = all.load_backend(&backend_api, secret).await?;
             for key in [secret.required_keys, secret.optional_keys].concat() {
                 all.data.extend(data.remove_entry(key));
             }
         }
         Ok(all)
+    }
+
+    /// Like [`Self::load`]. A backend without required keys needs one of its optional keys.
+    async fn load_backend(
+        &mut self,
+        api: &Api<Secret>,
+        secret: BackendSecret<'_>,
+    ) -> Result<BTreeMap<String, ByteString>, StartError> {
+        let name = &secret.reference.name;
+        let data = self.load(api, name, secret.required_keys).await?;
+        let has_value = |key: &&str| data.get(*key).is_some_and(|value| !value.0.is_empty());
+        if secret.required_keys.is_empty() && !secret.optional_keys.iter().any(has_value) {
+            let (namespace, keys) = (
+                api.namespace().unwrap_or_default(),
+                secret.optional_keys.join(" or "),
+            );
+            let message = format!(
+                "Secret {namespace}/{name} has no valid value for key {keys}. Add one with a non-empty value."
+            );
+            return Err(blocked(Reason::MissingCredentialsKey, message));
+        }
+        Ok(data)
     }
 
     /// Reads a Secret that must have a value for each required key, and notes its name and version.
@@ -173,7 +195,10 @@ impl Credentials {
         let secret = match find(api, name).await {
             Ok(Some(secret)) => secret,
             Ok(None) => {
-                let keys = required.join(" and ");
+                let keys = match required {
+                    [] => "the backend's credentials".to_owned(),
+                    keys => keys.join(" and "),
+                };
                 let message = format!("Secret {source} does not exist. Create it with {keys}.");
                 return Err(blocked(Reason::MissingCredentialsSecret, message));
             }

@@ -204,6 +204,41 @@ async fn bucket_destination_has_its_own_credentials() {
 }
 
 #[tokio::test]
+async fn kopia_only_destinations_get_their_address_and_only_their_keys() {
+    let auth = json!({ "secretRef": { "name": "far" } });
+    for (kind, mut backend, access, keys) in [(
+        "azure",
+        json!({ "storageAccount": "a", "container": "c", "prefix": "p/" }),
+        json!({ "account": "a", "container": "c", "prefix": "p/" }),
+        vec!["AZURE_STORAGE_KEY", "AZURE_STORAGE_SAS_TOKEN"],
+    )] {
+        let fixture = kopia_fixture();
+        backend["auth"] = auth.clone();
+        create(&fixture, json!({ "destination": { kind: backend } }));
+        let mut secret = json!({ "metadata": { "name": "far" }, "data": { "OTHER": "eA==" } });
+        let path = "/api/v1/namespaces/backup/secrets/far";
+        fixture.server.put(path, secret.clone());
+        assert_eq!(reconcile(&fixture).await, "MissingCredentialsKey", "{kind}");
+        for key in &keys {
+            secret["data"][*key] = json!("eA==");
+        }
+        fixture.server.put(path, secret);
+        assert_eq!(reconcile(&fixture).await, "Running", "{kind}");
+        assert_eq!(input(&fixture)["destination"], json!({ kind: access }));
+        assert_eq!(status(&fixture)["destinationBackend"], kind);
+        let volume = destination_volume(&fixture);
+        let sources = volume["projected"]["sources"].as_array().unwrap();
+        let items = sources
+            .iter()
+            .flat_map(|source| source["secret"]["items"].as_array().unwrap());
+        assert_eq!(
+            Vec::from_iter(items.map(|item| item["key"].as_str().unwrap())),
+            keys
+        );
+    }
+}
+
+#[tokio::test]
 async fn workload_identity_runs_as_an_allowed_service_account_without_an_api_token() {
     let bucket = |name: &str, auth: Value| json!({ "s3": { "bucket": name, "auth": auth } });
     let identity = json!({ "workloadIdentity": { "serviceAccountName": "cloud" } });

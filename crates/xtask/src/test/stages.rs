@@ -87,6 +87,7 @@ pub const STAGES: &[Stage] = &[
     stage("e2e-full",       Tier::Full,    Needs::Holdfast,   Phase::Exclusive,    e2e_full),
     stage("demo",           Tier::Full,    Needs::Holdfast,   Phase::Exclusive,    |context| context.devtools("demo")),
     stage("demo-kopia",     Tier::Full,    Needs::Holdfast,   Phase::Exclusive,    |context| context.devtools("demo-kopia")),
+    stage("backends",       Tier::Full,    Needs::Binaries,   Phase::Last,         backends),
     stage("registry",       Tier::Full,    Needs::OwnCluster, Phase::Last,         registry),
     stage("dist",           Tier::Full,    Needs::Source,     Phase::Last,         dist),
     stage("two-clusters",   Tier::Full,    Needs::OwnCluster, Phase::Last,         two_clusters),
@@ -218,6 +219,14 @@ fn unit(context: &Context) -> Result<Outcome> {
         env.push(("HOLDFAST_SWEEP", "whole".into()));
     }
     context.runner()?.nextest(context, "unit", env)
+}
+
+fn backends(context: &Context) -> Result<Outcome> {
+    if !deploy::has_kopia() {
+        return Ok(Outcome::skip("backends", NO_KOPIA));
+    }
+    let env: Env = vec![("PATH", cluster::path_with(&cluster::storage_servers()?)?)];
+    context.runner()?.nextest(context, "backends", env)
 }
 
 fn exhaustive(context: &Context) -> Result<Outcome> {

@@ -109,7 +109,7 @@ impl Engine for InBuckets<'_> {
     fn open(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
         match at {
             Location::Directory(directory) => self.engine.open(&self.bucket(directory), password),
-            Location::S3(_) => self.engine.open(at, password),
+            Location::S3(_) | Location::Service(_) => self.engine.open(at, password),
         }
     }
 
@@ -120,7 +120,7 @@ impl Engine for InBuckets<'_> {
                 fs::create_dir_all(directory).unwrap();
                 self.engine.initialize(&self.bucket(directory), password)
             }
-            Location::S3(_) => self.engine.initialize(at, password),
+            Location::S3(_) | Location::Service(_) => self.engine.initialize(at, password),
         }
     }
 }
@@ -252,7 +252,7 @@ fn wrong_credentials_are_classified() {
             ] {
                 assert_eq!(class, ErrorClass::CredentialsRefused, "{at}: {text}");
                 assert!(
-                    text.contains("Check the Secret with the S3 credentials"),
+                    text.contains("Check the Secret with the backend's credentials"),
                     "{text}"
                 );
                 assert!(!text.contains("another secret"), "{text}");

@@ -50,7 +50,7 @@ impl Facts {
     pub fn overlap_message(&self) -> Option<String> {
         let (others, backend) = (self.overlaps.join(", "), self.view.storage().name());
         let message = format!(
-            "spec.backend.{backend}.prefix overlaps with the prefix of {others}. A repository nested \
+            "The prefix in spec.backend.{backend} overlaps with that of {others}. A repository nested \
              inside a kopia repository can make maintenance fail. Use prefixes that do not contain each \
              other."
         );

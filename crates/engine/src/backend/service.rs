@@ -1,0 +1,77 @@
+//! The network services that only the Kopia engine supports: their credentials, and kopia's arguments for them.
+
+use super::{KopiaStorage, MountedFiles, path_flag};
+use crate::{EngineError, Password};
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+use std::{fmt, fs, io};
+
+/// A location for which Holdfast has no client of its own, with its credentials.
+#[derive(Debug, Clone, Default)]
+pub struct Service {
+    description: String,
+    /// The text that precedes the name of every object.
+    pub(super) prefix: String,
+    /// kopia's storage type and its flags.
+    arguments: Vec<String>,
+    environment: Vec<(&'static str, String)>,
+    secrets: Vec<(&'static str, Password)>,
+    /// The contents of files, each with the name of the flag that takes its path.
+    files: Vec<(&'static str, Password)>,
+}
+
+impl Service {
+    pub(super) fn azure(
+        account: &str,
+        container: &str,
+        prefix: &str,
+        files: &MountedFiles<'_>,
+    ) -> Result<Self, EngineError> {
+        const KEY: &str = "AZURE_STORAGE_KEY";
+        const SAS: &str = "AZURE_STORAGE_SAS_TOKEN";
+        let secret = match files.optional(SAS)? {
+            // The Azure portal shows a leading question mark, which kopia would repeat.
+            Some(token) => (SAS, Password::new(token.trim_start_matches('?'))),
+            None => (KEY, Password::new(files.required(KEY)?)),
+        };
+        Ok(Self {
+            description: format!("azure://{container}/{prefix} in account {account}"),
+            prefix: prefix.to_owned(),
+            arguments: vec![
+                "azure".to_owned(),
+                format!("--storage-account={account}"),
+                format!("--container={container}"),
+                format!("--prefix={prefix}"),
+            ],
+            secrets: vec![secret],
+            ..Self::default()
+        })
+    }
+
+    pub(super) fn kopia_storage(&self, home: &Path) -> io::Result<KopiaStorage> {
+        let mut arguments: Vec<OsString> = self.arguments.iter().map(OsString::from).collect();
+        for (flag, contents) in &self.files {
+            let path = home.join(flag);
+            let mut file = fs::File::options()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(&path)?;
+            writeln!(file, "{}", contents.expose())?;
+            arguments.push(path_flag(&format!("--{flag}="), &path));
+        }
+        Ok(KopiaStorage {
+            arguments,
+            environment: self.environment.clone(),
+            secrets: self.secrets.clone(),
+        })
+    }
+}
+
+impl fmt::Display for Service {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.description)
+    }
+}

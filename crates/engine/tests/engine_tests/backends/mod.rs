@@ -1,0 +1,159 @@
+//! Runs the conformance suite, failure cases and replication on the backends that only Kopia supports, each against a
+//! real server or its emulator. Requires `KOPIA_BIN` and the servers in `PATH`: run `cargo xtask test --only backends`.
+
+mod servers;
+
+use crate::conformance::{self, Fixture, InDirectory, PASSWORD, back_up, password};
+use holdfast_engine::kopia::Replica;
+use holdfast_engine::{Engine, EngineError, ErrorClass, Location, Password, Repository};
+use servers::Server;
+use std::fs;
+
+/// Maps the directories of the conformance suite to locations on a server.
+struct OnServer<'a>(&'a Server);
+
+impl OnServer<'_> {
+    fn location(&self, at: &Location) -> Location {
+        let name = at.to_string().replace(|c: char| !c.is_ascii_alphanumeric(), "");
+        self.0.location(&name)
+    }
+}
+
+impl Engine for OnServer<'_> {
+    fn open(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
+        self.0.kopia.open(&self.location(at), password)
+    }
+
+    fn initialize(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
+        self.0.kopia.initialize(&self.location(at), password)
+    }
+}
+
+fn conforms(server: &mut Server) {
+    for case in [
+        conformance::unique_id_is_stable as fn(&dyn Engine),
+        conformance::wrong_password_is_classified,
+        conformance::listing_matches_backup_result,
+        conformance::listing_is_not_cached,
+        conformance::delete_accepts_absent_and_duplicate_ids,
+        conformance::pin_round_trips_and_does_not_block_delete,
+        conformance::restore_matches_source,
+        conformance::maintenance_marks_only_unreferenced_data,
+        conformance::only_owner_runs_maintenance,
+    ] {
+        case(&OnServer(server));
+    }
+    server.assert_no_secret(&server.kopia_arguments());
+}
+
+#[track_caller]
+fn assert_fails<T>(server: &Server, result: Result<T, EngineError>, class: ErrorClass, says: &str) {
+    let error = result.err().expect("an error");
+    let text = error.to_string();
+    assert!(
+        error.class() == class && text.contains(says),
+        "expected {class:?} and {says:?}: {error:?}"
+    );
+    assert!(!text.contains(PASSWORD), "{text}");
+    server.assert_no_secret(&text);
+}
+
+fn failures_never_look_empty(server: &mut Server) {
+    let (kopia, at) = (server.kopia.clone(), server.location("main"));
+    assert_fails(
+        server,
+        kopia.open(&at, &password()),
+        ErrorClass::NotInitialized,
+        "contains no repository",
+    );
+    let mut repository = kopia.initialize(&at, &password()).unwrap();
+    back_up(&Fixture::new(), repository.as_mut(), &["one"]);
+    assert_fails(
+        server,
+        kopia.initialize(&at, &password()),
+        ErrorClass::Failed,
+        "already contains",
+    );
+
+    let refused = server.wrong_keys.iter().map(|(keys, says)| {
+        (
+            server.load(&(server.access)("main"), keys),
+            ErrorClass::CredentialsRefused,
+            *says,
+        )
+    });
+    let missing = (
+        server.load(&server.missing, &server.keys),
+        ErrorClass::Unreachable,
+        "",
+    );
+    for (wrong, class, says) in refused.chain([missing]) {
+        assert_fails(server, kopia.open(&wrong, &password()), class, says);
+        assert_fails(server, kopia.initialize(&wrong, &password()), class, says);
+        let source = &*repository.as_kopia().unwrap();
+        assert_fails(server, Replica::open(source, &wrong, &password()), class, says);
+    }
+    assert_eq!(repository.list().unwrap().snapshots.len(), 1);
+
+    server.stop();
+    assert_fails(server, kopia.open(&at, &password()), ErrorClass::Unreachable, "");
+    if !server.retries_forever {
+        assert_fails(server, repository.list(), ErrorClass::Unreachable, "");
+    }
+}
+
+fn replicates_in_both_directions(server: &mut Server) {
+    let (fixture, kopia, at) = (Fixture::new(), &server.kopia, server.location("copy"));
+    let mut local = kopia.create(&fixture.repository(), &password()).unwrap();
+    let taken = back_up(&fixture, local.as_mut(), &["one"]);
+    // A pack that the source loses after the first copy.
+    let extra = fixture.repository().join(format!("p/000/{}.f", "0".repeat(29)));
+    fs::create_dir_all(extra.parent().unwrap()).unwrap();
+    fs::write(&extra, "x").unwrap();
+    let source = &*local.as_kopia().unwrap();
+    Replica::open(source, &at, &password())
+        .unwrap()
+        .copy(2, true)
+        .unwrap();
+    fs::remove_file(&extra).unwrap();
+    let replica = Replica::open(source, &at, &password()).unwrap();
+    assert_eq!(replica.extra, [format!("p{}", "0".repeat(32))]);
+    assert_eq!(replica.delete_extra().unwrap(), source.list().unwrap());
+    assert!(Replica::open(source, &at, &password()).unwrap().extra.is_empty());
+
+    let occupied = server.location("occupied");
+    kopia.initialize(&occupied, &password()).unwrap();
+    assert_fails(
+        server,
+        Replica::open(source, &occupied, &password()),
+        ErrorClass::Failed,
+        "another repository",
+    );
+
+    let mut remote = kopia.open(&at, &password()).unwrap();
+    let back = Location::Directory(fixture.repository().with_extension("back"));
+    let replica = Replica::open(remote.as_kopia().unwrap(), &back, &password()).unwrap();
+    replica.copy(1, false).unwrap();
+    let listing = replica.repository.list().unwrap();
+    assert_eq!(conformance::ids(&listing), [taken[0].id.as_str()]);
+    assert_eq!(replica.repository.verify(&listing.snapshots, 100).unwrap(), []);
+    server.assert_no_secret(&server.kopia_arguments());
+}
+
+macro_rules! backends {
+    ($($backend:ident),+) => {$(
+        mod $backend {
+            backends!(@$backend: conforms, failures_never_look_empty, replicates_in_both_directions);
+        }
+    )+};
+    (@$backend:ident: $($test:ident),+) => {$(
+        #[test]
+        fn $test() {
+            if let Some(mut server) = super::servers::$backend() {
+                super::$test(&mut server);
+            }
+        }
+    )+};
+}
+
+backends!(azure_key, azure_sas);

@@ -1,0 +1,222 @@
+//! Starts the servers of the backends on the loopback interface.
+
+use crate::network;
+use holdfast_devcluster::sh;
+use holdfast_engine::Location;
+use holdfast_engine::kopia::Kopia;
+use holdfast_protocol::backend::BackendAccess;
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+/// The keys and values of a Secret.
+type Keys = Vec<(&'static str, String)>;
+
+/// A running server and the ways to reach it.
+pub struct Server {
+    host: Host,
+    pub kopia: Kopia,
+    /// The location with the given name, which is prepared for a new repository.
+    pub access: Box<dyn Fn(&str) -> BackendAccess + Send + Sync>,
+    /// A bucket or directory that does not exist and that kopia cannot create.
+    pub missing: BackendAccess,
+    pub keys: Keys,
+    /// Secrets that must be refused, each with a part of the error.
+    pub wrong_keys: Vec<(Keys, &'static str)>,
+    /// A part of `keys` that must never be shown.
+    secret: String,
+    /// Whether kopia waits for the server until the command times out.
+    pub retries_forever: bool,
+}
+
+impl Server {
+    pub fn location(&self, name: &str) -> Location {
+        self.load(&(self.access)(name), &self.keys)
+    }
+
+    /// Reads the credentials from files, as a mover does.
+    pub fn load(&self, access: &BackendAccess, keys: &[(&str, String)]) -> Location {
+        let mount = tempfile::tempdir().unwrap();
+        for (key, value) in keys {
+            fs::write(mount.path().join(key), value).unwrap();
+        }
+        let location = Location::load(access, mount.path()).unwrap();
+        self.assert_no_secret(&format!("{location} {location:?}"));
+        location
+    }
+
+    /// The arguments of every kopia process so far.
+    pub fn kopia_arguments(&self) -> String {
+        fs::read_to_string(self.host.path("arguments")).unwrap()
+    }
+
+    pub fn assert_no_secret(&self, text: &str) {
+        assert!(!text.contains(&self.secret), "{text}");
+    }
+
+    pub fn stop(&mut self) {
+        self.host.stop();
+    }
+}
+
+/// The process, address and files of a server. Dropping it kills the process.
+struct Host {
+    program: PathBuf,
+    kopia: PathBuf,
+    address: SocketAddr,
+    process: Option<Child>,
+    directory: TempDir,
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+impl Host {
+    /// Prints the skip marker and returns `None` if kopia or `program` is not installed.
+    fn new(program: &str) -> Option<Self> {
+        let kopia = crate::cli::binary()?;
+        let Some(program) = sh::which(program) else {
+            println!("skipped: {program} is not in PATH");
+            return None;
+        };
+        Some(Self {
+            program,
+            kopia,
+            address: TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap(),
+            process: None,
+            directory: tempfile::tempdir().unwrap(),
+        })
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    /// Starts the server and waits until it listens.
+    fn start(&mut self, command: &mut Command) {
+        let log_path = self.path("log");
+        let log = fs::File::create(&log_path).unwrap();
+        command
+            .current_dir(self.directory.path())
+            .stdout(log.try_clone().unwrap())
+            .stderr(log);
+        let (process, started) = (self.process.insert(command.spawn().unwrap()), Instant::now());
+        while TcpStream::connect(self.address).is_err() {
+            let is_starting = process.try_wait().unwrap().is_none() && started.elapsed().as_secs() < 240;
+            assert!(
+                is_starting,
+                "{command:?} did not start: {:?}",
+                fs::read_to_string(&log_path)
+            );
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    fn stop(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
+
+    /// Sends an HTTP request that must succeed. `target` is the method and the path.
+    fn request(&self, target: &str, body: &str) {
+        let (mut server, mut response) = (TcpStream::connect(self.address).unwrap(), String::new());
+        let headers = "Host: 127.0.0.1\r\nContent-Type: application/json\r\nConnection: close";
+        let request = format!(
+            "{target} HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        server.write_all(request.as_bytes()).unwrap();
+        server.read_to_string(&mut response).unwrap();
+        assert!(response.starts_with("HTTP/1.1 20"), "{target}: {response}");
+    }
+
+    /// An engine whose kopia records its arguments, and reaches this server as `https://NAME` if a name is given.
+    fn kopia(&self, name: Option<&str>) -> Kopia {
+        let mut script = format!(
+            "#!/bin/sh\necho \"$*\" >> '{}'\n",
+            self.path("arguments").display()
+        );
+        if let Some(name) = name {
+            let (proxy, certificate) = network::impersonate(name, self.address);
+            let ca = self.path("ca.pem");
+            fs::write(&ca, certificate).unwrap();
+            script += &format!(
+                "export HTTPS_PROXY={proxy} SSL_CERT_FILE='{}' NO_PROXY= no_proxy=\n",
+                ca.display()
+            );
+        }
+        script += &format!("exec '{}' \"$@\"\n", self.kopia.display());
+        // Written by a child process to avoid ETXTBSY when another test thread forks.
+        self.shell("printf %s \"$1\" > kopia && chmod 755 kopia", Path::new(&script));
+        Kopia {
+            binary: Some(self.path("kopia")),
+            ..Kopia::default()
+        }
+    }
+
+    /// Runs a script in the server's directory, with `argument` as `$1`, and returns its output.
+    fn shell(&self, script: &str, argument: &Path) -> String {
+        let mut command = sh::cmd("sh", ["-c", script, "sh"]);
+        sh::run(script, command.arg(argument).current_dir(self.directory.path())).unwrap()
+    }
+}
+
+const AZURE_KEY: &str = "a2V5a2V5a2V5";
+/// An account SAS token with all blob permissions, signed with [`AZURE_KEY`].
+const AZURE_SAS: &str = "sv=2019-12-12&ss=b&srt=sco&sp=rwdlac&se=2099-01-01T00:00:00Z\
+    &sig=AYKKDKVqOwGkQg0Z3ndV1ZdPEJoA8S6bDwAF6Xfy9pI%3D";
+
+pub fn azure_key() -> Option<Server> {
+    azure(
+        "AZURE_STORAGE_KEY",
+        AZURE_KEY.to_owned(),
+        "b3RoZXI=".to_owned(),
+        AZURE_KEY,
+    )
+}
+
+pub fn azure_sas() -> Option<Server> {
+    // The Azure portal shows tokens with a leading question mark.
+    let (token, altered) = (format!("?{AZURE_SAS}"), AZURE_SAS.replace("2099", "2098"));
+    azure("AZURE_STORAGE_SAS_TOKEN", token, altered, "AYKKDKVqOwGkQg0Z3ndV")
+}
+
+fn azure(key: &'static str, value: String, wrong: String, secret: &str) -> Option<Server> {
+    let mut host = Host::new("azurite-blob")?;
+    let mut command = Command::new(&host.program);
+    command
+        .args([
+            "--inMemoryPersistence",
+            "--disableTelemetry",
+            "--skipApiVersionCheck",
+            "--silent",
+        ])
+        .args(["--blobPort", &host.address.port().to_string()])
+        .env("AZURITE_ACCOUNTS", format!("acct:{AZURE_KEY}"));
+    host.start(&mut command);
+    host.request(&format!("PUT /acct/backups?restype=container&{AZURE_SAS}"), "");
+    let access = |container: &str, name: &str| BackendAccess::Azure {
+        account: "acct".to_owned(),
+        container: container.to_owned(),
+        prefix: format!("{name}/"),
+    };
+    Some(Server {
+        kopia: host.kopia(Some("acct.blob.core.windows.net")),
+        access: Box::new(move |name| access("backups", name)),
+        missing: access("mistyped", "main"),
+        keys: vec![(key, value)],
+        wrong_keys: vec![(vec![(key, wrong)], "RESPONSE 403")],
+        secret: secret.to_owned(),
+        retries_forever: false,
+        host,
+    })
+}
