@@ -22,8 +22,8 @@ pub struct Backend {
     pub s3: Option<S3Backend>,
     /// A container in Azure Blob Storage. Kopia only.
     pub azure: Option<AzureBackend>,
-    /// Not supported yet.
-    pub gcs: Option<UnsupportedValue>,
+    /// A bucket in Google Cloud Storage. Kopia only.
+    pub gcs: Option<GcsBackend>,
     /// Not supported yet.
     pub b2: Option<UnsupportedValue>,
     /// Not supported yet.
@@ -140,6 +140,21 @@ pub struct AzureBackend {
     pub auth: CloudAuth,
 }
 
+/// A bucket in Google Cloud Storage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct GcsBackend {
+    /// Name of an existing bucket.
+    #[schemars(length(min = 1, max = 255))]
+    pub bucket: String,
+    /// Object name prefix. It is used exactly as written, so end it with `/`. Defaults to the root.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schemars(length(max = 512))]
+    pub prefix: String,
+    /// The Secret needs `KOPIA_GCS_CREDENTIALS`, the JSON key of a service account.
+    pub auth: CloudAuth,
+}
+
 /// Reference to a whole Secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -201,6 +216,8 @@ pub enum Storage<'a> {
     S3(&'a S3Backend),
     /// A container in Azure Blob Storage.
     Azure(&'a AzureBackend),
+    /// A bucket in Google Cloud Storage.
+    Gcs(&'a GcsBackend),
     /// The spec sets no supported backend, or several. Validation reports it, and no Job is created.
     Invalid,
 }
@@ -221,11 +238,12 @@ impl Backend {
             gdrive,
         } = self;
         // A field that gets its own type no longer compiles here, and moves to the list below.
-        let _: [&Option<UnsupportedValue>; _] = [gcs, b2, sftp, web_dav, rclone, gdrive];
+        let _: [&Option<UnsupportedValue>; _] = [b2, sftp, web_dav, rclone, gdrive];
         let all = [
             filesystem.as_ref().map(Storage::Filesystem),
             s3.as_ref().map(Storage::S3),
             azure.as_ref().map(Storage::Azure),
+            gcs.as_ref().map(Storage::Gcs),
         ];
         let mut selected = all.into_iter().flatten();
         match (selected.next(), selected.next()) {
@@ -254,6 +272,7 @@ impl<'a> Storage<'a> {
             Self::Filesystem(_) => "filesystem",
             Self::S3(_) => "s3",
             Self::Azure(_) => "azure",
+            Self::Gcs(_) => "gcs",
             Self::Invalid => "unknown",
         }
     }
@@ -271,6 +290,7 @@ impl<'a> Storage<'a> {
             Self::Azure(at) => {
                 Remote::bucket("azure", Some(&at.storage_account), &at.container, &at.prefix).located()
             }
+            Self::Gcs(at) => Remote::bucket("gs", None, &at.bucket, &at.prefix).located(),
             Self::Invalid => None,
         }
     }
@@ -288,6 +308,11 @@ impl<'a> Storage<'a> {
                 reference: azure.auth.secret_ref.as_ref()?,
                 required_keys: &[],
                 optional_keys: &["AZURE_STORAGE_KEY", "AZURE_STORAGE_SAS_TOKEN"],
+            }),
+            Self::Gcs(gcs) => Some(BackendSecret {
+                reference: gcs.auth.secret_ref.as_ref()?,
+                required_keys: &["KOPIA_GCS_CREDENTIALS"],
+                optional_keys: &[],
             }),
             Self::Filesystem(_) | Self::Invalid => None,
         }

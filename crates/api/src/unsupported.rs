@@ -109,7 +109,6 @@ pub const REPOSITORY: &[Unsupported] = fields! {
         seed: Object => "copy the existing repository first, with a RepositoryReplication or kopia repository sync-to",
     }
     "spec.backend" {
-        gcs: Object => BACKEND,
         b2: Object => B2,
         sftp: Object => BACKEND,
         webDav: Object => BACKEND,
@@ -117,6 +116,9 @@ pub const REPOSITORY: &[Unsupported] = fields! {
         gdrive: Object => BACKEND,
     }
     "spec.backend.azure.auth" {
+        workloadIdentity: Object => SECRET,
+    }
+    "spec.backend.gcs.auth" {
         workloadIdentity: Object => SECRET,
     }
 };
@@ -222,8 +224,10 @@ pub const REPLICATION: &[Unsupported] = fields! {
     "spec.destination.azure.auth" {
         workloadIdentity: Object => SECRET,
     }
+    "spec.destination.gcs.auth" {
+        workloadIdentity: Object => SECRET,
+    }
     "spec.destination" {
-        gcs: Object => DESTINATION,
         b2: Object => B2,
         sftp: Object => DESTINATION,
         webDav: Object => DESTINATION,

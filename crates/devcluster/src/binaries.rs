@@ -24,6 +24,7 @@ const PREBUILT_HELM: &str = "4.2.0";
 const NEXTEST: &str = "0.9.132";
 const SEAWEEDFS: &str = "4.18";
 const AZURITE: &str = "3.35.0";
+const FAKE_GCS_SERVER: &str = "1.56.1";
 
 const CONTROL_PLANE: [&str; 4] = [
     "kube-apiserver",
@@ -180,7 +181,7 @@ pub fn weed() -> Result<Option<PathBuf>> {
 
 /// Returns the servers that the conformance tests of the storage backends start.
 pub fn storage_servers() -> Result<Vec<PathBuf>> {
-    Ok(vec![azurite()?])
+    Ok(vec![azurite()?, fake_gcs_server()?])
 }
 
 /// Returns Microsoft's emulator of Azure Blob Storage.
@@ -207,6 +208,27 @@ fn azurite() -> Result<PathBuf> {
         .map(drop)
     })?;
     Ok(dir.join("node_modules/.bin/azurite-blob"))
+}
+
+/// Builds an emulator of Google Cloud Storage.
+fn fake_gcs_server() -> Result<PathBuf> {
+    const NAME: &str = "fake-gcs-server";
+    let dir = component_dir(NAME, FAKE_GCS_SERVER)?;
+    populate(&dir, &[NAME], |staging| {
+        let step = Step::start(format!("building {NAME} {FAKE_GCS_SERVER}"));
+        let mut command = cmd("go", ["install", "-trimpath", "-gcflags=all=-N -l -dwarf=false"]);
+        command
+            .arg(format!("github.com/fsouza/{NAME}@v{FAKE_GCS_SERVER}"))
+            .env("GOBIN", staging)
+            .env("CGO_ENABLED", "0");
+        run(
+            "build fake-gcs-server, which needs Go 1.26 or newer",
+            &mut command,
+        )?;
+        step.done("built");
+        Ok(())
+    })?;
+    Ok(dir.join(NAME))
 }
 
 /// Where the cache keeps `version` of `component`.

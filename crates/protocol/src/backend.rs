@@ -25,6 +25,13 @@ pub enum BackendAccess {
         /// Blob name prefix.
         prefix: String,
     },
+    /// A bucket in Google Cloud Storage.
+    Gcs {
+        /// Bucket name.
+        bucket: String,
+        /// Object name prefix.
+        prefix: String,
+    },
 }
 
 /// An S3 bucket.

@@ -326,10 +326,13 @@ fn s3_backend_is_validated() {
 /// A valid value of each field of `spec.backend` that requires Kopia.
 fn kopia_only_backends() -> Vec<(&'static str, Value)> {
     let auth = json!({ "secretRef": { "name": "keys" } });
-    vec![(
-        "azure",
-        json!({ "storageAccount": "acct", "container": "c", "auth": auth }),
-    )]
+    vec![
+        (
+            "azure",
+            json!({ "storageAccount": "acct", "container": "c", "auth": auth }),
+        ),
+        ("gcs", json!({ "bucket": "b", "auth": auth })),
+    ]
 }
 
 #[test]

@@ -204,10 +204,13 @@ async fn unsupported_fields_are_rejected_by_name() -> Result<()> {
 
 /// The backends that require Kopia. Each satisfies the schema and violates the rules, if any, that all kinds share.
 fn invalid_backends() -> Vec<(&'static str, Value)> {
-    vec![(
-        "azure",
-        json!({ "storageAccount": "acct", "container": "c", "auth": {} }),
-    )]
+    vec![
+        (
+            "azure",
+            json!({ "storageAccount": "acct", "container": "c", "auth": {} }),
+        ),
+        ("gcs", json!({ "bucket": "b", "auth": {} })),
+    ]
 }
 
 /// The same backend with other credentials.

@@ -33,6 +33,12 @@ const AUTH_ERRORS: &[&str] = &[
     "response 401",
     "response 403",
     "decode account key",
+    // GCS
+    "googleapi: error 401",
+    "googleapi: error 403",
+    "cannot fetch token: 400",
+    "cannot fetch token: 401",
+    "failed to parse private key",
 ];
 
 /// Whether `text` reports rejected credentials. Matches inside a path or file name do not count.

@@ -59,6 +59,9 @@ impl Location {
                 container,
                 prefix,
             } => Self::Service(Service::azure(account, container, prefix, &files("azure"))?),
+            BackendAccess::Gcs { bucket, prefix } => {
+                Self::Service(Service::gcs(bucket, prefix, &files("gcs"))?)
+            }
         })
     }
 

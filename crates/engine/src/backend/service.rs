@@ -50,6 +50,27 @@ impl Service {
         })
     }
 
+    pub(super) fn gcs(bucket: &str, prefix: &str, files: &MountedFiles<'_>) -> Result<Self, EngineError> {
+        const KEY: &str = "KOPIA_GCS_CREDENTIALS";
+        let key = files.required(KEY)?;
+        // Other types of credential files can name programs to run.
+        let parsed: serde_json::Value = serde_json::from_str(&key).unwrap_or_default();
+        if parsed["type"] != "service_account" {
+            return Err(files.invalid(KEY, "the value is not the JSON key of a service account"));
+        }
+        Ok(Self {
+            description: format!("gs://{bucket}/{prefix}"),
+            prefix: prefix.to_owned(),
+            arguments: vec![
+                "gcs".to_owned(),
+                format!("--bucket={bucket}"),
+                format!("--prefix={prefix}"),
+            ],
+            files: vec![("credentials-file", Password::new(key))],
+            ..Self::default()
+        })
+    }
+
     pub(super) fn kopia_storage(&self, home: &Path) -> io::Result<KopiaStorage> {
         let mut arguments: Vec<OsString> = self.arguments.iter().map(OsString::from).collect();
         for (flag, contents) in &self.files {

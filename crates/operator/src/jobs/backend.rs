@@ -3,7 +3,7 @@
 
 use super::{BuildError, Mount, pod};
 use crate::cache::views::RepositoryView;
-use holdfast_api::backend::{AzureBackend, Location, NfsVolume, S3Backend, S3Tls, Storage};
+use holdfast_api::backend::{AzureBackend, GcsBackend, Location, NfsVolume, S3Backend, S3Tls, Storage};
 use holdfast_api::repository::Engine;
 use holdfast_protocol::backend::{BackendAccess, BucketAccess};
 use holdfast_protocol::work::{EngineKind, RepositoryAccess, Throttle};
@@ -100,6 +100,14 @@ fn backend_access(storage: Storage<'_>, mount: &str) -> BackendAccess {
         }) => BackendAccess::Azure {
             account: storage_account.clone(),
             container: container.clone(),
+            prefix: prefix.clone(),
+        },
+        Storage::Gcs(GcsBackend {
+            bucket,
+            prefix,
+            auth: _,
+        }) => BackendAccess::Gcs {
+            bucket: bucket.clone(),
             prefix: prefix.clone(),
         },
         // No mover reads this, because `mount` fails.

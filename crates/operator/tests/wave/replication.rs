@@ -206,12 +206,20 @@ async fn bucket_destination_has_its_own_credentials() {
 #[tokio::test]
 async fn kopia_only_destinations_get_their_address_and_only_their_keys() {
     let auth = json!({ "secretRef": { "name": "far" } });
-    for (kind, mut backend, access, keys) in [(
-        "azure",
-        json!({ "storageAccount": "a", "container": "c", "prefix": "p/" }),
-        json!({ "account": "a", "container": "c", "prefix": "p/" }),
-        vec!["AZURE_STORAGE_KEY", "AZURE_STORAGE_SAS_TOKEN"],
-    )] {
+    for (kind, mut backend, access, keys) in [
+        (
+            "azure",
+            json!({ "storageAccount": "a", "container": "c", "prefix": "p/" }),
+            json!({ "account": "a", "container": "c", "prefix": "p/" }),
+            vec!["AZURE_STORAGE_KEY", "AZURE_STORAGE_SAS_TOKEN"],
+        ),
+        (
+            "gcs",
+            json!({ "bucket": "b", "prefix": "p/" }),
+            json!({ "bucket": "b", "prefix": "p/" }),
+            vec!["KOPIA_GCS_CREDENTIALS"],
+        ),
+    ] {
         let fixture = kopia_fixture();
         backend["auth"] = auth.clone();
         create(&fixture, json!({ "destination": { kind: backend } }));

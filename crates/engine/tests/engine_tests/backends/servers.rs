@@ -220,3 +220,55 @@ fn azure(key: &'static str, value: String, wrong: String, secret: &str) -> Optio
         host,
     })
 }
+
+/// The emulator accepts any token, so a stub issues or refuses them.
+pub fn gcs() -> Option<Server> {
+    let mut host = Host::new("fake-gcs-server")?;
+    let mut command = Command::new(&host.program);
+    command
+        .args(["-scheme", "http", "-host", "127.0.0.1", "-backend", "memory"])
+        .args(["-port", &host.address.port().to_string()])
+        .args([
+            "-public-host",
+            "storage.googleapis.com",
+            "-external-url",
+            "https://storage.googleapis.com",
+        ]);
+    host.start(&mut command);
+    host.request("POST /storage/v1/b?project=test", r#"{"name":"backups"}"#);
+    let tokens = network::http(|request| {
+        if request.starts_with("POST /valid ") {
+            (
+                200,
+                r#"{"access_token":"token","token_type":"Bearer","expires_in":3600}"#.to_owned(),
+            )
+        } else {
+            (400, r#"{"error":"invalid_grant"}"#.to_owned())
+        }
+    });
+    let private_key = host.shell(
+        "openssl genpkey -algorithm RSA -out \"$1\" && cat \"$1\"",
+        Path::new("key.pem"),
+    );
+    let keys = |path: &str| {
+        let key = serde_json::json!({
+            "type": "service_account", "project_id": "test", "client_email": "backup@test.iam.gserviceaccount.com",
+            "private_key_id": "1", "private_key": private_key, "token_uri": format!("http://{tokens}/{path}"),
+        });
+        vec![("KOPIA_GCS_CREDENTIALS", key.to_string())]
+    };
+    let access = |bucket: &str, name: &str| BackendAccess::Gcs {
+        bucket: bucket.to_owned(),
+        prefix: format!("{name}/"),
+    };
+    Some(Server {
+        kopia: host.kopia(Some("storage.googleapis.com")),
+        access: Box::new(move |name| access("backups", name)),
+        missing: access("mistyped", "main"),
+        keys: keys("valid"),
+        wrong_keys: vec![(keys("revoked"), "invalid_grant")],
+        secret: private_key.lines().nth(5).unwrap().to_owned(),
+        retries_forever: true,
+        host,
+    })
+}
