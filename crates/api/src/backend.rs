@@ -26,8 +26,8 @@ pub struct Backend {
     pub gcs: Option<GcsBackend>,
     /// Not supported yet.
     pub b2: Option<UnsupportedValue>,
-    /// Not supported yet.
-    pub sftp: Option<UnsupportedValue>,
+    /// A directory on an SFTP server. Kopia only.
+    pub sftp: Option<SftpBackend>,
     /// Not supported yet.
     pub web_dav: Option<UnsupportedValue>,
     /// Not supported yet.
@@ -155,6 +155,39 @@ pub struct GcsBackend {
     pub auth: CloudAuth,
 }
 
+/// A directory on an SFTP server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SftpBackend {
+    /// Hostname or IP address. Put an IPv6 address in brackets.
+    #[schemars(length(min = 1, max = 253))]
+    pub host: String,
+    /// TCP port.
+    #[serde(default = "ssh_port")]
+    #[schemars(range(min = 1, max = 65535))]
+    pub port: u16,
+    /// User to log in as.
+    #[schemars(length(min = 1, max = 253))]
+    pub username: String,
+    /// Directory of the repository. It is created if it is missing.
+    #[schemars(length(min = 1, max = 1024))]
+    pub path: String,
+    /// The Secret needs `KOPIA_SFTP_KEY_DATA`, a private key without a passphrase, and `KOPIA_SFTP_KNOWN_HOSTS`.
+    pub auth: SecretAuth,
+}
+
+fn ssh_port() -> u16 {
+    22
+}
+
+/// Credentials of a file server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SecretAuth {
+    /// The Secret with the credentials.
+    pub secret_ref: SecretRef,
+}
+
 /// Reference to a whole Secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -218,6 +251,8 @@ pub enum Storage<'a> {
     Azure(&'a AzureBackend),
     /// A bucket in Google Cloud Storage.
     Gcs(&'a GcsBackend),
+    /// A directory on an SFTP server.
+    Sftp(&'a SftpBackend),
     /// The spec sets no supported backend, or several. Validation reports it, and no Job is created.
     Invalid,
 }
@@ -238,12 +273,13 @@ impl Backend {
             gdrive,
         } = self;
         // A field that gets its own type no longer compiles here, and moves to the list below.
-        let _: [&Option<UnsupportedValue>; _] = [b2, sftp, web_dav, rclone, gdrive];
+        let _: [&Option<UnsupportedValue>; _] = [b2, web_dav, rclone, gdrive];
         let all = [
             filesystem.as_ref().map(Storage::Filesystem),
             s3.as_ref().map(Storage::S3),
             azure.as_ref().map(Storage::Azure),
             gcs.as_ref().map(Storage::Gcs),
+            sftp.as_ref().map(Storage::Sftp),
         ];
         let mut selected = all.into_iter().flatten();
         match (selected.next(), selected.next()) {
@@ -273,6 +309,7 @@ impl<'a> Storage<'a> {
             Self::S3(_) => "s3",
             Self::Azure(_) => "azure",
             Self::Gcs(_) => "gcs",
+            Self::Sftp(_) => "sftp",
             Self::Invalid => "unknown",
         }
     }
@@ -291,6 +328,9 @@ impl<'a> Storage<'a> {
                 Remote::bucket("azure", Some(&at.storage_account), &at.container, &at.prefix).located()
             }
             Self::Gcs(at) => Remote::bucket("gs", None, &at.bucket, &at.prefix).located(),
+            Self::Sftp(at) => {
+                Remote::directory("sftp", Some(&at.username), &at.host, Some(at.port), &at.path).located()
+            }
             Self::Invalid => None,
         }
     }
@@ -312,6 +352,11 @@ impl<'a> Storage<'a> {
             Self::Gcs(gcs) => Some(BackendSecret {
                 reference: gcs.auth.secret_ref.as_ref()?,
                 required_keys: &["KOPIA_GCS_CREDENTIALS"],
+                optional_keys: &[],
+            }),
+            Self::Sftp(sftp) => Some(BackendSecret {
+                reference: &sftp.auth.secret_ref,
+                required_keys: &["KOPIA_SFTP_KEY_DATA", "KOPIA_SFTP_KNOWN_HOSTS"],
                 optional_keys: &[],
             }),
             Self::Filesystem(_) | Self::Invalid => None,
@@ -406,7 +451,16 @@ impl fmt::Display for Location<'_> {
         match self {
             Self::Pvc(name) => write!(f, "pvc://{name}"),
             Self::Nfs(nfs) => write!(f, "nfs://{}{}", nfs.server, nfs.path),
-            Self::Remote(at) => write!(f, "{}://{}/{}", at.scheme, at.bucket, at.prefix),
+            Self::Remote(at) => {
+                let port = at.port.map(|port| format!(":{port}")).unwrap_or_default();
+                write!(
+                    f,
+                    "{}://{}{port}/{}",
+                    at.scheme,
+                    at.bucket,
+                    at.prefix.trim_start_matches('/')
+                )
+            }
         }
     }
 }
@@ -418,6 +472,9 @@ pub struct Remote<'a> {
     endpoint: Option<&'a str>,
     bucket: &'a str,
     prefix: &'a str,
+    port: Option<u16>,
+    /// Whether the prefix is a path, which contains other paths only at a slash.
+    is_directory: bool,
 }
 
 impl<'a> Remote<'a> {
@@ -427,6 +484,23 @@ impl<'a> Remote<'a> {
             endpoint,
             bucket,
             prefix,
+            port: None,
+            is_directory: false,
+        }
+    }
+
+    /// A directory on a file server. Each user may see another tree.
+    fn directory(
+        scheme: &'static str,
+        user: Option<&'a str>,
+        host: &'a str,
+        port: Option<u16>,
+        path: &'a str,
+    ) -> Self {
+        Self {
+            port,
+            is_directory: true,
+            ..Self::bucket(scheme, user, host, path.trim_end_matches('/'))
         }
     }
 
@@ -437,10 +511,11 @@ impl<'a> Remote<'a> {
     /// The rest of `inner`'s prefix, if it is in the same bucket and starts with this prefix.
     #[must_use]
     pub fn relative_prefix(self, inner: Self) -> Option<&'a str> {
-        let bucket = |at: Self| (at.scheme, at.endpoint, at.bucket);
+        let bucket = |at: Self| (at.scheme, at.endpoint, at.bucket, at.port);
         inner
             .prefix
             .strip_prefix(self.prefix)
             .filter(|_| bucket(self) == bucket(inner))
+            .filter(|rest| !self.is_directory || rest.is_empty() || rest.starts_with('/'))
     }
 }

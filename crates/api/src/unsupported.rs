@@ -110,7 +110,6 @@ pub const REPOSITORY: &[Unsupported] = fields! {
     }
     "spec.backend" {
         b2: Object => B2,
-        sftp: Object => BACKEND,
         webDav: Object => BACKEND,
         rclone: Object => BACKEND,
         gdrive: Object => BACKEND,
@@ -229,7 +228,6 @@ pub const REPLICATION: &[Unsupported] = fields! {
     }
     "spec.destination" {
         b2: Object => B2,
-        sftp: Object => DESTINATION,
         webDav: Object => DESTINATION,
         rclone: Object => DESTINATION,
         gdrive: Object => DESTINATION,

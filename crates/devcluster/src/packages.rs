@@ -85,6 +85,17 @@ pub fn restic() -> Result<PathBuf> {
     binary("restic", "usr/bin", "restic")
 }
 
+/// Returns the OpenSSH server, after installing its libraries and `ssh-keygen`.
+pub fn sshd() -> Result<PathBuf> {
+    let sshd = binary("openssh-server", "usr/sbin", "sshd")?;
+    // `sshd -h` without an argument prints its usage if the loader finds every library.
+    let runs = cmd(&sshd, ["-h"]).output()?.status.code() == Some(1);
+    if !runs || !available("ssh-keygen") {
+        install(&["openssh-client", "libwrap0"])?;
+    }
+    Ok(sshd)
+}
+
 /// Returns a directory that contains `prometheus` and `promtool`.
 pub fn prometheus() -> Result<PathBuf> {
     unpack("prometheus", "usr/bin", &["prometheus", "promtool"])

@@ -32,6 +32,17 @@ pub enum BackendAccess {
         /// Object name prefix.
         prefix: String,
     },
+    /// A directory on an SFTP server.
+    Sftp {
+        /// Hostname or IP address.
+        host: String,
+        /// TCP port.
+        port: u16,
+        /// User to log in as.
+        username: String,
+        /// The directory on the server.
+        path: String,
+    },
 }
 
 /// An S3 bucket.

@@ -39,9 +39,9 @@ const NOT_ROOT: &str =
     "(!has(self.runAsUser) || self.runAsUser > 0) && (!has(self.runAsGroup) || self.runAsGroup > 0)";
 const NO_ROOT_GROUP: &str = "(!has(self.fsGroup) || self.fsGroup > 0) && (!has(self.supplementalGroups) || self.supplementalGroups.all(g, g > 0))";
 
-const ONE_BACKEND: &str = "(has(self.filesystem) ? 1 : 0) + (has(self.s3) ? 1 : 0) + (has(self.azure) ? 1 : 0) + (has(self.gcs) ? 1 : 0) == 1";
+const ONE_BACKEND: &str = "(has(self.filesystem) ? 1 : 0) + (has(self.s3) ? 1 : 0) + (has(self.azure) ? 1 : 0) + (has(self.gcs) ? 1 : 0) + (has(self.sftp) ? 1 : 0) == 1";
 const ENGINE_HAS_BACKEND: &str =
-    "self.engine == 'Kopia' || !(has(self.backend.azure) || has(self.backend.gcs))";
+    "self.engine == 'Kopia' || !(has(self.backend.azure) || has(self.backend.gcs) || has(self.backend.sftp))";
 const HAS_CREDENTIALS: &str = "has(self.secretRef) || has(self.workloadIdentity)";
 const ONE_CREDENTIAL: &str = "has(self.secretRef) != has(self.workloadIdentity)";
 const BARE_ENDPOINT: &str = "!has(self.endpoint) || !self.endpoint.contains('/')";
@@ -175,7 +175,7 @@ pub const REPOSITORY: &[Rule] = rules! {
             => "spec.parameters.epoch.minDuration must be a duration of at least 1h, such as 90m or 6h",
     }
     "spec.backend" {
-        ONE_BACKEND => "spec.backend needs exactly one of filesystem, s3, azure and gcs",
+        ONE_BACKEND => "spec.backend needs exactly one of filesystem, s3, azure, gcs and sftp",
     }
     "spec.backend.s3.auth" {
         ONE_CREDENTIAL => "spec.backend.s3.auth needs exactly one of secretRef and workloadIdentity",
@@ -236,6 +236,10 @@ pub const NAMESPACED_REPOSITORY: &[Rule] = rules! {
     "spec.backend.gcs.auth.secretRef" {
         "!has(self.__namespace__)"
             => "spec.backend.gcs.auth.secretRef.namespace is only for a ClusterRepository: remove the field",
+    }
+    "spec.backend.sftp.auth.secretRef" {
+        "!has(self.__namespace__)"
+            => "spec.backend.sftp.auth.secretRef.namespace is only for a ClusterRepository: remove the field",
     }
 };
 
@@ -522,7 +526,7 @@ pub const MAINTENANCE: &[Rule] = rules! {
 /// Rules for RepositoryReplication.
 pub const REPLICATION: &[Rule] = rules! {
     "spec.destination" {
-        ONE_BACKEND => "spec.destination needs exactly one of filesystem, s3, azure and gcs",
+        ONE_BACKEND => "spec.destination needs exactly one of filesystem, s3, azure, gcs and sftp",
     }
     "spec.destination.s3.auth" {
         ONE_CREDENTIAL => "spec.destination.s3.auth needs exactly one of secretRef and workloadIdentity",

@@ -332,6 +332,10 @@ fn kopia_only_backends() -> Vec<(&'static str, Value)> {
             json!({ "storageAccount": "acct", "container": "c", "auth": auth }),
         ),
         ("gcs", json!({ "bucket": "b", "auth": auth })),
+        (
+            "sftp",
+            json!({ "host": "nas", "username": "u", "path": "/a", "auth": auth }),
+        ),
     ]
 }
 
@@ -360,6 +364,26 @@ fn kopia_only_backends_are_validated() {
                 "{kind} {path}: {found:?}"
             );
         }
+    }
+}
+
+#[test]
+fn remote_directories_overlap_only_at_a_slash_on_the_same_server() {
+    let sftp = |port: u16, username: &str, path: &str| -> holdfast_api::backend::Backend {
+        let auth = json!({ "secretRef": { "name": "keys" } });
+        let backend = json!({ "sftp": { "host": "nas", "port": port, "username": username, "path": path, "auth": auth } });
+        serde_json::from_value(backend).expect("decodes")
+    };
+    let first = sftp(22, "u", "/backups/a/");
+    for (other, expected) in [
+        (sftp(22, "u", "/backups/a"), true),
+        (sftp(22, "u", "/backups/a/b"), true),
+        (sftp(22, "u", "/"), true),
+        (sftp(22, "u", "/backups/ab"), false),
+        (sftp(23, "u", "/backups/a"), false),
+        (sftp(22, "v", "/backups/a"), false),
+    ] {
+        assert_eq!(first.storage().overlaps(other.storage()), expected, "{other:?}");
     }
 }
 

@@ -210,6 +210,7 @@ fn invalid_backends() -> Vec<(&'static str, Value)> {
             json!({ "storageAccount": "acct", "container": "c", "auth": {} }),
         ),
         ("gcs", json!({ "bucket": "b", "auth": {} })),
+        ("sftp", json!({ "host": "nas", "username": "u", "path": "/a" })),
     ]
 }
 

@@ -39,6 +39,10 @@ const AUTH_ERRORS: &[&str] = &[
     "cannot fetch token: 400",
     "cannot fetch token: 401",
     "failed to parse private key",
+    // SFTP. The Secret also has the host keys.
+    "ssh: unable to authenticate",
+    "error parsing private key",
+    "knownhosts",
 ];
 
 /// Whether `text` reports rejected credentials. Matches inside a path or file name do not count.

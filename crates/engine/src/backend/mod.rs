@@ -62,6 +62,12 @@ impl Location {
             BackendAccess::Gcs { bucket, prefix } => {
                 Self::Service(Service::gcs(bucket, prefix, &files("gcs"))?)
             }
+            BackendAccess::Sftp {
+                host,
+                port,
+                username,
+                path,
+            } => Self::Service(Service::sftp(host, *port, username, path, &files("sftp"))?),
         })
     }
 

@@ -71,6 +71,34 @@ impl Service {
         })
     }
 
+    /// kopia takes an SFTP password only as an argument, so only keys are supported.
+    pub(super) fn sftp(
+        host: &str,
+        port: u16,
+        username: &str,
+        path: &str,
+        files: &MountedFiles<'_>,
+    ) -> Result<Self, EngineError> {
+        Ok(Self {
+            description: format!("{path} on sftp://{username}@{host}:{port}"),
+            arguments: vec![
+                "sftp".to_owned(),
+                format!("--host={host}"),
+                format!("--port={port}"),
+                format!("--username={username}"),
+                format!("--path={path}"),
+            ],
+            files: vec![
+                ("keyfile", Password::new(files.required("KOPIA_SFTP_KEY_DATA")?)),
+                (
+                    "known-hosts",
+                    Password::new(files.required("KOPIA_SFTP_KNOWN_HOSTS")?),
+                ),
+            ],
+            ..Self::default()
+        })
+    }
+
     pub(super) fn kopia_storage(&self, home: &Path) -> io::Result<KopiaStorage> {
         let mut arguments: Vec<OsString> = self.arguments.iter().map(OsString::from).collect();
         for (flag, contents) in &self.files {

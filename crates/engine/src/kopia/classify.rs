@@ -12,6 +12,9 @@ use crate::{EngineError, ErrorClass, backend::auth};
 /// Maximum number of characters of kopia's output quoted in an error.
 const SUMMARY_LIMIT: usize = 600;
 
+const HOST_KEY_ADVICE: &str = "Confirm the server's identity, then put all of its host keys, as `ssh-keyscan -p PORT \
+    HOST` prints them, in the Secret's KOPIA_SFTP_KNOWN_HOSTS";
+
 /// The phase in which a command failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -135,7 +138,13 @@ pub(super) fn summary(stderr: &str) -> String {
         .skip(begin)
         .copied()
         .take_while(|line| !is_body(line));
-    let text = message.collect::<Vec<_>>().join(" ");
+    let mut text = message.collect::<Vec<_>>().join(" ");
+    // kopia prints its SSH settings before the cause.
+    if let Some(start) = text.find("&ssh.ClientConfig{")
+        && let Some(length) = text[start..].find("}: ")
+    {
+        text.replace_range(start..start + length + "}: ".len(), "");
+    }
     if text.is_empty() {
         return "kopia gave no reason".to_owned();
     }
@@ -163,7 +172,13 @@ pub(super) fn failed(context: &str, phase: Phase, result: &Output) -> EngineErro
         .flat_map(|line| [line, "\n"])
         .collect();
     let class = class(phase, &stderr);
-    EngineError::new(class, context, summary(&stderr), advice(class))
+    let is_host_key = class == ErrorClass::CredentialsRefused && stderr.contains("knownhosts: ");
+    let remedy = if is_host_key {
+        HOST_KEY_ADVICE
+    } else {
+        advice(class)
+    };
+    EngineError::new(class, context, summary(&stderr), remedy)
 }
 
 pub(super) fn advice(class: ErrorClass) -> &'static str {

@@ -3,7 +3,9 @@
 
 use super::{BuildError, Mount, pod};
 use crate::cache::views::RepositoryView;
-use holdfast_api::backend::{AzureBackend, GcsBackend, Location, NfsVolume, S3Backend, S3Tls, Storage};
+use holdfast_api::backend::{
+    AzureBackend, GcsBackend, Location, NfsVolume, S3Backend, S3Tls, SftpBackend, Storage,
+};
 use holdfast_api::repository::Engine;
 use holdfast_protocol::backend::{BackendAccess, BucketAccess};
 use holdfast_protocol::work::{EngineKind, RepositoryAccess, Throttle};
@@ -109,6 +111,18 @@ fn backend_access(storage: Storage<'_>, mount: &str) -> BackendAccess {
         }) => BackendAccess::Gcs {
             bucket: bucket.clone(),
             prefix: prefix.clone(),
+        },
+        Storage::Sftp(SftpBackend {
+            host,
+            port,
+            username,
+            path,
+            auth: _,
+        }) => BackendAccess::Sftp {
+            host: host.clone(),
+            port: *port,
+            username: username.clone(),
+            path: path.clone(),
         },
         // No mover reads this, because `mount` fails.
         Storage::Invalid => directory(""),

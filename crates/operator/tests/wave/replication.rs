@@ -219,6 +219,12 @@ async fn kopia_only_destinations_get_their_address_and_only_their_keys() {
             json!({ "bucket": "b", "prefix": "p/" }),
             vec!["KOPIA_GCS_CREDENTIALS"],
         ),
+        (
+            "sftp",
+            json!({ "host": "h", "username": "u", "path": "/p" }),
+            json!({ "host": "h", "port": 22, "username": "u", "path": "/p" }),
+            vec!["KOPIA_SFTP_KEY_DATA", "KOPIA_SFTP_KNOWN_HOSTS"],
+        ),
     ] {
         let fixture = kopia_fixture();
         backend["auth"] = auth.clone();

@@ -8,6 +8,7 @@ use holdfast_protocol::backend::BackendAccess;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
@@ -269,6 +270,68 @@ pub fn gcs() -> Option<Server> {
         wrong_keys: vec![(keys("revoked"), "invalid_grant")],
         secret: private_key.lines().nth(5).unwrap().to_owned(),
         retries_forever: true,
+        host,
+    })
+}
+
+pub fn sftp() -> Option<Server> {
+    let mut host = Host::new("sshd")?;
+    // As root, sshd would need a user and a directory for privilege separation. The account `nobody` may be locked.
+    let is_root = rustix::process::geteuid().is_root();
+    let user = if is_root {
+        "daemon".to_owned()
+    } else {
+        host.shell("id -un", Path::new("")).trim().to_owned()
+    };
+    let setup = format!(
+        "cp \"$1\" sshd && for key in host user other; do ssh-keygen -q -N '' -t ed25519 -f $key; done && chown -R {user} ."
+    );
+    host.shell(&setup, &host.program);
+    let mut command = Command::new(host.path("sshd"));
+    command
+        .args(["-D", "-e", "-f", "/dev/null", "-h"])
+        .arg(host.path("host"));
+    for option in [
+        format!("ListenAddress={}", host.address),
+        format!("AuthorizedKeysFile={}", host.path("user.pub").display()),
+        "StrictModes=no".to_owned(),
+        "PidFile=none".to_owned(),
+        "Subsystem=sftp internal-sftp".to_owned(),
+    ] {
+        command.arg("-o").arg(option);
+    }
+    if is_root {
+        command.uid(1).gid(1);
+    }
+    host.start(&mut command);
+    let (port, root) = (host.address.port(), host.path("data"));
+    let read = |name: &str| fs::read_to_string(host.path(name)).unwrap();
+    let keys = |private_key: &str, host_key: &str| {
+        vec![
+            ("KOPIA_SFTP_KEY_DATA", read(private_key)),
+            (
+                "KOPIA_SFTP_KNOWN_HOSTS",
+                format!("[127.0.0.1]:{port} {}", read(host_key)),
+            ),
+        ]
+    };
+    let access = move |path: &Path| BackendAccess::Sftp {
+        host: "127.0.0.1".to_owned(),
+        port,
+        username: user.clone(),
+        path: path.display().to_string(),
+    };
+    Some(Server {
+        kopia: host.kopia(None),
+        missing: access(Path::new("/mistyped/main")),
+        access: Box::new(move |name| access(&root.join(name))),
+        keys: keys("user", "host.pub"),
+        wrong_keys: vec![
+            (keys("other", "host.pub"), "unable to authenticate"),
+            (keys("user", "other.pub"), "key mismatch"),
+        ],
+        secret: read("user").lines().nth(4).unwrap().to_owned(),
+        retries_forever: false,
         host,
     })
 }
