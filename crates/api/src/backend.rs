@@ -28,8 +28,8 @@ pub struct Backend {
     pub b2: Option<UnsupportedValue>,
     /// A directory on an SFTP server. Kopia only.
     pub sftp: Option<SftpBackend>,
-    /// Not supported yet.
-    pub web_dav: Option<UnsupportedValue>,
+    /// A collection on a WebDAV server. Kopia only.
+    pub web_dav: Option<WebDavBackend>,
     /// Not supported yet.
     pub rclone: Option<UnsupportedValue>,
     /// Not supported yet.
@@ -188,6 +188,17 @@ pub struct SecretAuth {
     pub secret_ref: SecretRef,
 }
 
+/// A collection on a WebDAV server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct WebDavBackend {
+    /// HTTP or HTTPS URL of an existing collection.
+    #[schemars(length(min = 1, max = 1024))]
+    pub url: String,
+    /// The Secret needs `KOPIA_WEBDAV_USERNAME` and `KOPIA_WEBDAV_PASSWORD`.
+    pub auth: SecretAuth,
+}
+
 /// Reference to a whole Secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -253,6 +264,8 @@ pub enum Storage<'a> {
     Gcs(&'a GcsBackend),
     /// A directory on an SFTP server.
     Sftp(&'a SftpBackend),
+    /// A collection on a WebDAV server.
+    WebDav(&'a WebDavBackend),
     /// The spec sets no supported backend, or several. Validation reports it, and no Job is created.
     Invalid,
 }
@@ -273,13 +286,14 @@ impl Backend {
             gdrive,
         } = self;
         // A field that gets its own type no longer compiles here, and moves to the list below.
-        let _: [&Option<UnsupportedValue>; _] = [b2, web_dav, rclone, gdrive];
+        let _: [&Option<UnsupportedValue>; _] = [b2, rclone, gdrive];
         let all = [
             filesystem.as_ref().map(Storage::Filesystem),
             s3.as_ref().map(Storage::S3),
             azure.as_ref().map(Storage::Azure),
             gcs.as_ref().map(Storage::Gcs),
             sftp.as_ref().map(Storage::Sftp),
+            web_dav.as_ref().map(Storage::WebDav),
         ];
         let mut selected = all.into_iter().flatten();
         match (selected.next(), selected.next()) {
@@ -310,6 +324,7 @@ impl<'a> Storage<'a> {
             Self::Azure(_) => "azure",
             Self::Gcs(_) => "gcs",
             Self::Sftp(_) => "sftp",
+            Self::WebDav(_) => "webDav",
             Self::Invalid => "unknown",
         }
     }
@@ -330,6 +345,11 @@ impl<'a> Storage<'a> {
             Self::Gcs(at) => Remote::bucket("gs", None, &at.bucket, &at.prefix).located(),
             Self::Sftp(at) => {
                 Remote::directory("sftp", Some(&at.username), &at.host, Some(at.port), &at.path).located()
+            }
+            Self::WebDav(at) => {
+                let (_, address) = at.url.split_once("://")?;
+                let (host, path) = address.split_at(address.find('/').unwrap_or(address.len()));
+                Remote::directory("webdav", None, host, None, path).located()
             }
             Self::Invalid => None,
         }
@@ -357,6 +377,11 @@ impl<'a> Storage<'a> {
             Self::Sftp(sftp) => Some(BackendSecret {
                 reference: &sftp.auth.secret_ref,
                 required_keys: &["KOPIA_SFTP_KEY_DATA", "KOPIA_SFTP_KNOWN_HOSTS"],
+                optional_keys: &[],
+            }),
+            Self::WebDav(web_dav) => Some(BackendSecret {
+                reference: &web_dav.auth.secret_ref,
+                required_keys: &["KOPIA_WEBDAV_USERNAME", "KOPIA_WEBDAV_PASSWORD"],
                 optional_keys: &[],
             }),
             Self::Filesystem(_) | Self::Invalid => None,

@@ -52,7 +52,7 @@ impl Unsupported {
 }
 
 const REMOVE: &str = "remove the field";
-const BACKEND: &str = "use another backend";
+const RCLONE: &str = "run rclone serve webdav for the remote, and use webDav";
 const B2: &str = "use s3 with the bucket's S3-compatible endpoint";
 const SECRET: &str = "use auth.secretRef, with a Secret that holds the credentials";
 
@@ -110,9 +110,8 @@ pub const REPOSITORY: &[Unsupported] = fields! {
     }
     "spec.backend" {
         b2: Object => B2,
-        webDav: Object => BACKEND,
-        rclone: Object => BACKEND,
-        gdrive: Object => BACKEND,
+        rclone: Object => RCLONE,
+        gdrive: Object => RCLONE,
     }
     "spec.backend.azure.auth" {
         workloadIdentity: Object => SECRET,
@@ -195,8 +194,6 @@ pub const MAINTENANCE: &[Unsupported] = fields! {
     }
 };
 
-const DESTINATION: &str = "use another backend";
-
 /// Unsupported fields of RepositoryReplication.
 pub const REPLICATION: &[Unsupported] = fields! {
     mover: "spec.mover";
@@ -228,9 +225,8 @@ pub const REPLICATION: &[Unsupported] = fields! {
     }
     "spec.destination" {
         b2: Object => B2,
-        webDav: Object => DESTINATION,
-        rclone: Object => DESTINATION,
-        gdrive: Object => DESTINATION,
+        rclone: Object => RCLONE,
+        gdrive: Object => RCLONE,
     }
 };
 

@@ -181,7 +181,12 @@ pub fn weed() -> Result<Option<PathBuf>> {
 
 /// Returns the servers that the conformance tests of the storage backends start.
 pub fn storage_servers() -> Result<Vec<PathBuf>> {
-    Ok(vec![azurite()?, fake_gcs_server()?, packages::sshd()?])
+    Ok(vec![
+        azurite()?,
+        fake_gcs_server()?,
+        packages::sshd()?,
+        packages::rclone()?,
+    ])
 }
 
 /// Returns Microsoft's emulator of Azure Blob Storage.

@@ -96,6 +96,11 @@ pub fn sshd() -> Result<PathBuf> {
     Ok(sshd)
 }
 
+/// Returns the rclone binary, which tests use as a WebDAV server.
+pub fn rclone() -> Result<PathBuf> {
+    binary("rclone", "usr/bin", "rclone")
+}
+
 /// Returns a directory that contains `prometheus` and `promtool`.
 pub fn prometheus() -> Result<PathBuf> {
     unpack("prometheus", "usr/bin", &["prometheus", "promtool"])

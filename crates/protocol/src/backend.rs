@@ -43,6 +43,11 @@ pub enum BackendAccess {
         /// The directory on the server.
         path: String,
     },
+    /// A collection on a WebDAV server.
+    WebDav {
+        /// URL of the collection.
+        url: String,
+    },
 }
 
 /// An S3 bucket.

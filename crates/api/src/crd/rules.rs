@@ -39,14 +39,14 @@ const NOT_ROOT: &str =
     "(!has(self.runAsUser) || self.runAsUser > 0) && (!has(self.runAsGroup) || self.runAsGroup > 0)";
 const NO_ROOT_GROUP: &str = "(!has(self.fsGroup) || self.fsGroup > 0) && (!has(self.supplementalGroups) || self.supplementalGroups.all(g, g > 0))";
 
-const ONE_BACKEND: &str = "(has(self.filesystem) ? 1 : 0) + (has(self.s3) ? 1 : 0) + (has(self.azure) ? 1 : 0) + (has(self.gcs) ? 1 : 0) + (has(self.sftp) ? 1 : 0) == 1";
-const ENGINE_HAS_BACKEND: &str =
-    "self.engine == 'Kopia' || !(has(self.backend.azure) || has(self.backend.gcs) || has(self.backend.sftp))";
+const ONE_BACKEND: &str = "(has(self.filesystem) ? 1 : 0) + (has(self.s3) ? 1 : 0) + (has(self.azure) ? 1 : 0) + (has(self.gcs) ? 1 : 0) + (has(self.sftp) ? 1 : 0) + (has(self.webDav) ? 1 : 0) == 1";
+const ENGINE_HAS_BACKEND: &str = "self.engine == 'Kopia' || !(has(self.backend.azure) || has(self.backend.gcs) || has(self.backend.sftp) || has(self.backend.webDav))";
 const HAS_CREDENTIALS: &str = "has(self.secretRef) || has(self.workloadIdentity)";
 const ONE_CREDENTIAL: &str = "has(self.secretRef) != has(self.workloadIdentity)";
 const BARE_ENDPOINT: &str = "!has(self.endpoint) || !self.endpoint.contains('/')";
 const CLEAN_PREFIX: &str = "!has(self.prefix) || !(self.prefix.startsWith('/') || self.prefix.contains('//') || self.prefix.split('/').exists(part, part == '.' || part == '..'))";
 const ONE_TLS_OPTION: &str = "(has(self.disableTls) && self.disableTls ? 1 : 0) + (has(self.insecureSkipVerify) && self.insecureSkipVerify ? 1 : 0) + (has(self.caBundleRef) ? 1 : 0) <= 1";
+const PLAIN_URL: &str = "self.url.matches('^https?://[^/@?# ]+(/[^?#]*)?$')";
 const ONE_VOLUME: &str = "has(self.pvc) != has(self.nfs)";
 
 macro_rules! reserved_key_message {
@@ -175,7 +175,7 @@ pub const REPOSITORY: &[Rule] = rules! {
             => "spec.parameters.epoch.minDuration must be a duration of at least 1h, such as 90m or 6h",
     }
     "spec.backend" {
-        ONE_BACKEND => "spec.backend needs exactly one of filesystem, s3, azure, gcs and sftp",
+        ONE_BACKEND => "spec.backend needs exactly one of filesystem, s3, azure, gcs, sftp and webDav",
     }
     "spec.backend.s3.auth" {
         ONE_CREDENTIAL => "spec.backend.s3.auth needs exactly one of secretRef and workloadIdentity",
@@ -204,6 +204,9 @@ pub const REPOSITORY: &[Rule] = rules! {
     }
     "spec.backend.gcs.auth" {
         HAS_CREDENTIALS => "spec.backend.gcs.auth.secretRef is required: name the Secret that holds the credentials",
+    }
+    "spec.backend.webDav" {
+        PLAIN_URL => "spec.backend.webDav.url must be an http or https URL without credentials, a query or a fragment",
     }
     "spec.backend.filesystem.volume" {
         ONE_VOLUME => "spec.backend.filesystem.volume needs exactly one key: set volume.pvc.name or volume.nfs",
@@ -240,6 +243,10 @@ pub const NAMESPACED_REPOSITORY: &[Rule] = rules! {
     "spec.backend.sftp.auth.secretRef" {
         "!has(self.__namespace__)"
             => "spec.backend.sftp.auth.secretRef.namespace is only for a ClusterRepository: remove the field",
+    }
+    "spec.backend.webDav.auth.secretRef" {
+        "!has(self.__namespace__)"
+            => "spec.backend.webDav.auth.secretRef.namespace is only for a ClusterRepository: remove the field",
     }
 };
 
@@ -526,7 +533,7 @@ pub const MAINTENANCE: &[Rule] = rules! {
 /// Rules for RepositoryReplication.
 pub const REPLICATION: &[Rule] = rules! {
     "spec.destination" {
-        ONE_BACKEND => "spec.destination needs exactly one of filesystem, s3, azure, gcs and sftp",
+        ONE_BACKEND => "spec.destination needs exactly one of filesystem, s3, azure, gcs, sftp and webDav",
     }
     "spec.destination.s3.auth" {
         ONE_CREDENTIAL => "spec.destination.s3.auth needs exactly one of secretRef and workloadIdentity",
@@ -544,6 +551,9 @@ pub const REPLICATION: &[Rule] = rules! {
     }
     "spec.destination.gcs.auth" {
         HAS_CREDENTIALS => "spec.destination.gcs.auth.secretRef is required: name the Secret that holds the credentials",
+    }
+    "spec.destination.webDav" {
+        PLAIN_URL => "spec.destination.webDav.url must be an http or https URL without credentials, a query or a fragment",
     }
     "spec.destination.filesystem.volume" {
         ONE_VOLUME => "spec.destination.filesystem.volume needs exactly one key: set volume.pvc.name or volume.nfs",

@@ -336,6 +336,7 @@ fn kopia_only_backends() -> Vec<(&'static str, Value)> {
             "sftp",
             json!({ "host": "nas", "username": "u", "path": "/a", "auth": auth }),
         ),
+        ("webDav", json!({ "url": "https://nas:5006/a", "auth": auth })),
     ]
 }
 

@@ -211,6 +211,10 @@ fn invalid_backends() -> Vec<(&'static str, Value)> {
         ),
         ("gcs", json!({ "bucket": "b", "auth": {} })),
         ("sftp", json!({ "host": "nas", "username": "u", "path": "/a" })),
+        (
+            "webDav",
+            json!({ "url": "https://u:p@nas/a", "auth": { "secretRef": { "name": "secret" } } }),
+        ),
     ]
 }
 
@@ -293,7 +297,8 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
                     Some(with_secret(name, backend.clone(), &foreign)),
                 ));
             }
-            if backend["auth"] == json!({}) {
+            // The case above has already violated the rule for the URL of a Repository.
+            if backend["auth"] == json!({}) || (name == "webDav" && kind != "Repository") {
                 list.push((kind, "spec.backend", Some(json!({ name: backend }))));
             }
         }
@@ -360,7 +365,7 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
         list.push(("RepositoryReplication", path, Some(value)));
     }
     for (name, backend) in invalid_backends() {
-        if backend["auth"] == json!({}) {
+        if backend["auth"] == json!({}) || name == "webDav" {
             list.push((
                 "RepositoryReplication",
                 "spec.destination",

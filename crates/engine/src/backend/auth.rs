@@ -49,6 +49,13 @@ const AUTH_ERRORS: &[&str] = &[
 pub(crate) fn is_auth_error(text: &str) -> bool {
     let text = text.to_lowercase();
     let is_name_char = |c: char| c.is_alphanumeric() || matches!(c, '/' | '\\' | '-' | '_');
+    // kopia's WebDAV client ends its errors with the bare HTTP status.
+    if text
+        .lines()
+        .any(|line| line.ends_with(": 401") || line.ends_with(": 403"))
+    {
+        return true;
+    }
     AUTH_ERRORS.iter().any(|&pattern| {
         text.match_indices(pattern).any(|(at, _)| {
             let (before, after) = (&text[..at], &text[at + pattern.len()..]);

@@ -68,6 +68,7 @@ impl Location {
                 username,
                 path,
             } => Self::Service(Service::sftp(host, *port, username, path, &files("sftp"))?),
+            BackendAccess::WebDav { url } => Self::Service(Service::web_dav(url, &files("webDav"))?),
         })
     }
 

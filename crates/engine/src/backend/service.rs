@@ -99,6 +99,19 @@ impl Service {
         })
     }
 
+    pub(super) fn web_dav(url: &str, files: &MountedFiles<'_>) -> Result<Self, EngineError> {
+        const USERNAME: &str = "KOPIA_WEBDAV_USERNAME";
+        const PASSWORD: &str = "KOPIA_WEBDAV_PASSWORD";
+        Ok(Self {
+            description: format!("the WebDAV collection {url}"),
+            arguments: vec!["webdav".to_owned(), format!("--url={url}")],
+            // The username is not secret and may be a common word.
+            environment: vec![(USERNAME, files.required(USERNAME)?)],
+            secrets: vec![(PASSWORD, Password::new(files.required(PASSWORD)?))],
+            ..Self::default()
+        })
+    }
+
     pub(super) fn kopia_storage(&self, home: &Path) -> io::Result<KopiaStorage> {
         let mut arguments: Vec<OsString> = self.arguments.iter().map(OsString::from).collect();
         for (flag, contents) in &self.files {

@@ -4,7 +4,7 @@
 use super::{BuildError, Mount, pod};
 use crate::cache::views::RepositoryView;
 use holdfast_api::backend::{
-    AzureBackend, GcsBackend, Location, NfsVolume, S3Backend, S3Tls, SftpBackend, Storage,
+    AzureBackend, GcsBackend, Location, NfsVolume, S3Backend, S3Tls, SftpBackend, Storage, WebDavBackend,
 };
 use holdfast_api::repository::Engine;
 use holdfast_protocol::backend::{BackendAccess, BucketAccess};
@@ -124,6 +124,7 @@ fn backend_access(storage: Storage<'_>, mount: &str) -> BackendAccess {
             username: username.clone(),
             path: path.clone(),
         },
+        Storage::WebDav(WebDavBackend { url, auth: _ }) => BackendAccess::WebDav { url: url.clone() },
         // No mover reads this, because `mount` fails.
         Storage::Invalid => directory(""),
     }

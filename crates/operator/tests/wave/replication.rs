@@ -225,6 +225,12 @@ async fn kopia_only_destinations_get_their_address_and_only_their_keys() {
             json!({ "host": "h", "port": 22, "username": "u", "path": "/p" }),
             vec!["KOPIA_SFTP_KEY_DATA", "KOPIA_SFTP_KNOWN_HOSTS"],
         ),
+        (
+            "webDav",
+            json!({ "url": "https://h/p" }),
+            json!({ "url": "https://h/p" }),
+            vec!["KOPIA_WEBDAV_USERNAME", "KOPIA_WEBDAV_PASSWORD"],
+        ),
     ] {
         let fixture = kopia_fixture();
         backend["auth"] = auth.clone();

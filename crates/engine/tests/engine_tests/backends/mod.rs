@@ -156,4 +156,4 @@ macro_rules! backends {
     )+};
 }
 
-backends!(azure_key, azure_sas, gcs, sftp);
+backends!(azure_key, azure_sas, gcs, sftp, web_dav);

@@ -335,3 +335,37 @@ pub fn sftp() -> Option<Server> {
         host,
     })
 }
+
+pub fn web_dav() -> Option<Server> {
+    const PASSWORD: &str = "not-to-be-seen";
+    let mut host = Host::new("rclone")?;
+    let (address, root) = (host.address, host.path("data"));
+    fs::create_dir(&root).unwrap();
+    let mut command = Command::new(&host.program);
+    command
+        .args(["serve", "webdav", "data", "--user", "backup", "--pass", PASSWORD])
+        .args(["--dir-cache-time", "0s", "--addr", &address.to_string()]);
+    host.start(&mut command);
+    let access = move |name: &str| BackendAccess::WebDav {
+        url: format!("http://{address}/{name}"),
+    };
+    let keys = |password: &str| {
+        vec![
+            ("KOPIA_WEBDAV_USERNAME", "backup".to_owned()),
+            ("KOPIA_WEBDAV_PASSWORD", password.to_owned()),
+        ]
+    };
+    Some(Server {
+        kopia: host.kopia(None),
+        access: Box::new(move |name| {
+            fs::create_dir_all(root.join(name)).unwrap();
+            access(name)
+        }),
+        missing: access("mistyped"),
+        keys: keys(PASSWORD),
+        wrong_keys: vec![(keys("another"), ": 401")],
+        secret: PASSWORD.to_owned(),
+        retries_forever: false,
+        host,
+    })
+}
