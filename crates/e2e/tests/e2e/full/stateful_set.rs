@@ -17,10 +17,6 @@ fn stateful_set(scenario: &Scenario, replicas: u32, incarnation: &str) -> Value 
         format!("echo $POD@{incarnation} >> /data/starts && echo $(cat /data/starts) && exec sleep 3600");
     let mut claim = restores::populated_pvc(&scenario.namespace, "data", "db");
     claim["metadata"] = json!({ "name": "data" });
-    let mut security = objects::pod_security();
-    for field in ["runAsUser", "runAsGroup", "fsGroup"] {
-        security[field] = json!(1000);
-    }
     json!({
         "apiVersion": "apps/v1", "kind": "StatefulSet",
         "metadata": { "name": "db", "namespace": scenario.namespace },
@@ -32,7 +28,7 @@ fn stateful_set(scenario: &Scenario, replicas: u32, incarnation: &str) -> Value 
             "template": { "metadata": { "labels": { "app": "db" } }, "spec": {
                 "terminationGracePeriodSeconds": 1,
                 "automountServiceAccountToken": false,
-                "securityContext": security,
+                "securityContext": objects::pod_security(objects::APPLICATION),
                 "containers": [{
                     "name": "main", "image": scenario.lab.tools_image, "imagePullPolicy": "IfNotPresent",
                     "command": ["sh", "-c", script],
