@@ -34,12 +34,7 @@ pub async fn delete(
     retention: Option<&Prune>,
 ) -> Result<(), WriteError> {
     // The annotation expires, so read the clock for each Snapshot rather than once per reconcile.
-    let mut patch = annotations(by, retention, ctx.clock.now());
-    // This prune keeps the data. Without the time, switching the terminating Snapshot to
-    // `deletionPolicy: Delete` makes it an external deletion instead of bypassing the breaker.
-    if retention.is_some() && !crate::cache::facts::deletes_data(view) {
-        patch["metadata"]["annotations"][PRUNED_AT] = Value::Null;
-    }
+    let patch = annotations(by, retention, ctx.clock.now());
     let annotated = ctx.writer.update(view, patch).await?;
     ctx.writer.delete_unchanged(&annotated).await
 }

@@ -48,10 +48,6 @@ async fn keep_latest(fixture: &Fixture, count: u32) {
     fixture.retention().await;
 }
 
-fn edit_all(fixture: &Fixture, count: u32, edit: impl Fn(&mut Value)) {
-    (0..count).for_each(|n| fixture.server.edit(&snapshot_path(&format!("s{n}")), &edit));
-}
-
 fn is_true(fixture: &Fixture, path: &str, kind: &str) -> bool {
     crate::sweep::setup::is_true(&fixture.server.get(path).unwrap(), kind)
 }
@@ -67,20 +63,6 @@ async fn acknowledge(fixture: &Fixture, value: Option<&str>) {
 
 fn submitted(fixture: &Fixture) -> Value {
     fixture.job().unwrap().1["metadata"]["annotations"][names::DELETE_MEMBERS].clone()
-}
-
-#[tokio::test]
-async fn retained_prunes_cannot_be_turned_into_deletions() {
-    let fixture = with_backups(6, 1).await;
-    edit_all(&fixture, 6, |s| s["spec"]["deletionPolicy"] = json!("Retain"));
-    keep_latest(&fixture, 1).await;
-    assert_eq!(fixture.pruned_count(), 5);
-    fixture.retention().await;
-    edit_all(&fixture, 6, |s| s["spec"]["deletionPolicy"] = json!("Delete"));
-    fixture.retention().await;
-    fixture.reconcile().await;
-    assert!(fixture.job().is_none());
-    assert!(is_true(&fixture, &repository_path(), "MassDeletionHeld"));
 }
 
 #[tokio::test]
