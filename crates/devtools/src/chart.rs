@@ -195,7 +195,7 @@ fn crd_switches(chart: &Chart) -> Result<()> {
 
 /// The pod meets the restricted Pod Security Standard and has the expected probes and environment.
 fn restricted(objects: &[Value]) -> Result<()> {
-    const ENVIRONMENT: [&str; 20] = [
+    const ENVIRONMENT: [&str; 21] = [
         "POD_NAME",
         "POD_IP",
         "HOLDFAST_NAMESPACE",
@@ -203,6 +203,7 @@ fn restricted(objects: &[Value]) -> Result<()> {
         "HOLDFAST_MOVER_IMAGE",
         "HOLDFAST_MOVER_PULL_POLICY",
         "HOLDFAST_DELETIONS_PAUSED",
+        "HOLDFAST_RECOVERY_WINDOW",
         "HOLDFAST_KOPIA_UI",
         "HOLDFAST_CREDENTIAL_PROJECTION",
         "KOPIUR_MAX_CONCURRENT_DELETE_JOBS",

@@ -463,6 +463,7 @@ mod tests {
             ("restores", unsupported::RESTORE.to_vec()),
             ("maintenances", unsupported::MAINTENANCE.to_vec()),
             ("repositoryreplications", unsupported::REPLICATION.to_vec()),
+            ("deletedsnapshots", Vec::new()),
             ("artifacts", Vec::new()),
             ("backupstores", Vec::new()),
         ];

@@ -27,16 +27,25 @@ impl Fixture {
 
 /// The cache has the adopted Snapshots but the policy from before the adoption.
 #[tokio::test]
-async fn stale_policy_does_not_prune_after_adoption() {
+async fn stale_policy_makes_no_prune_after_an_adoption_routine() {
     let fixture = Fixture::new(10);
     fixture.full_policy();
     fixture.all_scheduled();
+    // The first reconcile writes to the policy, which would refresh the cache.
+    fixture.reconcile_adopter().await;
     let before = fixture.ctx.cache.policy(&ObjectKey::new("backup", "p")).unwrap();
     fixture.scanned(&listing(12)).await;
     assert_eq!(fixture.of_origin("adopted").len(), 12);
     cache_policy(&fixture, &before);
     let _ = policy::reconcile(&fixture.ctx, &ObjectKey::new("backup", "p")).await;
-    assert_eq!(fixture.prune_writes(), 0);
+    assert_eq!(fixture.pruned_as("Routine"), 0);
+    fixture.server.edit(&policy_path(), |p| {
+        p["metadata"]["labels"]["refresh"] = json!("true")
+    });
+    for _ in 0..3 {
+        fixture.reconcile_adopter().await;
+    }
+    assert_eq!((fixture.prune_writes(), fixture.pruned_as("Adoption")), (12, 12));
 }
 
 /// An adoption starts while the reconcile is requesting a scan.
