@@ -165,6 +165,9 @@ spec:
                     required:
                     - name
                     type: object
+                  safetyBackup:
+                    description: The backup was taken before a rollback, of data that the user wanted to discard.
+                    type: boolean
                   stats:
                     description: Size and file counts of the backup.
                     nullable: true

@@ -724,11 +724,6 @@ spec:
                     description: Consecutive failed runs.
                     minimum: 0.0
                     type: integer
-                  pendingReclaimBytes:
-                    description: Unreferenced bytes that a later run will free after the engine's safety period.
-                    format: int64
-                    nullable: true
-                    type: integer
                   lastContentReclaimedBytes:
                     description: Bytes of storage that the last run freed.
                     format: int64
@@ -762,6 +757,11 @@ spec:
                     description: Cron expression, jitter and time zone used to compute `nextScheduledAt`.
                     nullable: true
                     type: string
+                  pendingReclaimBytes:
+                    description: Unreferenced bytes that a later run will free after the engine's safety period.
+                    format: int64
+                    nullable: true
+                    type: integer
                 type: object
               lastRecordedJobUid:
                 description: UID of the Job whose result was recorded last, so that none is counted twice.
@@ -816,11 +816,6 @@ spec:
                     description: Consecutive failed runs.
                     minimum: 0.0
                     type: integer
-                  pendingReclaimBytes:
-                    description: Unreferenced bytes that a later run will free after the engine's safety period.
-                    format: int64
-                    nullable: true
-                    type: integer
                   lastContentReclaimedBytes:
                     description: Bytes of storage that the last run freed.
                     format: int64
@@ -854,6 +849,11 @@ spec:
                     description: Cron expression, jitter and time zone used to compute `nextScheduledAt`.
                     nullable: true
                     type: string
+                  pendingReclaimBytes:
+                    description: Unreferenced bytes that a later run will free after the engine's safety period.
+                    format: int64
+                    nullable: true
+                    type: integer
                 type: object
               storedBytes:
                 description: Size of the repository after the last run, in bytes.

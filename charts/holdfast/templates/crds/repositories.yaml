@@ -58,9 +58,67 @@ spec:
                 description: Storage location. Set exactly one of `filesystem` and `s3`.
                 properties:
                   azure:
-                    description: Not supported.
+                    description: A container in Azure Blob Storage. Kopia only.
+                    nullable: true
+                    properties:
+                      auth:
+                        description: >-
+                          The Secret needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. The token is
+                          used if it has both.
+                        properties:
+                          secretRef:
+                            description: The Secret with the credentials.
+                            nullable: true
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                              namespace:
+                                description: >-
+                                  Namespace of the Secret. ClusterRepository only. Defaults to the password
+                                  Secret's namespace.
+                                maxLength: 63
+                                nullable: true
+                                type: string
+                            required:
+                            - name
+                            type: object
+                            x-kubernetes-validations:
+                            - message: "spec.backend.azure.auth.secretRef.namespace is only for a ClusterRepository: remove the field"
+                              rule: "!has(self.__namespace__)"
+                          workloadIdentity:
+                            description: Not supported.
+                            type: object
+                            x-kubernetes-preserve-unknown-fields: true
+                        type: object
+                        x-kubernetes-validations:
+                        - message: "spec.backend.azure.auth.workloadIdentity is not supported by this release: use auth.secretRef, with a Secret that holds the credentials"
+                          rule: "!has(self.workloadIdentity)"
+                        - message: "spec.backend.azure.auth.secretRef is required: name the Secret that holds the credentials"
+                          rule: has(self.secretRef) || has(self.workloadIdentity)
+                      container:
+                        description: Name of an existing container.
+                        maxLength: 63
+                        minLength: 1
+                        type: string
+                      prefix:
+                        description: >-
+                          Object name prefix. It is used exactly as written, so end it with `/`. Defaults
+                          to the root.
+                        maxLength: 512
+                        type: string
+                      storageAccount:
+                        description: Name of the storage account.
+                        maxLength: 63
+                        minLength: 1
+                        type: string
+                    required:
+                    - auth
+                    - container
+                    - storageAccount
                     type: object
-                    x-kubernetes-preserve-unknown-fields: true
                   b2:
                     description: Not supported.
                     type: object
@@ -118,9 +176,59 @@ spec:
                     - volume
                     type: object
                   gcs:
-                    description: Not supported.
+                    description: A bucket in Google Cloud Storage. Kopia only.
+                    nullable: true
+                    properties:
+                      auth:
+                        description: The Secret needs `KOPIA_GCS_CREDENTIALS`, the JSON key of a service account.
+                        properties:
+                          secretRef:
+                            description: The Secret with the credentials.
+                            nullable: true
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                              namespace:
+                                description: >-
+                                  Namespace of the Secret. ClusterRepository only. Defaults to the password
+                                  Secret's namespace.
+                                maxLength: 63
+                                nullable: true
+                                type: string
+                            required:
+                            - name
+                            type: object
+                            x-kubernetes-validations:
+                            - message: "spec.backend.gcs.auth.secretRef.namespace is only for a ClusterRepository: remove the field"
+                              rule: "!has(self.__namespace__)"
+                          workloadIdentity:
+                            description: Not supported.
+                            type: object
+                            x-kubernetes-preserve-unknown-fields: true
+                        type: object
+                        x-kubernetes-validations:
+                        - message: "spec.backend.gcs.auth.workloadIdentity is not supported by this release: use auth.secretRef, with a Secret that holds the credentials"
+                          rule: "!has(self.workloadIdentity)"
+                        - message: "spec.backend.gcs.auth.secretRef is required: name the Secret that holds the credentials"
+                          rule: has(self.secretRef) || has(self.workloadIdentity)
+                      bucket:
+                        description: Name of an existing bucket.
+                        maxLength: 255
+                        minLength: 1
+                        type: string
+                      prefix:
+                        description: >-
+                          Object name prefix. It is used exactly as written, so end it with `/`. Defaults
+                          to the root.
+                        maxLength: 512
+                        type: string
+                    required:
+                    - auth
+                    - bucket
                     type: object
-                    x-kubernetes-preserve-unknown-fields: true
                   gdrive:
                     description: Not supported.
                     type: object
@@ -161,15 +269,23 @@ spec:
                             - message: "spec.backend.s3.auth.secretRef.namespace is only for a ClusterRepository: remove the field and put the Secret in the Repository's namespace"
                               rule: "!has(self.__namespace__)"
                           workloadIdentity:
-                            description: Not supported.
+                            description: Uses the IAM role of a ServiceAccount instead of stored keys.
+                            nullable: true
+                            properties:
+                              serviceAccountName:
+                                description: >-
+                                  ServiceAccount in the Job's namespace. The Helm value
+                                  `features.workloadIdentity.serviceAccountNames` must list it.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - serviceAccountName
                             type: object
-                            x-kubernetes-preserve-unknown-fields: true
                         type: object
                         x-kubernetes-validations:
-                        - message: "spec.backend.s3.auth.workloadIdentity is not supported by this release: use auth.secretRef, with a Secret that holds the keys"
-                          rule: "!has(self.workloadIdentity)"
-                        - message: "spec.backend.s3.auth.secretRef is required: name the Secret that holds the S3 credentials"
-                          rule: has(self.secretRef) || has(self.workloadIdentity)
+                        - message: spec.backend.s3.auth needs exactly one of secretRef and workloadIdentity
+                          rule: has(self.secretRef) != has(self.workloadIdentity)
                       bucket:
                         description: Name of an existing bucket.
                         maxLength: 255
@@ -249,31 +365,120 @@ spec:
                         segment
                       rule: "!has(self.prefix) || !(self.prefix.startsWith('/') || self.prefix.contains('//') || self.prefix.split('/').exists(part, part == '.' || part == '..'))"
                   sftp:
-                    description: Not supported.
+                    description: A directory on an SFTP server. Kopia only.
+                    nullable: true
+                    properties:
+                      auth:
+                        description: >-
+                          The Secret needs `KOPIA_SFTP_KEY_DATA`, a private key without a passphrase, and
+                          `KOPIA_SFTP_KNOWN_HOSTS`.
+                        properties:
+                          secretRef:
+                            description: The Secret with the credentials.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                              namespace:
+                                description: >-
+                                  Namespace of the Secret. ClusterRepository only. Defaults to the password
+                                  Secret's namespace.
+                                maxLength: 63
+                                nullable: true
+                                type: string
+                            required:
+                            - name
+                            type: object
+                            x-kubernetes-validations:
+                            - message: "spec.backend.sftp.auth.secretRef.namespace is only for a ClusterRepository: remove the field"
+                              rule: "!has(self.__namespace__)"
+                        required:
+                        - secretRef
+                        type: object
+                      host:
+                        description: Hostname or IP address. Put an IPv6 address in brackets.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                      path:
+                        description: Directory of the repository. It is created if it is missing.
+                        maxLength: 1024
+                        minLength: 1
+                        type: string
+                      port:
+                        default: 22
+                        description: TCP port.
+                        maximum: 65535.0
+                        minimum: 1.0
+                        type: integer
+                      username:
+                        description: User to log in as.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - auth
+                    - host
+                    - path
+                    - username
                     type: object
-                    x-kubernetes-preserve-unknown-fields: true
                   webDav:
-                    description: Not supported.
+                    description: A collection on a WebDAV server. Kopia only.
+                    nullable: true
+                    properties:
+                      auth:
+                        description: The Secret needs `KOPIA_WEBDAV_USERNAME` and `KOPIA_WEBDAV_PASSWORD`.
+                        properties:
+                          secretRef:
+                            description: The Secret with the credentials.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                              namespace:
+                                description: >-
+                                  Namespace of the Secret. ClusterRepository only. Defaults to the password
+                                  Secret's namespace.
+                                maxLength: 63
+                                nullable: true
+                                type: string
+                            required:
+                            - name
+                            type: object
+                            x-kubernetes-validations:
+                            - message: "spec.backend.webDav.auth.secretRef.namespace is only for a ClusterRepository: remove the field"
+                              rule: "!has(self.__namespace__)"
+                        required:
+                        - secretRef
+                        type: object
+                      url:
+                        description: HTTP or HTTPS URL of an existing collection.
+                        maxLength: 1024
+                        minLength: 1
+                        type: string
+                    required:
+                    - auth
+                    - url
                     type: object
-                    x-kubernetes-preserve-unknown-fields: true
+                    x-kubernetes-validations:
+                    - message: >-
+                        spec.backend.webDav.url must be an http or https URL without credentials, a
+                        query or a fragment
+                      rule: self.url.matches('^https?://[^/@?# ]+(/[^?#]*)?$')
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.backend.azure is not supported by this release: use spec.backend.filesystem or spec.backend.s3"
-                  rule: "!has(self.azure)"
-                - message: "spec.backend.gcs is not supported by this release: use spec.backend.filesystem or spec.backend.s3"
-                  rule: "!has(self.gcs)"
-                - message: "spec.backend.b2 is not supported by this release: use spec.backend.filesystem or spec.backend.s3"
+                - message: "spec.backend.b2 is not supported by this release: use s3 with the bucket's S3-compatible endpoint"
                   rule: "!has(self.b2)"
-                - message: "spec.backend.sftp is not supported by this release: use spec.backend.filesystem or spec.backend.s3"
-                  rule: "!has(self.sftp)"
-                - message: "spec.backend.webDav is not supported by this release: use spec.backend.filesystem or spec.backend.s3"
-                  rule: "!has(self.webDav)"
-                - message: "spec.backend.rclone is not supported by this release: use spec.backend.filesystem or spec.backend.s3"
+                - message: "spec.backend.rclone is not supported by this release: run rclone serve webdav for the remote, and use webDav"
                   rule: "!has(self.rclone)"
-                - message: "spec.backend.gdrive is not supported by this release: use spec.backend.filesystem or spec.backend.s3"
+                - message: "spec.backend.gdrive is not supported by this release: run rclone serve webdav for the remote, and use webDav"
                   rule: "!has(self.gdrive)"
-                - message: "spec.backend needs exactly one key: set spec.backend.filesystem or spec.backend.s3"
-                  rule: has(self.filesystem) != has(self.s3)
+                - message: spec.backend needs exactly one of filesystem, s3, azure, gcs, sftp and webDav
+                  rule: "(has(self.filesystem) ? 1 : 0) + (has(self.s3) ? 1 : 0) + (has(self.azure) ? 1 : 0) + (has(self.gcs) ? 1 : 0) + (has(self.sftp) ? 1 : 0) + (has(self.webDav) ? 1 : 0) == 1"
               bootstrap:
                 description: Settings of the Job that connects to the repository and probes its health.
                 nullable: true
@@ -333,7 +538,11 @@ spec:
                     nullable: true
                     type: string
                   foreignSnapshots:
-                    description: Not supported.
+                    description: How a scan treats the snapshots of other clusters.
+                    enum:
+                    - Ignore
+                    - Fallback
+                    nullable: true
                     type: string
                   periodicRefresh:
                     default: false
@@ -365,8 +574,6 @@ spec:
                     type: object
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.catalog.foreignSnapshots is not supported by this release: remove the field"
-                  rule: "!has(self.foreignSnapshots)"
                 - message: >-
                     spec.catalog.refreshInterval must be a duration of at least 30s, such as 45m or
                     6h
@@ -2129,7 +2336,7 @@ spec:
             - encryption
             type: object
             x-kubernetes-validations:
-            - message: "spec.seed is not supported by this release: remove the field"
+            - message: "spec.seed is not supported by this release: copy the existing repository first, with a RepositoryReplication or kopia repository sync-to"
               rule: "!has(self.seed)"
             - message: "spec.moverDefaults.throttle requires engine Kopia: remove the field"
               rule: >-
@@ -2143,6 +2350,10 @@ spec:
               rule: >-
                 self.engine == 'Kopia' || !has(self.maintenance) ||
                 !has(self.maintenance.takeoverPolicy)
+            - message: "spec.backend must be filesystem or s3 with engine Restic: use one of them, or engine Kopia"
+              rule: >-
+                self.engine == 'Kopia' || !(has(self.backend.azure) || has(self.backend.gcs) ||
+                has(self.backend.sftp) || has(self.backend.webDav))
             - message: "spec.server requires engine Kopia: remove the field"
               rule: self.engine == 'Kopia' || !has(self.server)
             - message: "spec.health.indexBlobWarnThreshold requires engine Kopia: remove the field"
@@ -2230,7 +2441,7 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
-                  nextVerificationScanAt:
+                  nextDeletionCheckAt:
                     description: Time of the next scan that verifies that deleted snapshots are still absent.
                     format: date-time
                     nullable: true
@@ -2371,7 +2582,7 @@ spec:
                     description: The `allow-mass-deletion` annotation as first observed.
                     nullable: true
                     properties:
-                      effective:
+                      maxDeletionTimestamp:
                         description: Deletions requested up to and including this time are approved.
                         format: date-time
                         type: string
@@ -2383,7 +2594,7 @@ spec:
                         description: Exact value of the annotation.
                         type: string
                     required:
-                    - effective
+                    - maxDeletionTimestamp
                     - seenAt
                     - value
                     type: object
@@ -2396,6 +2607,11 @@ spec:
                         format: date-time
                         nullable: true
                         type: string
+                      held:
+                        default: 0
+                        description: Number of this object's DeletedSnapshots that cannot expire without approval.
+                        format: int64
+                        type: integer
                       nextExpiryAt:
                         description: Earliest expiry of an entry that is not held.
                         format: date-time
@@ -2419,11 +2635,6 @@ spec:
                         format: int64
                         type: integer
                     type: object
-                  heldThrough:
-                    description: Newest deletionTimestamp that is held. Cleared when no held deletion remains.
-                    format: date-time
-                    nullable: true
-                    type: string
                   invalidAcknowledgement:
                     description: Last annotation value rejected as malformed, or as future-dated and not usable.
                     nullable: true
@@ -2457,6 +2668,11 @@ spec:
                         nullable: true
                         type: string
                     type: object
+                  latestHeldDeletionAt:
+                    description: Newest deletionTimestamp that is held. Cleared when no held deletion remains.
+                    format: date-time
+                    nullable: true
+                    type: string
                   recoveryWindow:
                     description: The recovery window in force. Unset if it is 0.
                     nullable: true

@@ -57,9 +57,64 @@ spec:
                 description: Location of the copy. Must be empty or hold an earlier copy of the source.
                 properties:
                   azure:
-                    description: Not supported.
+                    description: A container in Azure Blob Storage. Kopia only.
+                    nullable: true
+                    properties:
+                      auth:
+                        description: >-
+                          The Secret needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. The token is
+                          used if it has both.
+                        properties:
+                          secretRef:
+                            description: The Secret with the credentials.
+                            nullable: true
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                              namespace:
+                                description: >-
+                                  Namespace of the Secret. ClusterRepository only. Defaults to the password
+                                  Secret's namespace.
+                                maxLength: 63
+                                nullable: true
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          workloadIdentity:
+                            description: Not supported.
+                            type: object
+                            x-kubernetes-preserve-unknown-fields: true
+                        type: object
+                        x-kubernetes-validations:
+                        - message: "spec.destination.azure.auth.workloadIdentity is not supported by this release: use auth.secretRef, with a Secret that holds the credentials"
+                          rule: "!has(self.workloadIdentity)"
+                        - message: "spec.destination.azure.auth.secretRef is required: name the Secret that holds the credentials"
+                          rule: has(self.secretRef) || has(self.workloadIdentity)
+                      container:
+                        description: Name of an existing container.
+                        maxLength: 63
+                        minLength: 1
+                        type: string
+                      prefix:
+                        description: >-
+                          Object name prefix. It is used exactly as written, so end it with `/`. Defaults
+                          to the root.
+                        maxLength: 512
+                        type: string
+                      storageAccount:
+                        description: Name of the storage account.
+                        maxLength: 63
+                        minLength: 1
+                        type: string
+                    required:
+                    - auth
+                    - container
+                    - storageAccount
                     type: object
-                    x-kubernetes-preserve-unknown-fields: true
                   b2:
                     description: Not supported.
                     type: object
@@ -117,9 +172,56 @@ spec:
                     - volume
                     type: object
                   gcs:
-                    description: Not supported.
+                    description: A bucket in Google Cloud Storage. Kopia only.
+                    nullable: true
+                    properties:
+                      auth:
+                        description: The Secret needs `KOPIA_GCS_CREDENTIALS`, the JSON key of a service account.
+                        properties:
+                          secretRef:
+                            description: The Secret with the credentials.
+                            nullable: true
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                              namespace:
+                                description: >-
+                                  Namespace of the Secret. ClusterRepository only. Defaults to the password
+                                  Secret's namespace.
+                                maxLength: 63
+                                nullable: true
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          workloadIdentity:
+                            description: Not supported.
+                            type: object
+                            x-kubernetes-preserve-unknown-fields: true
+                        type: object
+                        x-kubernetes-validations:
+                        - message: "spec.destination.gcs.auth.workloadIdentity is not supported by this release: use auth.secretRef, with a Secret that holds the credentials"
+                          rule: "!has(self.workloadIdentity)"
+                        - message: "spec.destination.gcs.auth.secretRef is required: name the Secret that holds the credentials"
+                          rule: has(self.secretRef) || has(self.workloadIdentity)
+                      bucket:
+                        description: Name of an existing bucket.
+                        maxLength: 255
+                        minLength: 1
+                        type: string
+                      prefix:
+                        description: >-
+                          Object name prefix. It is used exactly as written, so end it with `/`. Defaults
+                          to the root.
+                        maxLength: 512
+                        type: string
+                    required:
+                    - auth
+                    - bucket
                     type: object
-                    x-kubernetes-preserve-unknown-fields: true
                   gdrive:
                     description: Not supported.
                     type: object
@@ -157,15 +259,23 @@ spec:
                             - name
                             type: object
                           workloadIdentity:
-                            description: Not supported.
+                            description: Uses the IAM role of a ServiceAccount instead of stored keys.
+                            nullable: true
+                            properties:
+                              serviceAccountName:
+                                description: >-
+                                  ServiceAccount in the Job's namespace. The Helm value
+                                  `features.workloadIdentity.serviceAccountNames` must list it.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - serviceAccountName
                             type: object
-                            x-kubernetes-preserve-unknown-fields: true
                         type: object
                         x-kubernetes-validations:
-                        - message: "spec.destination.s3.auth.workloadIdentity is not supported by this release: use auth.secretRef"
-                          rule: "!has(self.workloadIdentity)"
-                        - message: "spec.destination.s3.auth.secretRef is required: name the Secret that holds the S3 credentials"
-                          rule: has(self.secretRef) || has(self.workloadIdentity)
+                        - message: spec.destination.s3.auth needs exactly one of secretRef and workloadIdentity
+                          rule: has(self.secretRef) != has(self.workloadIdentity)
                       bucket:
                         description: Name of an existing bucket.
                         maxLength: 255
@@ -242,31 +352,116 @@ spec:
                         '..' segment
                       rule: "!has(self.prefix) || !(self.prefix.startsWith('/') || self.prefix.contains('//') || self.prefix.split('/').exists(part, part == '.' || part == '..'))"
                   sftp:
-                    description: Not supported.
+                    description: A directory on an SFTP server. Kopia only.
+                    nullable: true
+                    properties:
+                      auth:
+                        description: >-
+                          The Secret needs `KOPIA_SFTP_KEY_DATA`, a private key without a passphrase, and
+                          `KOPIA_SFTP_KNOWN_HOSTS`.
+                        properties:
+                          secretRef:
+                            description: The Secret with the credentials.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                              namespace:
+                                description: >-
+                                  Namespace of the Secret. ClusterRepository only. Defaults to the password
+                                  Secret's namespace.
+                                maxLength: 63
+                                nullable: true
+                                type: string
+                            required:
+                            - name
+                            type: object
+                        required:
+                        - secretRef
+                        type: object
+                      host:
+                        description: Hostname or IP address. Put an IPv6 address in brackets.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                      path:
+                        description: Directory of the repository. It is created if it is missing.
+                        maxLength: 1024
+                        minLength: 1
+                        type: string
+                      port:
+                        default: 22
+                        description: TCP port.
+                        maximum: 65535.0
+                        minimum: 1.0
+                        type: integer
+                      username:
+                        description: User to log in as.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - auth
+                    - host
+                    - path
+                    - username
                     type: object
-                    x-kubernetes-preserve-unknown-fields: true
                   webDav:
-                    description: Not supported.
+                    description: A collection on a WebDAV server. Kopia only.
+                    nullable: true
+                    properties:
+                      auth:
+                        description: The Secret needs `KOPIA_WEBDAV_USERNAME` and `KOPIA_WEBDAV_PASSWORD`.
+                        properties:
+                          secretRef:
+                            description: The Secret with the credentials.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                              namespace:
+                                description: >-
+                                  Namespace of the Secret. ClusterRepository only. Defaults to the password
+                                  Secret's namespace.
+                                maxLength: 63
+                                nullable: true
+                                type: string
+                            required:
+                            - name
+                            type: object
+                        required:
+                        - secretRef
+                        type: object
+                      url:
+                        description: HTTP or HTTPS URL of an existing collection.
+                        maxLength: 1024
+                        minLength: 1
+                        type: string
+                    required:
+                    - auth
+                    - url
                     type: object
-                    x-kubernetes-preserve-unknown-fields: true
+                    x-kubernetes-validations:
+                    - message: >-
+                        spec.destination.webDav.url must be an http or https URL without credentials, a
+                        query or a fragment
+                      rule: self.url.matches('^https?://[^/@?# ]+(/[^?#]*)?$')
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.destination.azure is not supported by this release: use spec.destination.filesystem or spec.destination.s3"
-                  rule: "!has(self.azure)"
-                - message: "spec.destination.gcs is not supported by this release: use spec.destination.filesystem or spec.destination.s3"
-                  rule: "!has(self.gcs)"
-                - message: "spec.destination.b2 is not supported by this release: use spec.destination.filesystem or spec.destination.s3"
+                - message: "spec.destination.b2 is not supported by this release: use s3 with the bucket's S3-compatible endpoint"
                   rule: "!has(self.b2)"
-                - message: "spec.destination.sftp is not supported by this release: use spec.destination.filesystem or spec.destination.s3"
-                  rule: "!has(self.sftp)"
-                - message: "spec.destination.webDav is not supported by this release: use spec.destination.filesystem or spec.destination.s3"
-                  rule: "!has(self.webDav)"
-                - message: "spec.destination.rclone is not supported by this release: use spec.destination.filesystem or spec.destination.s3"
+                - message: "spec.destination.rclone is not supported by this release: run rclone serve webdav for the remote, and use webDav"
                   rule: "!has(self.rclone)"
-                - message: "spec.destination.gdrive is not supported by this release: use spec.destination.filesystem or spec.destination.s3"
+                - message: "spec.destination.gdrive is not supported by this release: run rclone serve webdav for the remote, and use webDav"
                   rule: "!has(self.gdrive)"
-                - message: "spec.destination needs exactly one key: set spec.destination.filesystem or spec.destination.s3"
-                  rule: has(self.filesystem) != has(self.s3)
+                - message: >-
+                    spec.destination needs exactly one of filesystem, s3, azure, gcs, sftp and
+                    webDav
+                  rule: "(has(self.filesystem) ? 1 : 0) + (has(self.s3) ? 1 : 0) + (has(self.azure) ? 1 : 0) + (has(self.gcs) ? 1 : 0) + (has(self.sftp) ? 1 : 0) + (has(self.webDav) ? 1 : 0) == 1"
               destinationEncryption:
                 description: Not supported.
                 type: object

@@ -145,8 +145,6 @@ spec:
                         type: string
                     type: object
                     x-kubernetes-validations:
-                    - message: "spec.mover.cache.mode: Persistent is not supported on a Restore, which has no later run to use the cache: remove the field"
-                      rule: "!has(self.mode) || self.mode != 'Persistent'"
                     - message: spec.mover.cache.capacity must be a size such as 5Gi
                       rule: "!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
                   inheritSecurityContextFrom:
@@ -877,23 +875,20 @@ spec:
                 - message: spec.source needs exactly one of snapshotRef, fromPolicy, identity
                   rule: "(has(self.snapshotRef) ? 1 : 0) + (has(self.fromPolicy) ? 1 : 0) + (has(self.identity) ? 1 : 0) == 1"
               target:
-                description: Destination. Set exactly one of `pvc`, `pvcRef`, `populator` and `listing`.
+                description: Destination. Set exactly one of `pvc`, `pvcRef`, `populator` and `browse`.
                 properties:
-                  listing:
+                  browse:
                     description: >-
-                      Restore nothing, and write a list of the files to the Job's log. Used by
-                      `kubectl holdfast ls`.
+                      Restore nothing, and look inside the source's snapshots. Used by `kubectl
+                      holdfast`.
                     nullable: true
                     properties:
-                      path:
-                        default: ""
-                        description: Directory or file, relative to the volume's root. Defaults to the root.
-                        maxLength: 1024
+                      tokenHash:
+                        description: "SHA-256 of a secret token, in lowercase hexadecimal. Starts a session: a pod that serves the files by port-forward to clients that have the token. The operator deletes the Restore when the session is idle, or after an hour. If unset, the Restore only finds the snapshot and records it in `status.resolved`."
+                        maxLength: 64
+                        minLength: 64
+                        nullable: true
                         type: string
-                      recursive:
-                        default: false
-                        description: Also list the contents of subdirectories.
-                        type: boolean
                     type: object
                   populator:
                     description: >-
@@ -957,23 +952,23 @@ spec:
                     required:
                     - name
                     type: object
-                  stream:
+                  streamExec:
                     description: Not supported.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.target.stream is not supported by this release: restore to a PVC and read the data from there"
-                  rule: "!has(self.stream)"
-                - message: spec.target needs exactly one of pvc, pvcRef, populator, listing
-                  rule: "(has(self.pvc) ? 1 : 0) + (has(self.pvcRef) ? 1 : 0) + (has(self.populator) ? 1 : 0) + (has(self.listing) ? 1 : 0) == 1"
+                - message: "spec.target.streamExec is not supported by this release: restore to a PVC and read the data from there"
+                  rule: "!has(self.streamExec)"
+                - message: spec.target needs exactly one of pvc, pvcRef, populator, browse
+                  rule: "(has(self.pvc) ? 1 : 0) + (has(self.pvcRef) ? 1 : 0) + (has(self.populator) ? 1 : 0) + (has(self.browse) ? 1 : 0) == 1"
             required:
             - source
             - target
             type: object
             x-kubernetes-validations:
-            - message: "spec.target.listing writes no files: remove spec.selection and spec.options"
-              rule: "!has(self.target.listing) || !(has(self.selection) || has(self.options))"
+            - message: "spec.target.browse writes no files: remove spec.selection and spec.options"
+              rule: "!has(self.target.browse) || !(has(self.selection) || has(self.options))"
             - message: "spec.repository is required with source.identity: name the repository"
               rule: "!has(self.source.identity) || has(self.repository)"
             - message: "spec.repository is not allowed with source.snapshotRef, because the Snapshot determines the repository: remove the field"
@@ -1274,6 +1269,34 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
+                  owners:
+                    description: Up to two of the most common owners of the files, if the snapshot records them.
+                    items:
+                      description: A user and its groups.
+                      properties:
+                        fsGroup:
+                          description: The pod's `fsGroup`.
+                          format: int64
+                          nullable: true
+                          type: integer
+                        gid:
+                          description: Group ID.
+                          format: int64
+                          nullable: true
+                          type: integer
+                        supplementalGroups:
+                          description: The pod's `supplementalGroups`.
+                          items:
+                            format: int64
+                            type: integer
+                          type: array
+                        uid:
+                          description: User ID.
+                          format: int64
+                          nullable: true
+                          type: integer
+                      type: object
+                    type: array
                   pinnedAt:
                     default: "1970-01-01T00:00:00Z"
                     description: Time the snapshot was selected.

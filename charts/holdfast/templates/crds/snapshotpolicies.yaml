@@ -178,7 +178,8 @@ spec:
                     nullable: true
                     type: boolean
                   ignoreIdenticalSnapshots:
-                    description: Not supported.
+                    description: "No effect: every backup creates a snapshot, and unchanged data takes no extra space."
+                    nullable: true
                     type: boolean
                   ignoreRules:
                     description: "Patterns to exclude, in `.gitignore` syntax without negation. Setting this field, even to an empty list, replaces the defaults: `/lost+found`, `/System Volume Information`, `/$RECYCLE.BIN`, `/@eaDir`, `/.snapshot` and `/.zfs`."
@@ -191,14 +192,12 @@ spec:
                     type: array
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.files.ignoreIdenticalSnapshots is not supported by this release: remove the field; every backup creates a snapshot, and unchanged data takes no extra space"
-                  rule: "!has(self.ignoreIdenticalSnapshots)"
                 - message: "spec.files.ignoreRules: a pattern must not start with '!' or '#', or end with '\\'; list only the paths to exclude"
                   rule: "!has(self.ignoreRules) || self.ignoreRules.all(r, !r.startsWith('!') && !r.startsWith('#') && !r.endsWith('\\\\'))"
               groupBy:
                 description: >-
                   None gives each source its own VolumeSnapshot. VolumeGroupSnapshot is accepted
-                  only with a single source, where it has the same result.
+                  only with a single named PVC, where it has the same result.
                 maxLength: 32
                 nullable: true
                 type: string
@@ -435,6 +434,10 @@ spec:
                     or control characters, and must not start with '-' or start or end with
                     whitespace
                   rule: "!has(self.hostname) || self.hostname.matches('^[^-@:/[:cntrl:][:space:]]([^@:/[:cntrl:]]*[^@:/[:cntrl:][:space:]])?$')"
+              kopiaArgs:
+                description: Not supported.
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               mover:
                 description: >-
                   Pod settings for backup Jobs. Each field overrides the repository's
@@ -1074,7 +1077,7 @@ spec:
                   Volumes to back up. Each gets its own Snapshots, and retention applies to each
                   separately.
                 items:
-                  description: A volume to back up.
+                  description: One or several volumes to back up. Set exactly one of `pvc` and `pvcSelector`.
                   properties:
                     acknowledgeLiveMutation:
                       description: Not supported.
@@ -1084,7 +1087,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     pvc:
-                      description: PVC in the policy's namespace. Required.
+                      description: PVC in the policy's namespace.
                       nullable: true
                       properties:
                         name:
@@ -1096,9 +1099,77 @@ spec:
                       - name
                       type: object
                     pvcSelector:
-                      description: Not supported.
+                      description: >-
+                        Selects PVCs in the policy's namespace by label. A PVC that no longer matches
+                        keeps its snapshots.
+                      nullable: true
+                      properties:
+                        labelSelector:
+                          default: {}
+                          description: >-
+                            Labels of the PVCs. An empty selector matches every PVC except temporary ones
+                            and the repository's own.
+                          properties:
+                            matchExpressions:
+                              description: Requirements that must all be met.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: Label key.
+                                    maxLength: 317
+                                    minLength: 1
+                                    type: string
+                                  operator:
+                                    description: Relationship of the label to `values`.
+                                    enum:
+                                    - In
+                                    - NotIn
+                                    - Exists
+                                    - DoesNotExist
+                                    type: string
+                                  values:
+                                    description: Required for In and NotIn; otherwise must be empty.
+                                    items:
+                                      maxLength: 63
+                                      type: string
+                                    maxItems: 64
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                                x-kubernetes-validations:
+                                - message: >-
+                                    spec.sources[].pvcSelector.labelSelector.matchExpressions[].values must be set
+                                    for In and NotIn, and empty for other operators
+                                  rule: >-
+                                    (self.operator in ['In', 'NotIn']) == (has(self.values) && size(self.values) >
+                                    0)
+                              maxItems: 32
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Labels that must all match.
+                              type: object
+                          type: object
+                        namespaceSelector:
+                          description: If set, must name only the policy's namespace.
+                          nullable: true
+                          properties:
+                            matchNames:
+                              description: Names of the namespaces.
+                              items:
+                                maxLength: 63
+                                type: string
+                              maxItems: 100
+                              type: array
+                          type: object
+                          x-kubernetes-validations:
+                          - message: "spec.sources[].pvcSelector.namespaceSelector may name only the policy's own namespace: create a SnapshotPolicy in each namespace"
+                            rule: "!has(self.matchNames) || size(self.matchNames) <= 1"
                       type: object
-                      x-kubernetes-preserve-unknown-fields: true
                     readOnly:
                       default: true
                       description: >-
@@ -1114,7 +1185,7 @@ spec:
                       nullable: true
                       type: string
                     sourcePathStrategy:
-                      description: "Only PvcName, the default, is supported: the recorded path is `/pvc/<name>`."
+                      description: "The recorded path: `/pvc/<name>` with PvcName, the default, or `/pvc/<namespace>/<name>` with PvcNamespacedName, which requires `pvcSelector`."
                       maxLength: 32
                       nullable: true
                       type: string
@@ -1124,11 +1195,9 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                   type: object
                   x-kubernetes-validations:
-                  - message: "spec.sources[].pvcSelector is not supported by this release: use sources[].pvc"
-                    rule: "!has(self.pvcSelector)"
-                  - message: "spec.sources[].nfs is not supported by this release: use sources[].pvc"
+                  - message: "spec.sources[].nfs is not supported by this release: bind a PVC to an NFS PersistentVolume, and name it in sources[].pvc with copyMethod: Direct"
                     rule: "!has(self.nfs)"
-                  - message: "spec.sources[].stream is not supported by this release: use sources[].pvc"
+                  - message: "spec.sources[].stream is not supported by this release: write the dump to a PVC in a beforeSnapshot hook, and name it in sources[].pvc"
                     rule: "!has(self.stream)"
                   - message: "spec.sources[].acknowledgeLiveMutation is not supported by this release: remove the field"
                     rule: "!has(self.acknowledgeLiveMutation)"
@@ -1136,10 +1205,10 @@ spec:
                       spec.sources[].sourcePathOverride must be an absolute path such as /data,
                       without empty, '.' or '..' segments
                     rule: "!has(self.sourcePathOverride) || (self.sourcePathOverride.matches('^(/[^/[:cntrl:]]+)+$') && !self.sourcePathOverride.matches('/[.][.]?(/|$)'))"
-                  - message: "spec.sources[].sourcePathStrategy supports only PvcName: use sourcePathOverride"
-                    rule: "!has(self.sourcePathStrategy) || self.sourcePathStrategy == 'PvcName'"
-                  - message: "spec.sources[].pvc is required: name a PVC in this namespace"
-                    rule: has(self.pvc)
+                  - message: "spec.sources[].sourcePathStrategy must be PvcName, or PvcNamespacedName with a pvcSelector: for a named PVC, use sourcePathOverride"
+                    rule: "!has(self.sourcePathStrategy) || self.sourcePathStrategy == 'PvcName' || (has(self.pvcSelector) && self.sourcePathStrategy == 'PvcNamespacedName')"
+                  - message: spec.sources[] needs exactly one of pvc and pvcSelector
+                    rule: has(self.pvc) != has(self.pvcSelector)
                 maxItems: 100
                 minItems: 1
                 type: array
@@ -1346,10 +1415,12 @@ spec:
             - sources
             type: object
             x-kubernetes-validations:
-            - message: "spec.preflight is not supported by this release: remove the field"
+            - message: "spec.preflight is not supported by this release: backups already wait for the repository's spec.health.probe; for other checks, use a beforeSnapshot hook"
               rule: "!has(self.preflight)"
-            - message: "spec.extraArgs is not supported by this release: remove the field"
+            - message: "spec.extraArgs is not supported by this release: use spec.compression, spec.files, spec.errorHandling and spec.upload"
               rule: "!has(self.extraArgs)"
+            - message: "spec.kopiaArgs is not supported by this release: use spec.compression, spec.files, spec.errorHandling and spec.upload"
+              rule: "!has(self.kopiaArgs)"
             - message: spec needs exactly one of repository and repositories
               rule: has(self.repository) != has(self.repositories)
             - message: "spec.repositories lists a repository twice: remove the duplicate"
@@ -1364,8 +1435,17 @@ spec:
                 a.pvc.name == b.pvc.name))
             - message: "spec.staging does not apply to copyMethod: Direct: remove it"
               rule: self.copyMethod != 'Direct' || !has(self.staging)
-            - message: "spec.groupBy: group snapshots of several sources are not supported by this release: use None"
-              rule: "!has(self.groupBy) || self.groupBy == 'None' || (self.groupBy == 'VolumeGroupSnapshot' && size(self.sources) == 1)"
+            - message: "spec.groupBy: group snapshots of several PVCs are not supported by this release: use None"
+              rule: "!has(self.groupBy) || self.groupBy == 'None' || (self.groupBy == 'VolumeGroupSnapshot' && size(self.sources) == 1 && self.sources.all(a, !has(a.pvcSelector)))"
+            - message: spec.sources[].sourcePathStrategy must be the same for every pvcSelector
+              rule: >-
+                self.sources.all(a, !has(a.pvcSelector) || (has(a.sourcePathStrategy) &&
+                a.sourcePathStrategy == 'PvcNamespacedName')) || self.sources.all(a,
+                !has(a.sourcePathStrategy) || a.sourcePathStrategy != 'PvcNamespacedName')
+            - message: "spec.sources[].sourcePathOverride could give two PVCs the same path: in a policy with a pvcSelector, set it only for a named PVC, and outside /pvc/"
+              rule: >-
+                self.sources.all(a, !has(a.pvcSelector)) || self.sources.all(a,
+                !has(a.sourcePathOverride) || (has(a.pvc) && !a.sourcePathOverride.startsWith('/pvc/')))
             - message: "spec.credentialProjection.enabled requires a ClusterRepository, because a Repository's Secret is already in this namespace: remove the field"
               rule: "!has(self.credentialProjection) || !self.credentialProjection.enabled || (has(self.repository) && self.repository.kind == 'ClusterRepository') || (has(self.repositories) && self.repositories.exists(r, r.kind == 'ClusterRepository'))"
             - message: "spec.sources[].readOnly: false would let fsGroup change the live volume: remove the field, or set copyMethod to Snapshot or Clone"
@@ -1383,6 +1463,12 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
+                  initialScanTarget:
+                    description: >-
+                      Identity and repository for which the initial scan has been requested or was
+                      not needed.
+                    nullable: true
+                    type: string
                   lastAdoptedAt:
                     description: Time a snapshot was last adopted.
                     format: date-time
@@ -1395,12 +1481,6 @@ spec:
                     items:
                       type: string
                     type: array
-                  initialScanTarget:
-                    description: >-
-                      Identity and repository for which the initial scan has been requested or was
-                      not needed.
-                    nullable: true
-                    type: string
                   skippedByRetention:
                     description: >-
                       Snapshots not adopted because retention would immediately prune the object and
@@ -1541,14 +1621,6 @@ spec:
                   snapshots exist.
                 nullable: true
                 properties:
-                  lastPolicyApproval:
-                    description: Last consumed value of this policy's `allow-identity-change` annotation.
-                    nullable: true
-                    type: string
-                  lastRepositoryApproval:
-                    description: Last consumed value of the repository's `allow-identity-change` annotation.
-                    nullable: true
-                    type: string
                   identity:
                     description: Username and hostname in effect.
                     nullable: true
@@ -1563,6 +1635,14 @@ spec:
                     - hostname
                     - username
                     type: object
+                  lastPolicyApproval:
+                    description: Last consumed value of this policy's `allow-identity-change` annotation.
+                    nullable: true
+                    type: string
+                  lastRepositoryApproval:
+                    description: Last consumed value of the repository's `allow-identity-change` annotation.
+                    nullable: true
+                    type: string
                   otherSourcePaths:
                     description: Paths of the other entries of `spec.sources`.
                     items:
@@ -1582,14 +1662,6 @@ spec:
                 items:
                   description: Snapshot identity in effect for a policy.
                   properties:
-                    lastPolicyApproval:
-                      description: Last consumed value of this policy's `allow-identity-change` annotation.
-                      nullable: true
-                      type: string
-                    lastRepositoryApproval:
-                      description: Last consumed value of the repository's `allow-identity-change` annotation.
-                      nullable: true
-                      type: string
                     identity:
                       description: Username and hostname in effect.
                       nullable: true
@@ -1604,6 +1676,14 @@ spec:
                       - hostname
                       - username
                       type: object
+                    lastPolicyApproval:
+                      description: Last consumed value of this policy's `allow-identity-change` annotation.
+                      nullable: true
+                      type: string
+                    lastRepositoryApproval:
+                      description: Last consumed value of the repository's `allow-identity-change` annotation.
+                      nullable: true
+                      type: string
                     otherSourcePaths:
                       description: Paths of the other entries of `spec.sources`.
                       items:
@@ -1769,6 +1849,11 @@ spec:
                       type: object
                     type: array
                 type: object
+              selectedPvcs:
+                description: Names of the PVCs that `pvcSelector` currently adds to the sources.
+                items:
+                  type: string
+                type: array
               verifications:
                 additionalProperties:
                   description: The last verification of one mode.

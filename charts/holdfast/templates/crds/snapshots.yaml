@@ -315,7 +315,7 @@ spec:
                 description: Progress of the policy's hooks.
                 nullable: true
                 properties:
-                  afterSnapshot:
+                  pendingAfterSnapshot:
                     description: Hooks that still have to run, even if the policy is changed or deleted.
                     items:
                       description: A command to run in an existing container.
