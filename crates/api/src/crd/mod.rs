@@ -451,7 +451,7 @@ mod tests {
 
     #[test]
     fn every_unsupported_field_is_in_the_schema() {
-        let tables: [(&str, Vec<Unsupported>); 10] = [
+        let tables: [(&str, Vec<Unsupported>); 11] = [
             ("repositories", unsupported::REPOSITORY.to_vec()),
             (
                 "clusterrepositories",
