@@ -65,6 +65,7 @@ impl<'a> Replica<'a> {
             ..cache
         });
         let engine = Kopia {
+            binary: source.settings.binary.clone(),
             cache,
             ..Kopia::default()
         };
