@@ -265,10 +265,20 @@ fn evaluate(
 }
 
 /// For a snapshot that a schedule cascade retained, whether an earlier scan has discovered it. Its policy adopts it only
-/// then, so that a schedule that is deleted repeatedly has the visible effect that the event announces.
+/// then, so that a schedule that is deleted repeatedly has the visible effect that the event announces. `None` if no
+/// policy adopts from the source, so that no second scan is needed.
 #[must_use]
 pub fn cascade_was_scanned(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Option<bool> {
-    let entry = inputs.journal.get(listed).filter(|entry| entry.cascade)?;
+    let has_adopter = || {
+        inputs
+            .adopters
+            .iter()
+            .any(|adopter| adopter.source == listed.source)
+    };
+    let entry = inputs
+        .journal
+        .get(listed)
+        .filter(|entry| entry.cascade && has_adopter())?;
     let catalog = inputs.repository.status.catalog.as_ref();
     let last_scan = catalog.and_then(|catalog| catalog.last_scan_started_at);
     Some(last_scan.is_some_and(|started| entry.is_older(started)))
