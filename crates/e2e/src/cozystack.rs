@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use holdfast_api::backups::{Backup, BackupJob, JobPhase};
 use holdfast_api::ledger::Artifact;
 use holdfast_api::names;
+use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Api, DeleteParams, ListParams, PostParams};
@@ -138,6 +139,26 @@ impl Tenant {
         })
         .await?;
         Ok(this)
+    }
+
+    /// Waits until the namespace has the webhook that rejects BackupJobs while the operator is down.
+    pub async fn until_fails_closed(&self) -> Result<()> {
+        let configurations: Api<ValidatingWebhookConfiguration> = Api::all(self.lab.client.clone());
+        until("the webhook to select the namespace", TIMEOUT, || async {
+            let webhooks = json!(
+                configurations
+                    .get(names::QUOTA_WEBHOOK_CONFIGURATION)
+                    .await?
+                    .webhooks
+            );
+            let selector = webhooks[0]["namespaceSelector"].to_string();
+            Ok(if selector.contains(&self.namespace) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending(selector)
+            })
+        })
+        .await
     }
 
     /// A BackupJob whose archive will have `bytes` bytes.

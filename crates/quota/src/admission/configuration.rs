@@ -19,6 +19,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The polling interval. A Helm upgrade may clear the bundle at any time.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How soon a new limit or namespace updates the selectors. Until then, the namespace's webhook fails open.
+const CHANGE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The webhook for namespaces with a backup limit, which has the configured failure policy.
 pub const LIMITED_WEBHOOK: &str = "quota.holdfast.backups.cozystack.io";
@@ -32,6 +34,7 @@ pub async fn publish(client: Client, certs: Certs, admission: Arc<AdmissionWebho
     let configurations: Api<ValidatingWebhookConfiguration> = Api::all(client);
     let mut last_error = String::new();
     loop {
+        let before = source.tenants();
         if let (Some(bundle), true) = (certs.bundle(), leadership.is_leader()) {
             let tenants = source.is_synced().then(|| source.tenants());
             let outcome = sync(&configurations, bundle.as_bytes(), tenants.as_ref(), &writer).await;
@@ -44,8 +47,18 @@ pub async fn publish(client: Client, certs: Certs, admission: Arc<AdmissionWebho
             }
             last_error = message;
         }
+        let changed = async {
+            loop {
+                tokio::time::sleep(CHANGE_INTERVAL).await;
+                let now = source.tenants();
+                if now.limits != before.limits || now.live != before.live {
+                    break;
+                }
+            }
+        };
         tokio::select! {
             () = end.cancelled() => return,
+            () = changed => {}
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }

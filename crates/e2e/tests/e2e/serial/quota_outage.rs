@@ -9,7 +9,6 @@ use holdfast_e2e::lab::DEPLOYMENT;
 use holdfast_e2e::scenario::suffix;
 use holdfast_e2e::testkit::{self, Fakes};
 use holdfast_e2e::{Lab, Poll, TIMEOUT, until};
-use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams};
@@ -29,22 +28,7 @@ async fn outage_rejects_only_new_backup_jobs_under_a_limit() -> Result<()> {
     for name in ["kept", "gone"] {
         tenant.back_up(name, SIZED, name, MIB).await?;
     }
-    let configurations: Api<ValidatingWebhookConfiguration> = Api::all(lab.client.clone());
-    until("the webhook to select the namespace", TIMEOUT, || async {
-        let webhooks = json!(
-            configurations
-                .get(names::QUOTA_WEBHOOK_CONFIGURATION)
-                .await?
-                .webhooks
-        );
-        let selector = webhooks[0]["namespaceSelector"].to_string();
-        Ok(if selector.contains(&tenant.namespace) {
-            Poll::Ready(())
-        } else {
-            Poll::Pending(selector)
-        })
-    })
-    .await?;
+    tenant.until_fails_closed().await?;
     let before = replicas(&lab, 0).await?;
     let result = check_during_outage(&lab, &tenant).await;
     // Scale back up even after a failure: later tests need the operator.
