@@ -678,7 +678,7 @@ async fn out_of_range_values_are_rejected() -> Result<()> {
     assert!(
         reported
             .context("accepted")?
-            .contains("spec.backend needs exactly one key")
+            .contains("spec.backend needs exactly one of")
     );
     for (good, path, value) in [
         (&repository, "spec.deletionProtection.threshold", json!(-1)),
