@@ -10,7 +10,7 @@ use crate::drill::site::Site;
 use crate::progress::Step;
 use crate::{cargo, deploy, paths, sh};
 
-const COMMIT: &str = "57d338dc9b53ea2533a3ca5eeffde7cdc5e7b528";
+const COMMIT: &str = "49e2521eda33a5c392be084569827304c3aacefb";
 /// Environment variable with a directory that contains that commit's operator and mover.
 const PREBUILT: &str = "HOLDFAST_PREBUILT_PREVIOUS";
 
