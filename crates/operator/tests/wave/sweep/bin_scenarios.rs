@@ -1,9 +1,7 @@
 //! Scenarios with a recycle bin whose recovery window is 20 seconds.
 
 use super::cluster::Step;
-use super::scenarios::{
-    Scenario, acknowledge, has_condition, held, job, running, scenario, step, with_steps,
-};
+use super::scenarios::{Scenario, acknowledge, has_condition, held, job, running, step, with_steps};
 use super::setup::{Setup, UNDELETE, at, delete, repository_path, snapshot_path};
 use crate::server::objects::Objects;
 use serde_json::{Value, json};
@@ -47,7 +45,6 @@ fn undelete_when(when: fn(&Objects) -> bool) -> Vec<Step> {
 
 pub fn all() -> Vec<Scenario> {
     vec![
-        scenario("bin: expired", one_of_two),
         with_steps("bin: undeleted while entering", one_of_two, || {
             undelete_when(|objects| entry(objects).is_some())
         }),
@@ -63,18 +60,17 @@ pub fn all() -> Vec<Scenario> {
             |s| deleted(s, 1, 1),
             || vec![step(held(1), snapshot_path("s0"), undelete)],
         ),
-        scenario("bin: last snapshot stays", |s| deleted(s, 2, 10)),
         with_steps(
-            "bin: last snapshot approved",
-            |s| deleted(s, 1, 10),
+            "bin: one snapshot expired, the last one approved",
+            |s| deleted(s, 2, 10),
             || {
                 let held = has_condition(repository_path("nas"), "ExpiryHeld");
-                // An approval needs to be seen after the hold began.
-                let paused = move |objects: &Objects| {
+                // The approval comes when the older entry expires, and covers a hold of any earlier date.
+                let expiring = move |objects: &Objects| {
                     let status = &objects.by_path[&repository_path("nas")]["status"];
                     held(objects) && status["deletionProtection"]["bin"]["pausedUntil"].is_null()
                 };
-                vec![step(paused, repository_path("nas"), acknowledge(at(79)))]
+                vec![step(expiring, repository_path("nas"), acknowledge(at(10_000)))]
             },
         ),
     ]

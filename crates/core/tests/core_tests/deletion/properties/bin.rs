@@ -1,4 +1,4 @@
-//! Simulates the recycle bin of a repository with 500 sources for a year, hour by hour.
+//! Simulates the recycle bin of a repository for a year, hour by hour. The full test tier has 500 sources.
 
 use holdfast_core::bin::{self, Backup, Class, Clock, DEFAULT_WINDOW, Entry, Loss, Rules};
 use holdfast_core::retention::{Completed, Keep, retain};
@@ -9,6 +9,11 @@ const RULES: Rules = Rules {
     threshold: 10,
     window: DEFAULT_WINDOW,
 };
+
+fn source_count() -> u32 {
+    let whole = std::env::var("HOLDFAST_SWEEP").is_ok_and(|what| what == "whole");
+    if whole { 500 } else { 100 }
+}
 
 /// A linear congruential generator, so that a failure can be repeated.
 struct Random(u64);
@@ -154,7 +159,7 @@ fn simulate(accidents: bool) -> Outcome {
         next_backup: random.below(24),
         ..Source::default()
     };
-    let mut sources: Vec<Source> = (0..500).map(source).collect();
+    let mut sources: Vec<Source> = (0..source_count()).map(source).collect();
     let start: Timestamp = "2027-06-01T00:00:00Z".parse().unwrap();
     let (mut clock, mut tripped, mut down_until) = (None, false, 0);
     for hour in 0..366 * 24 {
@@ -177,7 +182,7 @@ fn simulate(accidents: bool) -> Outcome {
             source.next_backup = hour + source.interval + outage;
         }
         if accidents && random.below(60) == 0 {
-            let source = &mut sources[random.below(500) as usize];
+            let source = &mut sources[random.below(source_count()) as usize];
             match random.below(6) {
                 0 => source.keep = random.keep(),
                 1 => source.delete(Class::Unusual, now, |_| true),
@@ -219,9 +224,10 @@ fn simulate(accidents: bool) -> Outcome {
 #[test]
 fn unchanged_policies_need_no_approval_and_keep_the_bin_small() {
     let outcome = simulate(false);
-    // The sources take about 580 backups a day, and an outage postpones expiry by a day.
+    // A hundred sources take about 116 backups a day, and an outage postpones expiry by a day.
+    let hundreds = source_count() as usize / 100;
     assert!(
-        outcome.expired > 100_000 && outcome.largest_bin < 4 * 580,
+        outcome.expired > 20_000 * hundreds && outcome.largest_bin < 4 * 116 * hundreds,
         "{outcome:?}"
     );
 }
