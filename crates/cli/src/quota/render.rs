@@ -24,7 +24,7 @@ pub fn text(report: &Report, only: Option<&str>, wide: bool, now: Timestamp, sty
     }
     for namespace in &report.namespaces {
         if only == Some(namespace.namespace.as_str()) {
-            text.push_str(&details(namespace, wide, style));
+            text.push_str(&details(namespace, &report.namespaces, wide, style));
         }
         for warning in &namespace.warnings {
             text.push_str(&format!(
@@ -139,13 +139,15 @@ fn overview(namespaces: &[Namespace], wide: bool) -> String {
     format!("{}\n", if wide { table.trim_fmt() } else { fitted(table) })
 }
 
-fn details(namespace: &Namespace, wide: bool, style: Style) -> String {
+/// `all` also has the ancestors whose limits the namespace shares.
+fn details(namespace: &Namespace, all: &[Namespace], wide: bool, style: Style) -> String {
     let mut text = String::new();
-    let (size, count) = (
-        namespace.hard_bytes.map(|hard| namespace.used_bytes >= hard),
-        namespace.hard_count.map(|hard| namespace.used_count >= hard),
-    );
-    if size == Some(true) || count == Some(true) {
+    let is_full = |one: &Namespace| {
+        one.hard_bytes.is_some_and(|hard| one.used_bytes >= hard)
+            || one.hard_count.is_some_and(|hard| one.used_count >= hard)
+    };
+    let is_shared = |one: &Namespace| namespace.shares_limits_of.contains(&one.namespace);
+    if is_full(namespace) || all.iter().any(|one| is_shared(one) && is_full(one)) {
         text.push_str(&format!(
             "\n{}\n",
             style.bad(
@@ -159,7 +161,10 @@ fn details(namespace: &Namespace, wide: bool, style: Style) -> String {
             "\nThis namespace shares the backup limit of {ancestor}.\n"
         ));
     }
-    if size.is_none() && count.is_none() && namespace.shares_limits_of.is_empty() {
+    if namespace.hard_bytes.is_none()
+        && namespace.hard_count.is_none()
+        && namespace.shares_limits_of.is_empty()
+    {
         // Otherwise a namespace with many Snapshots appears to store nothing.
         text.push_str(&format!(
             "\nThis namespace has no backup limit. Snapshots are counted only after you add {} or {} to a \
