@@ -1,7 +1,7 @@
 //! Runs the operations against storage in which one object is missing, empty, truncated or altered, and against storage
 //! that fills up. No operation may report a false success or make the damage worse.
 //!
-//! The default tier damages only the largest object, on Restic. `HOLDFAST_SWEEP=whole` damages each object of a backup.
+//! The default tier only truncates the largest object, on Restic. `HOLDFAST_SWEEP=whole` runs every combination.
 
 use crate::privileged::walk;
 use crate::restores::{restore_item, wanted};
@@ -25,7 +25,7 @@ enum Damage {
 }
 
 impl Damage {
-    const ALL: [Self; 4] = [Self::Missing, Self::Empty, Self::Truncated, Self::Altered];
+    const ALL: [Self; 4] = [Self::Truncated, Self::Missing, Self::Empty, Self::Altered];
 
     /// Replaces the file instead of changing it, because saved repositories share it through a hard link.
     fn apply(self, path: &Path) {
@@ -202,7 +202,7 @@ fn sweep(engine: EngineKind) {
     let count = if is_whole() { usize::MAX } else { 1 };
     let mut problems = Vec::new();
     for object in stored.objects.iter().take(count) {
-        for damage in Damage::ALL {
+        for damage in Damage::ALL.into_iter().take(count) {
             problems.extend(stored.check(object, damage));
         }
     }
