@@ -3,7 +3,8 @@
 //! Writing to an existing PVC always needs confirmation. If the PVC appears after the check, the Restore fails.
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_api::{Restore, names};
+use holdfast_api::shared::{RepositoryKind, RepositoryRef};
+use holdfast_api::{Repository, Restore, SnapshotPolicy, names};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec};
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
@@ -26,7 +27,7 @@ pub struct Args {
     #[command(flatten)]
     backup: Selection,
     /// The PVC to write to, which is created if it does not exist. Defaults to the PVC that was backed up.
-    /// Another namespace needs the consent of the backup's namespace.
+    /// Another namespace needs the consent of the backup's namespace, and its own access to the repository.
     #[arg(long, value_name = "[NAMESPACE/]PVC")]
     to: Option<String>,
     /// Restore only this file or directory, relative to the volume's root, as `ls` shows it. No wildcards.
@@ -80,6 +81,13 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             .flat_map(|source| source.values_mut())
         {
             reference["namespace"] = json!(connection.namespace);
+        }
+        if let Some(name) = namespaced_repository(&spec, source.policy.as_ref()) {
+            ensure!(
+                spec["source"]["fromPolicy"].is_object(),
+                "the Snapshot is in Repository {name}, which serves only its own namespace: name its policy, with --at"
+            );
+            spec["repository"] = json!({ "name": same_repository(connection, &name, namespace).await? });
         }
         original = None;
     }
@@ -145,6 +153,29 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         ));
     }
     Ok(text)
+}
+
+/// The name of the repository that the Restore would read, unless that is a ClusterRepository or unknown.
+fn namespaced_repository(spec: &Value, policy: Option<&SnapshotPolicy>) -> Option<String> {
+    let chosen: Option<RepositoryRef> = serde_json::from_value(spec["repository"].clone()).ok();
+    let reference = chosen.or_else(|| policy?.spec.repository_refs().next().cloned());
+    reference
+        .filter(|reference| reference.kind == RepositoryKind::Repository)
+        .map(|reference| reference.name)
+}
+
+/// The name of the Repository in namespace `to` that is connected to the same storage as Repository `name`.
+async fn same_repository(connection: &Connection, name: &str, to: &str) -> Result<String> {
+    let id = |repository: &Repository| repository.status.as_ref()?.unique_id.clone();
+    let wanted = id(&objects::get::<Repository>(connection, name).await?);
+    let all = objects::list::<Repository>(connection, Some(to), None).await?;
+    let found = all.iter().find(|other| wanted.is_some() && id(other) == wanted);
+    found.map(|other| other.name_any()).with_context(|| {
+        format!(
+            "Repository {name} serves only its own namespace, and {to} has no Repository that is connected to the \
+             same storage. Nothing was created: create one there with `mode: ReadOnly`, or use a ClusterRepository"
+        )
+    })
 }
 
 impl Args {

@@ -51,7 +51,8 @@ fn pod_template() -> Value {
 impl Cluster {
     fn respond(&mut self, method: &str, url: &str, body: Value) -> Option<Value> {
         let (path, query) = url.split_once('?').unwrap_or((url, ""));
-        let key = path.split_once("/namespaces/shop/")?.1;
+        let key = path.split_once("/namespaces/")?.1;
+        let key = key.strip_prefix("shop/").unwrap_or(key);
         match method {
             "GET" if key.contains('/') => self.objects.get(key).cloned(),
             "GET" => {
@@ -344,11 +345,27 @@ async fn whole_volume_is_restored_into_a_pvc_in_use_only_if_forced() {
 
 #[tokio::test]
 async fn restore_into_another_namespace_is_created_there_and_names_the_source() {
-    let (output, _) = Test::new(|_| {})
-        .run("restore wiki --to test/copy --dry-run -o json")
-        .await;
+    let repository = |name: &str, id: &str| {
+        let spec = json!({ "backend": {}, "encryption": { "passwordSecretRef": { "name": "s" } } });
+        json!({ "metadata": { "name": name }, "spec": spec, "status": { "uniqueId": id } })
+    };
+    let test = Test::new(|cluster| {
+        _ = cluster
+            .objects
+            .insert("repositories/nas".into(), repository("nas", "a"))
+    });
+    let in_target = |id: &str| {
+        let list = json!({ "metadata": {}, "items": [repository("theirs", id)] });
+        test.cluster().objects.insert("test/repositories".into(), list);
+    };
+    let line = "restore wiki --to test/copy --dry-run -o json";
+    in_target("b");
+    test.expect(line, "mode: ReadOnly", "").await;
+    in_target("a");
+    let (output, _) = test.run(line).await;
     let restore: Value = serde_json::from_str(&output).expect(&output);
     assert_eq!(restore["metadata"]["namespace"], "test");
+    assert_eq!(restore["spec"]["repository"]["name"], "theirs");
     assert_eq!(restore["spec"]["source"]["fromPolicy"]["namespace"], "shop");
     assert_eq!(restore["spec"]["target"]["pvc"]["name"], "copy");
 }

@@ -346,8 +346,7 @@ fn no_snapshot(facts: &Facts, problem: &str, own: u64, others: &[String], now: T
         Missing::Fail if own > 0 => Step::Fail(
             RestoreReason::SnapshotMissing,
             format!(
-                "{problem}. List them with `kubectl holdfast snapshots`, and try again with another time, \
-                 offset or snapshot ID."
+                "{problem}. List them with `kubectl holdfast snapshots`, and choose one by its time or name."
             ),
         ),
         Missing::Fail => Step::Fail(

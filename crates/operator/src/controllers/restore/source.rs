@@ -93,7 +93,8 @@ pub async fn missing_consent(ctx: &Context, restore: &Restore) -> Result<Option<
     Ok((!allowed.split(',').any(|name| name.trim() == to)).then(|| {
         format!(
             "Namespace {from} does not allow restores into namespace {to}. Have an administrator add {to} to its \
-             annotation: kubectl annotate namespace {from} {annotation}={to}"
+             annotation: `kubectl annotate namespace {from} {annotation}={to}`. If that is already set, extend its \
+             comma-separated list with --overwrite."
         )
     }))
 }
