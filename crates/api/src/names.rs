@@ -47,7 +47,7 @@ pub const QUEUE_JOB: &str = "kopiur.home-operations.com/active-delete-job";
 pub const QUEUE_LATCH: &str = "kopiur.home-operations.com/mass-deletion-hold";
 /// Annotation on the Lease that stores a repository's deletion state. Lists, separated by commas, the future
 /// timestamps already seen in `allow-mass-deletion`, so that applying them again approves no further deletions.
-pub const QUEUE_USED_ACKNOWLEDGEMENTS: &str = "kopiur.home-operations.com/used-acknowledgements";
+pub const QUEUE_USED_APPROVALS: &str = "kopiur.home-operations.com/used-approvals";
 /// Annotation on a deletion queue's Lease: when recording a retained snapshot last failed, RFC 3339.
 pub const QUEUE_JOURNAL_WRITE_FAILED_AT: &str = "kopiur.home-operations.com/journal-write-failed-at";
 /// Label on a ConfigMap that stores operator state: the kind of record, such as `journal`.

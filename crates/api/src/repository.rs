@@ -50,7 +50,7 @@ pub struct RepositorySpec {
     /// subject to `deletionProtection`.
     #[serde(default)]
     pub on_namespace_delete: NamespaceDeletePolicy,
-    /// Holds mass deletions of snapshots until a user acknowledges them.
+    /// Holds mass deletions of snapshots until a user approves them.
     pub deletion_protection: Option<DeletionProtection>,
     /// Access mode. ReadOnly allows restores, scans and verification, but no writes.
     #[serde(default)]
@@ -281,7 +281,7 @@ pub enum OnProbeFailure {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletionProtection {
-    /// Number of pending snapshot deletions at which all are held for acknowledgement. The operator's own
+    /// Number of pending snapshot deletions at which all are held for approval. The operator's own
     /// pruning does not count. Also the number of lost days of history at which the bin needs approval to be emptied.
     /// Defaults to 10. 0 disables both checks.
     #[schemars(range(min = 0))]

@@ -125,6 +125,7 @@ pub struct SnapshotScheduleStatus {
 #[serde(rename_all = "camelCase")]
 pub struct Slot {
     /// Scheduled time, including jitter.
+    // Kopiur also accepts this name.
     #[serde(alias = "scheduledAt")]
     pub at: Timestamp,
     /// Cron pattern that was used.

@@ -41,7 +41,7 @@ pub fn queue(cache: &Cache, operator_namespace: &str, key: &QueueKey, unread: &U
             .collect();
     }
     let mut queue = queue::queue(cache, operator_namespace, key, &[], &misses, &Uncached::default()).queue;
-    for member in queue.members.iter_mut().chain(&mut queue.unplaced) {
+    for member in queue.members.iter_mut().chain(&mut queue.without_repository) {
         let view = cache.snapshot(&ObjectKey::new(&member.namespace, &member.name));
         let owner = view.as_ref().and_then(|view| view.schedule_owner());
         if owner.is_some_and(|(_, name)| {

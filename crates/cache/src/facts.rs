@@ -361,7 +361,9 @@ pub fn is_confirmed(view: &SnapshotView) -> bool {
 #[must_use]
 pub fn is_never_seen(view: &SnapshotView) -> bool {
     let deletion = view.status.as_ref().and_then(|s| s.deletion.as_ref());
-    deletion.is_some_and(|d| d.job.is_none() && d.outcome.as_deref() == Some(ResultCode::NeverSeen.reason()))
+    deletion.is_some_and(|d| {
+        d.job.is_none() && d.outcome.as_deref() == Some(ResultCode::NotInRepository.outcome())
+    })
 }
 
 /// Applies the acknowledgement and hold of `plan` to a repository status. Never clears a hold.

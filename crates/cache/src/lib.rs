@@ -427,8 +427,8 @@ impl Cache {
 
     /// Pending deletions in other queues that record no repository and could still resolve to this queue.
     #[must_use]
-    pub fn unplaced(&self, queue: &QueueKey) -> Vec<Pending> {
-        self.read().unplaced(queue)
+    pub fn without_repository(&self, queue: &QueueKey) -> Vec<Pending> {
+        self.read().without_repository(queue)
     }
 
     /// The terminating Snapshots that cannot be decoded and whose namespace may use the repository. Only their

@@ -279,8 +279,12 @@ pub fn queue(
         .enumerate()
         .map(|(n, m)| (m.uid.clone(), n))
         .collect();
-    let mut unplaced: Vec<_> = cache.unplaced(key).iter().map(|p| sources.member(p)).collect();
-    unplaced.extend(
+    let mut without_repository: Vec<_> = cache
+        .without_repository(key)
+        .iter()
+        .map(|p| sources.member(p))
+        .collect();
+    without_repository.extend(
         cache
             .undecodable_deletions(key)
             .iter()
@@ -296,7 +300,7 @@ pub fn queue(
             .map(|view| facts::repository(view))
             .collect(),
         members,
-        unplaced,
+        without_repository,
         latch: misses.latch.clone(),
         undelete: uids(|view| view.annotation(names::UNDELETE).is_some()),
         expired: uids(|view| view.spec.bin_entry.is_some()),

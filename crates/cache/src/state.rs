@@ -971,7 +971,7 @@ impl State {
         out
     }
 
-    pub(super) fn unplaced(&self, queue: &QueueKey) -> Vec<Pending> {
+    pub(super) fn without_repository(&self, queue: &QueueKey) -> Vec<Pending> {
         let unrecorded = self
             .pending
             .get(&None)

@@ -255,9 +255,13 @@ fn deletion_without_recorded_repository_counts_in_every_queue() {
         at(1),
     );
     assert_eq!(names(&cache, &queue("u")), ["s"], "resolved through its policy");
-    assert!(cache.unplaced(&queue("u")).is_empty());
+    assert!(cache.without_repository(&queue("u")).is_empty());
     assert!(names(&cache, &queue("v")).is_empty());
-    assert_eq!(cache.unplaced(&queue("v")).len(), 1, "it may still resolve there");
+    assert_eq!(
+        cache.without_repository(&queue("v")).len(),
+        1,
+        "it may still resolve there"
+    );
 }
 
 #[test]

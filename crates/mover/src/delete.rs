@@ -58,7 +58,7 @@ pub(crate) fn run(
             .filter(|(_, (_, code))| **code == result_codes::ResultCode::Failed)
     };
     let Some((number, (first, _))) = unsuccessful().next() else {
-        if result_codes.contains(&result_codes::ResultCode::Unjustified) {
+        if result_codes.contains(&result_codes::ResultCode::KeptSnapshotMissing) {
             return Err(Failed {
                 failure: failure(FailureClass::OperationFailed, missing(&plan)),
                 result: Box::new(result),
@@ -96,7 +96,7 @@ fn missing(plan: &Plan) -> String {
     let unjustified = plan
         .actions
         .iter()
-        .filter(|action| **action == plan::Action::Keep(result_codes::ResultCode::Unjustified))
+        .filter(|action| **action == plan::Action::Keep(result_codes::ResultCode::KeptSnapshotMissing))
         .count();
     let named = plan.missing.iter().take(MISSING_LIMIT);
     format!(

@@ -76,12 +76,12 @@ fn find(listing: &Listing, clusters: &[&str], item: &PinItem) -> Result<Snapshot
         Action::Keep(
             ResultCode::Deleted
             | ResultCode::Absent
-            | ResultCode::NeverSeen
+            | ResultCode::NotInRepository
             | ResultCode::Failed
             | ResultCode::StillListed
             | ResultCode::Mismatch
             | ResultCode::RepositoryReplaced
-            | ResultCode::Unjustified
+            | ResultCode::KeptSnapshotMissing
             | ResultCode::Pinned,
         ) => {
             return Err(failed(format!(

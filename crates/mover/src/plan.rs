@@ -72,7 +72,7 @@ pub(crate) fn plan(
     let missing = members
         .iter()
         .zip(&actions)
-        .filter(|(_, action)| **action == Action::Keep(ResultCode::Unjustified))
+        .filter(|(_, action)| **action == Action::Keep(ResultCode::KeptSnapshotMissing))
         .filter_map(|(member, _)| group(member, &groups))
         .flat_map(|group| &group.missing)
         .filter(|id| reported.insert(**id))
@@ -203,8 +203,10 @@ fn justified(member: &BatchMember, groups: &[Group<'_>]) -> Action {
         return Action::Delete;
     }
     match group(member, groups) {
-        None => Action::Keep(ResultCode::Unjustified),
-        Some(group) if group.empty || !group.missing.is_empty() => Action::Keep(ResultCode::Unjustified),
+        None => Action::Keep(ResultCode::KeptSnapshotMissing),
+        Some(group) if group.empty || !group.missing.is_empty() => {
+            Action::Keep(ResultCode::KeptSnapshotMissing)
+        }
         // An unreadable snapshot cannot justify pruning another.
         Some(group) if group.unreadable => Action::Keep(ResultCode::Failed),
         Some(_) => Action::Delete,
@@ -257,7 +259,7 @@ pub(crate) fn result_codes(
             Action::Keep(code) => code,
             Action::AlreadyGone if listed => ResultCode::StillListed,
             Action::AlreadyGone if member.seen_here => ResultCode::Absent,
-            Action::AlreadyGone => ResultCode::NeverSeen,
+            Action::AlreadyGone => ResultCode::NotInRepository,
             Action::Delete if !listed => ResultCode::Deleted,
             Action::Delete if known_ids.any(|id| failed.contains(id)) => ResultCode::Failed,
             Action::Delete => ResultCode::StillListed,

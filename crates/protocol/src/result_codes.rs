@@ -11,7 +11,7 @@ pub enum ResultCode {
     /// `A`: already absent, both before and after the batch.
     Absent,
     /// `N`: absent, but the Snapshot never recorded this repository, so its data may be in another one.
-    NeverSeen,
+    NotInRepository,
     /// `F`: the deletion failed. The outcome's `error` explains the first failure.
     Failed,
     /// `S`: still listed after the deletion seemed to work.
@@ -23,7 +23,7 @@ pub enum ResultCode {
     /// `C`: not deleted, because another cluster took the snapshot.
     OtherCluster,
     /// `V`: not pruned, because a snapshot that retention meant to keep is missing.
-    Unjustified,
+    KeptSnapshotMissing,
     /// `P`: not pruned, because the snapshot is pinned in the repository.
     Pinned,
 }
@@ -33,13 +33,13 @@ impl ResultCode {
     pub const ALL: [ResultCode; 10] = [
         ResultCode::Deleted,
         ResultCode::Absent,
-        ResultCode::NeverSeen,
+        ResultCode::NotInRepository,
         ResultCode::Failed,
         ResultCode::StillListed,
         ResultCode::Mismatch,
         ResultCode::RepositoryReplaced,
         ResultCode::OtherCluster,
-        ResultCode::Unjustified,
+        ResultCode::KeptSnapshotMissing,
         ResultCode::Pinned,
     ];
 
@@ -49,13 +49,13 @@ impl ResultCode {
         match self {
             ResultCode::Deleted => 'D',
             ResultCode::Absent => 'A',
-            ResultCode::NeverSeen => 'N',
+            ResultCode::NotInRepository => 'N',
             ResultCode::Failed => 'F',
             ResultCode::StillListed => 'S',
             ResultCode::Mismatch => 'M',
             ResultCode::RepositoryReplaced => 'R',
             ResultCode::OtherCluster => 'C',
-            ResultCode::Unjustified => 'V',
+            ResultCode::KeptSnapshotMissing => 'V',
             ResultCode::Pinned => 'P',
         }
     }
@@ -71,30 +71,30 @@ impl ResultCode {
     pub fn confirms(self) -> bool {
         match self {
             ResultCode::Deleted | ResultCode::Absent => true,
-            ResultCode::NeverSeen
+            ResultCode::NotInRepository
             | ResultCode::Failed
             | ResultCode::StillListed
             | ResultCode::Mismatch
             | ResultCode::RepositoryReplaced
             | ResultCode::OtherCluster
-            | ResultCode::Unjustified
+            | ResultCode::KeptSnapshotMissing
             | ResultCode::Pinned => false,
         }
     }
 
-    /// The reason used in conditions, events and metrics.
+    /// The outcome recorded in the Snapshot's deletion status.
     #[must_use]
-    pub fn reason(self) -> &'static str {
+    pub fn outcome(self) -> &'static str {
         match self {
             ResultCode::Deleted => "Deleted",
             ResultCode::Absent => "AlreadyAbsent",
-            ResultCode::NeverSeen => "NotInRepository",
+            ResultCode::NotInRepository => "NotInRepository",
             ResultCode::Failed => "DeleteFailed",
             ResultCode::StillListed => "StillListed",
             ResultCode::Mismatch => "SnapshotMismatch",
             ResultCode::RepositoryReplaced => "RepositoryReplaced",
             ResultCode::OtherCluster => "OtherCluster",
-            ResultCode::Unjustified => "KeptSnapshotMissing",
+            ResultCode::KeptSnapshotMissing => "KeptSnapshotMissing",
             ResultCode::Pinned => "PinnedInRepository",
         }
     }

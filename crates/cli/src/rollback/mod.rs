@@ -11,7 +11,8 @@ mod workload;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use holdfast_api::{Restore, Snapshot, names};
+use holdfast_api::{Restore, Snapshot, conditions, names};
+use holdfast_core::reasons::Reason;
 use holdfast_quota_core::amount;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota};
@@ -430,8 +431,16 @@ impl Rollback<'_> {
             eprintln!("{message}");
             return Ok(None);
         }
+        // After any other failure, the volume may be partly restored.
+        let before_writing = [
+            Reason::SnapshotNotFound,
+            Reason::TargetNotUsable,
+            Reason::IdentityNotAllowed,
+        ];
+        let ready = conditions::get(restore.conditions(), conditions::READY);
         Ok(Some(Failure {
-            is_unchanged: message.contains("Nothing was written"),
+            is_unchanged: ready
+                .is_some_and(|ready| before_writing.iter().any(|reason| ready.reason == *reason)),
             message: format!("{} failed: {message}", submit::title(&restore)),
         }))
     }

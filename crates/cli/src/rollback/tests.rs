@@ -18,7 +18,7 @@ struct Cluster {
     objects: BTreeMap<String, Value>,
     /// The changes, without dry runs and deletions.
     log: Vec<String>,
-    /// The step that fails, with its message.
+    /// The step that fails, with its reason and message.
     failure: Option<(&'static str, &'static str)>,
     /// The step during which another controller scales the Deployment up.
     restart: Option<&'static str>,
@@ -90,7 +90,8 @@ impl Cluster {
         object["status"] = json!({
             "phase": failure.map_or(success, |_| "Failed"),
             "conditions": [{
-                "type": "Ready", "status": "False", "reason": "r", "lastTransitionTime": "2026-01-01T00:00:00Z",
+                "type": "Ready", "status": "False", "reason": failure.map_or("r", |(_, reason)| reason),
+                "lastTransitionTime": "2026-01-01T00:00:00Z",
                 "message": failure.map_or("", |(_, message)| message),
             }],
         });
@@ -293,6 +294,14 @@ async fn workload_is_started_after_a_failure_only_if_the_volume_is_unchanged() {
     )
     .await;
 
+    let test = Test::new(|cluster| cluster.failure = Some(("restore", "SnapshotNotFound")));
+    test.expect(
+        "rollback wiki",
+        "volume is unchanged",
+        "lookup, scale 0, backup, restore, scale 2",
+    )
+    .await;
+
     let test = Test::new(|cluster| cluster.failure = Some(("restore", "damaged")));
     test.expect(
         "rollback wiki",
@@ -300,7 +309,7 @@ async fn workload_is_started_after_a_failure_only_if_the_volume_is_unchanged() {
         "lookup, scale 0, backup, restore",
     )
     .await;
-    test.cluster().failure = Some(("restore", "Nothing was written"));
+    test.cluster().failure = Some(("restore", "TargetNotUsable"));
     test.expect("rollback wiki", "stays stopped", "lookup, scale 0, restore")
         .await;
     test.cluster().failure = None;

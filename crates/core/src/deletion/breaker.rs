@@ -49,7 +49,7 @@ pub fn strictest(thresholds: impl IntoIterator<Item = Option<u32>>, default: u32
 
 /// Applies rule 9. `covered` means that an acknowledgement approves the deletion.
 #[must_use]
-pub fn judge(breaker: Breaker, covered: bool, latched: bool) -> Verdict {
+pub fn evaluate(breaker: Breaker, covered: bool, latched: bool) -> Verdict {
     if covered {
         return Verdict::Delete(DeleteReason::Acknowledged);
     }

@@ -19,7 +19,7 @@ pub struct DeletionQueue {
     pub members: Vec<MemberFacts>,
     /// Snapshots with no recorded repository that may belong here but are decided in another queue. They
     /// count toward the threshold (`docs/design/deletion.md#count`) but get no [`crate::deletion::Decision`].
-    pub unplaced: Vec<MemberFacts>,
+    pub without_repository: Vec<MemberFacts>,
     /// The queue's delete Job, until it is cleaned up.
     pub live: Option<LiveBatch>,
     /// Hold state stored independently of the repository objects.

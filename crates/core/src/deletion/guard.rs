@@ -42,7 +42,7 @@ pub enum Guarded {
 
 /// Applies rules 1 to 8 in order.
 #[must_use]
-pub fn judge(member: &MemberFacts, context: &Context) -> Guarded {
+pub fn evaluate(member: &MemberFacts, context: &Context) -> Guarded {
     if let Some((verdict, rule)) = skip(member)
         .or_else(|| crd_terminating(context))
         .or_else(|| nothing_recorded(member))

@@ -55,7 +55,7 @@ pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan 
     for member in &mut evaluations {
         member.apply_breaker(breaker);
     }
-    block_shared_ids(&mut evaluations, &queue.unplaced);
+    block_shared_ids(&mut evaluations, &queue.without_repository);
     facts.divert_to_bin(&mut evaluations, queue, now);
     let mut requeue = Requeue::new(now, after(now, settings.recheck));
     let withdraw = facts.live_batch(&mut evaluations, now, &mut requeue);
@@ -188,7 +188,7 @@ impl<'a> QueueFacts<'a> {
         let guarded = if in_flight {
             Guarded::Decided(Verdict::InFlight, Rule::InFlight)
         } else {
-            guard::judge(member, &context)
+            guard::evaluate(member, &context)
         };
         // External deletions default to Held until the breaker is evaluated.
         let (verdict, rule) = match guarded {
@@ -264,7 +264,7 @@ impl<'a> QueueFacts<'a> {
         } else {
             OnNamespaceDelete::Unknown
         };
-        for member in &queue.unplaced {
+        for member in &queue.without_repository {
             let context = Context {
                 on_namespace_delete: widest,
                 ..self.context(member, None)
@@ -427,7 +427,7 @@ impl Evaluation<'_> {
     fn apply_breaker(&mut self, breaker: Breaker) {
         match self.guarded {
             Guarded::Decided(..) | Guarded::Prune => {}
-            Guarded::External => self.verdict = breaker::judge(breaker, self.covered, self.latched),
+            Guarded::External => self.verdict = breaker::evaluate(breaker, self.covered, self.latched),
         }
         if self.verdict.deletes() {
             self.deferred_by = batch::uncertainty(self.member);
@@ -436,7 +436,7 @@ impl Evaluation<'_> {
 }
 
 /// Blocks deletions whose snapshot ID is also recorded by a held or waiting Snapshot.
-fn block_shared_ids(evaluations: &mut [Evaluation<'_>], unplaced: &[MemberFacts]) {
+fn block_shared_ids(evaluations: &mut [Evaluation<'_>], without_repository: &[MemberFacts]) {
     fn id(member: &MemberFacts) -> Option<&str> {
         member.snapshot.as_ref().map(|snapshot| snapshot.id.as_str())
     }
@@ -448,7 +448,7 @@ fn block_shared_ids(evaluations: &mut [Evaluation<'_>], unplaced: &[MemberFacts]
             Verdict::InFlight | Verdict::NoData(_) | Verdict::Orphan(_) | Verdict::Retain(_) => false,
         })
         .filter_map(|member| id(member.member))
-        .chain(unplaced.iter().filter_map(id))
+        .chain(without_repository.iter().filter_map(id))
         .collect();
     if blocked_ids.is_empty() {
         return;

@@ -77,9 +77,13 @@ fn absent_id_never_seen_in_repository_is_not_confirmed() {
     let plan = plan(&members, &[], &listing(&["a"]), CLUSTER);
     assert_eq!(ids(&plan), ["a"], "a listed snapshot is still deleted");
     let codes = |left: &[&str]| result_codes(&members, &plan, &BTreeSet::new(), &listing(left));
-    let here = [ResultCode::Deleted, ResultCode::NeverSeen, ResultCode::Absent];
+    let here = [
+        ResultCode::Deleted,
+        ResultCode::NotInRepository,
+        ResultCode::Absent,
+    ];
     assert_eq!(codes(&[]), here);
-    assert!(!ResultCode::NeverSeen.confirms());
+    assert!(!ResultCode::NotInRepository.confirms());
     assert_eq!(codes(&["elsewhere"])[1], ResultCode::StillListed);
 }
 
@@ -233,17 +237,17 @@ fn prune_requires_all_kept_snapshots() {
         CLUSTER,
     );
     assert_eq!(ids(&plan), ["a", "c"]);
-    assert_eq!(plan.actions[1], Action::Keep(ResultCode::Unjustified));
+    assert_eq!(plan.actions[1], Action::Keep(ResultCode::KeptSnapshotMissing));
     assert_eq!(plan.missing, ["gone", "lost"], "each once");
     let left = listing(&["b", "d", "e", "k1", "k2"]);
     assert_eq!(
         result_codes(&members, &plan, &BTreeSet::new(), &left),
         [
             ResultCode::Deleted,
-            ResultCode::Unjustified,
+            ResultCode::KeptSnapshotMissing,
             ResultCode::Deleted,
-            ResultCode::Unjustified,
-            ResultCode::Unjustified
+            ResultCode::KeptSnapshotMissing,
+            ResultCode::KeptSnapshotMissing
         ]
     );
 }
@@ -294,7 +298,11 @@ fn missing_or_empty_kept_group_blocks_prune() {
         (0, groups(&[&[""]])),
     ] {
         let plan = plan(&[pruned("a", group)], &kept, &listing(&["a", "k1"]), CLUSTER);
-        assert_eq!(plan.actions, [Action::Keep(ResultCode::Unjustified)], "{kept:?}");
+        assert_eq!(
+            plan.actions,
+            [Action::Keep(ResultCode::KeptSnapshotMissing)],
+            "{kept:?}"
+        );
         assert_eq!(ids(&plan), [""; 0]);
     }
 }
@@ -305,9 +313,9 @@ fn kept_id_matches_by_prefix_only() {
     let action = |kept: &str| plan(&[pruned("a", 0)], &groups(&[&[kept]]), &stored, CLUSTER).actions[0];
     assert_eq!(action("aaaa"), Action::Delete);
     assert_eq!(action("bbbb-1"), Action::Delete);
-    assert_eq!(action("bbbb-2"), Action::Keep(ResultCode::Unjustified));
-    assert_eq!(action("bbb0"), Action::Keep(ResultCode::Unjustified));
-    assert_eq!(action("cccc"), Action::Keep(ResultCode::Unjustified));
+    assert_eq!(action("bbbb-2"), Action::Keep(ResultCode::KeptSnapshotMissing));
+    assert_eq!(action("bbb0"), Action::Keep(ResultCode::KeptSnapshotMissing));
+    assert_eq!(action("cccc"), Action::Keep(ResultCode::KeptSnapshotMissing));
 }
 
 #[test]

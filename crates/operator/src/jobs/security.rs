@@ -6,6 +6,7 @@ use super::mover::MOVER_UID;
 use super::{StartError, Workloads, application, blocked};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::Error;
+use holdfast_api::backend::Location;
 use holdfast_api::mover::{InheritSecurityContext, MoverSpec};
 use holdfast_api::restore::RecordedUser;
 use holdfast_api::{Restore, SnapshotPolicy, names};
@@ -42,7 +43,11 @@ pub async fn backup_settings(
             format!("SnapshotPolicy {}: {NO_POD}", policy.name_any()),
         )
     })?;
-    if inherits_group && repository.spec.backend.filesystem.is_some() {
+    let is_on_volume = match repository.storage().location() {
+        Some(Location::Pvc(_) | Location::Nfs(_)) => true,
+        Some(Location::Remote(_)) | None => false,
+    };
+    if inherits_group && is_on_volume {
         keep_repository_group(&mut spec, repository);
     }
     Ok(spec)

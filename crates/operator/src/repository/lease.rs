@@ -162,7 +162,7 @@ impl DeletionLease {
     #[must_use]
     pub fn used_acknowledgements(&self) -> BTreeSet<Timestamp> {
         let values = self
-            .annotation(names::QUEUE_USED_ACKNOWLEDGEMENTS)
+            .annotation(names::QUEUE_USED_APPROVALS)
             .map_or("", String::as_str);
         values.split(',').filter_map(|value| value.parse().ok()).collect()
     }
@@ -177,17 +177,14 @@ impl DeletionLease {
             return Ok(());
         }
         let values: Vec<String> = used.iter().map(ToString::to_string).collect();
-        self.update(
-            ctx,
-            [(names::QUEUE_USED_ACKNOWLEDGEMENTS, Some(values.join(",")))],
-        )
-        .await
+        self.update(ctx, [(names::QUEUE_USED_APPROVALS, Some(values.join(",")))])
+            .await
     }
 
     /// Whether the Lease has state that must outlive the pending deletions.
     #[must_use]
     pub fn has_durable_state(&self) -> bool {
-        self.annotation(names::QUEUE_USED_ACKNOWLEDGEMENTS).is_some()
+        self.annotation(names::QUEUE_USED_APPROVALS).is_some()
             || self.annotation(names::QUEUE_LATCH).is_some()
             || self.annotation(names::QUEUE_JOURNAL_WRITE_FAILED_AT).is_some()
     }

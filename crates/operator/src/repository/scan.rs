@@ -191,7 +191,7 @@ pub struct ScanSummary {
     /// Number of snapshots without an object because of `spec.catalog.retain`.
     pub not_shown: usize,
     /// Number of snapshots without an object because they have no usable namespace.
-    pub unplaced: usize,
+    pub without_namespace: usize,
     /// Describes failed writes.
     pub error: Option<String>,
     /// Whether work is left for the next scan.
@@ -204,7 +204,7 @@ impl ScanSummary {
     pub fn is_all_recorded(&self) -> bool {
         self.discovered == 0
             && self.not_shown == 0
-            && self.unplaced == 0
+            && self.without_namespace == 0
             && self.error.is_none()
             && !self.rescan
     }
@@ -228,7 +228,8 @@ pub fn after_scan(
             catalog.last_refresh_at = Some(now);
             catalog.discovered_backup_count = i64::try_from(summary.discovered).ok();
             catalog.over_limit_count = i64::try_from(summary.not_shown).ok().filter(|n| *n > 0);
-            catalog.without_namespace_count = i64::try_from(summary.unplaced).ok().filter(|n| *n > 0);
+            catalog.without_namespace_count =
+                i64::try_from(summary.without_namespace).ok().filter(|n| *n > 0);
             catalog.last_error.clone_from(&summary.error);
             catalog.failures = 0;
             // A request made during the scan moved the due time and remains open.
@@ -405,7 +406,7 @@ mod tests {
         let summary = ScanSummary {
             discovered: 2,
             not_shown: 0,
-            unplaced: 0,
+            without_namespace: 0,
             error: Some("quota".into()),
             rescan: false,
         };

@@ -16,7 +16,7 @@ const SUITES: [(&str, &str); 4] = [
     ("holdfast-quota::quota_keys", ""),
     ("holdfast-quota::quota", ""),
     ("kubectl-holdfast::quota", ""),
-    ("holdfast-operator::wave", "conformance::"),
+    ("holdfast-operator::controllers", "conformance::"),
 ];
 
 /// The Kubernetes minor versions to test.

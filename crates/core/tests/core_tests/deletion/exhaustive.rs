@@ -2,7 +2,7 @@
 //! protecting conditions are restated here independently of rule order.
 
 use crate::deletion::support::*;
-use holdfast_core::deletion::guard::{Context, Guarded, could_be_destructive, judge};
+use holdfast_core::deletion::guard::{Context, Guarded, could_be_destructive, evaluate};
 use holdfast_core::deletion::*;
 
 const PRUNED_BY: [PrunedBy; 6] = [
@@ -158,7 +158,7 @@ fn data_is_deleted_exactly_when_no_guard_applies() {
     let mut passed = [0_u32; 2];
     // Gone also represents Replaced and Terminating here; the last test covers each.
     every_combination(&[false], &[Owner::None, Owner::Gone, Owner::Unknown], |m, c| {
-        let guarded = judge(m, c);
+        let guarded = evaluate(m, c);
         let free = matches!(guarded, Guarded::Prune | Guarded::External);
         assert_eq!(free, !a_guard_applies(m, c), "{m:?} {c:?} {guarded:?}");
         match guarded {
@@ -191,7 +191,7 @@ fn data_is_deleted_exactly_when_no_guard_applies() {
 fn the_skip_annotation_is_absolute_in_every_combination() {
     every_combination(&[true], &[Owner::None, Owner::Gone], |m, c| {
         assert_eq!(
-            judge(m, c),
+            evaluate(m, c),
             Guarded::Decided(Verdict::Orphan(OrphanReason::Skip), Rule::Skip)
         );
         assert!(!could_be_destructive(m, c));
@@ -206,7 +206,7 @@ fn crd_deletion_orphans_every_combination() {
             ..*c
         };
         let expected = Guarded::Decided(Verdict::Orphan(OrphanReason::ApiGoingAway), Rule::ApiGoingAway);
-        assert_eq!(judge(m, &context), expected);
+        assert_eq!(evaluate(m, &context), expected);
     });
 }
 

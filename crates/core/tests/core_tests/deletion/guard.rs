@@ -93,7 +93,7 @@ fn unresolved_snapshot_counts_in_every_candidate_queue() {
         ..member("u", 100)
     };
     let mut queue = queue_with_threshold(2, vec![member("a", 100)]);
-    queue.unplaced = vec![unrecorded.clone()];
+    queue.without_repository = vec![unrecorded.clone()];
     let plan = decide(&queue);
     assert_eq!(plan.repositories[0].count, 2);
     assert!(

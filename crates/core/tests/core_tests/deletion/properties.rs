@@ -193,12 +193,12 @@ fn any_queue() -> impl Strategy<Value = DeletionQueue> {
         prop::option::weighted(0.15, (select(vec![None, Some(t(515))]), 0_u32..9)),
     )
         .prop_map(
-            |(first, second, mut members, mut unplaced, live_batch, cold, foreign, latch)| {
+            |(first, second, mut members, mut without_repository, live_batch, cold, foreign, latch)| {
                 for (n, member) in members.iter_mut().enumerate() {
                     member.uid = format!("uid-m{n}");
                     member.name = format!("m{n}");
                 }
-                for (n, member) in unplaced.iter_mut().enumerate() {
+                for (n, member) in without_repository.iter_mut().enumerate() {
                     member.uid = format!("uid-u{n}");
                     (member.pin, member.repository) = (None, Resolution::Unreadable);
                 }
@@ -215,7 +215,7 @@ fn any_queue() -> impl Strategy<Value = DeletionQueue> {
                     expired: Default::default(),
                     repositories: std::iter::once(first).chain(second).collect(),
                     members,
-                    unplaced,
+                    without_repository,
                     live,
                     cache: if cold { CacheSync::Cold } else { CacheSync::Synced },
                     foreign_manager: foreign,

@@ -353,7 +353,7 @@ pub fn build(point: &Point) -> (DeletionQueue, Settings) {
         1 => members.push(twin(Owner::Unknown)),
         _ => members.push(twin(Owner::None)),
     }
-    let unplaced = MemberFacts {
+    let without_repository = MemberFacts {
         pin: None,
         repository: Resolution::Unreadable,
         ..counted("uid-f")
@@ -385,12 +385,12 @@ pub fn build(point: &Point) -> (DeletionQueue, Settings) {
         undelete: Default::default(),
         expired: Default::default(),
         members,
-        unplaced: match at(Axis::Unplaced) {
+        without_repository: match at(Axis::Unplaced) {
             0 => Vec::new(),
-            1 => vec![unplaced],
+            1 => vec![without_repository],
             _ => vec![MemberFacts {
                 namespace_state: NamespaceState::Terminating,
-                ..unplaced
+                ..without_repository
             }],
         },
         live: match at(Axis::Live) {

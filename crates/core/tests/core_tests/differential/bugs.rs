@@ -22,7 +22,7 @@ fn with_members(
     queue
         .members
         .iter_mut()
-        .chain(&mut queue.unplaced)
+        .chain(&mut queue.without_repository)
         .for_each(change);
     wave(&queue, settings, now)
 }

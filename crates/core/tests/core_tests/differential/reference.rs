@@ -56,7 +56,7 @@ pub fn expect(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> (Ve
         let mut reasons = obstacles(expected.verdict, member, queue, settings, now);
         let twin = |other: &MemberFacts| other.uid != member.uid && same_snapshot(member, other);
         let shared = queue.members.iter().zip(&uncertain).any(|(m, d)| *d && twin(m));
-        if expected.verdict.deletes() && (shared || queue.unplaced.iter().any(twin)) {
+        if expected.verdict.deletes() && (shared || queue.without_repository.iter().any(twin)) {
             reasons.push("SharedWithPending");
         }
         expected.obstacles = reasons;
@@ -132,11 +132,11 @@ fn counts_unplaced(member: &MemberFacts, queue: &DeletionQueue) -> bool {
 /// The breaker's count.
 fn count(queue: &DeletionQueue) -> usize {
     let placed = queue.members.iter().filter(|member| counts(member, queue));
-    let unplaced = queue
-        .unplaced
+    let without_repository = queue
+        .without_repository
         .iter()
         .filter(|member| counts_unplaced(member, queue));
-    placed.count() + unplaced.count()
+    placed.count() + without_repository.count()
 }
 
 /// Whether any repository object, existing or deleted during the hold, has a non-zero threshold.

@@ -180,5 +180,5 @@ fn prune_under_new_id_requires_kept_snapshots() {
     let kept = [vec!["vanished".to_owned()]];
     let plan = super::super::plan(&[pruned], &kept, &[], &listing, CLUSTER);
     assert_eq!((ids(&plan).len(), plan.rewritten.len()), (0, 0));
-    assert_eq!(plan.actions, [Action::Keep(ResultCode::Unjustified)]);
+    assert_eq!(plan.actions, [Action::Keep(ResultCode::KeptSnapshotMissing)]);
 }

@@ -136,14 +136,14 @@ impl Reconciler<'_> {
             created.iter().all(|view| cached(view).is_some())
         })
         .await;
-        let mut releases = Vec::new();
+        let mut removals = Vec::new();
         for view in &created {
             match cached(view) {
-                Some(entry) => releases.push(release(ctx, view, entry)),
+                Some(entry) => removals.push(remove_finalizer(ctx, view, entry)),
                 None => self.requeue_after(BLOCKED_DELAY),
             }
         }
-        let results = run_all(releases).await;
+        let results = run_all(removals).await;
         for result in results {
             match result? {
                 Written::Yes => {}
@@ -245,7 +245,11 @@ async fn create_in(ctx: &Context, namespace: &str, entry: &DeletedSnapshot) -> R
 
 /// Removes the finalizer of a Snapshot that has an entry. Fails with a conflict if the Snapshot was modified, for
 /// example to keep its data.
-async fn release(ctx: &Context, view: &SnapshotView, entry: Arc<DeletedSnapshot>) -> Result<Written, Error> {
+async fn remove_finalizer(
+    ctx: &Context,
+    view: &SnapshotView,
+    entry: Arc<DeletedSnapshot>,
+) -> Result<Written, Error> {
     let others: Vec<_> = view
         .finalizers()
         .iter()

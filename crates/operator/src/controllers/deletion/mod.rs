@@ -11,7 +11,7 @@ mod bin;
 mod bin_status;
 mod finalizers;
 pub mod gc;
-mod legacy_jobs;
+mod kopiur_jobs;
 mod observe;
 mod outcome;
 mod preflight;
@@ -60,7 +60,7 @@ struct Reconciler<'a> {
     now: Timestamp,
     /// `None` if the queue is idle or the repository's unique ID is unknown.
     lease: Option<DeletionLease>,
-    proven: CacheMisses,
+    cache_misses: CacheMisses,
     /// Status updates replace the repository objects here, so that later updates have the current resourceVersion.
     observed: Observed,
     /// The review of the recycle bin. Its expired entries are part of `observed`.
@@ -231,8 +231,15 @@ pub fn preview(ctx: &Context, key: &QueueKey, now: Timestamp) -> Plan {
 }
 
 fn observe_cache(ctx: &Context, key: &QueueKey) -> Observed {
-    let (proven, uncached) = (CacheMisses::default(), Uncached::default());
-    queue(&ctx.cache, &ctx.settings.namespace, key, &[], &proven, &uncached)
+    let (cache_misses, uncached) = (CacheMisses::default(), Uncached::default());
+    queue(
+        &ctx.cache,
+        &ctx.settings.namespace,
+        key,
+        &[],
+        &cache_misses,
+        &uncached,
+    )
 }
 
 fn settings(ctx: &Context) -> Settings {

@@ -48,19 +48,19 @@ impl<'a> Reconciler<'a> {
         }
         let mut bin = bin::review(ctx, key, &jobs, now);
         let has_deletions = !pending.is_empty() || !bin.expired.is_empty();
-        let mut proven = CacheMisses::default();
+        let mut cache_misses = CacheMisses::default();
         if has_deletions {
             let crds: Api<PartialObjectMeta<CustomResourceDefinition>> = Api::all(ctx.client.clone());
             let Some(crd) = crds.get_opt(Snapshot::crd_name()).await? else {
                 return Ok(None);
             };
-            proven = confirm_absent(ctx, &pending).await?;
-            proven.crd_terminating = crd.metadata.deletion_timestamp.is_some();
+            cache_misses = confirm_absent(ctx, &pending).await?;
+            cache_misses.crd_terminating = crd.metadata.deletion_timestamp.is_some();
         }
-        proven.expired = std::mem::take(&mut bin.expired);
+        cache_misses.expired = std::mem::take(&mut bin.expired);
         let mut uncached = Uncached::default();
         if let Some(lease) = &mut lease {
-            proven.latch = lease.latch();
+            cache_misses.latch = lease.latch();
             if lease
                 .job()
                 .is_some_and(|named| !jobs.iter().any(|j| j.job.key() == named))
@@ -77,7 +77,7 @@ impl<'a> Reconciler<'a> {
             &ctx.settings.namespace,
             key,
             &jobs,
-            &proven,
+            &cache_misses,
             &uncached,
         );
         match (&mut lease, key) {
@@ -95,7 +95,7 @@ impl<'a> Reconciler<'a> {
             key,
             now,
             lease,
-            proven,
+            cache_misses,
             observed,
             bin,
             requeue: None,
@@ -188,7 +188,7 @@ async fn diagnose(ctx: &Context, job: Arc<JobView>) -> Result<(Arc<JobView>, Opt
 
 /// Asks the API server, once per object, for everything that the Snapshots refer to and the cache does not have.
 async fn confirm_absent(ctx: &Context, pending: &[Pending]) -> Result<CacheMisses, Error> {
-    let mut proven = CacheMisses::default();
+    let mut cache_misses = CacheMisses::default();
     let (mut repositories, mut policies, mut schedules) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for Pending { snapshot, .. } in pending {
         if ctx.cache.resolve(snapshot) == ResolvedTo::Gone {
@@ -203,8 +203,8 @@ async fn confirm_absent(ctx: &Context, pending: &[Pending]) -> Result<CacheMisse
         if let Some(key) = missing_job(&ctx.cache, snapshot) {
             let job = lock::get_job(ctx, &key).await?;
             match job.filter(|j| j.label(names::OWNER_UID_LABEL) == Some(snapshot.uid())) {
-                Some(job) => _ = proven.present_jobs.insert(key, Arc::new(job)),
-                None => _ = proven.absent_jobs.insert(key),
+                Some(job) => _ = cache_misses.present_jobs.insert(key, Arc::new(job)),
+                None => _ = cache_misses.absent_jobs.insert(key),
             }
         }
     }
@@ -213,17 +213,19 @@ async fn confirm_absent(ctx: &Context, pending: &[Pending]) -> Result<CacheMisse
             Some(namespace) => exists::<Repository>(ctx.api(namespace), key.name()).await?,
             None => exists::<ClusterRepository>(Api::all(ctx.client.clone()), key.name()).await?,
         };
-        proven.repositories.extend(found.then_some(key));
+        cache_misses.repositories.extend(found.then_some(key));
     }
     for key in schedules {
         let schedule = read::find(&ctx.api(&key.namespace), &key.name).await?;
-        proven.schedules.extend(schedule.map(|schedule| (key, schedule)));
+        cache_misses
+            .schedules
+            .extend(schedule.map(|schedule| (key, schedule)));
     }
     for key in policies {
         let found = exists::<SnapshotPolicy>(ctx.api(&key.namespace), &key.name).await?;
-        proven.policies.extend(found.then_some(key));
+        cache_misses.policies.extend(found.then_some(key));
     }
-    Ok(proven)
+    Ok(cache_misses)
 }
 
 /// Reads only metadata, so that an object with an undecodable spec still counts.

@@ -112,7 +112,7 @@ fn is_repository_failure(class: FailureClass) -> bool {
 fn explanation(code: ResultCode, error: Option<&str>) -> String {
     match code {
         ResultCode::Deleted | ResultCode::Absent => String::new(),
-        ResultCode::NeverSeen => {
+        ResultCode::NotInRepository => {
             "The snapshot is not in this repository and was never recorded there. It may be in another \
          one, so it does not count as deleted."
                 .to_owned()
@@ -125,23 +125,21 @@ fn explanation(code: ResultCode, error: Option<&str>) -> String {
         }
         ResultCode::Mismatch => {
             "The snapshot was not deleted: its source or start time in the repository differs from this \
-         object's status. To remove only the object, add the skip-snapshot-cleanup annotation."
+         object's status."
                 .to_owned()
         }
         ResultCode::RepositoryReplaced => {
             "The snapshot was not deleted: the repository's unique ID differs from the recorded one."
                 .to_owned()
         }
-        ResultCode::Unjustified => {
+        ResultCode::KeptSnapshotMissing => {
             "The snapshot was not pruned: some snapshots that retention kept instead are missing from the \
          repository. The prune will be re-evaluated."
                 .to_owned()
         }
         ResultCode::Pinned => "The snapshot is pinned in the repository.".to_owned(),
         ResultCode::OtherCluster => {
-            "The snapshot was not deleted: it is tagged as belonging to another cluster. To remove only \
-         the object, add the skip-snapshot-cleanup annotation."
-                .to_owned()
+            "The snapshot was not deleted: it is tagged as belonging to another cluster.".to_owned()
         }
     }
 }

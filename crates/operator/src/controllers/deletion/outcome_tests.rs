@@ -37,7 +37,7 @@ fn is_repository(verdict: &JobOutcome, expected: Reason) -> bool {
 #[test]
 fn never_recorded_snapshot_is_neither_confirmed_nor_a_repository_failure() {
     let verdict = interpret(1, "id", &read("id", Some("N"), None));
-    assert_eq!(result_codes(&verdict), [ResultCode::NeverSeen]);
+    assert_eq!(result_codes(&verdict), [ResultCode::NotInRepository]);
     let JobOutcome::Members { results, .. } = verdict else {
         panic!("expected per-snapshot results")
     };

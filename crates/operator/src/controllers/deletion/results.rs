@@ -131,7 +131,7 @@ impl Reconciler<'_> {
             usage::deleted(self.ctx, &batch.unique_id, view);
         }
         // First, so that vanished snapshots no longer count when the prunes are re-evaluated.
-        let skipped = with_code(|code| code == ResultCode::Unjustified);
+        let skipped = with_code(|code| code == ResultCode::KeptSnapshotMissing);
         let cancelled = prunes::mark_missing(self.ctx, &batch.unique_id, skipped, missing).await?;
         let job = batch.job.key().name;
         let writes = pending
@@ -170,7 +170,7 @@ impl Reconciler<'_> {
                     .warn(view, Reason::OperationFailed, note, "Undelete")
                     .await;
             }
-            remove_deleted(ctx, update.deleted(code.reason())).await?;
+            remove_deleted(ctx, update.deleted(code.outcome())).await?;
             ctx.metrics.deletion(&namespace, DeletionOutcome::Deleted);
             ctx.metrics.batch_members(MemberOutcome::Deleted, 1);
             return Ok(());
@@ -182,13 +182,16 @@ impl Reconciler<'_> {
         let (update, will_retry) = match (code, cancelled) {
             (ResultCode::Pinned, _) => (update.prune_cancelled(error), false),
             // Users cannot skip the cleanup of a bin entry, so it must not retry what can never succeed.
-            (ResultCode::Mismatch | ResultCode::OtherCluster, _) if view.spec.bin_entry.is_some() => (
-                update.prune_cancelled(error.split(" To remove").next().unwrap_or(error)),
-                false,
-            ),
+            (ResultCode::Mismatch | ResultCode::OtherCluster, _) if view.spec.bin_entry.is_some() => {
+                (update.prune_cancelled(error), false)
+            }
             (_, Some(message)) => (update.prune_cancelled(message), false),
-            (ResultCode::NeverSeen, None) => (update.not_deleted(code.reason(), error), false),
-            (_, None) => (update.failed(code.reason(), error), true),
+            (ResultCode::Mismatch | ResultCode::OtherCluster, None) => {
+                let advice = "To remove only the object, add the skip-snapshot-cleanup annotation.";
+                (update.failed(code.outcome(), &format!("{error} {advice}")), true)
+            }
+            (ResultCode::NotInRepository, None) => (update.not_deleted(code.outcome(), error), false),
+            (_, None) => (update.failed(code.outcome(), error), true),
         };
         update.write(ctx).await?.or_retry()?;
         ctx.metrics.batch_members(MemberOutcome::Failed, 1);

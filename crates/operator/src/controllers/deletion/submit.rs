@@ -10,7 +10,7 @@
 use super::prunes::{Admission, Justifications};
 use super::snapshot_status::{StatusUpdate, Written};
 use super::{
-    BLOCKED_DELAY, CACHE_DELAY, POLL_DELAY, RETRY_DELAY, Reconciler, legacy_jobs, preflight, settings,
+    BLOCKED_DELAY, CACHE_DELAY, POLL_DELAY, RETRY_DELAY, Reconciler, kopiur_jobs, preflight, settings,
 };
 use crate::cache::facts;
 use crate::cache::keys::{ObjectKey, RepositoryKey};
@@ -94,7 +94,7 @@ impl Reconciler<'_> {
     }
 
     async fn lock_repository(&mut self, key: &RepositoryKey) -> Result<Option<lock::Guard>, Error> {
-        if self.lease.is_none() || self.has_leftover_pod().await? || self.has_legacy_job().await? {
+        if self.lease.is_none() || self.has_leftover_pod().await? || self.has_kopiur_job().await? {
             return Ok(None);
         }
         let repository = self.repository(key).ok_or(Error::Conflict)?;
@@ -140,7 +140,14 @@ impl Reconciler<'_> {
         let ctx = self.ctx;
         preflight::read_related(ctx, &self.observed, batch, uncached).await?;
         let (namespace, jobs) = (&ctx.settings.namespace, &self.observed.jobs);
-        let observed = queue(&ctx.cache, namespace, self.key, jobs, &self.proven, uncached);
+        let observed = queue(
+            &ctx.cache,
+            namespace,
+            self.key,
+            jobs,
+            &self.cache_misses,
+            uncached,
+        );
         let plan = wave(&observed.queue, &settings(ctx), self.now);
         Ok((observed, plan))
     }
@@ -366,8 +373,8 @@ impl Reconciler<'_> {
         Ok(false)
     }
 
-    async fn has_legacy_job(&mut self) -> Result<bool, Error> {
-        let Some(running) = legacy_jobs::running(self.ctx, self.key, &self.observed, self.now).await? else {
+    async fn has_kopiur_job(&mut self) -> Result<bool, Error> {
+        let Some(running) = kopiur_jobs::running(self.ctx, self.key, &self.observed, self.now).await? else {
             return Ok(false);
         };
         let timeout = running

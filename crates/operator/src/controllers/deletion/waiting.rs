@@ -169,7 +169,8 @@ impl Reconciler<'_> {
                 continue;
             };
             let mut backups = ctx.cache.jobs_of_snapshot(view);
-            let uncached = missing_job(&ctx.cache, view).and_then(|key| self.proven.present_jobs.get(&key));
+            let uncached =
+                missing_job(&ctx.cache, view).and_then(|key| self.cache_misses.present_jobs.get(&key));
             backups.extend(uncached.cloned());
             backups.retain(|job| job.label(names::OP_LABEL) == Some(names::OP_BACKUP));
             for mut job in backups {

@@ -93,7 +93,7 @@ async fn deploy(ui: &Ui<'_>, server: &Server) -> Checked<bool> {
     let template = super::pod::template(ctx, view, server, ui.namespace, login.as_ref());
     let template = StartError::split(Box::pin(template).await)??;
     Box::pin(ui.apply_service(server)).await?;
-    Box::pin(ui.apply_deployment(json!(template))).await
+    Box::pin(ui.apply_deployment(&template)).await
 }
 
 /// The reason and message of the warning about a UI that is writable or has no login.

@@ -17,7 +17,7 @@ use holdfast_runtime::read::find;
 use holdfast_runtime::write::{Namespaced, WriteError};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{Secret, Service};
+use k8s_openapi::api::core::v1::{PodTemplateSpec, Secret, Service};
 use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -115,7 +115,7 @@ impl<'a> Ui<'a> {
     }
 
     /// Returns whether a pod with this template is available.
-    pub async fn apply_deployment(&self, template: Value) -> Checked<bool> {
+    pub async fn apply_deployment(&self, template: &PodTemplateSpec) -> Checked<bool> {
         // Kopiur's Deployment has another selector, which is immutable.
         if let Some(old) = find::<Deployment>(&self.ctx.api(self.namespace), &self.name).await?
             && is_from_kopiur(&old)

@@ -75,7 +75,7 @@ pub async fn apply(
     Ok(ScanSummary {
         discovered: progress.discovered,
         not_shown: plan.not_shown,
-        unplaced: plan.unplaced,
+        without_namespace: plan.without_namespace,
         error: progress.errors.first().map(|first| {
             format!(
                 "{failed} objects could not be written and {skipped} were not attempted. The scan will be \

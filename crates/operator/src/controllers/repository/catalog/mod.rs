@@ -119,13 +119,13 @@ async fn synchronize(
     };
     let plan = plan::plan(&scan, |listed| namespace_for(ctx, view, listed));
     let mut summary = apply::apply(ctx, &scan, &plan, &journal).await?;
-    if plan.unplaced
+    if plan.without_namespace
         > listing
             .iter()
             .filter(|listed| is_ignored(ctx, view, listed))
             .count()
     {
-        warn_unplaced(ctx, view, plan.unplaced).await;
+        warn_unplaced(ctx, view, plan.without_namespace).await;
     }
     let other_clusters = other_clusters::report(ctx, view, listing).await;
     let all_recorded_at = summary.is_all_recorded().then_some(started);

@@ -109,7 +109,7 @@ pub struct Plan<'a> {
     /// Number of snapshots outside the limits.
     pub not_shown: usize,
     /// Number of snapshots without a usable namespace.
-    pub unplaced: usize,
+    pub without_namespace: usize,
     /// Number of snapshots left for the next scan.
     pub uncertain: usize,
 }
@@ -187,7 +187,7 @@ pub fn plan<'a>(scan: &Scan<'a>, namespace_for: impl Fn(&ListedSnapshot) -> Opti
             let name = discovered::name(scan.repository, id);
             plan.create.push((ObjectKey::new(namespace, name), listed));
         } else {
-            plan.unplaced += 1;
+            plan.without_namespace += 1;
         }
     }
     plan.add_updates(scan, &index);

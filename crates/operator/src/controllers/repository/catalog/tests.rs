@@ -98,7 +98,7 @@ struct Found {
     relisted: Vec<String>,
     kept: usize,
     not_shown: usize,
-    unplaced: usize,
+    without_namespace: usize,
     uncertain: usize,
 }
 
@@ -147,7 +147,7 @@ fn scan_within(
         pin_changes: _,
         kept,
         not_shown,
-        unplaced,
+        without_namespace,
         uncertain,
     } = plan(&scan, place);
     let name = |view: &Arc<SnapshotView>| view.metadata.name.clone().unwrap();
@@ -158,7 +158,7 @@ fn scan_within(
         relisted: relisted.iter().map(name).collect(),
         kept,
         not_shown,
-        unplaced,
+        without_namespace,
         uncertain,
     }
 }
@@ -344,7 +344,7 @@ fn pin_result_lost_during_the_scan_needs_another_scan() {
 #[test]
 fn snapshot_without_a_namespace_is_only_counted() {
     let found = scan_with(&[listed("x", None)], &[], &[], |_| None);
-    assert_eq!((found.create.len(), found.unplaced), (0, 1));
+    assert_eq!((found.create.len(), found.without_namespace), (0, 1));
 }
 
 #[test]

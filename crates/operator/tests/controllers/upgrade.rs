@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 impl Fixture {
     /// Creates a running Job of the Kopia operator and returns its path.
-    fn legacy_job(&self, name: &str, minutes_ago: i64, batch_of: Option<&str>) -> String {
+    fn kopiur_job(&self, name: &str, minutes_ago: i64, batch_of: Option<&str>) -> String {
         let path = format!("{JOBS}/{name}");
         let mut labels = json!({ "app.kubernetes.io/managed-by": "kopiur" });
         let mut annotations = json!({});
@@ -42,7 +42,7 @@ async fn legacy_delete_job_is_not_duplicated() {
     ] {
         let fixture = Fixture::new(10);
         fixture.snapshot("a", json!({}));
-        let path = fixture.legacy_job(name, 1, batch_of);
+        let path = fixture.kopiur_job(name, 1, batch_of);
         fixture.reconcile().await;
         assert_eq!(fixture.created_jobs(), 0, "{name}");
         let repository = fixture.server.get(&repository_path()).unwrap();
@@ -62,10 +62,10 @@ async fn legacy_delete_job_is_not_duplicated() {
 }
 
 #[tokio::test]
-async fn stuck_legacy_job_is_reported_and_unrelated_one_is_ignored() {
+async fn stuck_kopiur_job_is_reported_and_unrelated_one_is_ignored() {
     let fixture = Fixture::new(10);
     fixture.snapshot("a", json!({}));
-    fixture.legacy_job("a-delete", 3, None);
+    fixture.kopiur_job("a-delete", 3, None);
     fixture.reconcile().await;
     assert_eq!(fixture.created_jobs(), 0);
     let repository = fixture.server.get(&repository_path()).unwrap();
@@ -82,8 +82,8 @@ async fn stuck_legacy_job_is_reported_and_unrelated_one_is_ignored() {
         s["metadata"].as_object_mut().unwrap().remove("deletionTimestamp");
         s["status"]["resolved"]["uniqueId"] = json!("another");
     });
-    fixture.legacy_job("b-delete", 3, None);
-    let batch = fixture.legacy_job("snapdel-x", 3, Some("u-b"));
+    fixture.kopiur_job("b-delete", 3, None);
+    let batch = fixture.kopiur_job("snapdel-x", 3, Some("u-b"));
     fixture.server.edit(&batch, |job| {
         job["metadata"]["labels"]["kopiur.home-operations.com/delete-repo"] = json!("nas2-01234567");
     });
@@ -94,7 +94,7 @@ async fn stuck_legacy_job_is_reported_and_unrelated_one_is_ignored() {
 /// Concurrent deletes from one repository are unsafe, but the wait is bounded because the Job may be
 /// unrelated.
 #[tokio::test]
-async fn possibly_related_legacy_job_delays_batch_until_timeout() {
+async fn possibly_related_kopiur_job_delays_batch_until_timeout() {
     let label = |fixture: &Fixture, path: &str| {
         fixture.server.edit(path, |job| {
             job["metadata"]["labels"]["kopiur.home-operations.com/delete-repo"] = json!("nas-01234567");
@@ -108,7 +108,7 @@ async fn possibly_related_legacy_job_delays_batch_until_timeout() {
         for (minutes, created_jobs) in [(1, 0), (3, 0), (11, 1)] {
             let fixture = Fixture::new(10);
             fixture.snapshot("a", json!({}));
-            let path = fixture.legacy_job(name, minutes, batch_of);
+            let path = fixture.kopiur_job(name, minutes, batch_of);
             if labelled {
                 label(&fixture, &path);
             }
@@ -128,11 +128,11 @@ async fn possibly_related_legacy_job_delays_batch_until_timeout() {
 }
 
 #[tokio::test]
-async fn legacy_jobs_are_listed_until_none_remain() {
+async fn kopiur_jobs_are_listed_until_none_remain() {
     let fixture = Fixture::new(0);
     let reads = || fixture.server.reads("/apis/batch/v1/jobs");
     fixture.snapshot("a", json!({}));
-    let path = fixture.legacy_job("b-delete", 11, None);
+    let path = fixture.kopiur_job("b-delete", 11, None);
     fixture.reconcile().await;
     let (created_jobs, _) = fixture.job().unwrap();
     assert_eq!(reads(), 1);
