@@ -353,7 +353,7 @@ pub fn is_confirmed(view: &SnapshotView) -> bool {
         d.job.is_some()
             && ResultCode::ALL
                 .iter()
-                .any(|l| l.confirms() && d.outcome.as_deref() == Some(l.reason()))
+                .any(|l| l.confirms() && d.outcome.as_deref() == Some(l.outcome()))
     })
 }
 
