@@ -10,7 +10,7 @@ metadata:
 rules:
   - apiGroups: [kopiur.home-operations.com]
     resources: [repositories, clusterrepositories]
-    verbs: [acknowledge, get, patch]
+    verbs: [acknowledge, get, list, patch]
   # Review what an approval deletes, and set the annotation delete-now.
   - apiGroups: [kopiur.home-operations.com]
     resources: [snapshots, deletedsnapshots]

@@ -200,7 +200,7 @@ fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<
     }
     ensure!(
         !found.is_empty(),
-        "{name} has no held or recoverable deletion: list them with `kubectl holdfast deletions -A -o wide`"
+        "{name} has no held or recoverable deletion: list them with `kubectl holdfast deletions -o wide`"
     );
     if found.len() > 1 {
         let names = Vec::from_iter(

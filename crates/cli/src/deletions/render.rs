@@ -75,13 +75,19 @@ fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
             namespace.unwrap_or("NAMESPACE")
         ))
     );
+    if all
+        .iter()
+        .any(|one| one.cause == holdfast_api::bin::Cause::RetentionChange.as_str())
+    {
+        text.push_str("Correct the policy's retention first. Otherwise its snapshots come back pinned.\n");
+    }
     let held = all.iter().filter(|one| one.state.is_held());
     for key in held
         .filter_map(|one| one.repository.as_ref())
         .collect::<BTreeSet<_>>()
     {
         text.push_str(&format!(
-            "\n{} To get all held snapshots back, or to review and approve their deletion:\n    {}\n    {}\n",
+            "\n{} To get only the held snapshots back, or to review and approve their deletion:\n    {}\n    {}\n",
             style.bad(&format!("Deletions are held on {key}.")),
             command(format!("undelete {}", argument(key))),
             command(format!("approve {}", argument(key))),

@@ -278,7 +278,7 @@ impl Problem<'_> {
                 grant(Approval::EmptyRestore, "or"),
             ],
             Remedy::DecideDeletions => vec![
-                format!("kubectl holdfast undelete {this}  # gets the held snapshots back"),
+                format!("kubectl holdfast undelete {this}  # gets the held snapshots back. After a retention edit, correct the policy first"),
                 format!("kubectl holdfast approve {this}  # {DELETES} approves the held deletions"),
             ],
             Remedy::DecideJournal => vec![

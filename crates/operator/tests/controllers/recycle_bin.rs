@@ -412,7 +412,7 @@ async fn delete_now_skips_the_window_except_for_a_pinned_snapshot() {
 
 #[tokio::test]
 async fn delete_now_deletes_a_discovered_snapshot_unless_another_cluster_took_it() {
-    for (code, destroyed, warnings) in [("D", 1, 0), ("C", 0, 1)] {
+    for (code, destroyed, warnings) in [("D", 1, 1), ("C", 0, 2)] {
         let mut bin = Bin::new(1, 10).await;
         bin.code = code;
         bin.backup("found", 5);
@@ -424,6 +424,14 @@ async fn delete_now_deletes_a_discovered_snapshot_unless_another_cluster_took_it
             s["status"]["origin"] = json!("discovered");
             s["status"]["phase"] = json!("Discovered");
         });
+        for pin in [true, false] {
+            bin.fixture
+                .server
+                .edit(&snapshot_path("found"), |s| s["spec"]["pin"] = json!(pin));
+            bin.fixture.reconcile_snapshot("found").await;
+            assert!(bin.fixture.entries().is_empty(), "a refused request is dropped");
+        }
+        bin.annotate(&snapshot_path("found"), names::DELETE_NOW, "true");
         bin.fixture.reconcile_snapshot("found").await;
         assert_eq!(bin.fixture.causes(), ["External"]);
         assert!(bin.fixture.server.get(&snapshot_path("found")).is_none());

@@ -379,7 +379,10 @@ fn is_undeleted_from(object: &Snapshot, entry: &DeletedSnapshot) -> bool {
 /// Replaces a discovered Snapshot that has the `delete-now` annotation with an entry that expires at once.
 pub async fn delete_discovered(ctx: &Context, view: &SnapshotView) -> Result<Next, Error> {
     if view.is_kept_by_pin() {
-        let note = "The snapshot was not deleted because it is pinned. Remove the pin first.";
+        // Otherwise a user who may only edit the Snapshot could delete the data by removing the pin.
+        let patch = json!({ "metadata": { "annotations": { names::DELETE_NOW: null } } });
+        ctx.writer.update(view, patch).await?;
+        let note = "The snapshot was not deleted because it is pinned. Remove the pin, and request the deletion again.";
         ctx.events
             .warn(view, Reason::PruneCancelled, note, "KeepSnapshot")
             .await;

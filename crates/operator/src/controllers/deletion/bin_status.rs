@@ -39,7 +39,7 @@ impl Reconciler<'_> {
                     Reason::ExpiryHeld,
                     held.map(|held| held_message(&view, held)),
                 ),
-                (HISTORY_AT_RISK, Reason::HistoryAtRisk, self.risk_message()),
+                (HISTORY_AT_RISK, Reason::HistoryAtRisk, self.risk_message(&view)),
             ];
             let (entries, at_risk) = (self.bin.totals.entries, self.bin.at_risk.len());
             ctx.metrics
@@ -105,7 +105,7 @@ impl Reconciler<'_> {
         self.requeue_after(self.time_until(at).saturating_add(Duration::from_millis(50)));
     }
 
-    fn risk_message(&self) -> Option<String> {
+    fn risk_message(&self, view: &RepositoryView) -> Option<String> {
         let sources = &self.bin.at_risk;
         let named = sources.iter().take(MAX_NAMED).map(|(source, loss)| {
             format!(
@@ -117,19 +117,28 @@ impl Reconciler<'_> {
         (!sources.is_empty()).then(|| {
             format!(
                 "Sources that lose more than half of their days of history when the recycle bin is emptied: {}, \
-                 including {}. To list the snapshots and undelete them: kubectl holdfast deletions -A",
+                 including {}. To list the snapshots and undelete them: kubectl holdfast deletions {}",
                 sources.len(),
-                named.collect::<Vec<_>>().join(", ")
+                named.collect::<Vec<_>>().join(", "),
+                scope(view)
             )
         })
     }
+}
+
+/// The plugin's flag for the namespaces that use a repository. A tenant may not list all namespaces.
+fn scope(view: &RepositoryView) -> String {
+    view.key
+        .namespace()
+        .map_or_else(|| "-A".to_owned(), |namespace| format!("-n {namespace}"))
 }
 
 fn held_message(view: &RepositoryView, (count, since): (usize, Timestamp)) -> String {
     format!(
         "Snapshots in the recycle bin that cannot expire without approval: {count}. Deleting them would leave too \
          many days without a snapshot, or a source without any. To list and undelete them: kubectl holdfast \
-         deletions -A. To let them expire on their dates: {}",
+         deletions {}. To let them expire on their dates: {}",
+        scope(view),
         messages::acknowledge_command(ANNOTATION_KEYS, &view.key, since)
     )
 }
