@@ -279,6 +279,8 @@ fn safety_backup(connection: &Connection, source: &Source, pvc: &str, name: &str
         "the safety backup needs a SnapshotPolicy that exists and is not suspended: resume it, or add --no-safety-backup",
     )?;
     let mut spec = json!({ "policyRef": { "name": policy.name_any() }, "description": "Safety backup before a rollback" });
+    // The workload is down meanwhile, and is started again after a failure.
+    spec["failurePolicy"] = json!({ "backoffLimit": 0 });
     // Otherwise the operator adds a Snapshot for each other source and repository.
     if policy.spec.has_several_sources() {
         spec["pvc"] = json!({ "name": pvc });
