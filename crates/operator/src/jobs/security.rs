@@ -28,14 +28,24 @@ pub async fn backup_settings(
     repository: &RepositoryView,
 ) -> Result<MoverSpec, StartError> {
     let spec = policy.spec.mover.clone().unwrap_or_default();
-    let Some(from) = &spec.inherit_security_context_from else {
-        return Ok(spec);
-    };
-    let pvc = policy.spec.sources.first().and_then(|source| source.pvc.as_ref());
-    let found = find_workload(workloads, from, pvc.map(|pvc| pvc.name.as_str())).await?;
     // A rollback has stopped the workload, and passes on its user.
     let stopped = snapshot.annotation(names::SAFETY_BACKUP);
     let stopped = stopped.map(|user| from_recorded(&serde_json::from_str(user).unwrap_or_default()));
+    let pvc = policy.spec.sources.first().and_then(|source| source.pvc.as_ref());
+    let found = match &spec.inherit_security_context_from {
+        Some(from) => find_workload(workloads, from, pvc.map(|pvc| pvc.name.as_str())).await?,
+        // Unless a user is configured, a safety backup runs as the application, which may have created private files.
+        None => {
+            let is_default =
+                !spec.needs_consent() && spec.over(&repository.mover_defaults()).user().is_none();
+            let as_application = inherit(spec.clone(), stopped.clone());
+            if !is_default || as_application.is_none_or(|own| own.own.user().is_none() || own.needs_consent())
+            {
+                return Ok(spec);
+            }
+            None
+        }
+    };
     let inherits_group = spec.own.group().is_none();
     let mut spec = inherit(spec, found.or(stopped)).ok_or_else(|| {
         blocked(

@@ -252,6 +252,22 @@ async fn safety_backup_inherits_the_stopped_workloads_user_and_keeps_the_reposit
 }
 
 #[tokio::test]
+async fn safety_backup_without_mover_settings_runs_as_a_non_root_application() {
+    for (uid, expected) in [(1000, json!(1000)), (0, Value::Null)] {
+        let fixture = Fixture::new(10);
+        fixture.run("a");
+        fixture.server.edit(&snapshot_path("a"), |snapshot| {
+            snapshot["metadata"]["annotations"][holdfast_api::names::SAFETY_BACKUP] =
+                json!(json!({ "uid": uid }).to_string());
+        });
+        for _ in 0..2 {
+            fixture.reconcile_snapshot("a").await;
+        }
+        assert_eq!(ids(&fixture.job_of("a").expect("a Job"))[0], expected);
+    }
+}
+
+#[tokio::test]
 async fn restore_runs_on_the_node_that_has_the_pvc_attached() {
     let fixture = with_application();
     fixture.restore_of(json!({}));

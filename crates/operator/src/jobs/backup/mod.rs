@@ -24,8 +24,8 @@ use jiff::Timestamp;
 /// Failure classes that are caused by the repository and therefore retried.
 const RETRYABLE: [Reason; 2] = [Reason::BackendUnreachable, Reason::CredentialsRefused];
 
-const PRIVILEGED_HINT: &str = "(To back up files that only root can read, set spec.mover.privilegedMode in \
- the SnapshotPolicy.)";
+const PRIVILEGED_HINT: &str = "(In the SnapshotPolicy, set spec.mover.inheritSecurityContextFrom.pvcConsumer: {} to read \
+    as the application's user, or spec.mover.privilegedMode to read as root.)";
 
 /// Why a backup failed.
 #[derive(Debug)]
