@@ -725,7 +725,7 @@ spec:
                     type: boolean
                 type: object
               deletionProtection:
-                description: Holds mass deletions of snapshots until a user acknowledges them.
+                description: Holds mass deletions of snapshots until a user approves them.
                 nullable: true
                 properties:
                   recoveryWindow:
@@ -740,10 +740,9 @@ spec:
                     x-kubernetes-int-or-string: true
                   threshold:
                     description: >-
-                      Number of pending snapshot deletions at which all are held for acknowledgement.
-                      The operator's own pruning does not count. Also the number of lost days of
-                      history at which the bin needs approval to be emptied. Defaults to 10. 0 disables both
-                      checks.
+                      Number of pending snapshot deletions at which all are held for approval. The
+                      operator's own pruning does not count. Also the number of lost days of history at
+                      which the bin needs approval to be emptied. Defaults to 10. 0 disables both checks.
                     maximum: 4294967295.0
                     minimum: 0.0
                     nullable: true
