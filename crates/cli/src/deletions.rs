@@ -313,6 +313,11 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     if args.output.is_structured() {
         return args.output.serialize(&json!({ "deletions": all }));
     }
+    if let Some(policy) = args.policy.as_ref().filter(|_| all.is_empty()) {
+        return Ok(format!(
+            "No deletion of policy {policy} is held or recoverable.\n"
+        ));
+    }
     let each = args.policy.is_some() || args.output == Output::Wide;
     Ok(render::list(&all, namespace, each, Timestamp::now(), style))
 }

@@ -88,6 +88,11 @@ fn select(listing: &Listing, name: &str) -> Result<Deletion> {
     let found = match (entry, snapshot) {
         (Some(entry), None) => Deletion::of_entry(entry),
         (None, Some(snapshot)) if view_of(snapshot)?.is_discovered() => Deletion::of_snapshot(snapshot),
+        (None, Some(snapshot)) if snapshot.metadata.deletion_timestamp.is_some() => {
+            bail!(
+                "Snapshot {name} is being deleted: if it is held, run `kubectl holdfast approve`; otherwise purge it once it is in the bin"
+            )
+        }
         (None, Some(_)) => {
             bail!("Snapshot {name} belongs to a policy: delete it with kubectl, then purge it from the bin")
         }

@@ -95,6 +95,10 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             .filter(|one| args.all && is_unusual(one))
             .map(|one| (&one.uid, one)),
     );
+    let waiting = all
+        .iter()
+        .filter(|one| !matches!(one.state, State::Deleting | State::Undeleting));
+    let left = waiting.filter(|one| !selected.contains_key(&one.uid)).count();
     // Newest first, and one at a time, so that no undeleted Snapshot displaces one that came back before it.
     let mut selected: Vec<&Deletion> = selected.into_values().collect();
     selected.sort_by_key(|one| std::cmp::Reverse(one.started_at));
@@ -129,8 +133,14 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
     let text = if args.output.is_structured() {
         args.output.serialize(&report)?
-    } else {
+    } else if left == 0 {
         report.render()
+    } else {
+        format!(
+            "{}Other deleted snapshots that stay deleted: {left}. List them with `kubectl holdfast deletions`, and \
+             undelete them by policy or, for routine prunes, by name.\n",
+            report.render()
+        )
     };
     if report.failed.is_empty() {
         return Ok(text);
@@ -263,7 +273,7 @@ impl Report {
 
     fn render(&self) -> String {
         if self.undeleted.is_empty() && self.failed.is_empty() {
-            return "Nothing to undelete. Routine prunes are undeleted only by name.\n".to_owned();
+            return "Nothing to undelete.\n".to_owned();
         }
         let mut lines = Vec::new();
         for one in self.undeleted.iter().take(MAX_SHOWN) {
@@ -290,8 +300,9 @@ impl Report {
         let pinned = self.undeleted.iter().filter(|one| one.newly_pinned).count();
         if pinned > 0 {
             lines.push(format!(
-                "{pinned} came back pinned, because retention would prune them again. Correct the policy's retention \
-                 if it is wrong, then set spec.pin to false on those Snapshots."
+                "{pinned} came back pinned, because retention would prune them again. If the policy's retention is \
+                 wrong, correct it and then unpin each: kubectl patch kopiasnap/NAME --type=merge -p \
+                 '{{\"spec\":{{\"pin\":false}}}}'"
             ));
         }
         lines.join("\n") + "\n"

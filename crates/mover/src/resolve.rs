@@ -11,7 +11,7 @@ use holdfast_protocol::restore::{
 use holdfast_protocol::work::short_id;
 
 /// Completes the sentence "snapshots exist for".
-const IN_BIN: &str = "it in the recycle bin (run kubectl holdfast undelete)";
+const IN_BIN: &str = "this source in the recycle bin (to get them back: kubectl holdfast undelete POLICY)";
 /// Maximum paths reported for an ambiguous query.
 const MAX_PATHS: usize = 10;
 

@@ -141,7 +141,7 @@ pub fn review(deleted: &[Deletion], snapshots: &[Snapshot], style: Style) -> Str
         "TAKEN",
         "SIZE",
         "REMAINING",
-        "TAKEN",
+        "REMAINING TAKEN",
     ];
     let mut text = table(headings.map(|heading| (heading, true)), rows);
     let sources: BTreeSet<_> = groups.keys().map(|(source, _)| source).collect();

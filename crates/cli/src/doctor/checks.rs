@@ -113,7 +113,8 @@ fn unmanaged(inventory: &Inventory) -> Vec<Finding> {
         let object = kubectl_argument("Snapshot", names::GROUP, &found[0].name_any(), namespace.as_deref());
         let message = format!(
             "No policy manages {} restore points of {}, so retention never prunes them and they count against any \
-             quota. A policy with the same identity adopts them, unless a user chose to retain them.",
+             quota. A policy with the same identity adopts them, unless a user chose to retain them. If their \
+             schedule was just deleted, do nothing: their policy adopts them again within about ten minutes.",
             found.len(),
             path.unwrap_or("an unknown path"),
         );
