@@ -85,7 +85,24 @@ pub async fn restore_settings(workloads: &Workloads, restore: &Restore) -> Resul
         return Ok(spec);
     };
     let (found, message) = if from.snapshot.is_some() {
-        (recorded_user(restore), NOT_RECORDED)
+        let resolved = restore
+            .status
+            .as_ref()
+            .and_then(|status| status.resolved.as_ref());
+        let has_application = resolved.is_some_and(|resolved| resolved.application_user.is_some());
+        let user = recorded_user(restore);
+        // A backup that ran as the default user says nothing about the application, whose files it cannot replace.
+        if has_application
+            && user
+                .as_ref()
+                .is_some_and(|user| user.run_as_user == Some(MOVER_UID))
+        {
+            return Ok(MoverSpec {
+                inherit_security_context_from: None,
+                ..spec
+            });
+        }
+        (user, NOT_RECORDED)
     } else {
         (find_workload(workloads, from, None).await?, NO_POD)
     };

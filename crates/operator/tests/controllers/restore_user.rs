@@ -101,6 +101,22 @@ async fn restore_of_a_stopped_application_uses_the_user_recorded_by_the_backup()
 }
 
 #[tokio::test]
+async fn restore_does_not_inherit_the_default_user_from_a_backup_of_an_application() {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(json!({ "mover": { "inheritSecurityContextFrom": { "snapshot": {} } } }));
+    fixture.reconcile_restore().await;
+    let result = json!({ "version": 1, "result": { "restore": { "resolved": { "of_identity": 1, "found": {
+        "snapshotId": "s", "startTime": "2026-01-01T00:00:00Z",
+        "backupUser": { "uid": 65532, "gid": 65532 }, "applicationUser": { "uid": 1234, "gid": 1234 },
+        "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
+    } } } } });
+    fixture.end(&fixture.only_job().0, &result.to_string(), true);
+    fixture.reconcile_restore().await;
+    let job = fixture.server.get(&format!("{JOBS}/back-restore")).unwrap();
+    assert_eq!(ids(&job)[0], 1234);
+}
+
+#[tokio::test]
 async fn unreadable_repository_is_restored_as_the_repository_user_with_a_warning() {
     let fixture = with_application();
     fixture.restore_of(json!({ "options": { "overwriteFiles": true } }));
