@@ -184,7 +184,7 @@ impl<'a> Reader<'a> {
         match options.existing {
             Existing::Replace => {
                 progress.start_writing();
-                remove_conflicts(nodes.clone(), to)?;
+                remove_conflicts(nodes.clone(), to, |node, path| self.has_contents(node, path))?;
             }
             Existing::Reject => check_no_conflicts(nodes.clone(), to)?,
             Existing::Keep => untouched.extend(existing_files(nodes.clone(), to)?),
@@ -284,6 +284,17 @@ impl<'a> Reader<'a> {
             // The blob is discarded, so none of it is waiting to be written.
             self.budget.written(u64::MAX);
             blob.map(drop)
+        })
+    }
+
+    /// Returns true if the file at `path` starts with the contents of `node`. Compares hashes, so nothing is downloaded.
+    fn has_contents(&self, node: &Node, path: &Path) -> bool {
+        fs::File::open(path).is_ok_and(|mut file| {
+            node.content.iter().flatten().all(|id| {
+                self.indexed
+                    .get_index_entry(id)
+                    .is_ok_and(|entry| id.blob_matches_reader(entry.data_length().into(), &mut file))
+            })
         })
     }
 
@@ -398,14 +409,19 @@ fn check_no_conflicts(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<(
 }
 
 /// Removes entries that cannot be overwritten safely. Checks all entries before removing any.
-fn remove_conflicts(nodes: impl Iterator<Item = Entry> + Clone, to: &Path) -> Result<(), EngineError> {
-    for_each_conflict(nodes.clone(), to, |_| Ok(()))?;
-    for_each_conflict(nodes, to, |path| fs::remove_file(path))
+fn remove_conflicts(
+    nodes: impl Iterator<Item = Entry> + Clone,
+    to: &Path,
+    has_contents: impl Fn(&Node, &Path) -> bool,
+) -> Result<(), EngineError> {
+    for_each_conflict(nodes.clone(), to, |_, _| true, |_| Ok(()))?;
+    for_each_conflict(nodes, to, has_contents, |path| fs::remove_file(path))
 }
 
 fn for_each_conflict(
     nodes: impl Iterator<Item = Entry>,
     to: &Path,
+    has_contents: impl Fn(&Node, &Path) -> bool,
     remove: impl Fn(&Path) -> io::Result<()>,
 ) -> Result<(), EngineError> {
     for entry in nodes {
@@ -427,22 +443,23 @@ fn for_each_conflict(
                 "is a directory in the target but not in the snapshot",
             ));
         }
+        // An unchanged file needs no write, so it keeps an owner that the mover could not set again.
+        let is_unchanged = || {
+            found.len() == node.meta.size
+                && node.meta.mtime.map(whole_seconds) == Some(found.mtime())
+                && has_contents(&node, &path)
+        };
         let can_overwrite = node.is_file()
             && node.meta.links <= 1
             && found.is_file()
             && found.nlink() == 1
             && found.mode() & 0o200 != 0
-            && (is_unchanged(&node, &found) || fs::OpenOptions::new().write(true).open(&path).is_ok());
+            && (fs::OpenOptions::new().write(true).open(&path).is_ok() || is_unchanged());
         if !can_overwrite {
             remove(&path).map_err(|cause| EngineError::target(&path, cause))?;
         }
     }
     Ok(())
-}
-
-/// Whether a file probably needs no write, so that it can keep an owner that the mover could not set again.
-fn is_unchanged(node: &Node, found: &Metadata) -> bool {
-    found.len() == node.meta.size && node.meta.mtime.map(whole_seconds) == Some(found.mtime())
 }
 
 /// Compares every restored entry with the snapshot.
@@ -557,10 +574,10 @@ mod tests {
         let nodes = || ["a", "b"].map(|name| entry(name, NodeType::File));
         let all: Vec<_> = nodes().map(Result::unwrap).into();
         let again = all.into_iter().map(Ok);
-        assert!(remove_conflicts(again.clone(), dir.path()).is_err());
+        assert!(remove_conflicts(again.clone(), dir.path(), |_, _| true).is_err());
         assert!(dir.path().join("a").is_symlink(), "still there");
         fs::remove_dir(dir.path().join("b")).unwrap();
-        remove_conflicts(again, dir.path()).unwrap();
+        remove_conflicts(again, dir.path(), |_, _| true).unwrap();
         assert!(!dir.path().join("a").is_symlink(), "removed");
     }
 

@@ -316,9 +316,17 @@ fn unwritable_directory_is_reported_before_writing(fixture: &Fixture, taken: &Ta
 }
 
 fn overwrites_another_users_file_in_a_writable_directory(fixture: &Fixture, taken: &TakenSnapshot) {
-    fs::write(fixture.path("target/a"), "root's").unwrap();
-    succeed(fixture, named(fixture, taken, "r", Existing::Replace, &[]));
-    assert_eq!(fs::read(fixture.path("target/a")).unwrap().len(), 1000);
+    let (source, target) = (fixture.path("source/a"), fixture.path("target/a"));
+    let original = fs::read(&source).unwrap();
+    let modified = fs::metadata(&source).unwrap().modified().unwrap();
+    // The second file differs from the snapshot only in its contents.
+    for contents in [b"root's".to_vec(), original.iter().map(|byte| !byte).collect()] {
+        let _ = fs::remove_file(&target);
+        fs::write(&target, contents).unwrap();
+        fs::File::open(&target).unwrap().set_modified(modified).unwrap();
+        succeed(fixture, named(fixture, taken, "r", Existing::Replace, &[]));
+        assert!(fs::read(&target).unwrap() == original);
+    }
 }
 
 fn unreadable_repository_is_reported_before_writing(fixture: &Fixture, taken: &TakenSnapshot) {
