@@ -103,6 +103,7 @@ pub fn csi(workspace: &Path, kubectl: &Path) -> Result<PathBuf> {
     // The driver's source is in this checkout, so the cache key is a digest of the inputs.
     let inputs = [
         fs::read(module.join("go.mod"))?,
+        fs::read(module.join("driver/block.go"))?,
         fs::read(module.join("driver/main.go"))?,
     ];
     let version = paths::hex(&Sha256::digest(inputs.concat())[..6]);

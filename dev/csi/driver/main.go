@@ -1,5 +1,5 @@
 // A CSI driver for tests: a volume is a btrfs subvolume, a snapshot a read-only btrfs snapshot.
-// One node, file systems only; sizes are recorded and not enforced. All state is under -root.
+// One node; the sizes of file systems are recorded and not enforced. All state is under -root.
 package main
 
 import (
@@ -109,14 +109,13 @@ func (driver) ControllerGetCapabilities(context.Context, *csi.ControllerGetCapab
 }
 
 func (driver) CreateVolume(_ context.Context, r *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse, error) {
-	for _, c := range r.VolumeCapabilities {
-		if c.GetBlock() != nil {
-			return nil, status.Error(codes.InvalidArgument, "no block volumes")
-		}
-	}
 	from := r.VolumeContentSource
 	err := create(r.Name, from.GetSnapshot().GetSnapshotId()+from.GetVolume().GetVolumeId(), r.CapacityRange.GetRequiredBytes())
-	return &csi.CreateVolumeResponse{Volume: &csi.Volume{VolumeId: r.Name, CapacityBytes: size(r.Name), ContentSource: from}}, err
+	if err == nil {
+		err = sizeImage(r)
+	}
+	volume := &csi.Volume{VolumeId: r.Name, CapacityBytes: size(r.Name), ContentSource: from, VolumeContext: r.Parameters}
+	return &csi.CreateVolumeResponse{Volume: volume}, err
 }
 
 func (driver) DeleteVolume(_ context.Context, r *csi.DeleteVolumeRequest) (*csi.DeleteVolumeResponse, error) {
@@ -150,6 +149,9 @@ func (driver) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesReque
 }
 
 func (driver) NodePublishVolume(_ context.Context, r *csi.NodePublishVolumeRequest) (*csi.NodePublishVolumeResponse, error) {
+	if r.VolumeCapability.GetBlock() != nil {
+		return &csi.NodePublishVolumeResponse{}, publishBlock(r)
+	}
 	err := os.MkdirAll(r.TargetPath, 0o750)
 	if err == nil && !mounted(r.TargetPath) {
 		err = unix.Mount(subvolumePath(r.VolumeId), r.TargetPath, "", unix.MS_BIND, "")
@@ -166,6 +168,7 @@ func (driver) NodeUnpublishVolume(_ context.Context, r *csi.NodeUnpublishVolumeR
 			return nil, err
 		}
 	}
+	unpublishBlock(r.TargetPath)
 	if err := os.Remove(r.TargetPath); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
