@@ -105,6 +105,7 @@ pub fn csi(workspace: &Path, kubectl: &Path) -> Result<PathBuf> {
         fs::read(module.join("go.mod"))?,
         fs::read(module.join("driver/block.go"))?,
         fs::read(module.join("driver/main.go"))?,
+        fs::read(module.join("driver/topology.go"))?,
     ];
     let version = paths::hex(&Sha256::digest(inputs.concat())[..6]);
     let packages = [

@@ -12,7 +12,6 @@ use rcgen::{
     KeyPair, KeyUsagePurpose,
 };
 
-use super::NODE;
 use crate::paths::ClusterPaths;
 
 /// The directory of a cluster's keys and certificates.
@@ -22,7 +21,7 @@ pub struct Pki {
 }
 
 /// Client certificates: file name, common name, organisation.
-const CLIENTS: [(&str, &str, Option<&str>); 6] = [
+const CLIENTS: [(&str, &str, Option<&str>); 7] = [
     ("admin", "holdfast-admin", Some("system:masters")),
     (
         "apiserver-kubelet",
@@ -32,17 +31,21 @@ const CLIENTS: [(&str, &str, Option<&str>); 6] = [
     ("kube-controller-manager", "system:kube-controller-manager", None),
     ("kube-scheduler", "system:kube-scheduler", None),
     ("kube-proxy", "system:kube-proxy", None),
-    ("kubelet", NODE_USER, Some("system:nodes")),
+    ("kubelet", "system:node:holdfast", Some("system:nodes")),
+    ("kubelet-2", "system:node:holdfast-2", Some("system:nodes")),
 ];
-const NODE_USER: &str = "system:node:holdfast";
 
 impl Pki {
+    /// The files of an existing cluster.
+    pub fn open(paths: &ClusterPaths) -> Self {
+        Self {
+            dir: paths.data.join("pki"),
+        }
+    }
+
     /// Generates all files for an API server at `address`.
     pub fn create(paths: &ClusterPaths, address: Ipv4Addr) -> Result<Self> {
-        assert!(NODE_USER.ends_with(NODE));
-        let pki = Self {
-            dir: paths.data.join("pki"),
-        };
+        let pki = Self::open(paths);
         fs::create_dir_all(&pki.dir)?;
         pki.generate(address)
             .context("cannot generate the cluster's certificates")?;

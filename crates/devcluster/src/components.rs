@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
 use rustix::process::Signal;
 
+use super::node::Node;
 use super::{Running, up};
 use crate::progress::print_line;
 
@@ -79,7 +80,7 @@ pub fn apply_with(
             running.state.processes.remove(at);
             while_down();
             if on_node {
-                running.start_on_node(name, &program, args)?;
+                running.start_on_node(Node::First, name, &program, args)?;
             } else {
                 running.start_in_net(name, &program, args)?;
             }

@@ -7,11 +7,12 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
+use crate::node::Node;
 use crate::processes::{self, Namespaces};
 use crate::sh::{available, cmd, run, succeeds};
-use crate::{NODE, Running, binaries, packages, up};
+use crate::{Running, binaries, packages, up};
 
 /// Name of the StorageClass and the default VolumeSnapshotClass in `dev/csi/classes.yaml`.
 const CLASS: &str = "holdfast-csi";
@@ -28,7 +29,8 @@ pub fn enable(cluster: &mut Running) -> Result<()> {
     if !available("mkfs.btrfs") {
         packages::install(&["btrfs-progs"])?;
     }
-    let pool = mount_pool(cluster)?;
+    // Before the build, so that a kernel without btrfs is noticed early.
+    mount_pool(cluster, Node::First)?;
     let binaries = binaries::csi(&cluster.paths.workspace, &cluster.kubernetes("kubectl"))?;
     let step = cluster.step("CSI driver");
     let crds = binaries.join("crds.yaml");
@@ -50,19 +52,16 @@ pub fn enable(cluster: &mut Running) -> Result<()> {
             )
         },
     )?;
-    start_components(cluster, &binaries, &pool)?;
-    let components: Vec<_> = cluster.state.processes.iter().collect();
-    processes::wait_until(
-        &cluster.paths,
-        "the CSI driver to register",
-        Duration::from_secs(120),
-        &components,
-        || {
-            let mut drivers =
-                cluster.kubectl(["get", "csinode", NODE, "-o=jsonpath={.spec.drivers[*].name}"]);
-            drivers.output().is_ok_and(|output| !output.stdout.is_empty())
-        },
-    )?;
+    for node in cluster.nodes() {
+        start_on(cluster, *node)?;
+    }
+    if cluster.nodes().contains(&Node::Second) {
+        let local = cluster.paths.workspace.join("dev/csi/local-class.yaml");
+        run(
+            "create the node-local StorageClass",
+            cluster.kubectl(["apply", "-f"]).arg(local),
+        )?;
+    }
     let classes = cluster.paths.workspace.join("dev/csi/classes.yaml");
     run(
         "create the CSI classes",
@@ -72,19 +71,46 @@ pub fn enable(cluster: &mut Running) -> Result<()> {
     Ok(())
 }
 
-/// Creates a btrfs file system and mounts it on the node, unless it is already mounted.
-fn mount_pool(cluster: &Running) -> Result<PathBuf> {
-    let keeper = cluster
-        .state
-        .keeper
-        .as_ref()
-        .context("CSI needs a cluster with a node")?;
+/// Whether the driver is running.
+pub(crate) fn is_enabled(cluster: &Running) -> bool {
+    cluster.component(Node::First, "driver").is_some()
+}
+
+/// Starts the components of one node and waits until its driver is registered.
+pub(crate) fn start_on(cluster: &mut Running, node: Node) -> Result<()> {
+    let pool = mount_pool(cluster, node)?;
+    let binaries = binaries::csi(&cluster.paths.workspace, &cluster.kubernetes("kubectl"))?;
+    start_components(cluster, node, &binaries, &pool)?;
+    let components: Vec<_> = cluster.state.processes.iter().collect();
+    processes::wait_until(
+        &cluster.paths,
+        "the CSI driver to register",
+        Duration::from_secs(120),
+        &components,
+        || {
+            let mut drivers = cluster.kubectl([
+                "get",
+                "csinode",
+                node.name(),
+                "-o=jsonpath={.spec.drivers[*].name}",
+            ]);
+            drivers.output().is_ok_and(|output| !output.stdout.is_empty())
+        },
+    )
+}
+
+/// Mounts the btrfs file system on the node, unless it is already mounted. The first node creates it.
+fn mount_pool(cluster: &Running, node: Node) -> Result<PathBuf> {
+    let keeper = cluster.keeper(node)?;
     let on_node = |program| processes::at(Namespaces::OfProcess(keeper), Path::new(program));
     let (image, pool) = (cluster.paths.data.join("csi.img"), cluster.paths.data.join("csi"));
     if !succeeds(on_node("mountpoint").arg(&pool)) {
-        File::create(&image)?.set_len(POOL_BYTES)?;
-        fs::create_dir_all(&pool)?;
-        run("format the CSI pool", &mut cmd("mkfs.btrfs", [&image]))?;
+        if node == Node::First {
+            File::create(&image)?.set_len(POOL_BYTES)?;
+            fs::create_dir_all(&pool)?;
+            run("format the CSI pool", &mut cmd("mkfs.btrfs", [&image]))?;
+        }
+        // `mount` reuses the loop device of the file, so the nodes share one file system.
         run(
             "mount the CSI pool, which needs loop devices and btrfs",
             on_node("mount").args(["-o", "loop"]).args([&image, &pool]),
@@ -93,9 +119,9 @@ fn mount_pool(cluster: &Running) -> Result<PathBuf> {
     Ok(pool)
 }
 
-fn start_components(cluster: &mut Running, binaries: &Path, pool: &Path) -> Result<()> {
+fn start_components(cluster: &mut Running, node: Node, binaries: &Path, pool: &Path) -> Result<()> {
     let flag = |name: &str, path: &Path| format!("--{name}={}", path.display());
-    let socket = cluster.paths.run.join("csi.sock");
+    let socket = node.paths(&cluster.paths).run.join("csi.sock");
     let address = flag("csi-address", &socket);
     let kubeconfig = flag("kubeconfig", &cluster.paths.data.join("pki/admin.kubeconfig"));
     let registry = flag(
@@ -108,7 +134,8 @@ fn start_components(cluster: &mut Running, binaries: &Path, pool: &Path) -> Resu
             vec![
                 flag("root", pool),
                 flag("socket", &socket),
-                format!("--node={NODE}"),
+                format!("--node={}", node.name()),
+                format!("--topology={}", cluster.nodes().len() > 1),
             ],
         ),
         ("snapshot-controller", vec![kubeconfig.clone()]),
@@ -119,8 +146,9 @@ fn start_components(cluster: &mut Running, binaries: &Path, pool: &Path) -> Resu
             vec![address, flag("kubelet-registration-path", &socket), registry],
         ),
     ] {
-        if !cluster.state.processes.iter().any(|process| process.name == name) {
-            cluster.start_on_node(name, &binaries.join(name), args)?;
+        let is_needed = node == Node::First || matches!(name, "driver" | "csi-node-driver-registrar");
+        if is_needed && cluster.component(node, name).is_none() {
+            cluster.start_on_node(node, name, &binaries.join(name), args)?;
         }
     }
     Ok(())

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
+use super::node::Node;
 use super::processes::{self, Process};
 use super::state::State;
 use super::{netns, sysctls, up};
@@ -59,7 +60,8 @@ pub fn clean(paths: &ClusterPaths) -> Result<()> {
     Ok(())
 }
 
-fn remove_dir(dir: &Path) -> Result<()> {
+/// Removes a directory and its contents, if it exists.
+pub fn remove_dir(dir: &Path) -> Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(error).with_context(|| format!("{} could not be removed: remove it by hand", dir.display()))
@@ -70,9 +72,14 @@ fn remove_dir(dir: &Path) -> Result<()> {
 
 /// The IDs of the cluster's containers, also if containerd has exited.
 pub fn container_ids(paths: &ClusterPaths) -> BTreeSet<String> {
-    let tasks = paths.run.join("containerd/io.containerd.runtime.v2.task/k8s.io");
-    fs::read_dir(tasks)
+    let tasks = |node: Node| {
+        node.paths(paths)
+            .run
+            .join("containerd/io.containerd.runtime.v2.task/k8s.io")
+    };
+    [Node::First, Node::Second]
         .into_iter()
+        .filter_map(|node| fs::read_dir(tasks(node)).ok())
         .flatten()
         .flatten()
         .filter_map(|entry| entry.file_name().into_string().ok())
@@ -82,7 +89,7 @@ pub fn container_ids(paths: &ClusterPaths) -> BTreeSet<String> {
 }
 
 /// Removes the cgroups of `containers`, in whichever hierarchies there are.
-fn remove_cgroups(containers: &BTreeSet<String>) {
+pub fn remove_cgroups(containers: &BTreeSet<String>) {
     for hierarchy in cgroup_hierarchies() {
         let parent = hierarchy.join("k8s.io");
         for id in containers {

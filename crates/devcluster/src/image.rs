@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
+use crate::node::Node;
 use crate::paths::{ClusterPaths, hex};
 use crate::sh::{cmd, run};
 use crate::{Running, binaries, packages};
@@ -141,9 +142,14 @@ pub fn build(directory: &Path, repository: &str, tag: Option<&str>, content: &Co
     Ok(Image { reference, archive })
 }
 
-/// Loads `image` into the cluster's node unless it is already present.
+/// Loads `image` into each node of the cluster, unless it is already present.
 pub fn load(cluster: &Running, image: &Image) -> Result<()> {
-    let paths = &cluster.paths;
+    let mut nodes = cluster.nodes().iter();
+    nodes.try_for_each(|node| load_into(cluster, *node, image))
+}
+
+pub(crate) fn load_into(cluster: &Running, node: Node, image: &Image) -> Result<()> {
+    let paths = &node.paths(&cluster.paths);
     let address = format!("--address={}", paths.containerd_socket().display());
     let ctr = binaries::containerd(&paths.workspace, cluster.version())?.join("ctr");
     let ctr = |args: &[&str]| cmd(&ctr, [&[address.as_str(), "--namespace=k8s.io"], args].concat());

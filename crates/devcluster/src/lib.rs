@@ -1,4 +1,4 @@
-//! Runs real single-node Kubernetes clusters on this host without a container engine (`cargo xtask cluster`),
+//! Runs real Kubernetes clusters on this host without a container engine (`cargo xtask cluster`),
 //! and builds container images for them.
 //!
 //! Each cluster has its own network namespace, Service DNS and dynamic volumes. Requires Linux, root, and
@@ -22,6 +22,7 @@ pub mod preflight;
 mod processes;
 pub mod progress;
 pub mod seaweed;
+pub mod second_node;
 mod selftest;
 pub mod sh;
 mod state;
@@ -39,6 +40,7 @@ use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 
 pub use self::binaries::{DEFAULT_MINOR, MINORS, helm, nextest, storage_servers, weed};
+use self::node::Node;
 pub use self::packages::{etcd, prometheus, restic};
 use self::processes::Namespaces;
 pub use self::processes::Process;
@@ -48,8 +50,10 @@ pub use self::up::{Options, up, up_with};
 use crate::paths::{ClusterPaths, DEFAULT_CLUSTER};
 use crate::progress::{Step, print_line, seconds};
 
-/// The name of every cluster's node.
+/// The name of every cluster's first node.
 pub const NODE: &str = "holdfast";
+/// The name of the second node.
+pub const SECOND_NODE: &str = "holdfast-2";
 
 /// Arguments of `cargo xtask cluster`.
 #[derive(Debug, clap::Args)]
@@ -71,6 +75,9 @@ enum Action {
         /// Add a CSI driver with snapshots and clones (StorageClass holdfast-csi). Needs Go.
         #[arg(long, conflicts_with = "control_plane_only")]
         csi: bool,
+        /// Number of nodes. With two, --csi also adds node-local volumes (StorageClass holdfast-csi-local).
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2), conflicts_with = "control_plane_only")]
+        nodes: u8,
         /// Name of the cluster within this checkout.
         #[arg(long, default_value = DEFAULT_CLUSTER)]
         name: String,
@@ -94,6 +101,14 @@ enum Action {
         #[arg(long, default_value = DEFAULT_CLUSTER)]
         name: String,
     },
+    /// Power the second node off or on.
+    Power {
+        /// The state to enter.
+        state: second_node::Power,
+        /// Name of the cluster within this checkout.
+        #[arg(long, default_value = DEFAULT_CLUSTER)]
+        name: String,
+    },
     /// List the clusters on this host.
     Status,
     /// Check that two clusters can run concurrently and leave nothing behind.
@@ -109,6 +124,7 @@ pub fn run(args: Args) -> Result<()> {
             control_plane_only,
             name,
             csi,
+            nodes,
         } => {
             let workspace = workspace()?;
             preflight::check(&workspace, kubernetes.as_deref())?;
@@ -118,6 +134,9 @@ pub fn run(args: Args) -> Result<()> {
                 minor: kubernetes,
                 control_plane_only,
             })?;
+            if nodes == 2 {
+                second_node::add(&mut cluster)?;
+            }
             if csi {
                 csi::enable(&mut cluster)?;
             }
@@ -130,6 +149,9 @@ pub fn run(args: Args) -> Result<()> {
             operation,
             name,
         } => components::apply(&workspace()?, &name, &program, operation),
+        Action::Power { state, name } => {
+            second_node::set_power(&mut Running::open(&workspace()?, &name)?, state)
+        }
         Action::Status => {
             status::print(&workspace()?);
             Ok(())
@@ -301,13 +323,31 @@ impl Running {
         self.started(process)
     }
 
-    fn start_on_node(&mut self, name: &str, program: &Path, args: Vec<String>) -> Result<()> {
-        let keeper = self
-            .state
-            .keeper
-            .clone()
-            .context("the node has no namespace yet")?;
-        let process = processes::spawn(&self.paths, Namespaces::OfProcess(&keeper), name, program, &args)?;
+    /// The nodes, including one that is powered off.
+    fn nodes(&self) -> &'static [Node] {
+        if netns::has_second(&self.paths) {
+            &[Node::First, Node::Second]
+        } else {
+            &[Node::First]
+        }
+    }
+
+    /// The running component `name` of a node.
+    fn component(&self, node: Node, name: &str) -> Option<&Process> {
+        let name = node.component(name);
+        let mut all = self.state.keeper.iter().chain(&self.state.processes);
+        all.find(|process| process.name == name)
+    }
+
+    /// The process that holds the node's namespaces.
+    fn keeper(&self, node: Node) -> Result<&Process> {
+        self.component(node, "keeper")
+            .with_context(|| format!("node {} is not running", node.name()))
+    }
+
+    fn start_on_node(&mut self, node: Node, name: &str, program: &Path, args: Vec<String>) -> Result<()> {
+        let namespaces = Namespaces::OfProcess(self.keeper(node)?);
+        let process = processes::spawn(&self.paths, namespaces, &node.component(name), program, &args)?;
         self.started(process)
     }
 

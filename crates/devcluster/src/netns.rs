@@ -6,8 +6,14 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, bail};
 
+use crate::node::Node;
 use crate::paths::ClusterPaths;
 use crate::sh::{cmd, run, succeeds};
+
+/// The first node's end of the link between the nodes. Clusters can share the addresses of this link.
+const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 243, 0, 1);
+/// The second node's address.
+pub const SECOND_NODE: Ipv4Addr = Ipv4Addr::new(10, 243, 0, 2);
 
 /// The addresses of a veth pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,19 +55,54 @@ pub fn create(paths: &ClusterPaths) -> Result<VethPair> {
     inside(&["link", "set", "eth0", "up"])?;
     // Service addresses are translated after routing, so a default route is required.
     inside(&["route", "add", "default", "via", &via])?;
-    let forward = "echo 1 > /proc/sys/net/ipv4/ip_forward";
-    run(
-        "enable IP forwarding on the node",
-        &mut cmd(
-            "nsenter",
-            [&format!("--net=/run/netns/{name}"), "--", "sh", "-c", forward],
-        ),
-    )?;
+    shell("enable IP forwarding on the node", &name, FORWARD)?;
     Ok(pair)
 }
 
-/// Removes the namespace and veth pair, if they exist.
+const FORWARD: &str = "echo 1 > /proc/sys/net/ipv4/ip_forward";
+
+fn shell(action: &str, namespace: &str, script: &str) -> Result<()> {
+    let enter = format!("--net=/run/netns/{namespace}");
+    run(action, &mut cmd("nsenter", [&enter, "--", "sh", "-ec", script])).map(drop)
+}
+
+/// Creates the second node's namespace and connects it to the first node's.
+pub fn create_second(paths: &ClusterPaths) -> Result<()> {
+    let (name, pods) = (Node::Second.netns(paths), Node::Second.pod_range());
+    run(
+        "create the second node's network namespace",
+        &mut cmd("ip", ["netns", "add", &name]),
+    )?;
+    // The host has no route to the second node, so the first node translates its address.
+    let first = format!(
+        "ip link add node2 type veth peer name eth0 netns {name}
+        ip addr add {GATEWAY}/30 dev node2
+        ip link set node2 up
+        ip route add {pods} via {SECOND_NODE}
+        iptables -w -t nat -A POSTROUTING -s {SECOND_NODE} -o eth0 -j MASQUERADE"
+    );
+    shell("connect the nodes", &paths.netns(), &first)?;
+    let second = format!(
+        "ip link set lo up
+        ip addr add {SECOND_NODE}/30 dev eth0
+        ip link set eth0 up
+        ip route add default via {GATEWAY}
+        {FORWARD}"
+    );
+    shell("set up the second node's network", &name, &second)
+}
+
+/// Whether the second node's namespace exists.
+pub fn has_second(paths: &ClusterPaths) -> bool {
+    let name = Node::Second.netns(paths);
+    std::path::Path::new("/run/netns").join(name).exists()
+}
+
+/// Removes the namespaces and veth pairs, if they exist.
 pub fn remove(paths: &ClusterPaths) {
+    if has_second(paths) {
+        succeeds(&mut cmd("ip", ["netns", "delete", &Node::Second.netns(paths)]));
+    }
     let name = paths.netns();
     succeeds(&mut cmd("ip", ["link", "delete", &name]));
     succeeds(&mut cmd("ip", ["netns", "delete", &name]));

@@ -1,10 +1,11 @@
-//! Starts the local cluster's node: containerd, kubelet, kube-proxy and the pod network.
+//! Starts a node of the local cluster: containerd, kubelet, kube-proxy and the pod network.
 //!
 //! These run in a private mount namespace, held open by a sleeping keeper process. Their mounts and fixed
 //! paths (`/var/lib/kubelet`, `/run/containerd`, `/run/netns`) are invisible to the host and to other
 //! clusters.
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -12,26 +13,79 @@ use anyhow::{Context, Result};
 
 use super::certs::Pki;
 use super::processes::{self, Namespaces};
-use super::{NODE, Running};
+use super::{NODE, Running, SECOND_NODE, netns};
 use crate::image;
+use crate::paths::ClusterPaths;
 use crate::sh::{self, run, succeeds};
 
-/// The pod CIDR. Clusters can share it because each has its own network namespace.
-const POD_RANGE: &str = "10.244.0.0/16";
+/// The pod CIDR of both nodes. Clusters can share it because each has its own network namespace.
+const POD_RANGE: &str = "10.244.0.0/15";
+
+/// A node of a local cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Node {
+    /// The node that shares its network namespace with the control plane.
+    First,
+    /// The node that `--nodes 2` adds.
+    Second,
+}
+
+impl Node {
+    fn pick<T>(self, first: T, second: T) -> T {
+        match self {
+            Self::First => first,
+            Self::Second => second,
+        }
+    }
+
+    /// The name of the Node object.
+    pub fn name(self) -> &'static str {
+        self.pick(NODE, SECOND_NODE)
+    }
+
+    /// The name of this node's instance of a component, such as `kubelet-2`.
+    pub fn component(self, name: &str) -> String {
+        format!("{name}{}", self.pick("", "-2"))
+    }
+
+    /// The name of the network namespace.
+    pub fn netns(self, cluster: &ClusterPaths) -> String {
+        self.component(&cluster.netns())
+    }
+
+    /// The CIDR of the node's pods.
+    pub fn pod_range(self) -> &'static str {
+        self.pick("10.244.0.0/16", "10.245.0.0/16")
+    }
+
+    /// The cluster's paths, with the node's own `data` and `run` directories.
+    pub fn paths(self, cluster: &ClusterPaths) -> ClusterPaths {
+        let mut paths = cluster.clone();
+        if self == Self::Second {
+            paths.data.push("node-2");
+            paths.run.push("node-2");
+        }
+        paths
+    }
+
+    fn address(self, running: &Running) -> Ipv4Addr {
+        self.pick(running.state.address, netns::SECOND_NODE)
+    }
+}
 
 /// Starts the node and waits until it is Ready.
-pub fn start(running: &mut Running, pki: &Pki, containerd: &Path) -> Result<()> {
-    let step = running.step("node");
-    keeper(running)?;
+pub fn start(running: &mut Running, node: Node, pki: &Pki, containerd: &Path) -> Result<()> {
+    let step = running.step(&node.component("node"));
+    keeper(running, node)?;
     step.note("containerd");
-    start_containerd(running, containerd)?;
+    start_containerd(running, node, containerd)?;
     step.note("images");
     for image in image::node_images(&running.paths)? {
-        image::load(running, &image)?;
+        image::load_into(running, node, &image)?;
     }
     step.note("kubelet and kube-proxy");
-    kubelet(running, pki)?;
-    kube_proxy(running, pki)?;
+    kubelet(running, node, pki)?;
+    kube_proxy(running, node, pki)?;
     step.note("waiting for Ready");
     let needed: Vec<_> = running.state.processes.iter().collect();
     processes::wait_until(
@@ -42,7 +96,7 @@ pub fn start(running: &mut Running, pki: &Pki, containerd: &Path) -> Result<()> 
         || {
             let condition = "jsonpath={.status.conditions[?(@.type==\"Ready\")].status}";
             running
-                .kubectl(["get", "node", NODE, "-o", condition])
+                .kubectl(["get", "node", node.name(), "-o", condition])
                 .output()
                 .is_ok_and(|output| output.stdout == b"True")
         },
@@ -52,16 +106,19 @@ pub fn start(running: &mut Running, pki: &Pki, containerd: &Path) -> Result<()> 
 }
 
 /// Creates the node's mount namespace and its mounts.
-fn keeper(running: &mut Running) -> Result<()> {
+fn keeper(running: &mut Running, node: Node) -> Result<()> {
     let args = ["--mount", "--propagation=private", "--", "sleep", "infinity"];
     let keeper = processes::spawn(
         &running.paths,
-        Namespaces::Net(&running.paths.netns()),
-        "keeper",
+        Namespaces::Net(&node.netns(&running.paths)),
+        &node.component("keeper"),
         Path::new("unshare"),
         &args.map(str::to_owned),
     )?;
-    running.state.keeper = Some(keeper.clone());
+    match node {
+        Node::First => running.state.keeper = Some(keeper.clone()),
+        Node::Second => running.state.processes.push(keeper.clone()),
+    }
     running.state.save(&running.paths)?;
     // Wait until unshare has executed sleep; earlier mounts would land in the host's namespace.
     let comm = format!("/proc/{}/comm", keeper.pid);
@@ -76,7 +133,8 @@ fn keeper(running: &mut Running) -> Result<()> {
         fs::read_link(format!("/proc/{}/ns/mnt", keeper.pid))? != fs::read_link("/proc/self/ns/mnt")?,
         "cannot create the node's mount namespace: check that unshare(2) is allowed"
     );
-    let data = running.paths.data.display();
+    let paths = node.paths(&running.paths);
+    let data = paths.data.display();
     let mut script = String::from("set -eu\n");
     for (source, target) in [
         ("kubelet", "/var/lib/kubelet"),
@@ -94,9 +152,10 @@ fn keeper(running: &mut Running) -> Result<()> {
     Ok(())
 }
 
-fn start_containerd(running: &mut Running, programs: &Path) -> Result<()> {
-    let (data, run_dir) = (running.paths.data.clone(), running.paths.run.clone());
-    let socket = running.paths.containerd_socket();
+fn start_containerd(running: &mut Running, node: Node, programs: &Path) -> Result<()> {
+    let paths = node.paths(&running.paths);
+    let (socket, pods) = (paths.containerd_socket(), node.pod_range());
+    let (data, run_dir) = (paths.data, paths.run);
     fs::create_dir_all(&run_dir)?;
     let cni = data.join("cni");
     fs::create_dir_all(&cni)?;
@@ -105,7 +164,7 @@ fn start_containerd(running: &mut Running, programs: &Path) -> Result<()> {
         format!(
             r#"{{"cniVersion": "1.0.0", "name": "holdfast", "plugins": [
   {{"type": "bridge", "bridge": "cni0", "isGateway": true, "ipMasq": false, "hairpinMode": true,
-   "ipam": {{"type": "host-local", "dataDir": "{}", "ranges": [[{{"subnet": "{POD_RANGE}"}}]],
+   "ipam": {{"type": "host-local", "dataDir": "{}", "ranges": [[{{"subnet": "{pods}"}}]],
             "routes": [{{"dst": "0.0.0.0/0"}}]}}}}
 ]}}
 "#,
@@ -162,7 +221,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt"]
         programs.join("containerd").display().to_string(),
         format!("--config={}", config.display()),
     ];
-    running.start_on_node("containerd", Path::new("env"), args)?;
+    running.start_on_node(node, "containerd", Path::new("env"), args)?;
     let ctr = programs.join("ctr");
     let needed: Vec<_> = running.state.processes.iter().collect();
     processes::wait_until(
@@ -180,8 +239,9 @@ disabled_plugins = ["io.containerd.internal.v1.opt"]
     )
 }
 
-fn kubelet(running: &mut Running, pki: &Pki) -> Result<()> {
-    let data = &running.paths.data;
+fn kubelet(running: &mut Running, node: Node, pki: &Pki) -> Result<()> {
+    let paths = node.paths(&running.paths);
+    let data = &paths.data;
     let resolv = data.join("resolv.conf");
     // The node has no egress, so make external lookups fail fast.
     fs::write(&resolv, "nameserver 127.0.0.1\noptions timeout:1 attempts:1\n")?;
@@ -220,25 +280,28 @@ evictionHard:
   imagefs.inodesFree: "0%"
 "#,
             ca = pki.file("ca.crt").display(),
-            socket = running.paths.containerd_socket().display(),
+            socket = paths.containerd_socket().display(),
             resolv = resolv.display(),
             address = running.state.address,
         ),
     )?;
     let args = vec![
         format!("--config={}", config.display()),
-        format!("--kubeconfig={}", pki.kubeconfig("kubelet").display()),
-        format!("--hostname-override={NODE}"),
-        format!("--node-ip={}", running.state.address),
+        format!(
+            "--kubeconfig={}",
+            pki.kubeconfig(&node.component("kubelet")).display()
+        ),
+        format!("--hostname-override={}", node.name()),
+        format!("--node-ip={}", node.address(running)),
     ];
     let program = running.kubernetes("kubelet");
     running
-        .start_on_node("kubelet", &program, args)
+        .start_on_node(node, "kubelet", &program, args)
         .context("the kubelet could not be started")
 }
 
-fn kube_proxy(running: &mut Running, pki: &Pki) -> Result<()> {
-    let config = running.paths.data.join("kube-proxy.yaml");
+fn kube_proxy(running: &mut Running, node: Node, pki: &Pki) -> Result<()> {
+    let config = node.paths(&running.paths).data.join("kube-proxy.yaml");
     // masqueradeAll routes replies between pods through the node even without br_netfilter.
     fs::write(
         &config,
@@ -246,7 +309,7 @@ fn kube_proxy(running: &mut Running, pki: &Pki) -> Result<()> {
             r#"apiVersion: kubeproxy.config.k8s.io/v1alpha1
 kind: KubeProxyConfiguration
 mode: iptables
-hostnameOverride: {NODE}
+hostnameOverride: {name}
 clusterCIDR: {POD_RANGE}
 clientConnection: {{kubeconfig: "{kubeconfig}"}}
 healthzBindAddress: "127.0.0.1:10256"
@@ -259,10 +322,11 @@ conntrack:
   tcpEstablishedTimeout: 0s
   tcpCloseWaitTimeout: 0s
 "#,
+            name = node.name(),
             kubeconfig = pki.kubeconfig("kube-proxy").display(),
         ),
     )?;
     let args = vec![format!("--config={}", config.display())];
     let program = running.kubernetes("kube-proxy");
-    running.start_on_node("kube-proxy", &program, args)
+    running.start_on_node(node, "kube-proxy", &program, args)
 }

@@ -105,7 +105,7 @@ impl ClusterPaths {
         self.run.join("containerd.sock")
     }
 
-    /// Name of the network namespace and of the host's veth interface.
+    /// Name of the first node's network namespace and of the host's veth interface.
     pub fn netns(&self) -> String {
         format!("hf-{}", self.id)
     }

@@ -208,6 +208,11 @@ pub fn end(processes: &[Process], grace: Duration) -> Vec<Process> {
         process.signal(Signal::TERM);
     }
     wait_gone(processes, grace);
+    kill(processes)
+}
+
+/// Sends SIGKILL. Returns the surviving processes.
+pub fn kill(processes: &[Process]) -> Vec<Process> {
     for process in processes {
         process.signal(Signal::KILL);
     }

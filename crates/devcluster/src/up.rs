@@ -67,7 +67,7 @@ pub fn up_with(options: &Options, api_server_flags: &[String]) -> Result<Running
         packages::busybox()?;
         Some(NodePrograms {
             containerd: binaries::containerd(&options.workspace, minor)?,
-            devtools: cargo::devtools(&options.workspace)?,
+            devtools: devtools(&options.workspace)?,
         })
     } else {
         None
@@ -106,6 +106,15 @@ pub fn up_with(options: &Options, api_server_flags: &[String]) -> Result<Running
         paths.out.join("kubectl").display(),
     ));
     Ok(running)
+}
+
+/// The devtools binary in `HOLDFAST_PREBUILT`, or else one built from the checkout.
+fn devtools(workspace: &std::path::Path) -> Result<PathBuf> {
+    let prebuilt = std::env::var_os("HOLDFAST_PREBUILT").map(|dir| PathBuf::from(dir).join(cargo::DEVTOOLS));
+    match prebuilt.filter(|program| program.exists()) {
+        Some(program) => Ok(program),
+        None => cargo::devtools(workspace),
+    }
 }
 
 /// Locks the cluster against concurrent commands.
@@ -194,7 +203,7 @@ fn assemble(
     control_plane::start(&mut running, &pki, etcd, api_server_flags)?;
     if let Some(programs) = node_programs {
         addons::start(&mut running, &programs.devtools)?;
-        node::start(&mut running, &pki, &programs.containerd)?;
+        node::start(&mut running, node::Node::First, &pki, &programs.containerd)?;
     }
     running.state.ready = true;
     running.state.save(paths)?;

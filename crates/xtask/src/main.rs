@@ -15,7 +15,7 @@ use xtask::{DEVTOOLS_COMMANDS, deploy, dist, exit_code, test};
 #[command(name = "cargo xtask", bin_name = "cargo xtask", next_display_order = None)]
 #[command(subcommands = DEVTOOLS_COMMANDS.map(|(name, about)| clap::Command::new(name).about(about)))]
 enum Command {
-    /// Manage local single-node Kubernetes clusters.
+    /// Manage local Kubernetes clusters.
     Cluster(cluster::Args),
     /// Build Holdfast, load or push its images and install the chart.
     Deploy(deploy::Args),

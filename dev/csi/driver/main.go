@@ -189,7 +189,7 @@ func main() {
 		response, err := next(c, r)
 		log.Println(call.FullMethod, err)
 		return response, err
-	}))
+	}), grpc.ChainUnaryInterceptor(withTopology))
 	csi.RegisterIdentityServer(server, driver{})
 	csi.RegisterControllerServer(server, driver{})
 	csi.RegisterNodeServer(server, driver{})
