@@ -29,6 +29,8 @@ pub fn enable(cluster: &mut Running) -> Result<()> {
     if !available("mkfs.btrfs") {
         packages::install(&["btrfs-progs"])?;
     }
+    // For the scenarios with block volumes.
+    packages::e2fsprogs()?;
     // Before the build, so that a kernel without btrfs is noticed early.
     mount_pool(cluster, Node::First)?;
     let binaries = binaries::csi(&cluster.paths.workspace, &cluster.kubernetes("kubectl"))?;

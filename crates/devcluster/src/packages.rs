@@ -85,6 +85,15 @@ pub fn restic() -> Result<PathBuf> {
     binary("restic", "usr/bin", "restic")
 }
 
+/// Returns the directory of `mke2fs` and `e2fsck`. The package is installed, because they need its libraries.
+pub fn e2fsprogs() -> Result<PathBuf> {
+    let directory = PathBuf::from("/usr/sbin");
+    if !directory.join("mke2fs").exists() {
+        install(&["e2fsprogs"])?;
+    }
+    Ok(directory)
+}
+
 /// Returns the OpenSSH server, after installing its libraries and `ssh-keygen`.
 pub fn sshd() -> Result<PathBuf> {
     let sshd = binary("openssh-server", "usr/sbin", "sshd")?;

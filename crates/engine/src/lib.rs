@@ -10,6 +10,7 @@
 //! Calls block and may use every CPU ([`init_thread_pool`]), so keep them off async executors.
 
 mod backend;
+pub mod block;
 mod error;
 mod extra;
 pub mod files;
@@ -76,7 +77,7 @@ impl fmt::Debug for Password {
 /// One snapshot to take.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupRequest {
-    /// Directory to read.
+    /// Directory or [block device](block::is_device) to read.
     pub read_from: PathBuf,
     /// Identity to record.
     pub source: Source,

@@ -6,6 +6,7 @@
 
 mod access;
 mod backup;
+mod block;
 mod bootstrap;
 mod browse;
 mod delete;

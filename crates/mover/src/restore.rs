@@ -5,6 +5,7 @@
 //! rejected, and so is a restore that would keep the files of an unfinished one. Metadata that cannot be restored is logged and counted.
 
 use crate::access;
+use crate::block;
 use crate::browse::tree;
 use crate::marker::Marker;
 use crate::post::ResultsClient;
@@ -44,6 +45,16 @@ pub(crate) fn run(
     let to = Path::new(&item.to);
     let snapshots = repository.list()?;
     let id = pick(&snapshots, item)?;
+    let client = endpoint.map(|endpoint| ResultsClient::new(endpoint, settings));
+    if let Some(snapshot) = snapshots.find(&id)
+        && block::applies(snapshot, item)?
+    {
+        let meter = ProgressCounter::default();
+        let restored = with_progress(&meter, client, || {
+            block::restore(repository, snapshot, item, &meter)
+        })?;
+        return to_result(id, restored, false);
+    }
     // kopia renames complete files into place unless it writes to an empty target.
     let renames = engine == EngineKind::Kopia;
     let prepared = prepare(to, item, renames)?;
@@ -65,7 +76,6 @@ pub(crate) fn run(
     let resumed = prepared.earlier.is_some();
     let options = engine_options(item, resumed);
     log(&format!("restoring snapshot {id} into {}", to.display()));
-    let client = endpoint.map(|endpoint| ResultsClient::new(endpoint, settings));
     let meter = ProgressCounter::before_writing({
         let marker = marker.clone();
         move || marker.create()
@@ -212,7 +222,7 @@ fn report_skipped(files: u64, skipped: &[Skipped]) -> Failed {
     ))
 }
 
-fn incomplete(message: String) -> Failed {
+pub(crate) fn incomplete(message: String) -> Failed {
     Failed {
         failure: failure(FailureClass::OperationFailed, message),
         result: Box::new(OperationResult::Restore(RestoreResult::Incomplete)),
@@ -237,7 +247,7 @@ fn count(all: &[Mismatch]) -> Unrestored {
     counted
 }
 
-fn rejected(why: Rejection, message: String) -> Failed {
+pub(crate) fn rejected(why: Rejection, message: String) -> Failed {
     Failed {
         failure: failure(FailureClass::OperationFailed, message),
         result: Box::new(OperationResult::Restore(RestoreResult::Rejected { why })),

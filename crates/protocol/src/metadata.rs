@@ -54,6 +54,12 @@ pub struct SourceVolume {
 }
 
 impl SourceVolume {
+    /// Whether the PVC has `volumeMode: Block`.
+    #[must_use]
+    pub fn is_block(&self) -> bool {
+        self.volume_mode.as_deref() == Some("Block")
+    }
+
     /// Bounds the size, so that a result fits [`crate::MESSAGE_LIMIT`].
     fn is_valid(&self) -> bool {
         let fits = |text: &String, limit| text.len() <= limit && text.bytes().all(|b| b.is_ascii_graphic());

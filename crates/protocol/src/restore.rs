@@ -69,7 +69,7 @@ pub struct RestoreItem {
     pub source: Source,
     /// Start time, used to find a snapshot whose id has changed.
     pub start_time: Option<Timestamp>,
-    /// Directory inside the container to write to.
+    /// Directory or block device inside the container to write to.
     pub to: String,
     /// Paths to restore, relative to the snapshot's root. Empty restores everything.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -205,6 +205,8 @@ pub enum Rejection {
     TargetNotEmpty,
     /// The target holds a repository.
     TargetIsRepository,
+    /// The target has the wrong volume mode, or is a block volume that is too small or cannot be used as requested.
+    TargetUnsuitable,
     /// Written by a newer mover.
     #[serde(other)]
     Unknown,

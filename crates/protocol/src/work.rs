@@ -258,7 +258,7 @@ pub struct Ownership {
 pub struct BackupItem {
     /// UID of the Snapshot object; written as tag `holdfast-snapshot`.
     pub uid: String,
-    /// Directory inside the container to read.
+    /// Directory or block device inside the container to read.
     pub read_from: String,
     /// The identity to record.
     pub source: Source,

@@ -104,11 +104,9 @@ fn user_of(template: PodTemplateSpec, pvc: &str) -> RecordedUser {
         .containers
         .iter()
         .find(|container| {
-            container
-                .volume_mounts
-                .iter()
-                .flatten()
-                .any(|mount| is_pvc(&mount.name))
+            let mut mounts = container.volume_mounts.iter().flatten();
+            let mut devices = container.volume_devices.iter().flatten();
+            mounts.any(|mount| is_pvc(&mount.name)) || devices.any(|device| is_pvc(&device.name))
         })
         .and_then(|container| container.security_context.clone())
         .unwrap_or_default();

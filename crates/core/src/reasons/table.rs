@@ -234,10 +234,10 @@ reasons! {
         IdentityNotAllowed: Error, CHOOSE_BACKUP, "The snapshot belongs to another namespace. In a ClusterRepository, the hostname identifies the owner.";
         RestoreNotAllowed: Error, Run(&["kubectl describe {this}  # shows the annotation that an administrator has to set"]),
             "The source is in another namespace, which does not allow restores into this one. Have an administrator run the command in the message.";
-        TargetNotUsable: Error, NewRestore, "The target already exists, contains files or stores a repository, so nothing was written. Restore to another PVC, or set the option that the message names.";
+        TargetNotUsable: Error, NewRestore, "The target already exists, contains data, stores a repository, has the wrong volume mode, or is a block volume that is too small or inaccessible, so nothing was written. Restore to another PVC, or set the option that the message names.";
         TargetAlreadyBound: Normal, NoCommand, "The PVC that refers to this Restore was already bound, so nothing was written to it.";
         WaitingForConsumer: Normal, NoCommand, "No unbound PVC names the Restore in `spec.dataSourceRef`, or no pod uses a `WaitForFirstConsumer` PVC yet.";
-        WaitingForVolume: Transient, CHECK_EVENTS, "The volume is not provisioned or bound yet.";
+        WaitingForVolume: Transient, CHECK_EVENTS, "The volume is not provisioned or bound yet, or a pod still uses the block volume that the Restore would overwrite.";
         ClaimRecreated: Normal, NoCommand, "The PVC was recreated, and the Restore populates it again.";
         MetadataNotRestored: Error, NewPrivilegedRestore, "The files were restored, but some of their metadata could not be set and `ignorePermissionErrors` is false.";
         PopulateHijacked: Error, NewRestore, "A provisioner that ignores `dataSourceRef` bound the PVC to another volume. The PVC does not contain the restored data.";

@@ -49,6 +49,8 @@ crate::causes! {
         TargetExists => TargetNotUsable,
         TargetNotEmpty => TargetNotUsable,
         TargetIsRepository => TargetNotUsable,
+        /// The target has the wrong volume mode, or is a block volume that cannot take the snapshot.
+        TargetUnsuitable => TargetNotUsable,
         RepositoryReplaced => RepositoryReplaced,
         MetadataNotRestored => MetadataNotRestored,
         RestoreFailed => OperationFailed,
@@ -92,6 +94,7 @@ impl RestoreReason {
             | Self::TargetExists
             | Self::TargetNotEmpty
             | Self::TargetIsRepository
+            | Self::TargetUnsuitable
             | Self::RepositoryReplaced
             | Self::MetadataNotRestored
             | Self::RestoreFailed

@@ -144,6 +144,8 @@ pub(super) struct Call<'a> {
     pub(super) timeout: Option<Duration>,
     /// Setting this flag ends the command like a timeout.
     pub(super) cancel: Option<&'a AtomicBool>,
+    /// Standard input, for [`Session::run`].
+    pub(super) stdin: Option<&'a io::PipeReader>,
     pub(super) stderr_limit: usize,
     /// Enables progress output and receives the bytes done.
     pub(super) on_progress: Option<&'a (dyn Fn(u64) + Sync)>,
@@ -162,6 +164,7 @@ impl<'a> Call<'a> {
             arguments: arguments.into_iter().map(Into::into).collect(),
             timeout: Some(TIMEOUT),
             cancel: None,
+            stdin: None,
             stderr_limit: STDERR_LIMIT,
             on_progress: None,
             filter: None,
@@ -338,6 +341,9 @@ impl Session {
                 "KOPIA_CONFIG_PATH",
                 self.throttled_config(call.context, call.access)?,
             );
+        }
+        if let Some(stdin) = call.stdin {
+            command.stdin(stdin.try_clone().map_err(run_error)?);
         }
         let child = command.args(&call.arguments).spawn().map_err(run_error)?;
         let mut child = KillOnDrop(child);

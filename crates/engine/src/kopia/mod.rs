@@ -8,6 +8,7 @@
 //! kopia can lose a deletion when another client writes concurrently. The caller must keep writers out
 //! and verify deletions with a later listing.
 
+mod block;
 mod cache;
 mod checks;
 mod classify;
@@ -54,7 +55,9 @@ pub use replica::{Blobs, Replica};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
+use std::io::PipeReader;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 
 const IDS_PER_CALL: usize = 200;
 
@@ -353,19 +356,25 @@ impl Connection {
         files: &policy::Files,
     ) -> Result<SnapshotInfo, EngineError> {
         let context = format!("the backup for {} failed", request.snapshot_uid);
-        let unreadable = |why: String| {
-            let advice = "No snapshot was saved. Check that the source volume is mounted and readable by \
-                the Job's user";
-            EngineError::new(ErrorClass::SourceUnreadable, &context, why, advice)
-        };
+        let unreadable = |why: String| source_unreadable(&context, why);
         let displayed = request.read_from.display();
         fs::read_dir(&request.read_from).map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
         let read_from = std::path::absolute(&request.read_from)
             .map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
         let omitted = source_scan::omissions(&read_from, files, &request.options)?;
         let arguments = create_arguments(request, &read_from, omitted);
-        let result = self.run_backup(&context, arguments)?;
-        let manifest = output::parse::<Manifest>(&context, &result.stdout);
+        let result = self.run_backup(&context, arguments, None)?;
+        self.created_snapshot(&context, request, &result)
+    }
+
+    /// Checks the output of `snapshot create`.
+    fn created_snapshot(
+        &self,
+        context: &str,
+        request: &BackupRequest,
+        result: &command::Output,
+    ) -> Result<SnapshotInfo, EngineError> {
+        let manifest = output::parse::<Manifest>(context, &result.stdout);
         if let Ok(manifest) = &manifest
             && let Some(read_errors) = manifest.read_errors()
         {
@@ -374,10 +383,10 @@ impl Connection {
                 // kopia saved the partial snapshot as complete.
                 self.delete(&[id])?;
             }
-            return Err(unreadable(read_errors));
+            return Err(source_unreadable(context, read_errors));
         }
         if !result.success {
-            return Err(classify::failed(&context, Phase::BackingUp, &result));
+            return Err(classify::failed(context, Phase::BackingUp, result));
         }
         for line in result
             .stderr
@@ -396,16 +405,23 @@ impl Connection {
             );
             let advice = "The Job's kopia version may be unsupported: set the Helm value image.mover to \
                 this Holdfast release's image";
-            return Err(EngineError::new(ErrorClass::Failed, &context, why, advice));
+            return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
         }
         Ok(created)
     }
 
-    fn run_backup(&self, context: &str, arguments: Vec<OsString>) -> Result<command::Output, EngineError> {
+    /// `input` is kopia's standard input, and a flag that kills kopia.
+    fn run_backup(
+        &self,
+        context: &str,
+        arguments: Vec<OsString>,
+        input: Option<(&PipeReader, &AtomicBool)>,
+    ) -> Result<command::Output, EngineError> {
         let counter = self.backup_progress.clone().unwrap_or_default();
         let earlier = counter.done();
         let on_progress = |done: u64| counter.add(done.saturating_sub(counter.done() - earlier));
         let mut call = Call::new(context, Access::ReadWrite, arguments).without_timeout();
+        (call.stdin, call.cancel) = input.unzip();
         if self.backup_progress.is_some() {
             // Progress updates must not push error messages out of the buffer.
             call.stderr_limit = command::FULL_STDERR_LIMIT;
@@ -413,6 +429,12 @@ impl Connection {
         }
         self.session.run(&call)
     }
+}
+
+fn source_unreadable(context: &str, why: String) -> EngineError {
+    let advice =
+        "No snapshot was saved. Check that the source volume is mounted and readable by the Job's user";
+    EngineError::new(ErrorClass::SourceUnreadable, context, why, advice)
 }
 
 /// Arguments of `snapshot create`.
@@ -519,16 +541,26 @@ impl Repository for Connection {
         let mut files = policy::Files::default();
         for (number, request) in requests.iter().enumerate() {
             validate(request)?;
+            let is_device = crate::block::is_device(&request.read_from);
             // Requests for the same source may have different options.
-            if applied != Some((&request.source, &request.options)) {
+            if applied != Some((&request.source, &request.options, is_device)) {
                 let current = match first_policy.take() {
                     Some((source, current)) if source == request.source => current,
                     Some(_) | None => policy::read(&self.session, &request.source)?,
                 };
-                files = policy::apply(&self.session, &request.source, &request.options, current)?;
-                applied = Some((&request.source, &request.options));
+                let apply = if is_device {
+                    policy::apply_to_device
+                } else {
+                    policy::apply
+                };
+                files = apply(&self.session, &request.source, &request.options, current)?;
+                applied = Some((&request.source, &request.options, is_device));
             }
-            let created = self.create_snapshot(request, &files)?;
+            let created = if is_device {
+                self.snapshot_device(request)?
+            } else {
+                self.create_snapshot(request, &files)?
+            };
             let (done, after) = self.read_back(&created, listing.as_ref())?;
             listing = Some(after);
             taken(number, &done);

@@ -125,6 +125,12 @@ impl Manifest {
         self.incomplete.is_empty()
     }
 
+    /// The logical size of the snapshot's files.
+    pub(super) fn size_bytes(&self) -> Option<u64> {
+        let root = self.root_entry.as_ref()?;
+        Some(root.summ.as_ref().map_or(root.size, |summary| summary.size))
+    }
+
     /// The bytes that `--storage-stats` reports as new, plus an estimate for the directories and indexes that it omits.
     pub(super) fn stored_bytes(&self) -> Option<u64> {
         let new = &self.storage_stats.as_ref()?.new_data;
@@ -153,6 +159,7 @@ impl Manifest {
     }
 
     pub(super) fn info(self) -> SnapshotInfo {
+        let size_bytes = self.size_bytes();
         let mut tags = BTreeMap::new();
         let mut cluster = None;
         let mut snapshot_uid = None;
@@ -172,9 +179,6 @@ impl Manifest {
         let files_failed = summary.map_or(0, |summary| {
             summary.num_failed.saturating_add(summary.num_ignored_errors)
         });
-        let size_bytes = self
-            .root_entry
-            .map(|root| root.summ.map_or(root.size, |summary| summary.size));
         let sizes = self.stats.zip(size_bytes).map(|(stats, size_bytes)| Sizes {
             size_bytes,
             bytes_new: self.storage_stats.map(|s| s.new_data.packed_content_bytes),

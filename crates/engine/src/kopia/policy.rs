@@ -44,6 +44,13 @@ struct EffectivePolicy {
     error_handling: ErrorHandling,
     files: Files,
     compression: Compression,
+    splitter: Splitter,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Splitter {
+    algorithm: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -317,6 +324,30 @@ pub(super) fn apply(
         "No snapshot was taken, because it could delete older ones or omit files. Check the policy \
          and its parents with `kopia policy show`",
     ))
+}
+
+/// Like [`apply`], for a block volume: sets a fixed chunk size, and applies only the option for compression.
+pub(super) fn apply_to_device(
+    session: &Session,
+    source: &Source,
+    options: &BackupOptions,
+    mut current: Current,
+) -> Result<Files, EngineError> {
+    const SPLITTER: &str = "FIXED-1M";
+    if current.own.splitter.algorithm != SPLITTER {
+        let (name, flag) = (source.to_string(), format!("--splitter={SPLITTER}"));
+        let arguments = ["policy", "set", name.as_str(), flag.as_str()];
+        let context = "cannot set the kopia splitter of the source";
+        session.run_checked(&Call::new(context, Access::ReadWrite, arguments))?;
+    }
+    // An inherited rule such as `*.img` would exclude the image. A rule of the source's own replaces them all.
+    current.inherited.files.ignore.clear();
+    let options = BackupOptions {
+        ignore: Some(vec![format!("!/{}", crate::block::IMAGE)]),
+        compressor: options.compressor.clone(),
+        ..BackupOptions::default()
+    };
+    apply(session, source, &options, current)
 }
 
 /// Whether this output of `policy show --json` keeps every snapshot.

@@ -3,6 +3,7 @@
 //! Nothing is cached on disk. The unique id is the id in the repository's config file. Concurrent pruning is
 //! safe only if it marks packs before deleting them (rustic without `instant_delete`).
 
+mod block;
 mod bucket;
 mod convert;
 mod files;
@@ -452,6 +453,11 @@ impl Repository for Connection {
         for (number, request) in requests.iter().enumerate() {
             let key = (request.source.hostname.clone(), request.source.path.clone());
             let done = catch_panic(CONTEXT, || {
+                if crate::block::is_device(&request.read_from) {
+                    index = None;
+                    let file = self.take_device(request)?;
+                    return Ok(convert::info(hex(file.id), &file));
+                }
                 let ready = match index.take() {
                     Some(ready) => ready,
                     None => self.indexed().map_err(|e| failed(CONTEXT, &e))?,

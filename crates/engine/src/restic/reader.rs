@@ -7,14 +7,18 @@ use super::tree::{Indexed, Root};
 use super::{Connection, catch_panic, files, parse_id, unopened};
 use crate::files::{CONTEXT, DirectoryVisitor, Entry, FileKind, Reader};
 use crate::{EngineError, SnapshotInfo};
+use bytes::Bytes;
 use rustic_core::repofile::{BlobType, Node, SnapshotFile};
 use rustic_core::{BlobId, Credentials, Id, RusticResult, TreeId};
 use std::ffi::OsString;
 use std::io::Write;
 use std::path::Path;
+use std::thread;
 
 /// Precedes the snapshot ID in the object of a root, which may have no tree of its own.
 const ROOT: &str = "snapshot ";
+/// Blobs of one file that are in memory at once. A blob has at most 8 MiB.
+const PARALLEL_READS: usize = 8;
 
 pub(super) struct Blobs(Indexed);
 
@@ -40,6 +44,24 @@ impl Blobs {
                 .map(|tree| tree.nodes),
         };
         nodes.map_err(|error| failed(CONTEXT, &error))
+    }
+
+    /// Reads the blobs at the same time, because each can take a request to an object store.
+    fn blobs(&self, ids: &[&str]) -> Vec<Result<Bytes, EngineError>> {
+        let read = |id: &str| {
+            let blob = self.0.get_blob_cached(&BlobId::from(parse(id)?), BlobType::Data);
+            blob.map_err(|error| failed(CONTEXT, &error))
+        };
+        if let [id] = ids {
+            return vec![read(id)];
+        }
+        thread::scope(|scope| {
+            let reads = Vec::from_iter(ids.iter().map(|id| scope.spawn(move || read(id))));
+            let joined = reads.into_iter().map(|read| read.join());
+            joined
+                .map(|blob| blob.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+                .collect()
+        })
     }
 
     fn entry(&self, node: &Node) -> Entry {
@@ -93,9 +115,11 @@ impl Reader for Blobs {
                     write(file.object.as_encoded_bytes())?;
                     continue;
                 }
-                for id in file.object.to_string_lossy().split_whitespace() {
-                    let blob = self.0.get_blob_cached(&BlobId::from(parse(id)?), BlobType::Data);
-                    write(&blob.map_err(|error| failed(CONTEXT, &error))?)?;
+                let object = file.object.to_string_lossy();
+                for ids in Vec::from_iter(object.split_whitespace()).chunks(PARALLEL_READS) {
+                    for blob in self.blobs(ids) {
+                        write(&blob?)?;
+                    }
                 }
             }
             Ok(())

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm, missing_docs)]
 
 mod batch_of_200;
+mod block;
 mod browse;
 mod kopia;
 mod listing;

@@ -91,15 +91,13 @@ pub(super) fn consumers<'a>(pods: &'a [Pod], pvc: &str) -> Vec<Consumer<'a>> {
             .flatten()
             .map(|container| (container, true));
         for (container, init) in regular.chain(init) {
-            let mounts = container.volume_mounts.iter().flatten().filter_map(|mount| {
-                let volume = volumes_of(spec, pvc).find(|volume| volume.name == mount.name)?;
-                Some(
-                    [
-                        mount.read_only,
-                        volume.persistent_volume_claim.as_ref()?.read_only,
-                    ]
-                    .contains(&Some(true)),
-                )
+            let mounts = container.volume_mounts.iter().flatten();
+            let devices = container.volume_devices.iter().flatten();
+            let uses = mounts.map(|mount| (&mount.name, mount.read_only));
+            let uses = uses.chain(devices.map(|device| (&device.name, None)));
+            let mounts = uses.filter_map(|(name, read_only)| {
+                let volume = volumes_of(spec, pvc).find(|volume| volume.name == *name)?;
+                Some([read_only, volume.persistent_volume_claim.as_ref()?.read_only].contains(&Some(true)))
             });
             found.extend(mounts.min().map(|read_only| Consumer {
                 pod,

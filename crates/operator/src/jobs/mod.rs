@@ -17,6 +17,7 @@
 mod application;
 mod backend;
 pub mod backup;
+pub mod block;
 mod blocked;
 mod ca_bundle;
 mod cache_volume;

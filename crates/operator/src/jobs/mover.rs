@@ -47,6 +47,8 @@ pub struct Mover {
     pub(super) sources: Vec<(String, String)>,
     /// Whether the kubelet may apply the pod's fsGroup to `sources`. Only for temporary copies.
     pub(super) fs_group_changes_sources: bool,
+    /// Whether the source or target is a block volume. Set by [`super::block`].
+    pub(super) block: bool,
     /// Further volumes.
     pub extra_mounts: Vec<Mount>,
     /// The ServiceAccount for workload identity. `None` uses the movers' own.
@@ -138,6 +140,7 @@ impl Mover {
             scratch: None,
             sources: Vec::new(),
             fs_group_changes_sources: false,
+            block: false,
             extra_mounts: Vec::new(),
             service_account: repository.storage().service_account().map(str::to_owned),
             mirror: None,

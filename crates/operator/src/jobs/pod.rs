@@ -170,11 +170,11 @@ pub(super) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
         source_colocation: _,
         throttle: _,
     } = mover.settings.clone();
-    let (pod_context, mut context) = security_contexts(&mover.settings, groups);
+    let (mut pod_context, mut context) = security_contexts(&mover.settings, groups);
     if mover.privileged {
         privileged::elevate(mover, &mut context);
     }
-    let container = Container {
+    let mut container = Container {
         name: "mover".into(),
         termination_message_policy: Some("File".into()),
         volume_mounts: Some(mounts),
@@ -186,6 +186,9 @@ pub(super) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
         }),
         ..mover.container.as_ref().clone()
     };
+    if mover.block {
+        super::block::attach(&mut container, &mut pod_context);
+    }
     Ok(PodSpec {
         restart_policy: Some("Never".into()),
         service_account_name: Some(

@@ -87,14 +87,6 @@ impl CsiCopy {
         let Some(volume) = source["spec"]["volumeName"].as_str() else {
             return Err(self.unsupported("the PVC is not bound yet"));
         };
-        if source["spec"]["volumeMode"] == "Block" {
-            let message = format!(
-                "PVC {} is a raw block volume, which cannot be backed up. Use a PVC with volumeMode: \
-                 Filesystem.",
-                self.pvc
-            );
-            return Err(blocked(Reason::StagingFailed, message));
-        }
         let volume = find(&Api::<PersistentVolume>::all(ctx.client.clone()), volume).await?;
         let Some(driver) = volume.and_then(|v| v.spec?.csi).map(|csi| csi.driver) else {
             return Err(self.unsupported("its volume is not provided by a CSI driver"));
@@ -158,6 +150,9 @@ impl CsiCopy {
             "storageClassName": source["spec"]["storageClassName"],
             "dataSource": { "kind": "PersistentVolumeClaim", "name": self.pvc },
         });
+        if source["spec"]["volumeMode"] == "Block" {
+            spec["volumeMode"] = json!("Block");
+        }
         let mut restore_size = Value::Null;
         if let Some(class) = snapshot_class {
             restore_size = self.take_snapshot(ctx, owner, &class).await?;

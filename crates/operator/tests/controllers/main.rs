@@ -4,6 +4,7 @@
 
 mod adoption;
 mod batches;
+mod block;
 mod cache_barrier;
 mod cases;
 mod catalog;

@@ -1,6 +1,7 @@
 //! Long scenarios, which only `cargo xtask test --full` runs.
 
 mod backup_store;
+mod block;
 mod data;
 mod docs;
 mod lost_history;

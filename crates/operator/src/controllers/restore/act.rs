@@ -232,6 +232,16 @@ async fn start(
         return report_blocked(ctx, facts, Reason::WaitingForBackup.into(), &message, now).await;
     }
     let mut mover = job::mover(ctx, &facts.view, repository, operation, target.clone());
+    if let Some(pvc) = target.as_ref().filter(|_| facts.targets_block_volume()) {
+        if let Some(pod) = jobs::block::pod_using(ctx, &mover.key().namespace, pvc).await? {
+            let message = format!(
+                "Waiting for pod {pod} to stop using PVC {pvc}, because a block volume that is restored while in use \
+                 is corrupted. Stop the virtual machine or scale the workload to zero."
+            );
+            return report_blocked(ctx, facts, RestoreReason::WaitingForVolume, &message, now).await;
+        }
+        jobs::block::write_device(&mut mover, existing.is_none());
+    }
     let workloads = Workloads::of(&ctx.client, &mover.key().namespace);
     let user = match StartError::split(set_user(ctx, facts, &workloads, &mut mover).await)? {
         Ok(user) => user,

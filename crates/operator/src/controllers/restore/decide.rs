@@ -489,6 +489,7 @@ fn rejected(cause: Rejection, message: String, resolved: &ResolvedRestore) -> St
         }
         Rejection::TargetNotEmpty => Step::Fail(RestoreReason::TargetNotEmpty, message),
         Rejection::TargetIsRepository => Step::Fail(RestoreReason::TargetIsRepository, message),
+        Rejection::TargetUnsuitable => Step::Fail(RestoreReason::TargetUnsuitable, message),
         Rejection::Unknown => Step::Fail(RestoreReason::RestoreFailed, message),
     }
 }

@@ -97,6 +97,17 @@ impl Facts {
         self.view.status.as_ref()?.phase
     }
 
+    /// Whether the target PVC has `volumeMode: Block`.
+    #[must_use]
+    pub fn targets_block_volume(&self) -> bool {
+        let pvc = match &self.target {
+            Target::New(pvc) | Target::Existing(pvc) => pvc.as_ref(),
+            Target::Populate(populate) => self.populating_uid().and_then(|uid| populate.find(uid)),
+            Target::Unread => None,
+        };
+        pvc.and_then(|pvc| pvc.object.spec.as_ref()?.volume_mode.as_deref()) == Some("Block")
+    }
+
     /// UID of the PVC being populated.
     #[must_use]
     pub fn populating_uid(&self) -> Option<&str> {

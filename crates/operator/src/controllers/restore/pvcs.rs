@@ -125,6 +125,7 @@ pub async fn new_spec(
     let mut recorded = resolved
         .and_then(|resolved| resolved.volume.clone())
         .unwrap_or_default();
+    let is_block = recorded.volume_mode.as_deref() == Some("Block");
     // The name is untrusted and becomes part of a request path.
     let is_name = |name: &&str| {
         name.split(['.', '-']).next() != Some("")
@@ -137,7 +138,10 @@ pub async fn new_spec(
         None => None,
     };
     if found.is_none_or(|class| class.provisioner == "kubernetes.io/no-provisioner") {
-        recorded = RecordedVolume::default();
+        recorded = RecordedVolume {
+            volume_mode: recorded.volume_mode.filter(|_| is_block),
+            ..RecordedVolume::default()
+        };
     }
     let class = storage_class_name
         .as_ref()
@@ -155,9 +159,14 @@ pub async fn new_spec(
     };
     let bytes = resolved.and_then(|resolved| resolved.size_bytes).unwrap_or(0);
     // Some provisioners do not enforce the size.
-    let fits = |size: &String| amount::units(size).is_ok_and(|size| size > bytes);
+    let fits =
+        |size: &String| amount::units(size).is_ok_and(|size| size > bytes || (is_block && size == bytes));
     let size = capacity.clone().or(recorded.capacity.filter(fits));
-    let size = size.unwrap_or_else(|| pvc_size_for(bytes.try_into().unwrap_or(0)).to_string());
+    let size = size.unwrap_or_else(|| match u64::try_from(bytes).unwrap_or(0) {
+        // An image needs no room for a filesystem.
+        bytes if is_block && bytes > 0 => format!("{}Mi", bytes.div_ceil(1 << 20)),
+        bytes => pvc_size_for(bytes).to_string(),
+    });
     Ok(json!({
         "storageClassName": class,
         "accessModes": modes,

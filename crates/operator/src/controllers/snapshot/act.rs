@@ -290,6 +290,9 @@ async fn start(
         return Ok(next);
     }
     inputs.source.prepare(ctx, workloads, &mut mover).await?;
+    if metadata.volume.is_some_and(|volume| volume.is_block()) {
+        jobs::block::read_device(&mut mover);
+    }
     jobs::start(ctx, mover).await??;
     Ok(Next::Settled)
 }

@@ -1,0 +1,246 @@
+//! Reads and writes block volumes, which a snapshot stores as the single file [`IMAGE`].
+//!
+//! Both engines cut the image into chunks of a fixed size, because a disk's data never shifts. Memory use does not
+//! depend on the data, apart from the list of chunks (ADR 41).
+
+use crate::files::{Entry, FileKind, Reader};
+use crate::{BackupRequest, EngineError, ErrorClass, ProgressCounter, Repository, SnapshotInfo};
+use rustix::fs::{Advice, Mode, OFlags};
+use std::fs::File;
+use std::io::{self, Read, Seek as _, SeekFrom, Write};
+use std::os::unix::fs::{FileExt as _, FileTypeExt as _};
+use std::path::Path;
+
+/// The name of the file that holds a block volume in its snapshot.
+pub const IMAGE: &str = "disk.img";
+
+/// What to do if the Job's user may not open a device.
+pub const ACCESS_ADVICE: &str = "The node gives neither the Job's user nor group 6 (disk) access to the device. \
+    Enable device_ownership_from_security_context in the container runtime, or set spec.mover.privilegedMode";
+
+/// Bytes that are compared and written at once.
+pub(crate) const CHUNK: usize = 1 << 20;
+/// Bytes written between flushes. Unflushed pages count against the container's memory limit.
+const FLUSH_BYTES: usize = 64 << 20;
+
+/// Whether `path` is a block device, or an image file that stands in for one.
+#[must_use]
+pub fn is_device(path: &Path) -> bool {
+    path.metadata()
+        .is_ok_and(|found| found.is_file() || found.file_type().is_block_device())
+}
+
+/// An open block volume. Reading it yields exactly [`Device::size`] bytes or fails.
+#[derive(Debug)]
+pub struct Device {
+    file: File,
+    size: u64,
+    position: u64,
+}
+
+impl Device {
+    fn open(path: &Path, flags: OFlags) -> io::Result<Self> {
+        let mut file = File::from(rustix::fs::open(path, flags | OFlags::CLOEXEC, Mode::empty())?);
+        // Cached pages are stale if another node has written to the volume.
+        let _ = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
+        // The metadata of a device has no size.
+        let size = file.seek(SeekFrom::End(0))?;
+        Ok(Self {
+            file,
+            size,
+            position: 0,
+        })
+    }
+
+    /// Opens the source of a backup. A device of size 0 is disconnected.
+    pub(crate) fn source(request: &BackupRequest) -> Result<Self, EngineError> {
+        match Self::open(&request.read_from, OFlags::RDONLY) {
+            Ok(device) if device.size > 0 => Ok(device),
+            Ok(_) => Err(unreadable(request, &io::Error::other("its size is 0"))),
+            Err(cause) => Err(unreadable(request, &cause)),
+        }
+    }
+
+    /// Opens the target of a restore.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::ResourceBusy`] if the node has mounted the device.
+    pub fn target(path: &Path) -> io::Result<Self> {
+        Self::open(path, OFlags::RDWR | OFlags::EXCL)
+    }
+
+    /// The size in bytes when the device was opened.
+    #[must_use]
+    pub fn size(&self) -> u64 {
+        self.size
+    }
+
+    /// Whether every byte is zero. Reads up to the first byte that is not.
+    pub fn is_blank(&self) -> io::Result<bool> {
+        let (zeros, mut buffer) = (vec![0; CHUNK], vec![0; CHUNK]);
+        for offset in (0..self.size).step_by(CHUNK) {
+            let length = (self.size - offset).min(CHUNK as u64) as usize;
+            self.file.read_exact_at(&mut buffer[..length], offset)?;
+            if buffer[..length] != zeros[..length] {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl Read for Device {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let wanted = (self.size - self.position).min(buffer.len() as u64) as usize;
+        let length = self.file.read_at(&mut buffer[..wanted], self.position)?;
+        if length == 0 && wanted > 0 {
+            let (position, size) = (self.position, self.size);
+            return Err(io::Error::other(format!(
+                "it ended after {position} of {size} bytes"
+            )));
+        }
+        self.position += length as u64;
+        Ok(length)
+    }
+}
+
+/// The error of a backup whose device cannot be opened or read to its end.
+pub(crate) fn unreadable(request: &BackupRequest, cause: &io::Error) -> EngineError {
+    let advice = if cause.kind() == io::ErrorKind::PermissionDenied {
+        ACCESS_ADVICE
+    } else {
+        "Check the volume and its storage driver"
+    };
+    EngineError::new(
+        ErrorClass::SourceUnreadable,
+        format!("the backup for {} failed", request.snapshot_uid),
+        format!("cannot read the block volume: {cause}"),
+        &format!("No snapshot was saved. {advice}"),
+    )
+}
+
+/// The image in a snapshot of a block volume.
+pub struct Image<'a> {
+    reader: Box<dyn Reader + 'a>,
+    entry: Entry,
+}
+
+impl<'a> Image<'a> {
+    /// Finds the image without reading its contents.
+    ///
+    /// # Errors
+    /// [`ErrorClass::Damaged`] if the snapshot has no image. Otherwise the error of reading its root directory.
+    pub fn of(repository: &'a dyn Repository, snapshot: &SnapshotInfo) -> Result<Self, EngineError> {
+        let reader = repository.reader()?;
+        let mut found = None;
+        reader.directories(&[&reader.root(snapshot)], &mut |_, entries| {
+            let mut entries = entries.into_iter();
+            found = entries.find(|entry| entry.name == IMAGE && matches!(entry.info.kind, FileKind::File(_)));
+            Ok(())
+        })?;
+        let entry = found.ok_or_else(|| damaged(&format!("it has no file {IMAGE}")))?;
+        Ok(Self { reader, entry })
+    }
+
+    /// The size in bytes.
+    #[must_use]
+    pub fn size(&self) -> u64 {
+        self.entry.size
+    }
+
+    /// Writes the image to the start of `device`, which must be large enough, and flushes it. Only chunks that differ
+    /// are written, so a thinly provisioned volume stays thin.
+    ///
+    /// # Errors
+    /// [`ErrorClass::TargetUnwritable`] if the device fails. See [`ProgressCounter::has_started_writing`] for whether
+    /// it may be partly written.
+    pub fn restore(&self, device: &Device, meter: &ProgressCounter) -> Result<(), EngineError> {
+        meter.add_total(self.size());
+        let mut writer = Writer {
+            device,
+            meter,
+            pending: Vec::with_capacity(CHUNK),
+            existing: vec![0; CHUNK],
+            offset: 0,
+            unflushed: 0,
+            error: None,
+        };
+        let copied = self.reader.contents(&[&self.entry], &mut writer);
+        let unwritable = |cause: io::Error| {
+            let advice = "Check the volume and the free space of its storage pool";
+            EngineError::new(
+                ErrorClass::TargetUnwritable,
+                "cannot write to the block volume",
+                cause,
+                advice,
+            )
+        };
+        if let Some(cause) = writer.error.take() {
+            return Err(unwritable(cause));
+        }
+        copied?;
+        writer.flush().map_err(unwritable)?;
+        if writer.offset != self.size() {
+            let (found, size) = (writer.offset, self.size());
+            return Err(damaged(&format!("its image has {found} bytes instead of {size}")));
+        }
+        Ok(())
+    }
+}
+
+fn damaged(why: &str) -> EngineError {
+    let advice = "Restore a different snapshot";
+    EngineError::new(ErrorClass::Damaged, "cannot restore the snapshot", why, advice)
+}
+
+/// Writes a stream to a device in aligned chunks.
+struct Writer<'a> {
+    device: &'a Device,
+    meter: &'a ProgressCounter,
+    /// The incomplete chunk that starts at `offset`.
+    pending: Vec<u8>,
+    existing: Vec<u8>,
+    offset: u64,
+    unflushed: usize,
+    /// The device's error, which a [`Reader`] would report as its own.
+    error: Option<io::Error>,
+}
+
+impl Writer<'_> {
+    fn write_pending(&mut self) -> io::Result<()> {
+        let (file, length) = (&self.device.file, self.pending.len());
+        file.read_exact_at(&mut self.existing[..length], self.offset)?;
+        if self.existing[..length] != self.pending[..] {
+            self.meter.start_writing();
+            file.write_all_at(&self.pending, self.offset)?;
+            self.unflushed += length;
+        }
+        if self.unflushed >= FLUSH_BYTES {
+            file.sync_data()?;
+            self.unflushed = 0;
+        }
+        self.offset += length as u64;
+        self.meter.add(length as u64);
+        self.pending.clear();
+        Ok(())
+    }
+}
+
+impl Write for Writer<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let length = bytes.len().min(CHUNK - self.pending.len());
+        self.pending.extend_from_slice(&bytes[..length]);
+        if self.pending.len() == CHUNK
+            && let Err(cause) = self.write_pending()
+        {
+            self.error = Some(cause);
+            return Err(io::Error::other("the device failed"));
+        }
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.write_pending()?;
+        self.device.file.sync_all()
+    }
+}

@@ -1,0 +1,76 @@
+//! Backs up a block volume by streaming it to kopia's standard input.
+//!
+//! kopia saves a complete snapshot whenever its input ends. After a read error, the pipe therefore stays open until
+//! kopia has been killed.
+
+use super::command::Output;
+use super::{Connection, create_arguments};
+use crate::block::{self, CHUNK, Device, IMAGE};
+use crate::{BackupRequest, EngineError, ErrorClass, Repository as _, SnapshotInfo};
+use std::io::{self, PipeWriter, Read as _, Write as _};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+impl Connection {
+    pub(super) fn snapshot_device(&self, request: &BackupRequest) -> Result<SnapshotInfo, EngineError> {
+        let context = format!("the backup for {} failed", request.snapshot_uid);
+        let device = Device::source(request)?;
+        let size = device.size();
+        let result = self.stream_device(&context, request, device)?;
+        let created = self.created_snapshot(&context, request, &result)?;
+        let stored = super::output::parse::<super::Manifest>(&context, &result.stdout)?.size_bytes();
+        if stored == Some(size) {
+            return Ok(created);
+        }
+        self.delete(&[created.id])?;
+        let why = format!(
+            "kopia stored {} of the volume's {size} bytes",
+            stored.unwrap_or(0)
+        );
+        let advice = "No snapshot was saved. Check the source's policy with `kopia policy show`";
+        Err(EngineError::new(ErrorClass::Failed, &context, why, advice))
+    }
+
+    fn stream_device(
+        &self,
+        context: &str,
+        request: &BackupRequest,
+        device: Device,
+    ) -> Result<Output, EngineError> {
+        // With `--stdin-file`, the path only names the snapshot's root directory.
+        let mut arguments = create_arguments(request, Path::new(&request.source.path), None);
+        arguments.push(format!("--stdin-file={IMAGE}").into());
+        let (input, pipe) =
+            io::pipe().map_err(|cause| EngineError::new(ErrorClass::Failed, context, cause, "Try again"))?;
+        let cancel = &AtomicBool::new(false);
+        thread::scope(|scope| {
+            let feeder = scope
+                .spawn(move || feed(device, pipe).inspect_err(|_| cancel.store(true, Ordering::Relaxed)));
+            let result = self.run_backup(context, arguments, Some((&input, cancel)));
+            // Ends the feeder if kopia has exited early.
+            drop(input);
+            match feeder.join() {
+                Ok(Err((cause, _pipe))) => Err(block::unreadable(request, &cause)),
+                // The caller compares the sizes.
+                Ok(Ok(())) | Err(_) => result,
+            }
+        })
+    }
+}
+
+/// Copies the device into the pipe and closes it. A read error returns the pipe, still open.
+fn feed(mut device: Device, mut pipe: PipeWriter) -> Result<(), (io::Error, PipeWriter)> {
+    let mut buffer = vec![0; CHUNK];
+    loop {
+        let length = match device.read(&mut buffer) {
+            Ok(length) => length,
+            Err(cause) if cause.kind() == io::ErrorKind::Interrupted => continue,
+            Err(cause) => return Err((cause, pipe)),
+        };
+        // A write fails only if kopia has exited, and its own error says why.
+        if length == 0 || pipe.write_all(&buffer[..length]).is_err() {
+            return Ok(());
+        }
+    }
+}

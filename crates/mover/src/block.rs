@@ -1,0 +1,103 @@
+//! Restores the snapshot of a block volume onto a device.
+//!
+//! Every check precedes the first write. A device has no room for a marker, so a target counts as empty only if all of
+//! its bytes are zero.
+
+use crate::restore::{incomplete, rejected};
+use crate::run::{Failed, log};
+use holdfast_core::units;
+use holdfast_engine::block::{ACCESS_ADVICE, Device, IMAGE, Image, is_device};
+use holdfast_engine::{ProgressCounter, Repository, Restored, SnapshotInfo};
+use holdfast_protocol::metadata::BackupMetadata;
+use holdfast_protocol::restore::{Existing, Rejection, RestoreItem};
+use std::io;
+use std::path::Path;
+
+fn unsuitable(problem: &str, advice: &str) -> Failed {
+    let message = format!("{problem}. Nothing was written. {advice}");
+    rejected(Rejection::TargetUnsuitable, message)
+}
+
+/// Whether both the snapshot and the target are block volumes. Fails if only one of them is.
+pub(crate) fn applies(snapshot: &SnapshotInfo, item: &RestoreItem) -> Result<bool, Failed> {
+    let volume = BackupMetadata::from_tags(&snapshot.tags).and_then(|tag| tag.volume);
+    let is_image = volume.is_some_and(|volume| volume.is_block());
+    match (is_image, is_device(Path::new(&item.to))) {
+        (true, false) => Err(unsuitable(
+            "the snapshot is of a block volume, but the target PVC has volumeMode Filesystem",
+            &format!(
+                "Restore into a PVC with volumeMode: Block, which spec.target.pvc creates, or get the file {IMAGE} \
+                 with `kubectl holdfast download`"
+            ),
+        )),
+        (false, true) => Err(unsuitable(
+            "the snapshot holds files, but the target PVC has volumeMode Block",
+            "Restore into a PVC with volumeMode: Filesystem",
+        )),
+        (true, true) | (false, false) => Ok(is_image),
+    }
+}
+
+/// Checks the target and writes the image.
+pub(crate) fn restore(
+    repository: &dyn Repository,
+    snapshot: &SnapshotInfo,
+    item: &RestoreItem,
+    meter: &ProgressCounter,
+) -> Result<Restored, Failed> {
+    let existing = item.options.existing;
+    if !item.paths.is_empty() || existing == Existing::Keep {
+        return Err(unsuitable(
+            "a block volume can only be restored as a whole",
+            "Create a new Restore without spec.selection and spec.options.skipExisting",
+        ));
+    }
+    let device = Device::target(Path::new(&item.to)).map_err(|cause| inaccessible(&cause))?;
+    let image = Image::of(repository, snapshot)?;
+    let (bytes, available) = (image.size(), device.size());
+    if available < bytes {
+        return Err(unsuitable(
+            &format!("the target volume has {available} bytes, but the snapshot needs {bytes}"),
+            &format!("Restore into a PVC of at least {}Mi", bytes.div_ceil(1 << 20)),
+        ));
+    }
+    if existing == Existing::Reject && !device.is_blank().map_err(|cause| inaccessible(&cause))? {
+        let message = "the target block volume is not empty: it has data, or a part of an interrupted restore. \
+            Nothing was written. Create a new Restore with spec.options.overwriteFiles";
+        return Err(rejected(Rejection::TargetNotEmpty, message.to_owned()));
+    }
+    log(&format!(
+        "restoring {} of snapshot {} onto the block volume",
+        units::bytes(bytes),
+        snapshot.id
+    ));
+    match image.restore(&device, meter) {
+        Ok(()) => Ok(Restored {
+            files: 1,
+            bytes,
+            mismatches: Some(Vec::new()),
+            skipped: Vec::new(),
+        }),
+        Err(error) if !meter.has_started_writing() => Err(error.into()),
+        // Another attempt would find the target not empty.
+        Err(error) if existing == Existing::Reject => Err(incomplete(format!(
+            "{error}. {PARTLY_WRITTEN}: create a new Restore with spec.options.overwriteFiles"
+        ))),
+        Err(error) => {
+            let mut failed = Failed::from(error);
+            failed.failure.message.push_str(&format!(". {PARTLY_WRITTEN}"));
+            Err(failed)
+        }
+    }
+}
+
+const PARTLY_WRITTEN: &str = "The block volume is partly written and unusable until a restore completes";
+
+fn inaccessible(cause: &io::Error) -> Failed {
+    let advice = if cause.kind() == io::ErrorKind::PermissionDenied {
+        ACCESS_ADVICE
+    } else {
+        "Check that the volume is writable, and that nothing on its node has mounted it"
+    };
+    unsuitable(&format!("cannot use the target block volume: {cause}"), advice)
+}
