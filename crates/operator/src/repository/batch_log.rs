@@ -46,11 +46,11 @@ pub(super) struct Batch {
     pub repository: String,
     submitted_at: Timestamp,
     entries: Vec<LogEntry>,
-    /// Unset until the Job has deleted a snapshot.
+    /// Unset until the Job has reported a result for each snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub confirmed_at: Option<Timestamp>,
     /// UIDs of the Snapshots whose data the Job deleted.
-    confirmed: BTreeSet<String>,
+    pub confirmed: BTreeSet<String>,
     /// UIDs of the backup Jobs that were still running when the delete Job finished.
     pub concurrent_backups: BTreeSet<String>,
 }
@@ -58,6 +58,14 @@ pub(super) struct Batch {
 impl Record for Batch {
     const KIND: &'static str = "batch";
     const VERSION: u32 = 1;
+}
+
+impl Batch {
+    /// The snapshots that the Job deleted, or all of them while it has no result.
+    fn possibly_deleted(&self) -> impl Iterator<Item = &LogEntry> {
+        let entries = self.entries.iter();
+        entries.filter(|entry| self.confirmed_at.is_none() || self.confirmed.contains(&entry.uid))
+    }
 }
 
 /// All records of one repository.
@@ -78,17 +86,15 @@ impl BatchLog {
             Some(at) => at >= since,
             None => record.submitted_at >= cutoff,
         });
-        let entries = recent.flat_map(|record| &record.entries);
+        let entries = recent.flat_map(Batch::possibly_deleted);
         entries.map(|entry| entry.snapshot.clone()).collect()
     }
 
     /// The snapshots that were deleted, or are in a Job without a result yet, each with the time of its batch.
     pub fn submitted(&self) -> impl Iterator<Item = (&LogEntry, Timestamp)> {
         self.0.iter().flat_map(|record| {
-            let entries = record.entries.iter();
-            entries
-                .filter(|entry| record.confirmed_at.is_none() || record.confirmed.contains(&entry.uid))
-                .map(|entry| (entry, record.submitted_at))
+            let entries = record.possibly_deleted();
+            entries.map(|entry| (entry, record.submitted_at))
         })
     }
 
@@ -99,9 +105,9 @@ impl BatchLog {
         let in_flight = self.in_flight_since(started);
         let mut deleted = Vec::new();
         for (record, at) in self.0.iter().filter_map(|r| Some((r, r.confirmed_at?))) {
-            let entries = record.entries.iter();
-            let entries =
-                entries.filter(|e| record.confirmed.contains(&e.uid) && !in_flight.contains(&e.snapshot));
+            let entries = record
+                .possibly_deleted()
+                .filter(|e| !in_flight.contains(&e.snapshot));
             deleted.extend(entries.map(|entry| (entry.snapshot.as_str(), (entry, at))));
         }
         deleted.sort_by_key(|(_, (_, at))| *at);
@@ -144,7 +150,7 @@ pub async fn confirm(
 ) -> Result<(), Error> {
     let (store, key) = (ctx.store::<Batch>(), Key::new(unique_id, job.to_string()));
     let record = store.get(&key).await?;
-    let Some(mut record) = record.filter(|r| !deleted.is_empty() && r.value.confirmed_at.is_none()) else {
+    let Some(mut record) = record.filter(|r| r.value.confirmed_at.is_none()) else {
         return Ok(());
     };
     record.value.confirmed_at = Some(now);

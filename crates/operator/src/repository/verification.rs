@@ -50,7 +50,8 @@ pub async fn postpone(
 
 fn records_of<'a>(view: &RepositoryView, log: &'a BatchLog) -> Vec<&'a Batch> {
     let name = name_repository(&view.key);
-    log.0.iter().filter(|record| record.repository == name).collect()
+    let own = log.0.iter().filter(|record| record.repository == name);
+    own.filter(|record| !record.confirmed.is_empty()).collect()
 }
 
 /// When each delete Job, or the last backup that overlapped it, finished. A backup Job that is gone finished long ago.

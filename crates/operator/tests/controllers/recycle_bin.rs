@@ -443,6 +443,21 @@ async fn delete_now_deletes_a_discovered_snapshot_unless_another_cluster_took_it
             "{code}: {events:?} {:?}",
             bin.fixture.entries()
         );
+        if code == "C" {
+            // The scan starts in the same second in which the Job ended.
+            let since = bin.now.duration_since(Timestamp::now()) - SignedDuration::from_secs(1);
+            scan_after(&bin.fixture, &[listed("s0"), listed("found")], since).await;
+            let all = bin
+                .fixture
+                .server
+                .under(&format!("{GROUP}/namespaces/backup/snapshots"));
+            let discovered = all.iter().filter(|(_, s)| s["status"]["origin"] == "discovered");
+            assert_eq!(
+                discovered.count(),
+                1,
+                "the next scan finds the refused snapshot: {all:?}"
+            );
+        }
     }
 }
 
