@@ -111,6 +111,7 @@ impl Pending {
                     status["lastRun"]["approvalToken"].as_str()?.to_owned(),
                 )
             } else if condition.reason == Reason::IdentityMismatch
+                || condition.reason == Reason::SnapshotsInBin
                 // A SnapshotPolicy reports this reason in a condition of its own.
                 || (condition.type_ == conditions::READY && condition.reason == Reason::SourceShrank)
             {

@@ -10,8 +10,6 @@ use holdfast_protocol::restore::{
 };
 use holdfast_protocol::work::short_id;
 
-/// Completes the sentence "snapshots exist for".
-const IN_BIN: &str = "this source in the recycle bin (to get them back: kubectl holdfast undelete POLICY)";
 /// Maximum paths reported for an ambiguous query.
 const MAX_PATHS: usize = 10;
 
@@ -90,13 +88,14 @@ pub(crate) fn resolve_in(
     };
     Ok(match choose(&candidates, &wanted) {
         Choice::Found(found) => to_result(listing.find(&found.id), 1, Vec::new(), Vec::new()),
+        Choice::Nothing { of_identity: 0 } if !binned.is_empty() => {
+            log("all snapshots of the source are in the recycle bin");
+            OperationResult::Restore(RestoreResult::OnlyBinned)
+        }
         Choice::Nothing { of_identity } => {
             let names = scope.map(|scope| other_names(&candidates, &wanted, &scope));
             let truncate = |name: String| name.chars().take(EXAMPLE_LENGTH).collect();
-            // Like the snapshots of other identities, these keep a restore from leaving its volume empty.
-            let in_bin = (!binned.is_empty()).then(|| IN_BIN.to_owned());
-            let names = in_bin.into_iter().chain(names.into_iter().flatten());
-            let names = names.take(NAMES_LIMIT).map(truncate);
+            let names = names.into_iter().flatten().take(NAMES_LIMIT).map(truncate);
             to_result(None, of_identity, Vec::new(), names.collect())
         }
         Choice::Ambiguous(paths) => {

@@ -172,6 +172,8 @@ pub enum RestoreResult {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         others: Vec<String>,
     },
+    /// The source has snapshots, but all are in [`SnapshotQuery::binned`].
+    OnlyBinned,
     /// All files were restored.
     Restored {
         /// Id of the snapshot.

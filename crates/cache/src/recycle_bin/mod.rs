@@ -9,10 +9,10 @@ pub(crate) use index::{Index, SourceKey};
 pub use review::{Action, Expired, Findings, Inputs, Review, Totals, clock};
 pub use undelete::{Undeleted, pruned_again, undeleted};
 
-use crate::Cache;
-use crate::keys::{self, ObjectKey};
+use crate::keys::{self, ObjectKey, QueueKey};
 use crate::store::Stored;
 use crate::views::{RepositoryView, SnapshotSpecView, SnapshotStatusView, SnapshotView};
+use crate::{Cache, Term};
 use holdfast_api::bin::{BinnedSnapshot, Cause, DeletedSnapshotSpec};
 use holdfast_api::shared::{DeletionPolicy, PolicyRef};
 use holdfast_api::snapshot::{RecordedSnapshot, Resolved, ResolvedSource, SnapshotPhase};
@@ -249,6 +249,50 @@ pub fn ids_of(cache: &Cache, repository: &RepositoryView, namespace: &str, sourc
         .iter()
         .map(|entry| entry.spec.snapshot.id.clone())
         .collect()
+}
+
+/// Whether a Snapshot object records data of this source that a restore by time could select, other than `binned`.
+#[must_use]
+pub fn has_other_snapshot(
+    cache: &Cache,
+    repository: &RepositoryView,
+    namespace: &str,
+    source: &Source,
+    binned: &[String],
+) -> bool {
+    let term = Term::Source([
+        namespace,
+        source.username.as_str(),
+        source.hostname.as_str(),
+        source.path.as_str(),
+    ]);
+    let queue = cache.queue_of(&repository.key);
+    cache.snapshots_with([term]).iter().any(|view| {
+        cache.could_belong_to(view, &queue)
+            && !view.is_vanished()
+            && !view.is_safety_backup()
+            && view
+                .snapshot_id()
+                .is_some_and(|id| binned.iter().all(|other| other != id))
+    })
+}
+
+/// The entries that expired before `cutoff` and whose repository no Repository or ClusterRepository connects to.
+#[must_use]
+pub fn abandoned(cache: &Cache, cutoff: Timestamp) -> Vec<Arc<DeletedSnapshot>> {
+    let unique_ids: Vec<String> = cache.read().bin.unique_ids().cloned().collect();
+    let mut entries = Vec::new();
+    for unique_id in unique_ids {
+        if cache
+            .repositories_of(&QueueKey::Physical(unique_id.clone()))
+            .is_empty()
+        {
+            let stored = cache.read().bin.of_repository(&unique_id);
+            entries.extend(decode(&stored));
+        }
+    }
+    entries.retain(|entry| entry.spec.expires_at < cutoff && !entry.is_undelete_requested());
+    entries
 }
 
 /// The entries in a namespace whose Snapshot had this name.

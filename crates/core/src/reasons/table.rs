@@ -231,6 +231,8 @@ reasons! {
         NoSnapshot: Normal, NoCommand, "There is no data: a Restore with `onMissingSnapshot: Continue` left its target unchanged, or a deleted Snapshot never completed a backup.";
         SnapshotNotFound: Error, CHOOSE_BACKUP, "No snapshot matches the source. The Restore waits until `spec.policy.waitTimeout` expires, and then fails.";
         IdentityMismatch: Error, DecideEmptyRestore, "The policy's identity has no snapshots of its PVC, but similar snapshots exist, so the restore waits instead of leaving the target empty. Change the identity back, restore with `source.identity`, or allow an empty volume as the message says.";
+        SnapshotsInBin: Error, Run(&["kubectl holdfast undelete {policy}  # the Restore then continues"]),
+            "All snapshots of the policy's PVC are in the recycle bin, so the restore waits. Undelete them, or allow an empty volume as the message says.";
         IdentityNotAllowed: Error, CHOOSE_BACKUP, "The snapshot belongs to another namespace. In a ClusterRepository, the hostname identifies the owner.";
         RestoreNotAllowed: Error, Run(&["kubectl describe {this}  # shows the annotation that an administrator has to set"]),
             "The source is in another namespace, which does not allow restores into this one. Have an administrator run the command in the message.";

@@ -25,6 +25,8 @@ crate::causes! {
         PolicyInvalid => PolicyNotReady,
         /// The path has snapshots only under another identity.
         OtherIdentity => IdentityMismatch,
+        /// All snapshots of the source are in the recycle bin.
+        OnlyBinned => SnapshotsInBin,
         /// The newest snapshot is empty, but an earlier one is not.
         EmptySnapshot => SourceShrank,
         TargetNotFound => PvcNotFound,
@@ -77,6 +79,7 @@ impl RestoreReason {
             | Self::PolicyNotFound
             | Self::PolicyInvalid
             | Self::OtherIdentity
+            | Self::OnlyBinned
             | Self::EmptySnapshot
             | Self::TargetNotFound
             | Self::WaitingForClaim

@@ -358,6 +358,27 @@ async fn last_snapshot_stays_until_the_next_backup() {
 }
 
 #[tokio::test]
+async fn restore_from_a_policy_waits_without_jobs_until_a_binned_snapshot_is_undeleted() {
+    for on_missing in ["Continue", "Fail"] {
+        let mut bin = Bin::new(1, 10).await;
+        bin.delete(&["s0"]).await;
+        bin.fixture
+            .add_restore(Value::Null, json!({ "fromPolicy": { "name": "p" } }));
+        bin.fixture
+            .server
+            .edit(&format!("{GROUP}/namespaces/backup/restores/back"), |r| {
+                r["spec"]["policy"] = json!({ "onMissingSnapshot": on_missing })
+            });
+        let (reason, message, has_job) = bin.fixture.resolve_restore().await;
+        assert_eq!((reason.as_str(), has_job), ("SnapshotsInBin", false), "{message}");
+        assert!(message.contains("undelete policy/p -n backup"), "{message}");
+        bin.request("s0", names::UNDELETE).await;
+        let (reason, message, has_job) = bin.fixture.resolve_restore().await;
+        assert!(has_job, "{reason}: {message}");
+    }
+}
+
+#[tokio::test]
 async fn flood_of_backups_is_held() {
     let mut bin = Bin::new(6, 4).await;
     for n in 0..6 {

@@ -15,7 +15,7 @@ fn restore_path() -> String {
 }
 
 impl Fixture {
-    fn add_restore(&self, repository: Value, source: Value) {
+    pub fn add_restore(&self, repository: Value, source: Value) {
         let mut spec = json!({ "source": source, "target": { "pvcRef": { "name": "data" } } });
         if !repository.is_null() {
             spec["repository"] = repository;
@@ -31,7 +31,7 @@ impl Fixture {
     }
 
     /// Reconciles the Restore. Returns the reason and message of `Ready`, and whether a Job was created.
-    async fn resolve_restore(&self) -> (String, String, bool) {
+    pub async fn resolve_restore(&self) -> (String, String, bool) {
         let key = ObjectKey::new("backup", "back");
         for _ in 0..3 {
             restore::reconcile(&self.ctx, &key).await.expect("reconcile");

@@ -3,7 +3,7 @@
 use super::job;
 use super::observe::{Facts, Populate, Target, wait_start};
 use super::pvcs::Pvc;
-use super::source::{Query, Source};
+use super::source::{self, Query, Source};
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::jobs::{MoverJob, UNEXPECTED_RESULT, restore_user};
@@ -106,6 +106,7 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
     let released = allows_empty(facts)
         && status.conditions.iter().any(|c| {
             c.reason == RestoreReason::OtherIdentity.reason()
+                || c.reason == RestoreReason::OnlyBinned.reason()
                 || c.reason == RestoreReason::EmptySnapshot.reason()
         });
     if let Some(next) = status
@@ -251,12 +252,29 @@ fn job_failure(job: &MoverJob) -> Step {
 }
 
 fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) -> Step {
+    let result = job_result(job).map(|(result, _)| result);
+    if result == Some(RestoreResult::OnlyBinned) {
+        if allows_empty(facts) {
+            return no_snapshot(
+                facts,
+                "All snapshots of the source are in the recycle bin",
+                0,
+                &[],
+                now,
+            );
+        }
+        return Step::Retry(
+            RestoreReason::OnlyBinned,
+            source::only_binned_message(&facts.view),
+            None,
+        );
+    }
     let Some(RestoreResult::Resolved {
         found,
         of_identity,
         paths,
         others,
-    }) = job_result(job).map(|(result, _)| result)
+    }) = result
     else {
         return job_failure(job);
     };
@@ -307,7 +325,7 @@ fn reject_empty_snapshot(facts: &Facts, found: &ResolvedRestore) -> Option<Step>
 }
 
 fn allows_empty(facts: &Facts) -> bool {
-    Approval::EmptyRestore.value(&facts.view.metadata) == Some("true")
+    source::allows_empty(&facts.view)
 }
 
 /// Applies `spec.policy` when none of the source's `own` snapshots matches. `others` are sources that may be the same volume.
@@ -497,7 +515,7 @@ fn rejected(cause: Rejection, message: String, resolved: &ResolvedRestore) -> St
 /// Checks again that the snapshot belongs to the source's namespace, because the status is not trusted.
 fn is_allowed(facts: &Facts, view: &RepositoryView) -> bool {
     let cluster_scoped = matches!(view.key, RepositoryKey::ClusterRepository { .. });
-    let namespace = super::source::namespace(&facts.view);
+    let namespace = source::namespace(&facts.view);
     let owning_namespace = facts.owning_namespace.as_deref().unwrap_or_default();
     may_restore(cluster_scoped, owning_namespace, &namespace)
 }

@@ -7,6 +7,7 @@ use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{Cache, ResolvedTo};
 use crate::cache::{identity, recycle_bin};
 use crate::context::{Context, Error};
+use holdfast_api::approval::Approval;
 use holdfast_api::restore::{FromIdentity, FromPolicy, Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, LocalRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
@@ -157,6 +158,29 @@ pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<
     ))
 }
 
+/// Whether a user has allowed the Restore to proceed without data.
+#[must_use]
+pub fn allows_empty(restore: &Restore) -> bool {
+    Approval::EmptyRestore.value(&restore.metadata) == Some("true")
+}
+
+/// Explains the wait of a `fromPolicy` Restore whose source has snapshots only in the recycle bin.
+#[must_use]
+pub fn only_binned_message(restore: &Restore) -> String {
+    let from = restore.spec.source.from_policy.as_ref();
+    let (policy, key) = (from.map_or("", |from| from.name.as_str()), ObjectKey::of(restore));
+    format!(
+        "All snapshots of the source are in the recycle bin. The Restore continues when they are back: kubectl \
+         holdfast undelete policy/{policy} -n {}. To ignore them, run: {}",
+        namespace(restore),
+        Approval::EmptyRestore.command(
+            Some(&key.namespace),
+            &format!("kopiarestore/{}", key.name),
+            "true"
+        )
+    )
+}
+
 fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPolicy) -> Source {
     let FromPolicy {
         name,
@@ -203,9 +227,19 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
         path: path.clone(),
     };
     let view = repository.as_ref().and_then(|key| ctx.cache.repository(key));
-    let binned = view.map_or_else(Vec::new, |view| {
-        recycle_bin::ids_of(&ctx.cache, &view, namespace, source)
+    let binned = view.as_ref().map_or_else(Vec::new, |view| {
+        recycle_bin::ids_of(&ctx.cache, view, namespace, source.clone())
     });
+    // The cache shows an undelete at once, so the wait needs no Jobs. A browse session also serves the bin.
+    let waits = !binned.is_empty()
+        && super::session::token_hash(restore).is_none()
+        && !allows_empty(restore)
+        && view.is_some_and(|view| {
+            !recycle_bin::has_other_snapshot(&ctx.cache, &view, namespace, &source, &binned)
+        });
+    if waits {
+        return Source::Pending(RestoreReason::OnlyBinned, only_binned_message(restore));
+    }
     let binned = binned
         .iter()
         .take(MAX_BINNED)

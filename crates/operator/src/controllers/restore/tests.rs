@@ -275,6 +275,19 @@ fn existing_data_allows_an_empty_volume_only_by_annotation() {
 }
 
 #[test]
+fn job_that_finds_only_binned_snapshots_neither_fails_nor_leaves_the_volume_empty() {
+    for policy in [json!({}), json!({ "onMissingSnapshot": "Fail" })] {
+        let mut facts = facts(json!({ "policy": policy }), json!({ "phase": "Resolving" }));
+        facts.job = Some(ended(OperationResult::Restore(RestoreResult::OnlyBinned), None));
+        let step = decide(&facts, at(0));
+        assert!(
+            matches!(step, Step::Retry(RestoreReason::OnlyBinned, ..)),
+            "{step:?}"
+        );
+    }
+}
+
+#[test]
 fn newest_snapshot_that_is_empty_is_not_restored_and_a_small_one_is_reported() {
     let step = |mut facts: Facts, bytes: u64| {
         let result = json!({ "resolved": { "of_identity": 2, "found": {
