@@ -297,7 +297,7 @@ pub struct DeletionProtection {
 fn window_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
     schemars::json_schema!({
         "x-kubernetes-int-or-string": true,
-        "pattern": "^(0|([0-9]{1,5}(h|m|s)){1,3})$",
+        "maxLength": 32,
         "minimum": 0,
         "maximum": 0,
     })

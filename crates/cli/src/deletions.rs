@@ -279,8 +279,13 @@ pub async fn find_entry(connection: &Connection, name: &str) -> Result<Option<De
     if let Some(entry) = objects::find(connection, name).await? {
         return Ok(Some(entry));
     }
-    let mut all: Vec<DeletedSnapshot> = objects::list(connection, Some(&connection.namespace), None).await?;
-    all.retain(|entry| entry.spec.snapshot.name == name);
+    let all: Vec<DeletedSnapshot> = objects::list(connection, Some(&connection.namespace), None).await?;
+    Ok(by_former_name(&all, name)?.cloned())
+}
+
+/// The entry whose Snapshot had this name. Fails if there are several.
+pub fn by_former_name<'a>(entries: &'a [DeletedSnapshot], name: &str) -> Result<Option<&'a DeletedSnapshot>> {
+    let mut all = Vec::from_iter(entries.iter().filter(|entry| entry.spec.snapshot.name == name));
     if all.len() > 1 {
         let names: Vec<String> = all.iter().map(|entry| entry.name_any()).collect();
         bail!(

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::cluster::view_of;
 use crate::connect::Connection;
-use crate::deletions::{Deletion, Listing, State, render};
+use crate::deletions::{self, Deletion, Listing, State, render};
 use crate::output::Output;
 use crate::style::Style;
 use crate::target::Target;
@@ -24,7 +24,7 @@ snapshots of another cluster that is not in the repository's replaces-clusters a
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub struct Args {
-    /// DeletedSnapshots, as `deletions -o wide` lists them, or discovered Snapshots.
+    /// DeletedSnapshots, by their own or their former names, or discovered Snapshots.
     #[arg(value_name = "NAME", required = true)]
     object: Vec<String>,
     /// Skip the confirmation prompt.
@@ -78,13 +78,17 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     ))
 }
 
-/// Finds an object by its exact name, and checks that it may be deleted.
+/// Finds an object by its name or by the name that its Snapshot had, and checks that it may be deleted.
 fn select(listing: &Listing, name: &str) -> Result<Deletion> {
-    let entry = listing.entries.iter().find(|entry| entry.name_any() == name);
+    let mut entry = listing.entries.iter().find(|entry| entry.name_any() == name);
     let snapshot = listing
         .snapshots
         .iter()
         .find(|snapshot| snapshot.name_any() == name);
+    // An existing object takes precedence, so that a reused name never selects other data.
+    if entry.is_none() && snapshot.is_none() {
+        entry = deletions::by_former_name(&listing.entries, name)?;
+    }
     let found = match (entry, snapshot) {
         (Some(entry), None) => Deletion::of_entry(entry),
         (None, Some(snapshot)) if view_of(snapshot)?.is_discovered() => Deletion::of_snapshot(snapshot),
@@ -130,11 +134,12 @@ mod tests {
             s["status"]["origin"] = json!("discovered");
         }));
         assert_eq!(select(&listing, "one-0a1b2c3d").unwrap().kind, "DeletedSnapshot");
+        assert_eq!(select(&listing, "one").unwrap().name, "one-0a1b2c3d");
         assert_eq!(select(&listing, "found").unwrap().kind, "Snapshot");
         for (name, expected) in [
             ("pin-0a1b2c3d", "is pinned"),
             ("live", "belongs to a policy"),
-            ("one", "there is no"),
+            ("typo", "there is no"),
         ] {
             let error = select(&listing, name).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

@@ -71,14 +71,14 @@ fn row(snapshot: &Snapshot) -> [String; 12] {
     {
         state = format!("{state},{}", ready.reason);
     }
-    for flag in [
-        conditions::DELETION_HELD,
-        conditions::VANISHED,
-        conditions::PINNED,
-    ] {
+    for flag in [conditions::DELETION_HELD, conditions::VANISHED] {
         if conditions::is_true(&status.conditions, flag) {
             state = format!("{state},{flag}");
         }
+    }
+    // Retention honors a pin before a Job has stored it, and one that another client set.
+    if snapshot.spec.pin || status.pinned == Some(true) {
+        state = format!("{state},{}", conditions::PINNED);
     }
     [
         cell(snapshot.namespace()),
@@ -159,4 +159,24 @@ pub fn is_restore_point(snapshot: &Snapshot) -> bool {
         .is_some_and(|status| status.snapshot.is_some())
         && snapshot.metadata.deletion_timestamp.is_none()
         && !conditions::is_true(snapshot.conditions(), conditions::VANISHED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::forecast::tests::snapshot;
+    use serde_json::json;
+
+    #[test]
+    fn status_shows_every_pin_that_retention_honors() {
+        let all = [
+            snapshot("requested", |s| s["spec"]["pin"] = json!(true)),
+            snapshot("stored", |s| s["status"]["pinned"] = json!(true)),
+            snapshot("unpinned", |_| {}),
+        ];
+        assert_eq!(
+            all.map(|one| row(&one)[4].ends_with(",Pinned")),
+            [true, true, false]
+        );
+    }
 }

@@ -95,6 +95,10 @@ pub const REPOSITORY: &[Rule] = rules! {
         "!has(self.refreshInterval) || self.refreshInterval == '1h' || (has(self.periodicRefresh) && self.periodicRefresh)"
             => "spec.catalog.refreshInterval has no effect without periodicRefresh: true: set it, or remove the interval",
     }
+    "spec.deletionProtection" {
+        r"!has(self.recoveryWindow) || self.recoveryWindow == 0 || self.recoveryWindow.matches('^(0|([0-9]{1,5}(h|m|s)){1,3})$')"
+            => "spec.deletionProtection.recoveryWindow must be 0 or a duration in h, m and s, such as 168h for 7 days",
+    }
     "spec.moverDefaults.securityContext" {
         NOT_ROOT => ROOT_IN_MOVER_DEFAULTS,
     }

@@ -9,9 +9,9 @@ use crate::keys::{self, ObjectKey, QueueKey, RepositoryKey};
 use crate::queue::BatchJob;
 use crate::views::{RepositoryView, SnapshotView};
 use crate::{Cache, CachedNamespace, Term, facts, identity, targets};
-use holdfast_api::DeletedSnapshot;
 use holdfast_api::bin::{DeletedSnapshotStatus, Hold, HoldReason};
 use holdfast_api::repository::RepositoryPhase;
+use holdfast_api::{DeletedSnapshot, names};
 use holdfast_core::backoff;
 use holdfast_core::bin::{self, Backup, Clock, Loss, Rules};
 use holdfast_core::deletion::{
@@ -19,6 +19,7 @@ use holdfast_core::deletion::{
 };
 use holdfast_core::retention::justify;
 use jiff::Timestamp;
+use kube::ResourceExt as _;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
@@ -48,6 +49,8 @@ pub enum Action {
     Undelete,
     /// Copy the entry to the operator's namespace, because its own namespace is being deleted with its data.
     Move,
+    /// Remove the `delete-now` annotation, because the snapshot is pinned.
+    RefuseDeleteNow,
     /// Change the cause to Flood, and postpone the expiry to this time.
     Extend(Timestamp),
     /// Store this status, in which the hold or the approval has changed.
@@ -387,6 +390,8 @@ impl<'a> SourceReview<'a> {
             let started = self.job_of(entry).filter(|job| job.started);
             let action = if core.class != class(entry.spec.cause) {
                 Some(Action::Extend(core.expires_at))
+            } else if entry.is_pinned() && entry.annotations().contains_key(names::DELETE_NOW) {
+                Some(Action::RefuseDeleteNow)
             } else {
                 let changed = status != entry.status.clone().unwrap_or_default();
                 changed.then(|| Action::SetStatus(Box::new(status)))

@@ -294,7 +294,10 @@ impl Problem<'_> {
     }
 
     fn fill(&self, template: &str) -> String {
+        let namespace = self.object.metadata.namespace.as_ref();
+        let scope = namespace.map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"));
         template
+            .replace("{scope}", &scope)
             .replace("{this}", self.this)
             .replace("{name}", &self.object.name_any())
             .replace("{namespace}", self.namespace)

@@ -44,7 +44,7 @@ pub enum Remedy {
     /// Merge the JSON into the target's spec, with the effect that the text describes.
     Patch(Target, &'static str, &'static str),
     /// Run commands that delete no data. `{this}`, `{name}`, `{policy}`, `{repository}` and `{namespace}` stand for the
-    /// reporting object and the objects that it refers to.
+    /// reporting object and the objects that it refers to. `{scope}` is `-n NAMESPACE`, or `-A` for a cluster-scoped object.
     Run(&'static [&'static str]),
     /// Correct the spec, or replace the object if its spec is immutable.
     FixSpec,

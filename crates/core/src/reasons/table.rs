@@ -207,7 +207,7 @@ reasons! {
         MovedToBin: Normal, NoCommand, "The snapshot is in the recycle bin, as a DeletedSnapshot, until its recovery window ends.";
         Undeleted: Normal, NoCommand, "The snapshot was returned from the recycle bin.";
         ExpiryHeld: Error, DecideDeletions, "Emptying the recycle bin would leave at least `spec.deletionProtection.threshold` days without a snapshot, or delete the last snapshot of a source. Undelete the snapshots, or run the approval command in the message.";
-        HistoryAtRisk: Warning, Run(&["kubectl holdfast deletions -A  # undelete what you need before it expires"]),
+        HistoryAtRisk: Warning, Run(&["kubectl holdfast deletions {scope}  # undelete what you need before it expires"]),
             "A source will lose more than half of its days of history when its snapshots in the recycle bin expire.";
         DeletionsPaused: Warning, ResumeDeletions, "The Helm value `deletions.paused` is set, which pauses deletions and maintenance that reclaims space.";
         QuietWindow: Normal, NoCommand, "The operator waits briefly to group this deletion with others.";
@@ -223,7 +223,7 @@ reasons! {
         SnapshotRetained: Normal, NoCommand, "The data was kept because the deletion policy is Retain, or a replaced backup had already finished. The next scan rediscovers it.";
         SnapshotRetainedOnScheduleDelete: Warning, NoCommand, "The data was kept because its schedule was deleted and `onScheduleDelete` is Retain, the default.";
         SnapshotRetainedOnPolicyDelete: Warning, NoCommand, "The data was kept because its policy was deleted and `onPolicyDelete` is Retain.";
-        PruneCancelled: Warning, NoCommand, "The data was kept because it is pinned in the repository, or snapshots that retention meant to keep are missing.";
+        PruneCancelled: Warning, NoCommand, "The data was kept because it is pinned, snapshots that retention meant to keep are missing, or the annotation `delete-now` does not apply to it.";
         DeletedSnapshotsReappeared: Warning, NoCommand, "Deleted snapshots are in the repository again. Holdfast lists them as discovered and does not delete them.";
     }
     "Restores" {

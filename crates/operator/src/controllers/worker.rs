@@ -174,8 +174,8 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
     if view.metadata.deletion_timestamp.is_some() {
         return Ok(Next::Settled);
     }
-    if view.is_discovered() && view.annotation(holdfast_api::names::DELETE_NOW).is_some() {
-        return Box::pin(deletion::delete_discovered(ctx, &view)).await;
+    if view.annotation(holdfast_api::names::DELETE_NOW).is_some() {
+        return Box::pin(deletion::delete_now(ctx, &view)).await;
     }
     match Box::pin(snapshot::reconcile(ctx, Arc::clone(&view))).await? {
         Some(next) => Ok(next),

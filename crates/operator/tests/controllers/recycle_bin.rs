@@ -7,6 +7,7 @@ use crate::sweep::setup::is_true;
 use axum::http::{Method, StatusCode};
 use holdfast_api::names;
 use holdfast_operator::cache::recycle_bin::{Inputs, Review};
+use holdfast_operator::controllers::deletion::gc::collect_garbage;
 use holdfast_runtime::clock::Clock;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -429,6 +430,37 @@ async fn delete_now_skips_the_window_except_for_a_pinned_snapshot() {
     bin.request("s2", names::DELETE_NOW).await;
     bin.pass(1).await;
     assert_eq!(bin.destroyed, ["s1"]);
+    assert!(bin.entry("s2").1["metadata"]["annotations"][names::DELETE_NOW].is_null());
+    assert_eq!(bin.fixture.events_with_reason("PruneCancelled").len(), 1);
+}
+
+#[tokio::test]
+async fn delete_now_on_a_snapshot_of_a_policy_is_refused_with_a_warning() {
+    let bin = Bin::new(1, 10).await;
+    bin.annotate(&snapshot_path("s0"), names::DELETE_NOW, "true");
+    bin.fixture.reconcile_snapshot("s0").await;
+    assert!(bin.snapshot("s0")["metadata"]["annotations"][names::DELETE_NOW].is_null());
+    let events = bin.fixture.events_with_reason("PruneCancelled");
+    assert!(
+        json!(events).to_string().contains("belongs to a SnapshotPolicy"),
+        "{events:?}"
+    );
+    assert!(bin.fixture.entries().is_empty());
+}
+
+#[tokio::test]
+async fn entries_of_a_deleted_repository_are_removed_a_day_after_they_expire() {
+    let mut bin = Bin::new(2, 10).await;
+    bin.delete(&["s1"]).await;
+    let entries_after = async |hours| {
+        let now = bin.now + SignedDuration::from_hours(hours);
+        collect_garbage(&bin.fixture.ctx, now).await.unwrap();
+        bin.fixture.entries().len()
+    };
+    assert_eq!(entries_after(97).await, 1, "the repository exists");
+    bin.fixture.server.remove(&repository_path());
+    assert_eq!([entries_after(95).await, entries_after(97).await], [1, 0]);
+    assert!(bin.fixture.job().is_none());
 }
 
 #[tokio::test]

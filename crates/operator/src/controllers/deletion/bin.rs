@@ -19,7 +19,7 @@ use holdfast_core::reasons::Reason;
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read;
 use holdfast_runtime::tasks::{run_all, wait_until};
-use holdfast_runtime::write::WriteError;
+use holdfast_runtime::write::{Namespaced, WriteError};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use kube::api::{ObjectMeta, PropagationPolicy};
@@ -33,6 +33,10 @@ const MOVES_PER_RECONCILE: usize = 500;
 /// An older entry that an interrupted move left behind is replaced, so that the window starts with the move.
 const MAX_ENTRY_AGE: SignedDuration = SignedDuration::from_mins(5);
 const CACHE_SECONDS: u32 = 3;
+const PINNED: &str = "The snapshot was not deleted because it is pinned. Remove the pin, after undeleting the snapshot \
+    if it is in the recycle bin, and request the deletion again.";
+const MANAGED: &str = "The snapshot was not deleted because it belongs to a SnapshotPolicy. Delete the Snapshot, and then \
+    request the deletion on its DeletedSnapshot.";
 
 /// Whether the decision moves the Snapshot to the bin now.
 pub(super) fn enters_bin(decision: &Decision) -> bool {
@@ -302,6 +306,12 @@ async fn act(
         Action::Undelete => undelete(ctx, entry, has_policy, pin).await?,
         // The namespace controller deletes the original.
         Action::Move => create_in(ctx, &ctx.settings.namespace, entry).await?,
+        Action::RefuseDeleteNow => {
+            refuse_delete_now(ctx, entry).await?;
+            ctx.events
+                .warn(entry, Reason::PruneCancelled, PINNED, "KeepSnapshot")
+                .await;
+        }
         Action::Extend(until) => {
             let patch = json!({ "spec": { "cause": Cause::Flood, "expiresAt": until } });
             ctx.writer.update(entry, patch).await?;
@@ -376,17 +386,27 @@ fn is_undeleted_from(object: &Snapshot, entry: &DeletedSnapshot) -> bool {
         })
 }
 
-/// Replaces a discovered Snapshot that has the `delete-now` annotation with an entry that expires at once.
-pub async fn delete_discovered(ctx: &Context, view: &SnapshotView) -> Result<Next, Error> {
-    if view.is_kept_by_pin() {
-        // Otherwise a user who may only edit the Snapshot could delete the data by removing the pin.
-        let patch = json!({ "metadata": { "annotations": { names::DELETE_NOW: null } } });
-        ctx.writer.update(view, patch).await?;
-        let note = "The snapshot was not deleted because it is pinned. Remove the pin, and request the deletion again.";
+/// Removes the `delete-now` annotation, which would otherwise take effect after a change that needs no approver.
+async fn refuse_delete_now(ctx: &Context, object: &impl Namespaced) -> Result<(), Error> {
+    let patch = json!({ "metadata": { "annotations": { names::DELETE_NOW: null } } });
+    ctx.writer.update(object, patch).await?;
+    Ok(())
+}
+
+/// Handles the `delete-now` annotation of a Snapshot. Replaces a discovered Snapshot with an entry that expires at
+/// once, and refuses any other with a Warning event.
+pub async fn delete_now(ctx: &Context, view: &SnapshotView) -> Result<Next, Error> {
+    let refusal = if view.is_kept_by_pin() {
+        Some(PINNED)
+    } else {
+        (!view.is_discovered()).then_some(MANAGED)
+    };
+    if let Some(note) = refusal {
+        refuse_delete_now(ctx, view).await?;
         ctx.events
             .warn(view, Reason::PruneCancelled, note, "KeepSnapshot")
             .await;
-        return Ok(Next::Settled);
+        return Ok(Next::After(CACHE_DELAY));
     }
     let repository = view
         .recorded_repository()

@@ -1,9 +1,10 @@
-//! Periodically cleans up after snapshot deletions: removes expired log ConfigMaps, abandoned delete Jobs and idle Leases,
-//! and resumes suspended backup Jobs whose Repository is gone (`docs/design/deletion.md#garbage-collection`).
+//! Periodically cleans up after snapshot deletions: removes expired log ConfigMaps, abandoned delete Jobs and idle Leases.
+//! Removes the bin entries and resumes the backup Jobs of a Repository that is gone (`docs/design/deletion.md#garbage-collection`).
 //!
 //! Runs on the leader. Nothing is deleted while another operator manages the same API group.
 
 use crate::cache::keys::QueueKey;
+use crate::cache::recycle_bin;
 use crate::context::{Context, Error};
 use crate::repository::lease::DeletionLease;
 use crate::repository::{backups, batch_log, lock};
@@ -21,6 +22,8 @@ pub const INITIAL_DELAY: Duration = Duration::from_secs(10 * 60);
 /// Time between runs.
 pub const INTERVAL: Duration = Duration::from_secs(3_600);
 const LEASE_TTL: SignedDuration = SignedDuration::from_hours(1);
+/// How long after its expiry a bin entry waits for its Repository to be created again.
+const ABANDONED_ENTRY_TTL: SignedDuration = SignedDuration::from_hours(24);
 
 /// Runs one cleanup.
 pub async fn collect_garbage(ctx: &Context, now: Timestamp) -> Result<(), Error> {
@@ -32,6 +35,10 @@ pub async fn collect_garbage(ctx: &Context, now: Timestamp) -> Result<(), Error>
         return Ok(());
     }
     batch_log::expire(ctx, now).await?;
+    // No Job can delete their data. If the repository is connected again, a scan discovers it.
+    for entry in recycle_bin::abandoned(&ctx.cache, now - ABANDONED_ENTRY_TTL) {
+        delete(ctx, &*entry).await?;
+    }
     for job in ctx.cache.batch_jobs() {
         let age = job.creation_timestamp().map(|t| now.duration_since(t.0));
         if age > Some(batch_log::TTL) && job.is_terminal() && job.metadata.deletion_timestamp.is_none() {

@@ -23,7 +23,7 @@ mod snapshot_status;
 mod submit;
 mod waiting;
 
-pub use bin::delete_discovered;
+pub use bin::delete_now;
 
 use crate::cache::keys::{QueueKey, RepositoryKey};
 use crate::cache::queue::{CacheMisses, Observed, Uncached, queue};
