@@ -180,9 +180,12 @@ pub struct Stats {
     /// Logical bytes of the source.
     #[serde(default)]
     pub size_bytes: i64,
-    /// Bytes added to the repository, if the engine reports them.
+    /// Stored bytes that the previous snapshot of the same source does not have, if the engine reports them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_new: Option<i64>,
+    /// The source had no earlier snapshot, so `bytesNew` covers all of the data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub first_of_source: bool,
     /// Files added since the previous snapshot. With Kopia, includes modified files.
     #[serde(default)]
     pub files_new: i64,

@@ -98,8 +98,8 @@ pub struct BackupRequest {
 pub struct Sizes {
     /// Logical size of the source in bytes.
     pub size_bytes: u64,
-    /// Bytes added after deduplication and compression. Kopia computes this against the previous snapshot of
-    /// the source, and only right after the backup.
+    /// Bytes, after deduplication and compression, that the previous snapshot of the source does not have. Other
+    /// sources do not affect the value. Known only right after the backup.
     pub bytes_new: Option<u64>,
     /// Files not in the parent snapshot. Kopia also counts modified files here.
     pub files_new: u64,

@@ -53,12 +53,13 @@ pub(crate) fn run(
                     "a snapshot for {} already exists; skipping the backup",
                     item.uid
                 ));
-                report(&item.uid, info, number == 0, &mut taken, &mut first);
+                report(&item.uid, info, false, number == 0, &mut taken, &mut first);
             }
             None => todo.push((number, request(cluster, item)?)),
         }
     }
     let requests: Vec<BackupRequest> = todo.iter().map(|(_, r)| r.clone()).collect();
+    let mut sources = BTreeSet::from_iter(before.snapshots.iter().map(|s| s.source.clone()));
     let counter = holdfast_engine::ProgressCounter::default();
     repository.track_backups(counter.clone());
     let log_progress = || {
@@ -73,7 +74,15 @@ pub(crate) fn run(
             let Some((number, request)) = todo.get(index) else {
                 return;
             };
-            report(&request.snapshot_uid, info, *number == 0, &mut taken, &mut first);
+            let first_of_source = sources.insert(info.source.clone());
+            report(
+                &request.snapshot_uid,
+                info,
+                first_of_source,
+                *number == 0,
+                &mut taken,
+                &mut first,
+            );
         })
     });
     // The snapshots are committed, so a failed listing must not fail the backup.
@@ -202,6 +211,7 @@ fn request(cluster: &str, item: &BackupItem) -> Result<BackupRequest, Failed> {
 fn report(
     uid: &str,
     info: &SnapshotInfo,
+    first_of_source: bool,
     is_first: bool,
     taken: &mut u64,
     first: &mut Option<TakenSnapshot>,
@@ -214,6 +224,7 @@ fn report(
         end_time: info.end.unwrap_or(info.start),
         size_bytes: sizes.size_bytes,
         bytes_new: sizes.bytes_new,
+        first_of_source,
         files_new: sizes.files_new,
         files_modified: sizes.files_modified,
         files_unchanged: sizes.files_unchanged,

@@ -215,8 +215,11 @@ pub struct TakenSnapshot {
     pub end_time: Timestamp,
     /// Logical size of the source in bytes.
     pub size_bytes: u64,
-    /// Bytes the repository grew by, when the engine can tell.
+    /// Stored bytes that the previous snapshot of the same source does not have, when the engine can tell.
     pub bytes_new: Option<u64>,
+    /// The source had no earlier snapshot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub first_of_source: bool,
     /// Files not in the parent snapshot.
     pub files_new: u64,
     /// Files changed since the parent.

@@ -67,13 +67,13 @@ pub(super) fn hand_over(ledger: &Ledger, deleted: &[&Record]) -> Vec<Record> {
 
 /// Gives a size to the `records` at the locations `new`, and adds the records of their predecessors.
 ///
-/// The source's charge grows by the bytes that the backup added. Without a predecessor, those bytes may omit data that
-/// the repository already had, so the logical size is charged.
+/// The source's charge grows by the bytes that the backup added. A snapshot without a charged predecessor gets the
+/// bytes that `new` gives for it.
 pub(super) fn estimate(
     ledger: &Ledger,
     namespace: &str,
     records: &mut BTreeMap<Location, Record>,
-    mut new: Vec<Location>,
+    mut new: Vec<(Location, Option<i64>)>,
 ) {
     if new.is_empty() {
         return;
@@ -91,8 +91,8 @@ pub(super) fn estimate(
                 .or_insert_with(|| records.get(at).unwrap_or(record).clone());
         }
     }
-    new.sort_by_key(|at| records.get(at).and_then(taken_at));
-    for at in new {
+    new.sort_by_key(|(at, _)| records.get(at).and_then(taken_at));
+    for (at, alone) in new {
         let Some((source, mut record)) = records
             .get(&at)
             .and_then(|record| Some((source(record)?, record.clone())))
@@ -100,7 +100,7 @@ pub(super) fn estimate(
             continue;
         };
         let logical = |record: &Record| record.snapshot.as_ref()?.logical_bytes;
-        record.size = reported(logical(&record));
+        record.size = reported(alone);
         if newest
             .get(&source)
             .is_none_or(|newest| taken_at(newest) <= taken_at(&record))

@@ -75,8 +75,19 @@ pub struct Stored {
     pub at: Location,
     /// The source and the reported sizes.
     pub snapshot: SnapshotEntry,
+    /// The source had no earlier snapshot, so the added bytes cover all of the data.
+    pub first_of_source: bool,
     /// The repository's storage, such as `s3://BUCKET/PREFIX`, if known.
     pub storage: Option<String>,
+}
+
+impl Stored {
+    /// The estimated stored bytes of the snapshot on its own. The added bytes of a later snapshot omit the data that
+    /// its predecessor had, so its logical size is used.
+    fn bytes_alone(&self) -> Option<i64> {
+        let added = self.snapshot.added_bytes.filter(|_| self.first_of_source);
+        added.or(self.snapshot.logical_bytes)
+    }
 }
 
 /// The state of a Snapshot object, as far as quota is concerned.
@@ -237,7 +248,7 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
             }
         }
     }
-    let (mut renamed, mut new) = (BTreeSet::new(), BTreeSet::new());
+    let (mut renamed, mut new) = (BTreeSet::new(), BTreeMap::new());
     for fact in tenant.snapshots {
         let (Stage::Owns(stored) | Stage::Discovered(stored) | Stage::Pruned(stored)) = &fact.stage else {
             continue;
@@ -261,7 +272,7 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
             record.snapshot = Some(Box::new(stored.snapshot.clone()));
             match previous.iter().find(|r| r.size.bytes.is_some()) {
                 Some(inherited) => record.size = inherited.size,
-                None => _ = new.insert(stored.at.clone()),
+                None => _ = new.insert(stored.at.clone(), stored.bytes_alone()),
             }
         }
         if record.state.is_charged() {
@@ -287,7 +298,7 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
     }
     let new = new
         .into_iter()
-        .filter(|at| records[at].size.bytes.is_none())
+        .filter(|(at, _)| records[at].size.bytes.is_none())
         .collect();
     shares::estimate(ledger, tenant.namespace, &mut records, new);
     for (at, record) in records.iter_mut().filter(|(_, record)| record.state.is_charged()) {
@@ -425,6 +436,7 @@ pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change>
             let stored = Stored {
                 at: at.clone(),
                 snapshot: found.snapshot.clone(),
+                first_of_source: false,
                 storage: listing.storage.clone(),
             };
             records.push(measured(

@@ -3,6 +3,7 @@
 //! Deleting data frees quota only if Holdfast can observe the deletion. Otherwise the advice includes a write-off.
 
 use holdfast_api::names::STRATEGY_GROUP;
+use holdfast_quota_core::inventory::Scope;
 use holdfast_quota_core::{Reason, Record, SizeSource, State};
 use serde::Serialize;
 
@@ -102,9 +103,11 @@ impl Remedy {
     }
 
     /// The action that frees this record's quota; `None` if it is uncharged or cannot be freed.
-    pub fn of(record: &Record) -> Option<Self> {
+    /// `stores` are the BackupStores that the user can read.
+    pub fn of(record: &Record, stores: &[Scope]) -> Option<Self> {
+        let covered = record.listing.is_some() || stores.iter().any(|store| store.covers(record));
         // A backup that is matched by time still counts while WAL or other backups from that time remain.
-        let listed = record.size.source != SizeSource::Prefix && record.listing.is_some();
+        let listed = record.size.source != SizeSource::Prefix && covered;
         let driver_deletes = record.capabilities.unwrap_or_default().deletes_data;
         // Velero is the only driver whose deletion results the operator watches.
         let is_velero = record
@@ -149,12 +152,15 @@ pub struct Suggestion {
 }
 
 /// Groups records by the action that frees them, least disruptive first.
-pub fn suggestions<'a>(records: impl Iterator<Item = &'a Record> + Clone) -> Vec<Suggestion> {
+pub fn suggestions<'a>(
+    records: impl Iterator<Item = &'a Record> + Clone,
+    stores: &[Scope],
+) -> Vec<Suggestion> {
     let mut suggestions = Vec::new();
     for remedy in Remedy::ALL {
         let mut matching: Vec<&Record> = records
             .clone()
-            .filter(|record| Remedy::of(record) == Some(remedy))
+            .filter(|record| Remedy::of(record, stores) == Some(remedy))
             .collect();
         if matching.is_empty() {
             continue;

@@ -260,7 +260,7 @@ fn namespace(cluster: &Cluster, tenants: &Tenants, name: &str, unaccounted: Opti
     match &cluster.ledger {
         Some(ledger) => {
             report.count(ledger, tenants, unaccounted);
-            report.fill_details(ledger, cluster.live.as_ref());
+            report.fill_details(ledger, cluster);
         }
         None => report.fill_from_quotas(&quotas),
     }
@@ -285,7 +285,15 @@ impl Namespace {
         }
     }
 
-    fn fill_details(&mut self, ledger: &Ledger, live: Option<&BTreeSet<String>>) {
+    fn fill_details(&mut self, ledger: &Ledger, cluster: &Cluster) {
+        let live = cluster.live.as_ref();
+        let stores = Vec::from_iter(
+            cluster
+                .stores
+                .iter()
+                .flatten()
+                .filter_map(|store| scope(store).ok()),
+        );
         let charged_namespaces: BTreeSet<&str> = live
             .into_iter()
             .flat_map(|live| {
@@ -301,7 +309,7 @@ impl Namespace {
             .flat_map(|namespace| ledger.of_namespace(namespace))
             .filter(|record| record.state.is_charged())
             .collect();
-        self.suggestions = reclaimable::suggestions(records.iter().copied());
+        self.suggestions = reclaimable::suggestions(records.iter().copied(), &stores);
         let mut records = records;
         largest_first(&mut records);
         self.largest = records

@@ -8,7 +8,7 @@ use holdfast_api::ledger::{Artifact, BackupStore, PendingRelease};
 use holdfast_api::names;
 use holdfast_quota_core::convert;
 use holdfast_quota_core::driver::{self, DriverFacts, DriverObject, Request};
-use holdfast_quota_core::inventory::{ListingAccumulator, evaluate};
+use holdfast_quota_core::inventory::{self, ListingAccumulator, evaluate};
 use holdfast_quota_core::transitions::{self, WriteOff};
 use holdfast_quota_core::{Change, Ledger, Record, Size, State, capability};
 use jiff::Timestamp;
@@ -302,7 +302,7 @@ fn deleting_backups_is_suggested_only_if_driver_deletes_data() {
         let mut artifact = artifact("x", "a", state, reason, Some(1));
         let status = artifact.status.as_mut().unwrap();
         status.capabilities.as_mut().unwrap().deletes_data = deletion;
-        Remedy::of(&convert::record(&artifact))
+        Remedy::of(&convert::record(&artifact), &[])
     };
     for (deletion, remedy) in [
         (false, Remedy::DeleteBackupsAndBytes),
@@ -338,7 +338,7 @@ fn deleting_backups_is_suggested_only_if_driver_deletes_data() {
 #[test]
 fn suggestions_name_largest_artifacts_and_count_unsized() {
     let all: Vec<Record> = records().iter().map(convert::record).collect();
-    let suggestions = suggestions(all.iter().filter(|record| record.namespace() == "tenant-a"));
+    let suggestions = suggestions(all.iter().filter(|record| record.namespace() == "tenant-a"), &[]);
     let bytes = suggestions
         .iter()
         .find(|entry| entry.remedy == Remedy::DeleteBytes)
@@ -551,7 +551,7 @@ fn following_advice_frees_quota_with_every_driver() {
             let other = artifact("other", "tenant-a", "Retained", "RetainedByDriver", Some(MIB));
             let mut ledger = Ledger::of([record, convert::record(&other)]);
             list_bucket(&mut ledger, key, now(0));
-            let advice = |ledger: &Ledger| Remedy::of(ledger.get("x").unwrap());
+            let advice = |ledger: &Ledger| Remedy::of(ledger.get("x").unwrap(), &[]);
             let needs_write_off = advice(&ledger) == Some(Remedy::DeleteBackupsAndWriteOff);
 
             apply(&mut ledger, |ledger| {
@@ -585,6 +585,28 @@ fn following_advice_frees_quota_with_every_driver() {
 }
 
 #[test]
+fn advice_for_covered_backup_has_no_write_off_before_its_first_listing() {
+    let mut record = convert::record(&artifact("x", "tenant-a", "Retained", "RetainedByDriver", None));
+    record.listing = None;
+    for (bucket, expected) in [
+        ("shared", Remedy::DeleteBytes),
+        ("other", Remedy::DeleteBytesAndWriteOff),
+    ] {
+        let store = inventory::Scope {
+            store: "store".into(),
+            base_uri: format!("s3://{bucket}"),
+            prefix: String::new(),
+            layout: inventory::Layout::parse("{namespace}/{artifact...}", None).unwrap(),
+            strategy_kinds: BTreeSet::new(),
+            namespaces: BTreeSet::new(),
+            all_stores: BTreeSet::new(),
+            threshold: inventory::ReleaseThreshold::default(),
+        };
+        assert_eq!(Remedy::of(&record, &[store]), Some(expected), "{bucket}");
+    }
+}
+
+#[test]
 fn advice_for_backup_matched_by_time_includes_write_off() {
     for (state, reason, expected) in [
         (
@@ -596,7 +618,7 @@ fn advice_for_backup_matched_by_time_includes_write_off() {
     ] {
         let mut record = convert::record(&artifact("x", "tenant-a", state, reason, None));
         record.size = Size::IN_PREFIX;
-        assert_eq!(Remedy::of(&record), Some(expected));
+        assert_eq!(Remedy::of(&record, &[]), Some(expected));
     }
 }
 

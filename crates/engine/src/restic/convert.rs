@@ -126,7 +126,7 @@ pub(super) fn info(id: String, file: &SnapshotFile) -> SnapshotInfo {
         tags,
         sizes: file.summary.as_ref().map(|s| Sizes {
             size_bytes: s.total_bytes_processed,
-            bytes_new: Some(s.data_added_packed),
+            bytes_new: None,
             files_new: s.files_new,
             files_modified: s.files_changed,
             files_unchanged: s.files_unmodified,

@@ -7,11 +7,13 @@ use crate::{EngineError, SnapshotInfo, by_source};
 use rustic_core::Credentials;
 use rustic_core::repofile::SnapshotFile;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 const CONTEXT: &str = "cannot measure snapshots";
 /// Bytes for each blob in its pack's header (41) and in the compressed index, as measured with 5,000 small files.
 const INDEX_BYTES: u64 = 82;
+/// How long a backup spends on measuring what it added.
+const ADDED_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Connection {
     /// Implements [`crate::Repository::measure`].
@@ -20,13 +22,7 @@ impl Connection {
         snapshots: &[SnapshotInfo],
         deadline: Instant,
     ) -> BTreeMap<String, u64> {
-        let index = || {
-            let key = Credentials::Masterkey(self.opened.key());
-            unopened(self.storage.backend(&self.source_errors)?)?
-                .open(&key)?
-                .to_indexed()
-        };
-        let Ok(indexed) = catch_panic(CONTEXT, || index().map_err(|e| failed(CONTEXT, &e))) else {
+        let Ok(indexed) = self.full_index() else {
             return BTreeMap::new();
         };
         let measure =
@@ -38,7 +34,28 @@ impl Connection {
             .collect()
     }
 
-    /// `snapshots` must be sorted newest first. Returns nothing once the deadline has passed.
+    /// The stored bytes of `new` that `previous` does not have. `None` after an error or a timeout.
+    pub(super) fn measure_added(&self, previous: Option<&SnapshotInfo>, new: &SnapshotInfo) -> Option<u64> {
+        if previous.is_some_and(|previous| previous.root == new.root) {
+            return Some(0);
+        }
+        let (indexed, deadline) = (self.full_index().ok()?, Instant::now() + ADDED_TIMEOUT);
+        let both = Vec::from_iter(previous.into_iter().chain([new]));
+        let sizes = catch_panic(CONTEXT, || self.measure_source(&indexed, &both, deadline));
+        sizes.ok()?.pop().map(|(_, bytes)| bytes)
+    }
+
+    fn full_index(&self) -> Result<Indexed, EngineError> {
+        let index = || {
+            let key = Credentials::Masterkey(self.opened.key());
+            unopened(self.storage.backend(&self.source_errors)?)?
+                .open(&key)?
+                .to_indexed()
+        };
+        catch_panic(CONTEXT, || index().map_err(|e| failed(CONTEXT, &e)))
+    }
+
+    /// Gives each blob to the first of `snapshots` that has it. Returns nothing once the deadline has passed.
     fn measure_source(
         &self,
         indexed: &Indexed,

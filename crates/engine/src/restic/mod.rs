@@ -30,7 +30,7 @@ use crate::{
 use convert::failed;
 use jiff::Timestamp;
 use layout::Contents;
-use rustic_core::repofile::{ConfigFile, RepoFile, SnapshotFile, SnapshotId};
+use rustic_core::repofile::{ConfigFile, IndexId, RepoFile, SnapshotFile, SnapshotId};
 use rustic_core::{
     ConfigOptions, Credentials, Excludes, FileType, Id, IndexedIdsStatus, KeyOptions, LocalSource,
     LocalSourceFilterOptions, LocalSourceSaveOptions, OpenStatus, ParentOptions, RepositoryBackends,
@@ -442,9 +442,10 @@ impl Repository for Connection {
     ) -> Result<(), EngineError> {
         const CONTEXT: &str = "the backup failed";
         let mut newest: BTreeMap<(String, String), (Timestamp, String)> = BTreeMap::new();
-        for known in self.list()?.snapshots {
-            let key = (known.source.hostname, known.source.path);
-            let entry = (known.start, known.id);
+        let mut snapshots = self.list()?.snapshots;
+        for known in &snapshots {
+            let key = (known.source.hostname.clone(), known.source.path.clone());
+            let entry = (known.start, known.id.clone());
             if newest.get(&key).is_none_or(|latest| *latest < entry) {
                 newest.insert(key, entry);
             }
@@ -452,12 +453,16 @@ impl Repository for Connection {
         let mut index: Option<Indexed> = None;
         for (number, request) in requests.iter().enumerate() {
             let key = (request.source.hostname.clone(), request.source.path.clone());
-            let done = catch_panic(CONTEXT, || {
+            let (mut done, packed) = catch_panic(CONTEXT, || {
                 if crate::block::is_device(&request.read_from) {
                     index = None;
                     let file = self.take_device(request)?;
-                    return Ok(convert::info(hex(file.id), &file));
+                    return Ok((convert::info(hex(file.id), &file), None));
                 }
+                let was_empty = self
+                    .opened
+                    .list::<IndexId>()
+                    .is_ok_and(|mut all| all.next().is_none());
                 let ready = match index.take() {
                     Some(ready) => ready,
                     None => self.indexed().map_err(|e| failed(CONTEXT, &e))?,
@@ -471,10 +476,21 @@ impl Repository for Connection {
                 if !added {
                     index = Some(ready);
                 }
-                Ok(convert::info(hex(file.id), &file))
+                // rustic deduplicates across sources, so its figure is right only if the repository had no data.
+                let summary = file.summary.as_ref().filter(|_| was_empty);
+                Ok((
+                    convert::info(hex(file.id), &file),
+                    summary.map(|s| s.data_added_packed),
+                ))
             })?;
+            let earlier = snapshots.iter().filter(|known| known.source == done.source);
+            let added = packed.or_else(|| self.measure_added(earlier.max_by_key(|known| known.start), &done));
+            if let Some(sizes) = &mut done.sizes {
+                sizes.bytes_new = added;
+            }
             newest.insert(key, (done.start, done.id.clone()));
             taken(number, &done);
+            snapshots.push(done);
         }
         Ok(())
     }

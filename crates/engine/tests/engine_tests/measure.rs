@@ -4,7 +4,7 @@ use crate::conformance::{Fixture, InDirectory, back_up, password};
 use crate::fidelity::noise;
 use holdfast_engine::kopia::Kopia;
 use holdfast_engine::restic::Restic;
-use holdfast_engine::{Engine, Repository};
+use holdfast_engine::{Engine, Repository, SnapshotInfo};
 use std::fs;
 use std::time::Duration;
 
@@ -32,6 +32,8 @@ fn source_is_measured_as_if_alone(engine: &dyn Engine) {
     if full {
         small_files_are_measured_with_their_metadata(engine, 1_000);
     }
+    let added_units =
+        |taken: &SnapshotInfo| (taken.sizes.unwrap().bytes_new.unwrap() as usize + unit / 2) / unit;
     for changing in [false, true] {
         let (fixture, reference) = (Fixture::new(), Fixture::new());
         let mut shared = engine.create(&fixture.repository(), &password()).unwrap();
@@ -50,6 +52,11 @@ fn source_is_measured_as_if_alone(engine: &dyn Engine) {
                 other.source.hostname = "other".to_owned();
                 shared.back_up(&[other], &mut |_, _| {}).unwrap();
                 let deleted = back_up(&fixture, shared.as_mut(), &["deleted"]).remove(0);
+                assert_eq!(
+                    added_units(&deleted),
+                    5,
+                    "another namespace's data is not a predecessor"
+                );
                 shared.delete(&[deleted.id]).unwrap();
             } else {
                 let uid = format!("kept-{round}");
@@ -57,6 +64,10 @@ fn source_is_measured_as_if_alone(engine: &dyn Engine) {
                 back_up(&fixture, alone.as_mut(), &[uid.as_str()]);
             }
         }
+        assert_eq!(
+            Vec::from_iter(kept.iter().map(added_units)),
+            [5, usize::from(changing)]
+        );
         let measure = |repository: &dyn Repository, timeout| {
             repository.measure(&repository.list().unwrap().snapshots, timeout)
         };

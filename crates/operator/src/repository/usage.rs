@@ -109,6 +109,7 @@ pub fn stored(cache: &Cache, view: &SnapshotView) -> Option<Stored> {
             stats.map(|stats| stats.size_bytes),
             stats.and_then(|stats| stats.bytes_new),
         ),
+        first_of_source: stats.is_some_and(|stats| stats.first_of_source),
         storage: repository
             .as_deref()
             .filter(|r| r.unique_id() == Some(unique_id))

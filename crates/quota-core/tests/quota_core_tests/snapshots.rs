@@ -45,6 +45,7 @@ fn stored(at: Location, bytes: i64) -> Stored {
     Stored {
         at,
         snapshot: entry("source", None, Some(bytes), None),
+        first_of_source: false,
         storage: Some(STORAGE.into()),
     }
 }
@@ -611,6 +612,20 @@ fn backup_adds_its_new_bytes_and_a_prune_frees_only_what_it_replaced() {
         let mut ledger = Ledger::default();
         apply(&mut ledger, at_once);
         assert_eq!(ledger.usage(NS), usage, "a quota that is added later");
+    }
+}
+
+#[test]
+fn first_snapshot_of_a_source_is_charged_its_stored_bytes_at_once() {
+    for (first_of_source, charged) in [(true, 3), (false, 37)] {
+        let mut world = World::default();
+        world.create(Stage::Owns(Stored {
+            snapshot: entry("source", Some(t(0)), Some(37), Some(3)),
+            first_of_source,
+            ..stored(location("r", "sparse"), 0)
+        }));
+        world.sync();
+        assert_eq!(world.ledger.usage(NS).used_size(), charged);
     }
 }
 

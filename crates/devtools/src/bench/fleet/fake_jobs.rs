@@ -58,6 +58,7 @@ fn outcome(job: &Job, now: Timestamp) -> Outcome {
         end_time: now,
         size_bytes: 1 << 20,
         bytes_new: Some(1 << 10),
+        first_of_source: false,
         files_new: 1,
         files_modified: 0,
         files_unchanged: 5,

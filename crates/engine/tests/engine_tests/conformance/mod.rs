@@ -188,7 +188,7 @@ pub fn listing_matches_backup_result(engine: &dyn Engine) {
     assert_eq!(listing.snapshots.len(), 2);
     assert!(listing.unreadable.is_empty());
     for (info, uid) in taken.iter().zip(["one", "two"]) {
-        // Kopia knows the added bytes only right after the backup.
+        // The added bytes are known only right after the backup.
         let mut as_reported = listing.find(&info.id).unwrap().clone();
         if let Some(sizes) = &mut as_reported.sizes {
             sizes.bytes_new = sizes.bytes_new.or(info.sizes.unwrap().bytes_new);

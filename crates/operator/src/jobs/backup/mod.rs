@@ -305,6 +305,7 @@ fn stats(taken: &TakenSnapshot) -> Stats {
     Stats {
         size_bytes: signed(taken.size_bytes),
         bytes_new: taken.bytes_new.map(signed),
+        first_of_source: taken.first_of_source,
         files_new: signed(taken.files_new),
         files_modified: signed(taken.files_modified),
         files_unchanged: signed(taken.files_unchanged),
