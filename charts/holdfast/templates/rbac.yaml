@@ -209,7 +209,7 @@ rules:
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingwebhookconfigurations]
     resourceNames: [holdfast-quota]
-    verbs: [get, patch]
+    verbs: [get, list, watch, patch]
   # Report rejected backups on their Plans, and annotate them when quota becomes available.
   - apiGroups: [backups.cozystack.io]
     resources: [plans/status]

@@ -1,26 +1,28 @@
 //! Keeps the `caBundle` and the namespace selectors of the quota's ValidatingWebhookConfiguration current
 //! (`docs/design/quota.md#operator-outages`).
 //!
+//! The configuration is compared when it, a limit or the leader changes, so a new limit costs one request.
 //! Only the leader writes, and only when a value differs. A new CA is published well before it signs the
 //! serving certificate (`holdfast_runtime::tls`), so rotation causes no failed requests.
 
-use super::AdmissionWebhook;
+use super::{AdmissionWebhook, QuotaSource};
+use futures::StreamExt as _;
 use holdfast_api::names;
 use holdfast_quota_core::tenancy::Tenants;
 use holdfast_runtime::certs::Certs;
 use holdfast_runtime::write::Writer;
 use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
 use kube::api::Patch;
+use kube::runtime::watcher::Event;
+use kube::runtime::{WatchStreamExt as _, watcher};
 use kube::{Api, Client};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The polling interval. A Helm upgrade may clear the bundle at any time.
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// How soon a new limit or namespace updates the selectors. Until then, the namespace's webhook fails open.
-const CHANGE_INTERVAL: Duration = Duration::from_millis(250);
+/// How soon a failed update is retried, and a new CA is noticed. Without either, the timer causes no work.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The webhook for namespaces with a backup limit, which has the configured failure policy.
 pub const LIMITED_WEBHOOK: &str = "quota.holdfast.backups.cozystack.io";
@@ -32,12 +34,41 @@ pub async fn publish(client: Client, certs: Certs, admission: Arc<AdmissionWebho
     let (leadership, source) = (&admission.leadership, &admission.source);
     let writer = Writer::new(client.clone(), leadership.clone());
     let configurations: Api<ValidatingWebhookConfiguration> = Api::all(client);
+    // A Helm upgrade may clear the bundle and the selectors at any time.
+    let only =
+        watcher::Config::default().fields(&format!("metadata.name={}", names::QUOTA_WEBHOOK_CONFIGURATION));
+    let mut events = watcher(configurations.clone(), only).default_backoff().boxed();
+    let (mut limits, mut role) = (source.limit_changes(), leadership.changed());
+    let mut observed: Option<ValidatingWebhookConfiguration> = None;
+    // The bundle of the last successful comparison, unless something has changed since.
+    let mut published: Option<Arc<str>> = None;
     let mut last_error = String::new();
     loop {
-        let before = source.tenants();
-        if let (Some(bundle), true) = (certs.bundle(), leadership.is_leader()) {
-            let tenants = source.is_synced().then(|| source.tenants());
-            let outcome = sync(&configurations, bundle.as_bytes(), tenants.as_ref(), &writer).await;
+        tokio::select! {
+            () = end.cancelled() => return,
+            Some(event) = events.next() => {
+                match event {
+                    Ok(Event::InitApply(configuration) | Event::Apply(configuration)) => observed = Some(configuration),
+                    Ok(Event::Init | Event::Delete(_)) | Err(_) => observed = None,
+                    Ok(Event::InitDone) => {}
+                }
+                published = None;
+            }
+            Ok(()) = limits.changed() => published = None,
+            Ok(()) = role.changed() => published = None,
+            () = tokio::time::sleep(RETRY_INTERVAL) => {}
+        }
+        let bundle = certs.bundle().filter(|bundle| published.as_ref() != Some(bundle));
+        if let (Some(bundle), true) = (bundle, leadership.is_leader()) {
+            let outcome = sync(
+                &configurations,
+                observed.as_ref(),
+                bundle.as_bytes(),
+                &**source,
+                &writer,
+            )
+            .await;
+            published = outcome.is_ok().then_some(bundle);
             let message = outcome.err().unwrap_or_default();
             if !message.is_empty() && message != last_error {
                 tracing::warn!(
@@ -47,50 +78,41 @@ pub async fn publish(client: Client, certs: Certs, admission: Arc<AdmissionWebho
             }
             last_error = message;
         }
-        let changed = async {
-            loop {
-                tokio::time::sleep(CHANGE_INTERVAL).await;
-                let now = source.tenants();
-                if now.limits != before.limits || now.live != before.live {
-                    break;
-                }
-            }
-        };
-        tokio::select! {
-            () = end.cancelled() => return,
-            () = changed => {}
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-        }
     }
 }
 
+/// `observed` is the configuration as the watch last showed it. Without one, the configuration is read.
 async fn sync(
     configurations: &Api<ValidatingWebhookConfiguration>,
+    observed: Option<&ValidatingWebhookConfiguration>,
     bundle: &[u8],
-    tenants: Option<&Tenants>,
+    source: &dyn QuotaSource,
     writer: &Writer,
 ) -> Result<(), String> {
-    let Some(configuration) = configurations
-        .get_opt(names::QUOTA_WEBHOOK_CONFIGURATION)
-        .await
-        .map_err(|error| error.to_string())?
-    else {
-        return Err(format!(
-            "ValidatingWebhookConfiguration {} not found: install the chart with quota.enforcement=true",
-            names::QUOTA_WEBHOOK_CONFIGURATION
-        ));
+    let name = names::QUOTA_WEBHOOK_CONFIGURATION;
+    let configuration = match observed {
+        Some(observed) => Some(observed.clone()),
+        None => configurations
+            .get_opt(name)
+            .await
+            .map_err(|error| error.to_string())?,
     };
-    let patch = changes(&configuration, bundle, tenants);
+    let configuration = configuration.ok_or_else(|| {
+        format!(
+            "ValidatingWebhookConfiguration {name} not found: install the chart with quota.enforcement=true"
+        )
+    })?;
+    let patch = changes(
+        &configuration,
+        bundle,
+        source.is_synced().then(|| source.tenants()).as_ref(),
+    );
     if patch.is_empty() {
         return Ok(());
     }
     let patch: json_patch::Patch = serde_json::from_value(patch.into()).map_err(|error| error.to_string())?;
     writer
-        .patch_unversioned(
-            configurations,
-            names::QUOTA_WEBHOOK_CONFIGURATION,
-            &Patch::Json(patch),
-        )
+        .patch_unversioned(configurations, name, &Patch::Json(patch))
         .await
         .map_err(|error| error.to_string())?;
     tracing::info!("updated the configuration of the quota webhook");

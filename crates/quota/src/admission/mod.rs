@@ -32,6 +32,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The webhook's access to the ledger and the cache.
@@ -45,6 +46,9 @@ pub trait QuotaSource: Send + Sync + 'static {
 
     /// Whether the caches behind [`Self::tenants`] have synced.
     fn is_synced(&self) -> bool;
+
+    /// Notifies when [`Self::tenants`] has synced, and when a namespace gains or loses a limit.
+    fn limit_changes(&self) -> watch::Receiver<u64>;
 
     /// Whether the application may run once above its quota; see [`floor`].
     fn is_floor_due(&self, request: &Request) -> bool;

@@ -68,6 +68,10 @@ impl QuotaSource for QuotaContext {
         self.cache.is_synced(&Kind::Quota) && self.cache.is_synced(&Kind::Namespace)
     }
 
+    fn limit_changes(&self) -> tokio::sync::watch::Receiver<u64> {
+        self.cache.limit_changes()
+    }
+
     fn is_floor_due(&self, request: &Request) -> bool {
         let Some(strategy) = self.cache.strategy_of(&request.class, &request.application) else {
             return false;

@@ -45,6 +45,10 @@ impl QuotaSource for Fake {
         true
     }
 
+    fn limit_changes(&self) -> tokio::sync::watch::Receiver<u64> {
+        tokio::sync::watch::channel(0).1
+    }
+
     fn is_floor_due(&self, request: &Request) -> bool {
         request.application.name == "floor-due"
     }

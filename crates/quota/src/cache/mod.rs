@@ -28,6 +28,7 @@ use views::{BackupView, JobView, NamespaceView, QuotaView, StrategyRef, Strategy
 pub struct Cache {
     state: RwLock<State>,
     complete: watch::Sender<bool>,
+    limits_version: watch::Sender<u64>,
 }
 
 impl Cache {
@@ -37,6 +38,7 @@ impl Cache {
         Arc::new(Self {
             state: RwLock::new(State::default()),
             complete: watch::channel(false).0,
+            limits_version: watch::channel(0).0,
         })
     }
 
@@ -49,8 +51,10 @@ impl Cache {
     pub fn apply(&self, change: Change) -> BTreeSet<Dirty> {
         let mut state = self.state.write();
         let dirty = state.apply(change);
-        let complete = state.is_complete();
+        let (complete, version) = (state.is_complete(), state.limits_version);
         drop(state);
+        self.limits_version
+            .send_if_modified(|known| std::mem::replace(known, version) != version);
         self.complete.send_if_modified(|known| {
             let changed = *known != complete;
             *known = complete;
@@ -69,6 +73,12 @@ impl Cache {
     #[must_use]
     pub fn completeness(&self) -> watch::Receiver<bool> {
         self.complete.subscribe()
+    }
+
+    /// Notifies when ResourceQuotas or namespaces have synced, and when a namespace gains or loses a limit.
+    #[must_use]
+    pub fn limit_changes(&self) -> watch::Receiver<u64> {
+        self.limits_version.subscribe()
     }
 
     /// The kinds that have not synced yet, for logging.

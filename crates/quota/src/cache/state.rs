@@ -173,6 +173,8 @@ pub(super) struct State {
     pub(super) strategies: HashMap<StrategyRef, StrategyView>,
     pub(super) namespaces: HashMap<String, NamespaceView>,
     pub(super) tenants: Tenants,
+    /// Increases when the set of namespaces under a limit may have changed.
+    pub(super) limits_version: u64,
     pub(super) quotas: HashMap<String, BTreeMap<String, Arc<QuotaView>>>,
     velero_backups: HashMap<Key, DriverView>,
     velero_requests: HashMap<Key, RequestView>,
@@ -308,6 +310,7 @@ impl State {
                         self.gone(&kind, &key, &mut dirty);
                     }
                 }
+                self.limits_version += u64::from(matches!(kind, Kind::Quota | Kind::Namespace));
                 self.sync_states.insert(kind, SyncState::Synced);
             }
             Change::Installed(installed) => self.installed(installed, &mut dirty),
@@ -426,6 +429,7 @@ impl State {
                 let name = view.name.clone();
                 if !self.namespaces.contains_key(&name) {
                     Arc::make_mut(&mut self.tenants.live).insert(name.clone());
+                    self.limits_version += u64::from(self.tenants.is_limited(&name));
                 }
                 if self.namespaces.insert(name.clone(), *view.clone()).as_ref() != Some(&view) {
                     dirty.insert(Dirty::Namespace(name));
@@ -577,6 +581,7 @@ impl State {
         if self.tenants.limits.get(namespace) == limited.as_ref() {
             return;
         }
+        self.limits_version += 1;
         let limits = Arc::make_mut(&mut self.tenants.limits);
         match limited {
             Some(limited) => limits.insert(namespace.to_owned(), limited),
@@ -617,6 +622,7 @@ impl State {
             (Kind::Namespace, Key::Named(_, name)) => {
                 if self.namespaces.remove(name).is_some() {
                     Arc::make_mut(&mut self.tenants.live).remove(name);
+                    self.limits_version += u64::from(self.tenants.is_limited(name));
                     dirty.insert(Dirty::Namespace(name.clone()));
                 }
             }

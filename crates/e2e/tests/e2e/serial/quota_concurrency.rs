@@ -33,7 +33,10 @@ async fn concurrent_requests_never_exceed_the_quota() -> Result<()> {
     for round in 0..tier::size(3, 5) {
         // No driver runs, so an admitted BackupJob keeps counting.
         let tenant = Tenant::new(&lab, "tenant-busy", json!({ names::QUOTA_COUNT: "1" })).await?;
-        tenant.until_fails_closed().await?;
+        // The other rounds start without waiting for the selectors, because a running operator checks every namespace.
+        if round == KILLED {
+            tenant.until_fails_closed().await?;
+        }
         let admitted = AtomicUsize::new(0);
         let unanswered = AtomicUsize::new(0);
         let (sent, sent_after) = (AtomicUsize::new(0), AtomicUsize::new(0));
