@@ -40,19 +40,19 @@ pub struct Session {
 pub enum Request {
     /// Authenticates the connection and reads the list of snapshots, which all later requests use.
     Open { token: String },
-    /// Answered by one `Backup`, if any matches.
+    /// The server replies with one `Backup`, if any matches.
     Select(Wanted),
-    /// Answered by a `File` for each entry of a directory, or for `path` itself if it is not a directory.
+    /// The server replies with a `File` for each entry of a directory, or for `path` itself if it is not a directory.
     List {
         backup: String,
         path: String,
         recursive: bool,
     },
-    /// Answered by a `File` for `path` and for everything below it, parents first. Each is followed by its `Data`.
+    /// The server replies with a `File` for `path` and for everything below it, parents first. Each is followed by its `Data`.
     Read { backup: String, path: String },
-    /// Answered by a `Version` for each backup that has `path`, oldest first, and an `Unreadable` for each that may.
+    /// The server replies with a `Version` for each backup that has `path`, oldest first, and an `Unreadable` for each that may.
     Find { path: String },
-    /// Answered by a `Change` for each entry at or below `path` whose type, contents, owner or mode differs.
+    /// The server replies with a `Change` for each entry at or below `path` whose type, contents, owner or mode differs.
     Diff { from: String, to: String, path: String },
 }
 
@@ -129,6 +129,8 @@ pub struct File {
     pub kind: Kind,
     /// Bytes of a file's contents or of a link's target; otherwise 0.
     pub size: u64,
+    /// The target of a link, in the reply to [`Request::List`]. Bytes that are not UTF-8 are replaced.
+    pub target: Option<String>,
     /// POSIX permission bits.
     pub mode: u32,
     /// Owner.

@@ -151,13 +151,25 @@ impl Opened {
         })
     }
 
-    fn backup(&self) -> Result<Backup> {
-        self.selected.clone().with_context(|| {
-            format!(
-                "cannot find {} in the repository: list backups with `kubectl holdfast snapshots`",
-                self.source.description
-            )
-        })
+    async fn backup(&mut self, connection: &Connection) -> Result<Backup> {
+        match self.selected.clone() {
+            Some(backup) => Ok(backup),
+            None => Err(no_backup(connection, &mut self.client, &self.source.description).await),
+        }
+    }
+}
+
+/// The error for a backup that does not exist. It names the oldest backup.
+async fn no_backup(connection: &Connection, client: &mut Client, description: &str) -> anyhow::Error {
+    // Every backup has a root.
+    match (client.find("/").await, session::newest(connection).await) {
+        (Ok(versions), Ok(wanted)) => {
+            let all = Vec::from_iter(versions.found.into_iter().map(|(backup, _)| backup));
+            anyhow::Error::msg(render::no_backup(description, &all, &wanted.binned))
+        }
+        (Err(error), _) | (_, Err(error)) => {
+            error.context(format!("cannot find {description} in the repository"))
+        }
     }
 }
 
@@ -194,7 +206,7 @@ async fn explain<T>(connection: &Connection, path: &str, result: Result<T>) -> R
 /// Runs `ls`.
 pub async fn ls(connection: &Connection, args: &LsArgs) -> Result<String> {
     let mut opened = Opened::new(connection, &args.common).await?;
-    let backup = opened.backup()?;
+    let backup = opened.backup(connection).await?;
     let files = opened.client.list(&backup, &args.path, args.recursive).await;
     render::files(&explain(connection, &args.path, files).await?, args.output)
 }
@@ -228,7 +240,7 @@ impl Sink for Cat {
 /// Runs `cat`.
 pub async fn cat(connection: &Connection, args: &CatArgs) -> Result<String> {
     let mut opened = Opened::new(connection, &args.common).await?;
-    let (backup, mut sink) = (opened.backup()?, Cat::default());
+    let (backup, mut sink) = (opened.backup(connection).await?, Cat::default());
     let read = opened.client.read(&backup, &args.path, &mut sink).await;
     // A closed pipe, as with `head`, is not an error.
     if !sink.pipe_closed {
@@ -249,7 +261,10 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
         "{shown} already exists, and `download` overwrites nothing: name a new destination"
     );
     let mut opened = Opened::new(connection, &args.common).await?;
-    let (backup, mut sink) = (opened.backup()?, Download::new(destination.clone()));
+    let (backup, mut sink) = (
+        opened.backup(connection).await?,
+        Download::new(destination.clone()),
+    );
     let read = tokio::select! {
         read = opened.client.read(&backup, &args.path, &mut sink) => read,
         _ = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
@@ -300,7 +315,7 @@ pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
 /// Runs `diff`.
 pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
     let mut opened = Opened::new(connection, &args.common).await?;
-    let selected = opened.backup()?;
+    let selected = opened.backup(connection).await?;
     let newest = session::newest(connection).await?;
     let other = match &args.other {
         None => match opened.client.select(newest.clone()).await? {
@@ -328,9 +343,14 @@ pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
             opened.client.select(wanted).await?
         }
     };
-    let other = other.context(
-        "there is no such backup of the same PVC to compare with: list backups with `kubectl holdfast snapshots`",
-    )?;
+    let Some(other) = other else {
+        return Err(no_backup(
+            connection,
+            &mut opened.client,
+            "a backup of the same PVC to compare with",
+        )
+        .await);
+    };
     let (from, to) = if other.started < selected.started {
         (other, selected)
     } else {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use holdfast_protocol::browse::{Backup, Change, File, Kind};
+use holdfast_protocol::work::short_id;
 use serde_json::{Value, json};
 
 use super::client::path_of;
@@ -12,6 +13,9 @@ use crate::style::bytes;
 
 /// `snapshot/NAME` or `deletedsnapshot/NAME`, by snapshot ID.
 pub type Names = BTreeMap<String, String>;
+
+/// Formats one property of a file.
+type Column = fn(&File) -> String;
 
 /// The type in words.
 pub fn kind(file: &File) -> &'static str {
@@ -25,6 +29,14 @@ pub fn kind(file: &File) -> &'static str {
 
 fn size(file: &File) -> String {
     cell((file.kind == Kind::File).then(|| bytes(file.size)))
+}
+
+fn kind_name(file: &File) -> String {
+    kind(file).to_owned()
+}
+
+fn permissions(file: &File) -> String {
+    format!("{:04o} {}:{}", file.mode, file.uid, file.gid)
 }
 
 fn modified(file: &File) -> String {
@@ -52,6 +64,22 @@ pub fn missing(path: &str, newest: Option<&Backup>, names: &Names) -> String {
     )
 }
 
+/// The error if no backup matches. `all` are the source's backups, oldest first, and `binned` the shortened IDs of those
+/// in the recycle bin.
+pub fn no_backup(description: &str, all: &[Backup], binned: &[String]) -> String {
+    let is_kept = |backup: &&Backup| binned.iter().all(|id| id != short_id(&backup.id));
+    let advice = match all.iter().find(is_kept) {
+        Some(oldest) => format!(
+            "the oldest backup is of {:.0}; list backups with `kubectl holdfast snapshots`",
+            oldest.started
+        ),
+        None if all.is_empty() => "the source has no backups".to_owned(),
+        None => "all backups are in the recycle bin; list them with `kubectl holdfast deletions -o wide`, and name one"
+            .to_owned(),
+    };
+    format!("cannot find {description} in the repository: {advice}")
+}
+
 /// The output of `ls`.
 pub fn files(files: &[File], output: Output) -> Result<String> {
     if output.is_structured() {
@@ -73,7 +101,10 @@ pub fn files(files: &[File], output: Output) -> Result<String> {
             format!("{}:{}", file.uid, file.gid),
             size(file),
             modified(file),
-            format!("{}{}", file.path, suffix(file)),
+            match &file.target {
+                Some(target) => format!("{} -> {target}", file.path),
+                None => format!("{}{}", file.path, suffix(file)),
+            },
         ]
     });
     Ok(table(columns, rows))
@@ -126,20 +157,19 @@ pub fn changes(changes: &[Change], output: Output) -> Result<String> {
     }
     let rows = changes.iter().map(|change| {
         let (before, after) = (change.before.as_ref(), change.after.as_ref());
-        let what = match (before, after) {
-            (None, _) => "added",
-            (_, None) => "removed",
-            (Some(a), Some(b))
-                if a.kind == b.kind && (a.kind == Kind::Directory || a.fingerprint == b.fingerprint) =>
-            {
-                "permissions"
+        let (what, show) = match (before, after) {
+            (None, _) => ("added", size as Column),
+            (_, None) => ("removed", size as Column),
+            (Some(a), Some(b)) if a.kind != b.kind => ("type", kind_name as Column),
+            (Some(a), Some(b)) if a.kind == Kind::Directory || a.fingerprint == b.fingerprint => {
+                ("permissions", permissions as Column)
             }
-            (Some(_), Some(_)) => "modified",
+            (Some(_), Some(_)) => ("modified", size as Column),
         };
         [
             what.to_owned(),
-            cell(before.map(size)),
-            cell(after.map(size)),
+            cell(before.map(show)),
+            cell(after.map(show)),
             format!("{}{}", path_of(change), after.or(before).map_or("", suffix)),
         ]
     });

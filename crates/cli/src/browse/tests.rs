@@ -20,6 +20,7 @@ fn file(path: &str, kind: Kind, contents: &str) -> File {
         raw_path: None,
         kind,
         size: contents.len() as u64,
+        target: (kind == Kind::Symlink).then(|| contents.to_owned()),
         mode: 0o4777,
         uid: 0,
         gid: 0,
@@ -150,6 +151,40 @@ fn versions_and_missing_paths_name_the_newest_backup() {
         let message = render::missing("f", Some(&backup(second)), &names);
         assert!(message.contains(expected), "{message}");
     }
+}
+
+#[test]
+fn missing_backup_names_the_oldest_one_or_the_recycle_bin() {
+    let (all, binned) = ([1, 2].map(backup), ["id-1", "id-2"].map(str::to_owned));
+    for (count, expected) in [
+        (0, "oldest backup is of 1970-01-01T00:00:01Z"),
+        (1, "00:00:02Z"),
+        (2, "recycle bin"),
+    ] {
+        let message = render::no_backup("it", &all, &binned[..count]);
+        assert!(message.contains(expected), "{message}");
+    }
+}
+
+#[test]
+fn listing_shows_link_targets_and_diff_shows_what_changed() {
+    let text = render::files(&[file("l", Kind::Symlink, "a/b")], Output::Table).unwrap();
+    assert!(text.contains("l -> a/b"), "{text}");
+    let before = file("f", Kind::File, "same");
+    let changed = [
+        File {
+            mode: 0o644,
+            ..before.clone()
+        },
+        file("f", Kind::Directory, ""),
+    ];
+    let changes = changed.map(|after| Change {
+        before: Some(before.clone()),
+        after: Some(after),
+    });
+    let text = render::changes(&changes, Output::Table).unwrap();
+    let words = Vec::from_iter(text.split_whitespace().skip(4)).join(" ");
+    assert_eq!(words, "permissions 4777 0:0 0644 0:0 f type file directory f/");
 }
 
 #[test]

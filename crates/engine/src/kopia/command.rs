@@ -472,7 +472,10 @@ fn copy_config(
     let copy = || -> io::Result<()> {
         let mut config: Map<String, Value> = serde_json::from_slice(&fs::read(from)?)?;
         edit(&mut config);
-        fs::write(to, serde_json::to_vec(&config)?)
+        // A kopia process of another thread may be reading the file, so it is replaced in one step.
+        let new = tempfile::NamedTempFile::new_in(to.parent().unwrap_or(to))?;
+        fs::write(new.path(), serde_json::to_vec(&config)?)?;
+        new.persist(to).map(drop).map_err(io::Error::from)
     };
     copy().map_err(|cause| {
         let advice = "Check that the Job's pod has a writable temporary directory";

@@ -15,6 +15,8 @@ use std::path::Path;
 
 /// The number of files whose contents are requested from the engine at once.
 const FILES_PER_READ: usize = 1_000;
+/// Linux's limit for the target of a link.
+const MAX_TARGET_BYTES: u64 = 4_096;
 
 /// The last message of an answer.
 type Answer = Result<Response, EngineError>;
@@ -90,7 +92,7 @@ impl View<'_> {
         let Some(top) = self.entry(id, start)? else {
             return Ok(self.missing(start));
         };
-        let mut skip_top = top.is_directory();
+        let (mut skip_top, mut links) = (top.is_directory(), Vec::new());
         tree::walk(
             &*self.reader,
             (start.to_owned(), [None, Some(top)]),
@@ -98,13 +100,37 @@ impl View<'_> {
                 if std::mem::take(&mut skip_top) {
                     return Ok(true);
                 }
-                if let Some(entry) = &pair[1] {
-                    emit(output, &Response::File(describe(path, entry)))?;
+                match &pair[1] {
+                    Some(entry) if entry.info.kind == FileKind::Symlink && entry.size <= MAX_TARGET_BYTES => {
+                        links.push((describe(path, entry), entry.clone()));
+                    }
+                    Some(entry) => emit(output, &Response::File(describe(path, entry)))?,
+                    None => {}
+                }
+                if links.len() >= FILES_PER_READ {
+                    self.send_links(std::mem::take(&mut links), output)?;
                 }
                 Ok(recursive)
             },
         )?;
+        self.send_links(links, output)?;
         Ok(Response::Done)
+    }
+
+    /// Sends the links with their targets. If the targets cannot be read, the links are still listed.
+    fn send_links(&self, links: Vec<(File, Entry)>, output: &mut impl Write) -> Result<(), EngineError> {
+        let entries: Vec<&Entry> = links.iter().map(|(_, entry)| entry).collect();
+        let mut targets = vec![0_u8; entries.iter().map(|entry| entry.size as usize).sum()];
+        let mut unwritten = targets.as_mut_slice();
+        let is_complete = self.reader.contents(&entries, &mut unwritten).is_ok() && unwritten.is_empty();
+        let mut rest = targets.as_slice();
+        for (mut file, entry) in links {
+            let (target, others) = rest.split_at(entry.size as usize);
+            file.target = is_complete.then(|| String::from_utf8_lossy(target).into_owned());
+            rest = others;
+            emit(output, &Response::File(file))?;
+        }
+        Ok(())
     }
 
     fn read(&self, id: &str, start: &Path, output: &mut impl Write) -> Answer {
@@ -244,6 +270,7 @@ fn describe(path: &Path, entry: &Entry) -> File {
             FileKind::Special => Kind::Special,
         },
         size: entry.size,
+        target: None,
         mode,
         uid,
         gid,

@@ -31,7 +31,7 @@ fn ask(stream: &mut BufReader<TcpStream>, ids: &[&str], request: &Request) -> St
                 return format!("missing {:?}", newest.map(|backup| number(&backup.id)));
             }
             Response::Backup(backup) => format!(" {}", number(&backup.id)),
-            Response::File(file) => format!(" {}:", file.path),
+            Response::File(file) => format!(" {}:{}", file.path, file.target.unwrap_or_default()),
             Response::Version(backup, file) => format!(" {}={}", number(&backup.id), file.size),
             Response::Change(change) => match (change.before, change.after) {
                 (Some(_), Some(file)) => format!(" ~{}", file.path),
@@ -52,6 +52,7 @@ fn ask(stream: &mut BufReader<TcpStream>, ids: &[&str], request: &Request) -> St
 /// Takes two backups of the source, one of another namespace, and one of the source from another cluster.
 fn history(fixture: &Fixture) -> Vec<String> {
     fs::write(fixture.path("source/sub/secret-name"), "old").unwrap();
+    std::os::unix::fs::symlink("sub/b", fixture.path("source/link")).unwrap();
     let mut taken = fixture.back_up(0..1);
     fs::remove_file(fixture.path("source/a")).unwrap();
     fs::write(fixture.path("source/sub/b"), "new").unwrap();
@@ -147,8 +148,11 @@ fn serves_only_its_source_to_the_token_holder(engine: EngineKind) {
             }),
             "",
         ),
-        (list(0, "/", false), "a: sub:"),
-        (list(1, ".", true), "sub: sub/b: sub/c: sub/secret-name:"),
+        (list(0, "/", false), "a: sub: link:sub/b"),
+        (
+            list(1, ".", true),
+            "sub: sub/b: sub/c: sub/secret-name: link:sub/b",
+        ),
         (list(0, "/sub/b", false), "sub/b:"),
         (list(0, "sub/..", false), "missing None"),
         (read(1, "sub"), "sub: sub/c: sub/b:new sub/secret-name:old"),

@@ -39,6 +39,18 @@ fn password_is_only_in_child_environment() {
 }
 
 #[test]
+fn copying_a_config_does_not_change_the_file_that_another_process_has_opened() {
+    let dir = tempfile::tempdir().unwrap();
+    let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+    fs::write(&from, "{}").unwrap();
+    fs::write(&to, "in use").unwrap();
+    let opened = fs::File::open(&to).unwrap();
+    copy_config("it failed", &from, &to, |_| {}).unwrap();
+    assert_eq!(io::read_to_string(opened).unwrap(), "in use");
+    assert_eq!(fs::read_to_string(&to).unwrap(), "{}");
+}
+
+#[test]
 fn parent_environment_is_not_inherited() {
     let (_dir, session) = fake_session("env");
     let result = session.run(&call(&[])).unwrap();
