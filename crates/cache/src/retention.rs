@@ -21,6 +21,7 @@ use holdfast_core::identity::InForce;
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::{self, Completed, Keep, KeepReason, Retained, ended, justify, pruned_by};
 use jiff::Timestamp;
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -281,7 +282,8 @@ fn plan_prunes(facts: &Facts, active: &[&Arc<SnapshotView>], decision: &mut Deci
         reasons.insert(*exemption);
     }
     let kept = justify::kept_ids(&completed, &retained);
-    let causes = Causes::new(&facts.policy, &completed);
+    // Evaluates retention a second time, so it is built only for a prune.
+    let causes = LazyCell::new(|| Causes::new(&facts.policy, &completed));
     let by_uid: BTreeMap<&str, &Arc<SnapshotView>> = active.iter().map(|s| (s.uid(), *s)).collect();
     decision.prune = retained
         .prune
@@ -476,7 +478,7 @@ pub fn remaining_ids(pruned: &SnapshotView, snapshots: &[Arc<SnapshotView>], now
         .iter()
         .filter(|s| counts(s))
         .filter_map(|s| completed(s, now))
-        .filter(|s| s.group == own && (pruned.is_partial() || pruned.is_safety_backup() || !s.partial))
+        .filter(|s| s.group == own && (pruned.is_partial() || pruned.is_safety_backup() || !s.supplementary))
         .collect();
     remaining.sort_by(|a, b| b.ended_at.cmp(&a.ended_at).then(a.id.cmp(&b.id)));
     remaining.dedup_by(|a, b| a.id == b.id);
@@ -512,8 +514,7 @@ pub fn completed(view: &SnapshotView, now: Timestamp) -> Option<Completed> {
         group: group(view)?,
         ended_at: ended_at(view, now)?,
         pinned: view.is_kept_by_pin(),
-        // Like a partial snapshot, a safety backup must not displace another one.
-        partial: view.is_partial() || view.is_safety_backup(),
+        supplementary: view.is_partial() || view.is_safety_backup(),
         vanished: view.is_vanished(),
     })
 }

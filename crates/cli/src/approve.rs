@@ -52,16 +52,14 @@ struct Review {
 
 /// Runs `approve`.
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
-    if let Some((kind, name)) = args.object.as_deref().and_then(|object| object.split_once('/'))
-        && Kind::named(kind)?.name == "BackupStore"
-    {
-        return crate::quota::approve::run(connection, name, args.yes, args.output, style).await;
-    }
-    // A name without a kind is a repository.
-    if let Some(object) = args.object.as_deref().filter(|object| object.contains('/'))
-        && let Some(text) = approve_pending::run(connection, object, args.yes, args.output).await?
-    {
-        return Ok(text);
+    if let Some((kind, name)) = args.object.as_deref().and_then(|object| object.split_once('/')) {
+        let kind = Kind::named(kind)?;
+        if kind.name == "BackupStore" {
+            return crate::quota::approve::run(connection, name, args.yes, args.output, style).await;
+        }
+        if let Some(text) = approve_pending::run(connection, kind, name, args.yes, args.output).await? {
+            return Ok(text);
+        }
     }
     let nothing = |text: String| {
         if args.output.is_structured() {

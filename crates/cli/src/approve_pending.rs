@@ -19,11 +19,12 @@ use crate::{objects, prompt};
 /// exist, the user declines, or the user may not approve.
 pub async fn run(
     connection: &Connection,
-    argument: &str,
+    kind: &Kind,
+    name: &str,
     yes: bool,
     output: Output,
 ) -> Result<Option<String>> {
-    let (kind, object) = Kind::get(connection, argument).await?;
+    let object = kind.object(connection, name).await?;
     let (status, this) = (&object.data["status"], kind.argument(&object));
     let pending = Pending::of(status, Timestamp::now());
     let reported: Vec<_> = serde_json::from_value(status["conditions"].clone()).unwrap_or_default();

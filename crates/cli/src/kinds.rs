@@ -60,20 +60,21 @@ impl Kind {
     pub async fn get(connection: &Connection, argument: &str) -> Result<(&'static Self, DynamicObject)> {
         let (kind, name) = argument.split_once('/').unwrap_or(("policy", argument));
         let kind = Self::named(kind)?;
-        let (namespace, plural) = (
-            kind.namespaced.then_some(connection.namespace.as_str()),
-            &kind.resource.plural,
-        );
-        let found = kind.api(connection, namespace).get_opt(name).await;
-        let object = found
-            .map_err(|error| objects::failed("get", plural, namespace, error))?
+        Ok((kind, kind.object(connection, name).await?))
+    }
+
+    /// Gets an object of this kind. Fails if it does not exist.
+    pub async fn object(&self, connection: &Connection, name: &str) -> Result<DynamicObject> {
+        let namespace = self.namespaced.then_some(connection.namespace.as_str());
+        let found = self.api(connection, namespace).get_opt(name).await;
+        found
+            .map_err(|error| objects::failed("get", &self.resource.plural, namespace, error))?
             .with_context(|| {
                 format!(
                     "there is no {} {name}: check the namespace (-n), or name another kind as KIND/{name}",
-                    kind.name
+                    self.name
                 )
-            })?;
-        Ok((kind, object))
+            })
     }
 
     /// The API in one namespace or (`None`) in all.

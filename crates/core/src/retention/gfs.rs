@@ -57,8 +57,8 @@ pub struct Completed {
     pub ended_at: Timestamp,
     /// `spec.pin` is set, or any client pinned the snapshot in the repository.
     pub pinned: bool,
-    /// The backup skipped unreadable files.
-    pub partial: bool,
+    /// The snapshot never displaces one without this flag, because it is incomplete or is a rollback's safety backup.
+    pub supplementary: bool,
     /// The snapshot is missing from the repository (condition `Vanished`). It is neither counted nor pruned.
     pub vanished: bool,
 }
@@ -152,7 +152,7 @@ pub fn retain(snapshots: &[Completed], policy: Option<&Keep>) -> Retained {
     let mut kept: BTreeMap<&str, BTreeSet<KeepReason>> = BTreeMap::new();
     for group in groups.values() {
         let mut chosen = choose(group, policy);
-        let complete: Vec<&Completed> = group.iter().copied().filter(|s| !s.partial).collect();
+        let complete: Vec<&Completed> = group.iter().copied().filter(|s| !s.supplementary).collect();
         if complete.len() < group.len() {
             for (uid, why) in choose(&complete, policy) {
                 chosen.entry(uid).or_default().extend(why);

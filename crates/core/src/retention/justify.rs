@@ -84,14 +84,14 @@ pub fn kept_ids(snapshots: &[Completed], retained: &Retained) -> BTreeMap<String
         .collect();
     let complete: BTreeSet<&str> = kept
         .iter()
-        .filter(|s| !s.partial)
+        .filter(|s| !s.supplementary)
         .map(|s| s.group.as_str())
         .collect();
     let mut seen = BTreeSet::new();
     let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for kept in kept
         .into_iter()
-        .filter(|s| !s.partial || !complete.contains(s.group.as_str()))
+        .filter(|s| !s.supplementary || !complete.contains(s.group.as_str()))
     {
         let ids = groups.entry(kept.group.clone()).or_default();
         if ids.len() < LIMIT && seen.insert((&kept.group, &kept.id)) {
@@ -128,13 +128,13 @@ mod tests {
 
     #[test]
     fn partial_snapshots_justify_only_without_complete_ones() {
-        let completed = |id: &str, partial| Completed {
+        let completed = |id: &str, supplementary| Completed {
             uid: format!("u-{id}"),
             id: id.to_owned(),
             group: "g".to_owned(),
             ended_at: Timestamp::UNIX_EPOCH,
             pinned: false,
-            partial,
+            supplementary,
             vanished: false,
         };
         let kept = |snapshots: &[Completed]| {
@@ -199,7 +199,7 @@ mod tests {
             group: group.to_owned(),
             ended_at: Timestamp::from_second(n).expect("time"),
             pinned: false,
-            partial: false,
+            supplementary: false,
             vanished: false,
         };
         let mut all: Vec<Completed> = (0..400).map(|n| snapshot(n, "big", format!("b{n}"))).collect();

@@ -38,7 +38,7 @@ impl Source {
             group: String::new(),
             ended_at: b.ended_at,
             pinned: self.sizes.is_exempt(&b.id),
-            partial: false,
+            supplementary: false,
             vanished: false,
         };
         let completed: Vec<_> = self.snapshots.iter().map(completed).collect();

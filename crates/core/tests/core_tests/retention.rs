@@ -19,7 +19,7 @@ fn snapshot(name: &str, ended_at: &str) -> Completed {
         group: "source".into(),
         ended_at: at(ended_at),
         pinned: false,
-        partial: false,
+        supplementary: false,
         vanished: false,
     }
 }
@@ -339,7 +339,7 @@ proptest! {
 fn partial_snapshots_do_not_displace_complete_ones() {
     let mut history = days(10);
     for broken in &mut history[4..] {
-        broken.partial = true;
+        broken.supplementary = true;
     }
     let three = Some(3);
     for keep in [

@@ -105,7 +105,7 @@ fn snapshot(name: &str, ended_at: Timestamp) -> Completed {
         group: "source".into(),
         ended_at,
         pinned: false,
-        partial: false,
+        supplementary: false,
         vanished: false,
     }
 }

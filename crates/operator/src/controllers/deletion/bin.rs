@@ -14,7 +14,7 @@ use crate::context::{Context, Error};
 use crate::metrics::DeletionOutcome;
 use holdfast_api::bin::Cause;
 use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, diff, names};
-use holdfast_core::deletion::{Batch, Decision, Plan, RetainReason, Rule, Verdict};
+use holdfast_core::deletion::{Decision, Plan, RetainReason, Rule, Verdict};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read;
@@ -71,19 +71,12 @@ impl Reconciler<'_> {
             return Ok(());
         };
         // An entry leads to a deletion, so it needs the same uncached reads as a delete Job.
-        let batch = Batch {
-            repository,
-            members: planned()
-                .take(MOVES_PER_RECONCILE)
-                .map(|d| d.uid.clone())
-                .collect(),
-            job_name: String::new(),
-        };
+        let uids = Vec::from_iter(planned().take(MOVES_PER_RECONCILE).map(|d| d.uid.clone()));
         let (ctx, mut uncached) = (self.ctx, Uncached::default());
         preflight::read_repositories(ctx, &self.observed, &mut uncached).await?;
-        let (observed, confirmed) = self.replan(&batch, &mut uncached).await?;
+        let (observed, confirmed) = self.replan(&repository, &uids, &mut uncached).await?;
         let window = settings(ctx).recovery_window(&observed.queue.repositories);
-        let members: HashSet<&String> = batch.members.iter().collect();
+        let members: HashSet<&String> = uids.iter().collect();
         let entry = |decision: &Decision| {
             let view = observed.views.get(&decision.uid)?;
             let repository = observed.repositories.get(decision.repository.as_ref()?)?;
@@ -143,7 +136,7 @@ impl Reconciler<'_> {
         let mut removals = Vec::new();
         for view in &created {
             match cached(view) {
-                Some(entry) => removals.push(remove_finalizer(ctx, view, entry)),
+                Some(entry) => removals.push(finish_move(ctx, view, entry)),
                 None => self.requeue_after(BLOCKED_DELAY),
             }
         }
@@ -247,9 +240,9 @@ async fn create_in(ctx: &Context, namespace: &str, entry: &DeletedSnapshot) -> R
     }
 }
 
-/// Removes the finalizer of a Snapshot that has an entry. Fails with a conflict if the Snapshot was modified, for
-/// example to keep its data.
-async fn remove_finalizer(
+/// Removes the finalizer of a Snapshot that has an entry. Unlike [`finalizers::remove`], the write keeps the entry
+/// and has a resourceVersion precondition, because a user may have modified the Snapshot to keep its data.
+async fn finish_move(
     ctx: &Context,
     view: &SnapshotView,
     entry: Arc<DeletedSnapshot>,

@@ -5,14 +5,13 @@
 //! list for every Job, so the controller instead waits until the cache shows a write that it has just made (ADR 22).
 //! Any read error ends the reconcile.
 
-use crate::cache::keys::{ObjectKey, QueueKey};
+use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
 use crate::cache::queue::{Observed, Uncached, UnseenDeletion};
 use crate::cache::views::SnapshotView;
 use crate::cache::{NamespaceView, Term};
 use crate::context::{Context, Error};
 use crate::repository::status;
 use holdfast_api::decode::Decoded;
-use holdfast_core::deletion::Batch;
 use holdfast_protocol::work::Source;
 use holdfast_runtime::read::{self, find};
 use holdfast_runtime::tasks::wait_until;
@@ -39,19 +38,16 @@ pub async fn read_repositories(
     Ok(())
 }
 
-/// Reads the objects related to the batch's Snapshots. Each namespace is read only once per batch.
+/// Reads the objects related to the Snapshots with these UIDs. Each namespace is read only once.
 pub async fn read_related(
     ctx: &Context,
     observed: &Observed,
-    batch: &Batch,
+    repository: &RepositoryKey,
+    uids: &[String],
     uncached: &mut Uncached,
 ) -> Result<(), Error> {
-    let members: Vec<_> = batch
-        .members
-        .iter()
-        .filter_map(|uid| observed.views.get(uid))
-        .collect();
-    let job_namespace = batch.repository.namespace().unwrap_or(&ctx.settings.namespace);
+    let members: Vec<_> = uids.iter().filter_map(|uid| observed.views.get(uid)).collect();
+    let job_namespace = repository.namespace().unwrap_or(&ctx.settings.namespace);
     let mut namespaces = BTreeSet::from([job_namespace.to_owned()]);
     let (mut schedules, mut policies) = (BTreeSet::new(), BTreeSet::new());
     for view in members {

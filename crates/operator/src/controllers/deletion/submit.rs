@@ -112,7 +112,7 @@ impl Reconciler<'_> {
         batch: &Batch,
         uncached: &mut Uncached,
     ) -> Result<Option<Submission>, Error> {
-        let (observed, plan) = self.replan(batch, uncached).await?;
+        let (observed, plan) = self.replan(&batch.repository, &batch.members, uncached).await?;
         let Some(batch) = plan.confirm(batch) else {
             tracing::info!(queue = %self.key, "uncached reads did not confirm the planned deletions; requeueing");
             self.requeue_after(BLOCKED_DELAY);
@@ -131,14 +131,15 @@ impl Reconciler<'_> {
         Ok(None)
     }
 
-    /// Reads the objects related to the batch and plans again.
+    /// Reads the objects related to the Snapshots with these UIDs, and plans again.
     pub(super) async fn replan(
         &self,
-        batch: &Batch,
+        repository: &RepositoryKey,
+        uids: &[String],
         uncached: &mut Uncached,
     ) -> Result<(Observed, Plan), Error> {
         let ctx = self.ctx;
-        preflight::read_related(ctx, &self.observed, batch, uncached).await?;
+        preflight::read_related(ctx, &self.observed, repository, uids, uncached).await?;
         let (namespace, jobs) = (&ctx.settings.namespace, &self.observed.jobs);
         let observed = queue(
             &ctx.cache,
@@ -202,7 +203,7 @@ impl Reconciler<'_> {
             job_name: submission.job_name.clone(),
         };
         preflight::read_repositories(self.ctx, &self.observed, uncached).await?;
-        let (observed, plan) = self.replan(&batch, uncached).await?;
+        let (observed, plan) = self.replan(&batch.repository, &batch.members, uncached).await?;
         let Some(confirmed) = plan.confirm(&batch) else {
             return Ok(false);
         };

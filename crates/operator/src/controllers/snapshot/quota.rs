@@ -57,31 +57,23 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
         replaces,
         previous,
     };
-    let decision = quota.admit(&namespace, run);
-    if let (
-        Decision::Reject {
-            reason: RejectReason::ExceededQuota,
-            ..
-        },
-        Some(created),
-    ) = (&decision, &view.metadata.creation_timestamp)
-    {
-        // The usage may be an estimate that a measurement lowers.
-        request_scan(ctx, &inputs.repository, created.0).await;
-    }
-    match decision {
+    match quota.admit(&namespace, run) {
         Decision::Admit(_) | Decision::AlreadyExists => Ok(()),
         Decision::Reject {
             reason: RejectReason::ExceededQuota,
             message,
             ..
-        } => Err(blocked(
-            Reason::QuotaExceeded,
-            format!(
-                "The backup is waiting: {message}.{note} {} For details: kubectl holdfast quota -n {namespace}",
-                advice(ctx, &namespace, &inputs.repository)
-            ),
-        )),
+        } => {
+            if let Some(created) = &view.metadata.creation_timestamp {
+                // The usage may be an estimate that a measurement lowers.
+                request_scan(ctx, &inputs.repository, created.0).await;
+            }
+            let advice = advice(ctx, &namespace, &inputs.repository);
+            let message = format!(
+                "The backup is waiting: {message}.{note} {advice} For details: kubectl holdfast quota -n {namespace}"
+            );
+            Err(blocked(Reason::QuotaExceeded, message))
+        }
         Decision::Reject { message, .. } => Err(blocked(
             Reason::QuotaUnknown,
             format!("The backup is waiting and is retried automatically: {message}."),

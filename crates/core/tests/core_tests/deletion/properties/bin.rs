@@ -68,7 +68,7 @@ impl Source {
             group: String::new(),
             ended_at,
             pinned: false,
-            partial: false,
+            supplementary: false,
             vanished: false,
         });
     }
