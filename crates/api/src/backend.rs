@@ -111,7 +111,7 @@ pub struct WorkloadIdentity {
     pub service_account_name: String,
 }
 
-/// Credentials of a cloud storage service other than S3.
+/// Credentials for Azure Blob Storage or Google Cloud Storage.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

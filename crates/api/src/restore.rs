@@ -149,9 +149,9 @@ pub struct RestoreTarget {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Browse {
-    /// SHA-256 of a secret token, in lowercase hexadecimal. Starts a session: a pod that serves the files by
-    /// port-forward to clients that have the token. The operator deletes the Restore when the session is idle, or
-    /// after an hour. If unset, the Restore only finds the snapshot and records it in `status.resolved`.
+    /// SHA-256 of a secret token, in lowercase hexadecimal. If set, the operator starts a pod that serves the backup's
+    /// files by port-forward to clients that have the token. The operator deletes the Restore when this session is idle,
+    /// or after an hour. If unset, the Restore only finds the snapshot and records it in `status.resolved`.
     #[schemars(length(min = 64, max = 64))]
     pub token_hash: Option<String>,
 }

@@ -1,7 +1,7 @@
 //! The rules of the recycle bin: when a deleted snapshot expires, and when its expiry needs approval
 //! (`docs/design/bin.md`).
 //!
-//! [`assess`] judges the entries of one source against the snapshots that the source keeps. [`Clock`] decides how far
+//! [`assess`] evaluates the entries of one source against the snapshots that the source keeps. [`Clock`] decides how far
 //! expiry may advance. Days are UTC days by snapshot end time, as in retention.
 
 use crate::deletion::RecordedAcknowledgement;
@@ -226,8 +226,8 @@ pub fn approves(acknowledgement: &RecordedAcknowledgement, since: Timestamp) -> 
     since < acknowledgement.seen_at && since.as_second() <= acknowledgement.effective.as_second()
 }
 
-/// The stored progress of expiry in one repository. Entries expire by the time of the last check, not by the current
-/// time, so they are deleted in few Jobs, and a clock jump is noticed before it has any effect.
+/// The stored progress of expiry in one repository. An entry expires only if it was due at the last check. Entries
+/// are therefore deleted in few Jobs, and a clock jump is noticed before it has any effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Clock {
     /// The time of the last check.

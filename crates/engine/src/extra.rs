@@ -102,7 +102,7 @@ fn remove(path: &Path) -> io::Result<()> {
     })
 }
 
-/// Gives the owner full access to every directory under `root`, where permitted.
+/// Adds owner read, write and execute permission to `root` and each directory under it that the process may change.
 fn unlock(root: &Path) {
     let mut pending = vec![root.to_owned()];
     while let Some(directory) = pending.pop() {

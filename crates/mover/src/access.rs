@@ -87,7 +87,8 @@ pub(crate) fn check_empty_target(item: &RestoreItem) -> Result<(), Failed> {
 }
 
 /// Fails if the restore has to create, replace or delete an entry in a directory that the Job's user cannot write to. The
-/// snapshot is read only if the target has such directories. `renames` means that every file is replaced by renaming.
+/// function lists the snapshot only if the target has such directories.
+/// `renames` means that every file is replaced by renaming.
 pub(crate) fn check_directories(
     repository: &dyn Repository,
     snapshot: &SnapshotInfo,

@@ -62,7 +62,7 @@ impl Download {
         }
     }
 
-    /// Completes the last file, and sets the modes and times of the directories.
+    /// Finishes writing the last file, then sets each directory's mode and modification time.
     pub fn finish(mut self) -> Result<Summary> {
         self.complete_file()?;
         for (path, directory) in self.directories.iter().rev() {

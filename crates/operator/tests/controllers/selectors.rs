@@ -21,7 +21,7 @@ fn edit(fixture: &Fixture, path: &str, patch: Value) {
     fixture.server.edit(path, |object| merge(object, &patch));
 }
 
-/// Creates a PVC with the selected label and further fields.
+/// Creates a PVC with the label `app: db`, and merges `fields` into it.
 fn add_pvc(fixture: &Fixture, name: &str, fields: Value) {
     let mut pvc = json!({ "metadata": { "namespace": "backup", "labels": { "app": "db" } }, "spec": {} });
     merge(&mut pvc, &fields);

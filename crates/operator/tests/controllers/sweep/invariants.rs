@@ -163,7 +163,7 @@ fn is_binned(objects: &Objects, id: &str) -> bool {
     of(objects, "deletedsnapshots").any(|(_, entry)| entry["spec"]["snapshot"]["id"] == id)
 }
 
-/// Checks invariant 5 for a bin entry at Job creation.
+/// Checks that a bin entry in a new delete Job has expired, is neither held nor undeleted, and has no Snapshot.
 fn check_entry(objects: &Objects, entry: &Value) -> Result<(), String> {
     let recorded = of(objects, "snapshots").any(|(_, s)| entry["spec"]["snapshot"]["id"] == id(s));
     let undeleted = !annotated(entry, UNDELETE).is_null() || entry["spec"]["snapshot"]["undelete"] == true;
