@@ -776,3 +776,26 @@ fn source_path_override_must_be_a_clean_absolute_path() {
         );
     }
 }
+
+#[test]
+fn recovery_window_in_days_is_rejected_with_the_units_to_use() {
+    for (window, errors) in [
+        (json!(0), 0),
+        (json!("0"), 0),
+        (json!("1h30m"), 0),
+        (json!("7d"), 1),
+    ] {
+        let spec: RepositorySpec = serde_json::from_value(json!({
+            "backend": { "filesystem": { "volume": { "pvc": { "name": "c" } } } },
+            "encryption": { "passwordSecretRef": { "name": "s" } },
+            "deletionProtection": { "recoveryWindow": window },
+        }))
+        .expect("decodes");
+        let found = repository(&spec);
+        assert_eq!(found.len(), errors, "{window}: {found:?}");
+        assert!(
+            found.iter().all(|error| error.0.contains("168h for 7 days")),
+            "{found:?}"
+        );
+    }
+}

@@ -504,9 +504,11 @@ async fn delete_now_deletes_a_discovered_snapshot_unless_another_cluster_took_it
                 .fixture
                 .server
                 .under(&format!("{GROUP}/namespaces/backup/snapshots"));
-            let discovered = all.iter().filter(|(_, s)| s["status"]["origin"] == "discovered");
+            let found = all
+                .iter()
+                .filter(|(_, s)| s["status"]["snapshot"]["kopiaSnapshotID"] == "id-found");
             assert_eq!(
-                discovered.count(),
+                found.count(),
                 1,
                 "the next scan finds the refused snapshot: {all:?}"
             );

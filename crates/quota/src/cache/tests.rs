@@ -367,3 +367,21 @@ fn only_delete_event_proves_that_job_never_started() {
     assert_eq!(cache.job_start("started"), JobStart::At(NOW));
     assert_eq!(cache.job_start("missed"), JobStart::Unknown);
 }
+
+#[test]
+fn limit_changes_are_announced_but_usage_updates_are_not() {
+    let cache = complete();
+    let mut changes = cache.limit_changes();
+    let limit = || json!({ "backups.cozystack.io/count": "1" });
+    let events = [
+        (Change::Set(quota("1", limit(), json!({}))), true),
+        (Change::Set(quota("2", limit(), limit())), false),
+        (Change::Set(backup("b", json!(1))), false),
+        (Change::Gone(quota("3", limit(), limit())), true),
+    ];
+    for (change, expected) in events {
+        let shown = format!("{change:?}");
+        cache.apply(change);
+        assert_eq!(changes.borrow_and_update().has_changed(), expected, "{shown}");
+    }
+}
