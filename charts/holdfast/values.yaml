@@ -62,6 +62,9 @@ rbac:
   secrets: []
 
 features:
+  centralMovers:
+    enabled: false
+    maxJobsPerNamespace: 4
   kopiaUi:
     enabled: false
   credentialProjection:

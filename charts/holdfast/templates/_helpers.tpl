@@ -39,6 +39,9 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- if and .Values.features.credentialProjection.enabled (not .Values.admissionPolicies.enabled) }}
 {{- fail "features.credentialProjection.enabled lets the operator write Secrets in every namespace, which is safe only with the admission policies: set admissionPolicies.enabled: true, or leave the feature off" }}
 {{- end }}
+{{- if and .Values.features.centralMovers.enabled (not .Values.admissionPolicies.enabled) }}
+{{- fail "features.centralMovers.enabled separates tenants only with the admission policies: set admissionPolicies.enabled: true, or leave the feature off" }}
+{{- end }}
 {{- with .Values.leaderElection }}
 {{- if ge (int .renewDeadlineSeconds) (int .leaseDurationSeconds) }}
 {{- fail "leaderElection.renewDeadlineSeconds must be less than leaderElection.leaseDurationSeconds: otherwise two leaders could write at once" }}

@@ -110,6 +110,12 @@ spec:
               value: {{ .Values.features.kopiaUi.enabled | quote }}
             - name: HOLDFAST_CREDENTIAL_PROJECTION
               value: {{ .Values.features.credentialProjection.enabled | quote }}
+            {{- if .Values.features.centralMovers.enabled }}
+            - name: HOLDFAST_CENTRAL_MOVERS
+              value: "true"
+            - name: HOLDFAST_CENTRAL_JOBS_PER_NAMESPACE
+              value: {{ .Values.features.centralMovers.maxJobsPerNamespace | quote }}
+            {{- end }}
             {{- if .Values.features.hooks.enabled }}
             - name: HOLDFAST_HOOK_NAMESPACES
               value: {{ join "," .Values.features.hooks.namespaces | default "*" | quote }}

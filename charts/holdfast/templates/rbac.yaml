@@ -111,6 +111,12 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [list]
+  {{- if .Values.features.centralMovers.enabled }}
+  # Import a tenant's CSI snapshot into this namespace. Restricted by policies/central.yaml.
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotcontents]
+    verbs: [create]
+  {{- end }}
   # Read volumeBindingMode and the provisioner.
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]

@@ -279,6 +279,52 @@ impl MoverSpec {
         self.requests_privileges() || self.own.elevated_field().is_some()
     }
 
+    /// Only the user, the groups and `privilegedMode`, which is all that a tenant decides in a central pod.
+    #[must_use]
+    pub fn identity_only(&self) -> Self {
+        let container = self.own.security_context.as_ref().map(|own| SecurityContext {
+            run_as_user: own.run_as_user,
+            run_as_group: own.run_as_group,
+            ..SecurityContext::default()
+        });
+        let pod = self
+            .own
+            .pod_security_context
+            .as_ref()
+            .map(|own| PodSecurityContext {
+                run_as_user: own.run_as_user,
+                run_as_group: own.run_as_group,
+                fs_group: own.fs_group,
+                supplemental_groups: own.supplemental_groups.clone(),
+                ..PodSecurityContext::default()
+            });
+        Self {
+            own: MoverDefaults {
+                security_context: container,
+                pod_security_context: pod,
+                ..MoverDefaults::default()
+            },
+            ..self.clone()
+        }
+    }
+
+    /// An error message if a security context grants privileges other than through the user and groups.
+    #[must_use]
+    pub fn central_violation(&self) -> Option<&'static str> {
+        let is_id =
+            |field: &str| ["runAsUser", "runAsGroup", "fsGroup", "supplementalGroups"].contains(&field);
+        let contexts = [
+            json!(self.own.security_context),
+            json!(self.own.pod_security_context),
+        ];
+        let mut fields = contexts.iter().filter_map(Value::as_object).flatten();
+        let is_elevated = fields.any(|(field, value)| !is_id(field) && !is_unprivileged(field, value));
+        is_elevated.then_some(
+            "spec.mover.securityContext and podSecurityContext cannot grant privileges with central movers: set only \
+             the user and groups, or use spec.mover.privilegedMode",
+        )
+    }
+
     /// Merges these settings over `defaults`. `runAsUser: 0` is dropped, because it requests privileges and
     /// must not change the owner of the repository's files.
     #[must_use]

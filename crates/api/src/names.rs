@@ -189,6 +189,14 @@ pub const ROLLBACK: &str = "kopiur.home-operations.com/rollback";
 pub const PRIME_PREFIX: &str = "holdfast-prime-";
 /// Name prefix of the VolumeSnapshot and temporary PVC that a backup reads.
 pub const STAGE_PREFIX: &str = "holdfast-stage-";
+/// Name prefix of the VolumeSnapshotContent, VolumeSnapshot and PVC that a central backup Job reads.
+pub const CENTRAL_STAGE_PREFIX: &str = "holdfast-stage-central-";
+/// Label on a central Job and on its VolumeSnapshotContent: the namespace of the object that the Job runs for.
+pub const TENANT_LABEL: &str = "kopiur.home-operations.com/tenant-namespace";
+/// Annotation on a central backup Job: the storage snapshot to read and the PVC to restore it to, JSON.
+pub const CENTRAL_SOURCE: &str = "kopiur.home-operations.com/central-source";
+/// Annotation on the VolumeSnapshotContent of a central backup Job: the name of that Job.
+pub const CENTRAL_JOB: &str = "kopiur.home-operations.com/central-job";
 /// Job annotation: seconds within which the pod must start.
 pub const POD_STARTUP_SECONDS: &str = "kopiur.home-operations.com/pod-startup-seconds";
 /// Job annotation: hash of the pod settings that the Job was created with.

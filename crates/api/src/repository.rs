@@ -109,9 +109,29 @@ pub struct ClusterRepositorySpec {
     /// Controls copying the repository's Secrets to the namespaces where Jobs run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential_projection: Option<ProjectionGrant>,
-    /// Not supported yet.
+    /// Where the Jobs of the namespaces that use the repository run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub execution: Option<UnsupportedValue>,
+    pub execution: Option<Execution>,
+}
+
+/// The placement of a ClusterRepository's Jobs (`docs/central-movers.md`).
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Execution {
+    /// By default, Jobs run in the namespace of their PVC. Central runs them in the operator's namespace, so that no
+    /// other namespace needs the repository's Secrets. It requires the Helm value `features.centralMovers.enabled`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mode: Option<ExecutionMode>,
+}
+
+/// A placement other than the default.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum ExecutionMode {
+    /// All Jobs run in the operator's namespace.
+    Central,
+    /// Written by a newer version.
+    #[serde(other)]
+    #[schemars(skip)]
+    Unknown,
 }
 
 /// A ClusterRepository's opt-in to credential projection (`docs/movers.md`).

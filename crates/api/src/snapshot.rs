@@ -230,9 +230,12 @@ impl DisplayValues {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct JobStatus {
-    /// Name of the Job, in this object's namespace.
+    /// Name of the Job.
     #[serde(default)]
     pub name: String,
+    /// Namespace of the Job, if the repository uses central movers. Otherwise the Job is in this object's namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
 }
 
 /// Retry state of a backup that could not reach the repository.

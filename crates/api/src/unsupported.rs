@@ -121,13 +121,6 @@ pub const REPOSITORY: &[Unsupported] = fields! {
     }
 };
 
-/// Additional unsupported fields of ClusterRepository.
-pub const CLUSTER_REPOSITORY: &[Unsupported] = fields! {
-    "spec" {
-        execution: Object => "remove the field; Jobs run in the namespace of their PVC, where spec.credentialProjection can provide the credentials",
-    }
-};
-
 /// Unsupported fields of SnapshotPolicy.
 pub const POLICY: &[Unsupported] = fields! {
     mover: "spec.mover";

@@ -311,11 +311,17 @@ impl Cache {
         lookup(state.jobs_by_owner.get(owner_uid), &state.jobs)
     }
 
-    /// The Jobs that a Snapshot controls. A matching label is not enough, because any tenant can set labels.
+    /// The Jobs that a Snapshot controls, and its Jobs in the central namespace that its status names. A matching label
+    /// is not enough, because any tenant can set labels.
     #[must_use]
     pub fn jobs_of_snapshot(&self, view: &SnapshotView) -> Vec<Arc<JobView>> {
         let mut jobs = self.jobs_of(view.uid());
-        jobs.retain(|job| job.is_of("Snapshot", &view.key(), view.uid()));
+        let recorded = view.status.as_ref().and_then(|status| status.job.as_ref());
+        let central = recorded.and_then(|job| job.namespace.as_deref());
+        jobs.retain(|job| {
+            job.is_of("Snapshot", &view.key(), view.uid())
+                || central.is_some_and(|namespace| job.tenant(namespace).is_some())
+        });
         jobs
     }
 

@@ -533,5 +533,6 @@ pub fn missing_job(cache: &Cache, snapshot: &SnapshotView) -> Option<ObjectKey> 
     if snapshot.snapshot_id().is_some() || !cache.jobs_of_snapshot(snapshot).is_empty() {
         return None;
     }
-    Some(ObjectKey::new(snapshot.key().namespace, &named.name))
+    let namespace = named.namespace.clone().unwrap_or(snapshot.key().namespace);
+    Some(ObjectKey::new(namespace, &named.name))
 }

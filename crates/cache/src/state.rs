@@ -786,7 +786,11 @@ impl State {
 
     /// Requeues the objects named in a Job's annotations.
     fn job_changed(&self, job: &JobView, dirty: &mut BTreeSet<Dirty>) {
-        let key = job.key();
+        let mut key = job.key();
+        // The owner of a central Job is in another namespace. A forged label only causes a reconcile.
+        if let Some(tenant) = job.label(names::TENANT_LABEL) {
+            tenant.clone_into(&mut key.namespace);
+        }
         let named = job.annotation(names::JOB_OWNER).unwrap_or_default();
         match job.label(names::OP_LABEL) {
             Some(names::OP_BACKUP) => {

@@ -336,6 +336,8 @@ pub struct RepositoryView {
     pub allowed: Option<AllowedNamespaces>,
     /// Whether the repository's Secrets may be copied to the namespaces where its Jobs run.
     pub allows_projection: bool,
+    /// Whether all Jobs run in the operator's namespace (`docs/design/central-movers.md`).
+    pub central: bool,
     /// Set if a ClusterRepository assigns identities whose hostname is not simply the namespace.
     pub identity_pattern: Option<Pattern>,
     /// Validation errors of the spec.
@@ -361,6 +363,7 @@ impl RepositoryView {
             spec: object.spec,
             allowed: None,
             allows_projection: false,
+            central: false,
             identity_pattern: None,
             spec_errors,
             status: object.status.unwrap_or_default(),
@@ -378,7 +381,7 @@ impl RepositoryView {
             repository,
             allowed_namespaces,
             credential_projection,
-            execution: _, // Unsupported.
+            execution,
         } = object.spec;
         Self {
             key: RepositoryKey::ClusterRepository {
@@ -394,6 +397,8 @@ impl RepositoryView {
             }),
             spec: repository,
             allowed: Some(allowed_namespaces),
+            // A mode from a newer version must not put the keys into a tenant's namespace either.
+            central: execution.is_some_and(|holdfast_api::repository::Execution { mode }| mode.is_some()),
             allows_projection: credential_projection
                 .is_some_and(|holdfast_api::repository::ProjectionGrant { allowed }| allowed),
             spec_errors,
@@ -494,14 +499,24 @@ impl RepositoryView {
         Ok(())
     }
 
-    /// One message for each policy option that the repository's engine does not support.
+    /// One message for each policy option that the repository's engine or execution mode does not support.
     #[must_use]
     pub fn unsupported_options(&self, policy: &SnapshotPolicySpec) -> Vec<&'static str> {
-        match self.spec.engine {
+        let mut messages = match self.spec.engine {
             Engine::Kopia => Vec::new(),
             // An unknown engine already fails the repository's own validation.
             Engine::Restic | Engine::Unknown => source_options::restic_violations(policy),
+        };
+        if self.central {
+            messages.extend(
+                (policy.copy_method != holdfast_api::policy::CopyMethod::Snapshot).then_some(
+                    "spec.copyMethod Direct and Clone are not available with central movers: use copyMethod: \
+                     Snapshot, or a Repository in this namespace",
+                ),
+            );
+            messages.extend(policy.mover.as_ref().and_then(|mover| mover.central_violation()));
         }
+        messages
     }
 }
 
@@ -578,6 +593,25 @@ impl JobView {
     #[must_use]
     pub fn label(&self, key: &str) -> Option<&str> {
         self.metadata.labels.as_ref()?.get(key).map(String::as_str)
+    }
+
+    /// The namespace of the object that the Job runs for, if the Job is a central one. The label counts only in
+    /// `central_namespace`, where tenants cannot create Jobs.
+    #[must_use]
+    pub fn tenant(&self, central_namespace: &str) -> Option<&str> {
+        let is_trusted = self.metadata.namespace.as_deref() == Some(central_namespace);
+        self.label(names::TENANT_LABEL).filter(|_| is_trusted)
+    }
+
+    /// Whether the Job has this name, or the name that a central Job gets in its place.
+    #[must_use]
+    pub fn is_named(&self, name: &str) -> bool {
+        let own = self.metadata.name.as_deref().unwrap_or_default();
+        let owner = self
+            .label(names::TENANT_LABEL)
+            .zip(self.label(names::OWNER_UID_LABEL));
+        own == name
+            || owner.is_some_and(|(tenant, uid)| own == crate::naming::central_job_name(tenant, name, uid))
     }
 
     /// Whether this Holdfast object is the Job's controller owner. Labels are not trusted, because a tenant

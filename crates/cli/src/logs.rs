@@ -45,24 +45,37 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let (kind, object) = found?;
     let (name, namespace) = (object.name_any(), object.namespace());
     let mut uids = Vec::from_iter(object.uid());
+    let mut central = object.data["status"]["job"]["namespace"]
+        .as_str()
+        .map(str::to_owned);
     if kind.name == "SnapshotPolicy" {
-        let all = objects::list::<Snapshot>(connection, namespace.as_deref(), None).await?;
-        uids.extend(
-            all.iter()
-                .filter(|s| snapshots::policy(s) == Some(name.as_str()))
-                .filter_map(|s| s.uid()),
-        );
+        let mut all = objects::list::<Snapshot>(connection, namespace.as_deref(), None).await?;
+        all.retain(|s| snapshots::policy(s) == Some(name.as_str()));
+        uids.extend(all.iter().filter_map(|s| s.uid()));
+        let jobs = all
+            .iter()
+            .filter_map(|s| Some((s.creation_timestamp(), s.status.as_ref()?.job.as_ref()?)));
+        let newest = jobs.max_by_key(|(created, _)| created.clone());
+        central = newest.and_then(|(_, job)| job.namespace.clone());
     }
-    let pod = newest_pod(connection, namespace.as_deref(), &uids)
-        .await?
-        .with_context(|| {
+    let pod = match &central {
+        Some(central) => newest_pod(connection, Some(central), &uids).await.with_context(|| {
             format!(
-                "{} {name} has no Job with a pod: none has started, or the Job was cleaned up (by default \
-             within an hour). See the last result with `kubectl describe {}`",
-                kind.name,
+                "the repository uses central movers, whose logs are in namespace {central}. For the result and its \
+                 errors, run `kubectl describe {}`",
                 kind.argument(&object)
             )
-        })?;
+        })?,
+        None => newest_pod(connection, namespace.as_deref(), &uids).await?,
+    };
+    let pod = pod.with_context(|| {
+        format!(
+            "{} {name} has no Job with a pod: none has started, or the Job was cleaned up (by default \
+             within an hour). See the last result with `kubectl describe {}`",
+            kind.name,
+            kind.argument(&object)
+        )
+    })?;
     eprintln!("Log of pod {}:", pod.name_any());
     let params = LogParams {
         follow: args.follow,

@@ -163,9 +163,14 @@ impl Run for Snapshot {
 
     /// Read from the Job's log, so that unattended backups cause no status updates.
     async fn progress(&self, connection: &Connection) -> Option<(i64, Option<i64>)> {
-        let pod = logs::newest_pod(connection, self.metadata.namespace.as_deref(), &[self.uid()?])
-            .await
-            .ok()??;
+        let central = self.status.as_ref()?.job.as_ref()?.namespace.as_deref();
+        let pod = logs::newest_pod(
+            connection,
+            central.or(self.metadata.namespace.as_deref()),
+            &[self.uid()?],
+        )
+        .await
+        .ok()??;
         let (params, mut last) = (
             LogParams {
                 tail_lines: Some(1),

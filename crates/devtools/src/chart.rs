@@ -56,6 +56,14 @@ const INVALID: &[(&str, &str)] = &[
         "features.credentialProjection.enabled=true,admissionPolicies.enabled=false",
         "set admissionPolicies.enabled: true",
     ),
+    (
+        "features.centralMovers.enabled=true,admissionPolicies.enabled=false",
+        "set admissionPolicies.enabled: true",
+    ),
+    (
+        "features.centralMovers.maxJobsPerNamespace=0",
+        "maxJobsPerNamespace",
+    ),
     ("rbac.secrets[0].namespace=shop", "names"),
 ];
 
@@ -126,6 +134,7 @@ pub fn check(workspace: &Path, helm: PathBuf) -> Outcome {
     }
     outcome.check("rbac.secrets", named_secrets(&chart));
     outcome.check("features.credentialProjection.enabled", projection(&chart));
+    outcome.check("features.centralMovers.enabled", central_movers(&chart));
     outcome.check("crds.enabled and crds.keep", crd_switches(&chart));
     outcome.check("backup.enabled and quota.enabled", quota::check_halves(&chart));
     outcome.check("quota.*", quota::check(&chart));
@@ -384,6 +393,32 @@ fn projection(chart: &Chart) -> Result<()> {
         ));
         if !configured {
             bail!("with {settings:?} HOLDFAST_CREDENTIAL_PROJECTION is wrong");
+        }
+    }
+    Ok(())
+}
+
+/// The operator may import snapshots and hand over volumes only with central movers, and only under their policies.
+fn central_movers(chart: &Chart) -> Result<()> {
+    for enabled in [false, true] {
+        let objects = chart.render(&[&format!("features.centralMovers.enabled={enabled}")])?;
+        let text = serde_json::to_string(&objects)?;
+        let roles = of_kind(&objects, "ClusterRole");
+        let mut rules = roles.iter().filter_map(|role| role["rules"].as_array()).flatten();
+        let imports = rules.any(|rule| {
+            rule["resources"][0] == "volumesnapshotcontents" && rule["verbs"].to_string().contains("create")
+        });
+        let found = [
+            imports,
+            text.contains("HOLDFAST_CENTRAL_MOVERS"),
+            text.contains(r#""policyName":"holdfast-central-contents""#),
+            text.contains(&format!("'{}'", holdfast_api::names::CENTRAL_STAGE_PREFIX)),
+            text.contains("variables.handsOver"),
+        ];
+        if found != [enabled; 5] {
+            bail!(
+                "with enabled={enabled}, the RBAC rule, setting, binding, prefix and hand-over are {found:?}"
+            );
         }
     }
     Ok(())

@@ -57,6 +57,12 @@ pub struct Settings {
     /// permissions.
     #[arg(long, env = "HOLDFAST_CREDENTIAL_PROJECTION", default_value_t = false, action = clap::ArgAction::Set)]
     pub credential_projection: bool,
+    /// Allows `spec.execution.mode: Central` in ClusterRepositories. Requires the matching RBAC permissions.
+    #[arg(long, env = "HOLDFAST_CENTRAL_MOVERS", default_value_t = false, action = clap::ArgAction::Set)]
+    pub central_movers: bool,
+    /// Maximum number of central Jobs of each operation that run for one namespace.
+    #[arg(long, env = "HOLDFAST_CENTRAL_JOBS_PER_NAMESPACE", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
+    pub central_jobs_per_namespace: u32,
     /// Namespaces in which the hooks of SnapshotPolicies may run, or `*` for all. Requires RBAC for `pods/exec`.
     #[arg(long, env = "HOLDFAST_HOOK_NAMESPACES", value_delimiter = ',')]
     pub hook_namespaces: Vec<String>,

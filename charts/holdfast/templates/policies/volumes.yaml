@@ -34,8 +34,18 @@ spec:
         && object.spec.claimRef == oldObject.spec.claimRef && has(object.spec.claimRef.uid)
         && object.metadata.name.endsWith('-' + object.spec.claimRef.uid)
         && object.spec.persistentVolumeReclaimPolicy == 'Delete'
+    {{- if .Values.features.centralMovers.enabled }}
+    # A central Job's volume leaves the operator's namespace only for the PVC whose UID is in its temporary PVC's name.
+    - name: handsOver
+      expression: >-
+        has(oldObject.spec.claimRef) && has(object.spec.claimRef) && has(object.spec.claimRef.uid)
+        && oldObject.spec.claimRef['namespace'] == '{{ .Release.Namespace }}'
+        && variables.before.startsWith('holdfast-prime-' + object.spec.claimRef.uid + '-')
+    {{- end }}
   validations:
-    - expression: variables.reclaimsCopy || (variables.within && variables.before.startsWith('holdfast-prime-'))
+    - expression: >-
+        variables.reclaimsCopy || (variables.within && variables.before.startsWith('holdfast-prime-'))
+        {{- if .Values.features.centralMovers.enabled }} || variables.handsOver{{ end }}
       reason: Forbidden
       message: the operator may change only volumes that it populated
       messageExpression: >-
@@ -108,6 +118,10 @@ spec:
       expression: dyn(oldObject).spec
   validations:
     - expression: >-
+        {{- if .Values.features.centralMovers.enabled }}
+        (object == null && request.name.startsWith('holdfast-stage-central-')
+        && variables.before.deletionPolicy == 'Retain') ||
+        {{- end }}
         variables.before.volumeSnapshotRef.name.startsWith('holdfast-stage-')
         && request.name == 'snapcontent-' + variables.before.volumeSnapshotRef.?uid.orValue('')
         && (object == null || dyn(object).spec.all(key,

@@ -59,7 +59,7 @@ pub(crate) fn repository() -> CustomResourceDefinition {
 pub(crate) fn cluster_repository() -> CustomResourceDefinition {
     with_validations(
         ClusterRepository::crd(),
-        &[unsupported::REPOSITORY, unsupported::CLUSTER_REPOSITORY].concat(),
+        unsupported::REPOSITORY,
         &[rules::REPOSITORY, rules::CLUSTER_REPOSITORY].concat(),
     )
 }
@@ -453,10 +453,7 @@ mod tests {
     fn every_unsupported_field_is_in_the_schema() {
         let tables: [(&str, Vec<Unsupported>); 11] = [
             ("repositories", unsupported::REPOSITORY.to_vec()),
-            (
-                "clusterrepositories",
-                [unsupported::REPOSITORY, unsupported::CLUSTER_REPOSITORY].concat(),
-            ),
+            ("clusterrepositories", unsupported::REPOSITORY.to_vec()),
             ("snapshotpolicies", unsupported::POLICY.to_vec()),
             ("snapshotschedules", unsupported::SCHEDULE.to_vec()),
             ("snapshots", unsupported::SNAPSHOT.to_vec()),

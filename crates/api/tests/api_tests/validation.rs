@@ -145,7 +145,6 @@ fn every_unsupported_field_is_rejected_by_name() {
     cluster["encryption"]["passwordSecretRef"]["namespace"] = json!("holdfast-system");
     cluster["allowedNamespaces"] = json!({"selector": {"matchLabels": {"a": "b"}}});
     check(&cluster, unsupported::REPOSITORY, cluster_repository);
-    check(&cluster, unsupported::CLUSTER_REPOSITORY, cluster_repository);
     let p = json!({"repository": {"name": "r"}, "sources": [{"pvc": {"name": "data"}}]});
     check(&p, unsupported::POLICY, policy);
     let s = json!({"policyRef": {"name": "p"}, "schedule": {"cron": "0 * * * *"}});

@@ -196,7 +196,16 @@ impl<'a> Sessions<'a> {
                 bail!("cannot open the backup: {}", submit::message(&restore));
             }
             (self.report)(submit::message(&restore));
-            if let Some(client) = self.dial(&restore).await? {
+            let dialed = self.dial(&restore).await;
+            if let (Err(_), Some(central)) = (&dialed, central_namespace(&restore)) {
+                let api = scoped::<Restore>(self.connection, Some(&self.connection.namespace));
+                let _ = api.delete(&name, &DeleteParams::background()).await;
+                return dialed.context(format!(
+                    "the repository uses central movers, so browsing needs access to namespace {central}. To get \
+                     files without it, run `kubectl holdfast restore NAME --to NEW-PVC --path PATH`"
+                ));
+            }
+            if let Some(client) = dialed? {
                 return Ok(Some(client));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -205,7 +214,7 @@ impl<'a> Sessions<'a> {
 
     /// `None` unless the pod is listening.
     async fn dial(&self, restore: &Restore) -> Result<Option<Client>> {
-        let namespace = Some(self.connection.namespace.as_str());
+        let namespace = central_namespace(restore).or(Some(self.connection.namespace.as_str()));
         let pod = logs::newest_pod(self.connection, namespace, &[restore.uid().unwrap_or_default()]).await?;
         let is_running = |pod: &Pod| {
             pod.status
@@ -235,6 +244,11 @@ impl<'a> Sessions<'a> {
             opened => opened.map(Some),
         }
     }
+}
+
+/// The namespace of the session's pod, if the repository uses central movers.
+fn central_namespace(restore: &Restore) -> Option<&str> {
+    restore.status.as_ref()?.job.as_ref()?.namespace.as_deref()
 }
 
 /// The request for the newest backup. Like a Restore, it skips the recycle bin.

@@ -237,6 +237,9 @@ impl Problem<'_> {
                 let enable = upgrade("--set features.credentialProjection.enabled=true", "only if the message names this value");
                 allow.into_iter().chain([enable]).collect()
             }
+            Remedy::EnableFeature if self.repository_spec()["execution"]["mode"] == "Central" && self.kind == "ClusterRepository" => {
+                vec![upgrade("--set features.centralMovers.enabled=true", "or the value that the message names")]
+            }
             Remedy::EnableFeature if self.kind == "Snapshot" => vec![upgrade(
                 "--set features.hooks.enabled=true",
                 "lets policies run commands in pods, see also features.hooks.namespaces",

@@ -236,6 +236,16 @@ async fn plan(
         "cannot read the backup, so nothing was changed: {}",
         submit::message(&found)
     );
+    let job = found.status.as_ref().and_then(|status| status.job.as_ref());
+    ensure!(
+        job.is_none_or(|job| job.namespace.is_none()),
+        "the repository uses central movers, which cannot write to the existing PVC {pvc}. Nothing was changed. To \
+         roll back with a new PVC:\n  \
+         1. Run `kubectl holdfast restore` with the same backup and `--to {pvc}-restored`.\n  \
+         2. Change the claimName in the workload and the source in the SnapshotPolicy to {pvc}-restored.\n  \
+         3. Check the application, then delete PVC {pvc}.\n\
+         For a StatefulSet, scale it to zero, delete the PVC, and restore with `--to {pvc}`"
+    );
     let resolved = found
         .status
         .and_then(|status| status.resolved)

@@ -90,7 +90,7 @@ reasons! {
         RepositoryReadOnly: Error, Edit(Repository, "set spec.mode to ReadWrite to allow backups and deletions"),
             "The repository is read-only. Set its `spec.mode` to `ReadWrite`.";
         NamespaceNotAllowed: Error, FixRepositoryRef, "A Repository serves only its own namespace, and a ClusterRepository only those in `spec.allowedNamespaces`. A Maintenance must be in the namespace of the repository's Jobs.";
-        FeatureDisabled: Error, EnableFeature, "The Helm value `features.hooks` or `features.kopiaUi` does not allow the requested feature.";
+        FeatureDisabled: Error, EnableFeature, "The Helm value `features.hooks`, `features.kopiaUi` or `features.centralMovers` does not allow the requested feature.";
         ApiRequestRejected: Error, CHECK_NAMESPACE, "The API server rejected a Job, its pod or another object that the operator writes, for example because of a ResourceQuota or an admission policy. The operator retries.";
         NameConflict: Error, FreeName, "An unrelated object has the name of a Job, Secret or other object that the operator must create. Delete that object.";
         ClusterStateUnknown: Transient, ReadOperatorLogs, "The operator has not synced its cache yet, or cannot read an object that the decision depends on. The operator retries.";

@@ -21,22 +21,17 @@ Holdfast does not implement these fields of Kopiur's API. The API server rejects
 error that names the field.
 "
     );
-    let kinds: [(&str, &str, &[Unsupported]); 8] = [
-        ("Repository", "", unsupported::REPOSITORY),
-        (
-            "ClusterRepository",
-            "The same as for Repository. Additional fields:\n\n",
-            unsupported::CLUSTER_REPOSITORY,
-        ),
-        ("SnapshotPolicy", "", unsupported::POLICY),
-        ("SnapshotSchedule", "", unsupported::SCHEDULE),
-        ("Snapshot", "", unsupported::SNAPSHOT),
-        ("Restore", "", unsupported::RESTORE),
-        ("Maintenance", "", unsupported::MAINTENANCE),
-        ("RepositoryReplication", "", unsupported::REPLICATION),
+    let kinds: [(&str, &[Unsupported]); 7] = [
+        ("Repository and ClusterRepository", unsupported::REPOSITORY),
+        ("SnapshotPolicy", unsupported::POLICY),
+        ("SnapshotSchedule", unsupported::SCHEDULE),
+        ("Snapshot", unsupported::SNAPSHOT),
+        ("Restore", unsupported::RESTORE),
+        ("Maintenance", unsupported::MAINTENANCE),
+        ("RepositoryReplication", unsupported::REPLICATION),
     ];
-    for (kind, before, fields) in kinds {
-        text.push_str(&format!("\n## {kind}\n\n{before}"));
+    for (kind, fields) in kinds {
+        text.push_str(&format!("\n## {kind}\n\n"));
         text.push_str(if fields.is_empty() {
             "None.\n"
         } else {

@@ -38,7 +38,7 @@ fn kinds() -> Vec<(Value, Vec<Unsupported>, Vec<Rule>)> {
         ),
         (
             cluster_repository(),
-            [unsupported::REPOSITORY, unsupported::CLUSTER_REPOSITORY].concat(),
+            unsupported::REPOSITORY.to_vec(),
             new([rules::REPOSITORY, rules::CLUSTER_REPOSITORY].concat()),
         ),
         (

@@ -25,7 +25,8 @@ const NAMES_LIMIT: usize = 5;
 /// Summarizes the omissions under the effective `policy` that `options` did not request, if there are any.
 ///
 /// # Errors
-/// [`ErrorClass::SourceUnreadable`] if an included entry has a name that kopia cannot store.
+/// [`ErrorClass::SourceUnreadable`] if an included entry has a name that kopia cannot store, or an ignore file
+/// links to a path outside `root`.
 pub(super) fn omissions(
     root: &Path,
     policy: &Files,
@@ -60,6 +61,14 @@ pub(super) fn omissions(
         }
         level = std::mem::take(&mut found.subdirectories);
     }
+    if let Some(path) = found.outside_links.first() {
+        return Err(EngineError::new(
+            ErrorClass::SourceUnreadable,
+            "an ignore file is a symlink that does not lead to a file in the volume",
+            path.clone(),
+            "No snapshot was saved. Replace the symlink with a regular file, or delete it",
+        ));
+    }
     if !found.invalid.is_empty() {
         return Err(invalid_names(&found.invalid));
     }
@@ -83,6 +92,8 @@ struct Findings {
     omitted: BTreeMap<&'static str, (usize, String)>,
     /// The paths whose names kopia cannot store.
     invalid: Vec<String>,
+    /// The ignore files that link out of the volume. kopia would follow them, possibly to the mover's credentials.
+    outside_links: Vec<String>,
     /// The directories to scan next.
     subdirectories: Vec<Directory>,
 }
@@ -100,6 +111,7 @@ impl Findings {
             self.omitted.entry(kind).or_insert((0, example)).0 += count;
         }
         self.invalid.extend(other.invalid);
+        self.outside_links.extend(other.outside_links);
         self.subdirectories.extend(other.subdirectories);
     }
 }
@@ -115,6 +127,10 @@ impl Scan<'_> {
     fn directory(&self, mut directory: Directory) -> Findings {
         let (root, path, mut found) = (self.root, directory.path.as_path(), Findings::default());
         for file in self.policy.ignore_dot_files.iter().map(|name| path.join(name)) {
+            if file.is_symlink() && !is_within(root, &file) {
+                found.outside_links.push(display(root, &file));
+                return found;
+            }
             if file.is_file() {
                 found.note("matches of ignore files", root, &file);
             }
@@ -133,11 +149,16 @@ impl Scan<'_> {
         }
         for entry in fs::read_dir(path).into_iter().flatten().flatten() {
             let (path, is_dir) = (entry.path(), entry.file_type().is_ok_and(|kind| kind.is_dir()));
+            // kopia removes the suffix of a placeholder before it applies the rules.
+            let trimmed = path
+                .to_str()
+                .and_then(|path| path.strip_suffix(PLACEHOLDER_SUFFIX));
+            let seen = trimmed.map_or(path.as_path(), Path::new);
             let mut matches = directory
                 .rules
                 .iter()
                 .rev()
-                .map(|rules| rules.matched(&path, is_dir));
+                .map(|rules| rules.matched(seen, is_dir));
             if matches
                 .find(|rule| !rule.is_none())
                 .is_some_and(|rule| rule.is_ignore())
@@ -213,6 +234,11 @@ fn rules(directory: &Path, given: &[String], file_names: &[String]) -> Gitignore
         let _ = rules.add_line(None, &request::escape_braces(rule));
     }
     rules.build().unwrap_or_else(|_| Gitignore::empty())
+}
+
+fn is_within(root: &Path, link: &Path) -> bool {
+    let resolved = root.canonicalize().ok().zip(link.canonicalize().ok());
+    resolved.is_some_and(|(root, target)| target.starts_with(root))
 }
 
 fn is_cache(directory: &Path) -> bool {

@@ -374,7 +374,17 @@ fn non_utf8_names_are_preserved_or_fail_backup(mut setup: Setup) {
             );
             expected.remove(Path::new(OsStr::from_bytes(name)));
         }
+        // kopia would still read the placeholder, which can refer to another tenant's data.
+        options.ignore = Some(vec!["*.txt".to_owned(), "*.kopia-entry".to_owned()]);
+        let error = setup.back_up(options.clone()).unwrap_err();
+        assert!(error.to_string().contains("cafe.kopia-entry"), "{error}");
         options.ignore = Some(vec!["/caf*".to_owned()]);
+        // kopia would read the link's target, such as the password, as ignore rules.
+        let ignore_file = source.join(".kopiaignore");
+        std::os::unix::fs::symlink("/proc/self/environ", &ignore_file).unwrap();
+        let error = setup.back_up(options.clone()).unwrap_err();
+        assert!(error.to_string().contains("is a symlink"), "{error}");
+        std::fs::remove_file(ignore_file).unwrap();
     }
     let id = setup.back_up(options).unwrap().id;
     assert_eq!(tree(&setup.restore_fresh(&id)), expected);

@@ -62,6 +62,12 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
         "PVC release",
         crate::jobs::release_terminating_pvcs(Arc::clone(ctx), end.clone()),
     );
+    if ctx.settings.central_movers {
+        tasks.worker(
+            "central garbage collection",
+            crate::jobs::central::gc::run(Arc::clone(ctx), end.clone()),
+        );
+    }
     tasks.worker("backup resync", resync(Arc::clone(ctx), end.clone()));
     tasks.worker(
         "garbage collection",

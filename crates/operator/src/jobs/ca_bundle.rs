@@ -75,7 +75,8 @@ pub(super) async fn provide(
     mover: &Mover,
     pod: &mut PodTemplateSpec,
 ) -> Result<(), StartError> {
-    let namespace = mover.owner.key.namespace.as_str();
+    let key = mover.key();
+    let namespace = key.namespace.as_str();
     let other = fallback(ctx, &mover.repository).filter(|other| *other != namespace);
     let Some(reference) = mover.repository.storage().ca_bundle().filter(|_| other.is_some()) else {
         return Ok(());

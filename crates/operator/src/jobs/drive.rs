@@ -42,6 +42,12 @@ pub async fn drive(
     inputs: Inputs<'_>,
     record: impl Future<Output = Result<(), Error>>,
 ) -> Result<Progress, Error> {
+    if inputs.credentials.is_some()
+        && super::central::is_untrusted(ctx, inputs.repository.as_deref(), &job.job)
+    {
+        delete(ctx, &job.job, PropagationPolicy::Foreground).await?;
+        return Ok(Progress::Replaced);
+    }
     if !job.is_finished() {
         if let Some(consumer) = &inputs.credentials {
             consumer.sync(ctx, &job.job).await?;

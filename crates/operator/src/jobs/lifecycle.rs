@@ -31,9 +31,12 @@ pub async fn start(ctx: &Context, mover: Mover) -> Result<Result<String, Blocked
 /// Like [`start`], but evaluates `precondition` under the lock and returns a conflict if it is false.
 pub async fn start_if(
     ctx: &Context,
-    mover: Mover,
+    mut mover: Mover,
     precondition: impl Future<Output = Result<bool, Error>>,
 ) -> Result<Result<String, Blocked>, Error> {
+    if let Err(blocked) = super::central::confine(ctx, &mut mover) {
+        return Ok(Err(blocked));
+    }
     let slot = match StartError::split(super::limits::acquire(ctx, &mover).await)? {
         Ok(slot) => slot,
         Err(blocked) => return Ok(Err(blocked)),
@@ -58,6 +61,7 @@ pub async fn start_if(
 
 /// Prepares the credentials and the ServiceAccount for a pod that no Job runs, and returns its template.
 pub async fn pod_template(ctx: &Context, mover: &Mover) -> Result<PodTemplateSpec, StartError> {
+    super::central::check_placement(ctx, mover)?;
     super::mirror::apply(ctx, mover).await?;
     ensure_service_account(ctx, &mover.owner.key.namespace).await?;
     let mut template = mover.job()?.spec.unwrap_or_default().template;
@@ -166,7 +170,7 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
         }
         Err(WriteError::Conflict) => {
             let existing = lock::get_job(ctx, &key).await?.ok_or(Error::Conflict)?;
-            if is_same_job(mover, &existing) {
+            if is_same_job(ctx, mover, &existing) {
                 return Ok(existing.uid().to_owned());
             }
             let cause = "an unrelated or terminating Job has the same name. Delete that Job.";
@@ -184,12 +188,12 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
     Err(blocked(reason, format!("Cannot create Job {key}: {cause}")))
 }
 
-fn is_same_job(mover: &Mover, job: &JobView) -> bool {
+fn is_same_job(ctx: &Context, mover: &Mover, job: &JobView) -> bool {
     // A delete batch has no owner; its name is derived from its members.
     if mover.profile.cleanup == Cleanup::DeleteUnowned {
         return job.label(names::OP_LABEL) == Some(mover.profile.label);
     }
-    mover.owner.owns(job) && job.metadata.deletion_timestamp.is_none()
+    (mover.owner.owns(job) || mover.owner.owns_central(ctx, job)) && job.metadata.deletion_timestamp.is_none()
 }
 
 /// Whether a create request failed because the namespace is missing or terminating.
@@ -241,7 +245,10 @@ pub(super) async fn set_ttl_at_most(ctx: &Context, job: &JobView, limit: i32) ->
     let configured = job
         .annotation(names::TTL_SECONDS_AFTER_FINISHED)
         .and_then(|s| s.parse().ok());
-    let seconds = configured.unwrap_or(DEFAULT_TTL_SECONDS).min(limit);
+    let mut seconds = configured.unwrap_or(DEFAULT_TTL_SECONDS).min(limit);
+    if super::central::is_central(ctx, job) {
+        seconds = seconds.min(super::central::MAX_TTL_SECONDS);
+    }
     let mut change = json!({ "spec": { "ttlSecondsAfterFinished": seconds } });
     if stuck::ended_early(job) || !job.is_terminal() {
         // Makes the Job controller stop the pod and finish the Job.

@@ -49,15 +49,18 @@ struct Waiter {
 struct Slot {
     namespace: String,
     unique_id: Option<String>,
+    is_central_backup: bool,
 }
 
 impl Slot {
-    fn of_job(job: &JobView) -> Self {
+    fn of_job(ctx: &Context, job: &JobView) -> Self {
+        let tenant = job.tenant(&ctx.settings.namespace);
         let id = job
             .annotation(names::BACKUP_REPOSITORY_ID)
             .or(job.annotation(names::RESTORE_REPOSITORY_ID));
         Self {
-            namespace: job.key().namespace,
+            namespace: tenant.map_or_else(|| job.key().namespace, str::to_owned),
+            is_central_backup: tenant.is_some() && job.label(names::OP_LABEL) == Some(names::OP_BACKUP),
             unique_id: id.map(str::to_owned),
         }
     }
@@ -65,6 +68,7 @@ impl Slot {
     fn of_grant(key: &ObjectKey, waiter: &Waiter) -> Self {
         Self {
             namespace: key.namespace.clone(),
+            is_central_backup: waiter.repository.central,
             unique_id: waiter.repository.unique_id().map(str::to_owned),
         }
     }
@@ -78,7 +82,7 @@ impl State {
             .cache
             .jobs(counts)
             .iter()
-            .map(|job| Slot::of_job(job))
+            .map(|job| Slot::of_job(ctx, job))
             .collect();
         let granted = self.waiters.iter().filter(|(_, waiter)| waiter.granted);
         slots.extend(granted.map(|(key, waiter)| Slot::of_grant(key, waiter)));
@@ -98,9 +102,11 @@ impl State {
 
     fn next_in_line(&self, ctx: &Context, slots: &[Slot]) -> Option<ObjectKey> {
         let mut has_room = HashMap::new();
-        let eligible = self.waiters.iter().filter(|&(_, waiter)| {
+        let eligible = self.waiters.iter().filter(|&(key, waiter)| {
             let room = has_room.entry(&waiter.repository.key);
-            !waiter.granted && *room.or_insert_with(|| check(ctx, &waiter.repository, slots).is_ok())
+            !waiter.granted
+                && *room.or_insert_with(|| check(ctx, &waiter.repository, slots).is_ok())
+                && check_tenant(ctx, &waiter.repository, key, slots).is_ok()
         });
         let next = eligible.min_by_key(|(key, waiter)| {
             let occupied = slots
@@ -188,14 +194,36 @@ pub(super) async fn acquire<'a>(
     ctx: &'a Context,
     mover: &Mover,
 ) -> Result<Option<tokio::sync::MutexGuard<'a, ()>>, StartError> {
-    if mover.profile.concurrency != Concurrency::Limited
-        || (repository_limit(&mover.repository) == 0 && ctx.settings.max_concurrent_jobs == 0)
-    {
+    let (waits, is_central) = (
+        mover.profile.concurrency == Concurrency::Limited,
+        mover.central.is_some(),
+    );
+    let has_limit =
+        waits && (repository_limit(&mover.repository) > 0 || ctx.settings.max_concurrent_jobs > 0);
+    if !has_limit && !is_central {
         return Ok(None);
     }
     let key = &mover.owner.key;
-    request_slot(ctx, mover).inspect_err(|_| keep(ctx, key))?;
+    if waits {
+        request_slot(ctx, mover).inspect_err(|_| keep(ctx, key))?;
+    }
     let guard = ctx.locks.backup_job_limit.lock().await;
+    // A Job, such as a restore, has taken the slot. No second grant will requeue this Snapshot.
+    let retry = |_: &StartError| {
+        if waits {
+            keep(ctx, key);
+            ctx.queues
+                .snapshots
+                .add_after(key.clone(), Duration::from_secs(5));
+        }
+    };
+    if is_central {
+        let occupied = super::central::occupied_slots(ctx, mover).await?;
+        super::central::check_slots(ctx, occupied).inspect_err(retry)?;
+    }
+    if !has_limit {
+        return Ok(Some(guard));
+    }
     let api: Api<JobView> = Api::all(ctx.client.clone());
     let counted = operation::ALL
         .iter()
@@ -208,14 +236,8 @@ pub(super) async fn acquire<'a>(
         .fields("status.successful=0");
     let mut jobs = read::list(&api, &params).await?;
     jobs.retain(|job| counts(job) && job.key() != mover.key());
-    let slots: Vec<_> = jobs.iter().map(Slot::of_job).collect();
-    check(ctx, &mover.repository, &slots).inspect_err(|_| {
-        // A Job, such as a restore, has taken the slot. No second grant will requeue this Snapshot.
-        keep(ctx, key);
-        ctx.queues
-            .snapshots
-            .add_after(key.clone(), Duration::from_secs(5));
-    })?;
+    let slots: Vec<_> = jobs.iter().map(|job| Slot::of_job(ctx, job)).collect();
+    check(ctx, &mover.repository, &slots).inspect_err(retry)?;
     Ok(Some(guard))
 }
 
@@ -241,7 +263,24 @@ fn request_slot(ctx: &Context, mover: &Mover) -> Result<(), StartError> {
     if state.waiters.get(key).is_some_and(|waiter| waiter.granted) {
         return Ok(());
     }
-    check(ctx, &mover.repository, &slots)
+    check(ctx, &mover.repository, &slots)?;
+    check_tenant(ctx, &mover.repository, key, &slots)
+}
+
+/// Blocks a central backup while its namespace uses all of its own slots.
+fn check_tenant(
+    ctx: &Context,
+    repository: &RepositoryView,
+    snapshot: &ObjectKey,
+    slots: &[Slot],
+) -> Result<(), StartError> {
+    if !repository.central {
+        return Ok(());
+    }
+    let own = slots
+        .iter()
+        .filter(|slot| slot.is_central_backup && slot.namespace == snapshot.namespace);
+    super::central::check_slots(ctx, own.count())
 }
 
 fn repository_limit(repository: &RepositoryView) -> u32 {

@@ -21,6 +21,7 @@ pub mod block;
 mod blocked;
 mod ca_bundle;
 mod cache_volume;
+pub mod central;
 pub mod colocation;
 mod drive;
 pub mod exec;

@@ -9,7 +9,7 @@ use crate::context::{Context, Error};
 use crate::repository::access;
 use holdfast_api::mover::{MoverCache, MoverDefaults, MoverSpec};
 use holdfast_api::names;
-use holdfast_api::snapshot::FailurePolicy;
+use holdfast_api::snapshot::{FailurePolicy, JobStatus};
 use holdfast_protocol::work::{EngineKind, MoverJobSpec, Operation, ResultsEndpoint};
 use holdfast_protocol::{JOB_SPEC_ANNOTATION, TEST_CONNECT_DELAY, WORK_LIMIT};
 use k8s_openapi::api::batch::v1::{
@@ -55,6 +55,8 @@ pub struct Mover {
     pub service_account: Option<String>,
     /// The Secret that mirrors credentials from other namespaces, if the Job needs one.
     pub(super) mirror: Option<String>,
+    /// The operator's namespace, if the Job runs there in place of its owner's.
+    pub(super) central: Option<String>,
     pub(super) name: String,
     pub(super) owner: Owner,
     pub(super) repository: Box<RepositoryView>,
@@ -103,8 +105,11 @@ impl Mover {
         operation: Operation,
     ) -> Self {
         let settings = &ctx.settings;
+        let central =
+            super::central::namespace(ctx, repository).filter(|_| super::central::applies_to(&operation));
         let mut mover = Self::base(repository, owner, name.into(), operation);
-        mover.mirror = super::mirror::name(ctx, repository, &mover.owner.key.namespace);
+        mover.central = central.map(str::to_owned);
+        mover.mirror = super::mirror::name(ctx, repository, &mover.key().namespace);
         mover.document.cluster.clone_from(&ctx.cluster);
         mover.container.image = Some(settings.mover_image.clone());
         mover.container.image_pull_policy = Some(settings.mover_pull_policy.clone());
@@ -144,6 +149,7 @@ impl Mover {
             extra_mounts: Vec::new(),
             service_account: repository.storage().service_account().map(str::to_owned),
             mirror: None,
+            central: None,
             name,
             owner,
             repository: Box::new(repository.clone()),
@@ -160,7 +166,27 @@ impl Mover {
     /// The Job's namespace and name.
     #[must_use]
     pub fn key(&self) -> ObjectKey {
-        ObjectKey::new(&self.owner.key.namespace, &self.name)
+        match &self.central {
+            Some(namespace) => ObjectKey::new(namespace, self.owner.central_job_name(&self.name)),
+            None => ObjectKey::new(&self.owner.key.namespace, &self.name),
+        }
+    }
+
+    /// The value of the owner's `status.job`.
+    #[must_use]
+    pub fn status(&self) -> JobStatus {
+        JobStatus {
+            name: self.key().name,
+            namespace: self.central.clone(),
+        }
+    }
+
+    /// Merges an object's pod settings over the current ones. A central pod takes only the user and groups.
+    fn override_settings(&mut self, spec: &MoverSpec) {
+        self.settings = match self.central {
+            Some(_) => spec.identity_only().over(&self.settings),
+            None => spec.over(&self.settings),
+        };
     }
 
     /// Fails the Job when its first pod fails or is evicted.
@@ -170,7 +196,7 @@ impl Mover {
 
     /// Applies settings resolved by [`super::security`], which are not part of the settings hash.
     pub fn apply_inherited(&mut self, resolved: &MoverSpec) {
-        self.settings = resolved.over(&self.settings);
+        self.override_settings(resolved);
         self.privileged = resolved.requests_privileges();
     }
 
@@ -182,7 +208,7 @@ impl Mover {
     /// Applies an object's `spec.mover` and `spec.failurePolicy`. The defaults are two retries and `deadline` seconds.
     pub fn configure(&mut self, spec: Option<&MoverSpec>, failure: Option<&FailurePolicy>, deadline: i64) {
         if let Some(spec) = spec {
-            self.settings = spec.over(&self.settings);
+            self.override_settings(spec);
         }
         self.overrides = spec.cloned();
         let FailurePolicy {
@@ -213,6 +239,9 @@ impl Mover {
         labels.insert(names::MANAGED_BY_LABEL.into(), names::MANAGED_BY.into());
         labels.insert(names::OP_LABEL.into(), self.profile.label.into());
         labels.insert(names::OWNER_UID_LABEL.into(), self.owner.uid.clone());
+        if self.central.is_some() {
+            labels.insert(names::TENANT_LABEL.into(), self.owner.key.namespace.clone());
+        }
         // Holdfast's labels and annotations override user-defined ones.
         let mut pod_labels = self.settings.pod_labels.clone().unwrap_or_default();
         pod_labels.extend(labels.clone());
@@ -234,14 +263,14 @@ impl Mover {
             }]),
             on_exit_codes: None,
         };
+        // An owner reference cannot cross namespaces.
+        let (key, is_owned) = (self.key(), self.owner.controls && self.central.is_none());
         Ok(Job {
             metadata: ObjectMeta {
                 labels: Some(labels),
                 annotations: Some(self.job_annotations()),
-                owner_references: Some(Vec::from_iter(
-                    self.owner.controls.then(|| self.owner.reference()),
-                )),
-                ..managed_metadata(&self.owner.key.namespace, &self.name)
+                owner_references: Some(Vec::from_iter(is_owned.then(|| self.owner.reference()))),
+                ..managed_metadata(&key.namespace, &key.name)
             },
             spec: Some(JobSpec {
                 backoff_limit: Some(self.backoff_limit),

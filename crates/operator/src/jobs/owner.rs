@@ -1,6 +1,7 @@
 //! Identifies the object that a Job runs for and finds that object's Jobs.
 //!
-//! Anyone who can create Jobs can set labels, so ownership is verified by namespace and controller reference.
+//! Anyone who can create Jobs can set labels, so ownership is verified by namespace and controller reference. Labels
+//! suffice only in the operator's namespace.
 
 use super::{MoverJob, name_repository, observe};
 use crate::cache::keys::ObjectKey;
@@ -75,11 +76,23 @@ impl Owner {
         job.key().namespace == self.key.namespace && job.label(names::OWNER_UID_LABEL) == Some(&self.uid)
     }
 
+    /// Whether the Job runs for the object in the operator's namespace.
+    #[must_use]
+    pub fn owns_central(&self, ctx: &Context, job: &JobView) -> bool {
+        job.tenant(&ctx.settings.namespace) == Some(self.key.namespace.as_str())
+            && job.label(names::OWNER_UID_LABEL) == Some(self.uid.as_str())
+    }
+
+    /// The name of the central Job that takes the place of the Job `name`.
+    pub(super) fn central_job_name(&self, name: &str) -> String {
+        crate::cache::naming::central_job_name(&self.key.namespace, name, &self.uid)
+    }
+
     /// The object's Jobs, from the cache.
     #[must_use]
     pub fn jobs(&self, ctx: &Context) -> Vec<Arc<JobView>> {
         let mut jobs = ctx.cache.jobs_of(&self.uid);
-        jobs.retain(|job| self.owns(job));
+        jobs.retain(|job| self.owns(job) || self.owns_central(ctx, job));
         jobs
     }
 
@@ -91,8 +104,7 @@ impl Owner {
         name: Option<&str>,
     ) -> Result<Option<MoverJob>, Error> {
         for job in self.jobs(ctx) {
-            if (op.is_none() || job.label(names::OP_LABEL) == op) && name.is_none_or(|n| job.key().name == n)
-            {
+            if (op.is_none() || job.label(names::OP_LABEL) == op) && name.is_none_or(|n| job.is_named(n)) {
                 return observe(ctx, job).await.map(Some);
             }
         }

@@ -16,12 +16,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Checks the prerequisites of a Job in `namespace` with uncached reads. With `project`, the Secrets are read from
 /// the repository's own namespace. Returns a version string that changes with the Secrets and the CA bundle.
+/// For a repository with central movers, the operator's namespace is checked instead.
 pub async fn check_prerequisites(
     ctx: &Context,
     repository: &RepositoryView,
     namespace: &str,
     project: bool,
 ) -> Result<Result<String, Blocked>, Error> {
+    if let Err(blocked) = super::central::check_enabled(ctx, repository) {
+        return Ok(Err(blocked));
+    }
+    let central = super::central::namespace(ctx, repository);
+    let (namespace, project) = (central.unwrap_or(namespace), project && central.is_none());
     StartError::split(check(ctx, repository, namespace, project).await)
 }
 

@@ -32,6 +32,11 @@ pub(super) fn check_allowed(ctx: &Context, view: &RepositoryView) -> Result<(), 
              this namespace. Remove the field."
         ));
     }
+    if view.central {
+        return Err(format!(
+            "{key} now uses central movers, so its credentials stay in the operator's namespace."
+        ));
+    }
     let remedy = if !view.allows_projection {
         "Set spec.credentialProjection.allowed: true on the ClusterRepository"
     } else if !ctx.settings.credential_projection {

@@ -113,6 +113,9 @@ impl Source {
         workloads: &Workloads,
         mover: &mut Mover,
     ) -> Result<(), StartError> {
+        if mover.central.is_some() {
+            return Box::pin(super::central::source::prepare(ctx, self, mover)).await;
+        }
         let pvc = match self {
             Self::Direct(pvc) => {
                 colocation::colocate(&ctx.client, workloads, mover, pvc).await?;

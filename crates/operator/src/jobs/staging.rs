@@ -38,24 +38,24 @@ pub fn name(owner: &Owner) -> String {
     format!("{}{}", names::STAGE_PREFIX, owner.uid)
 }
 
-fn snapshot_resource(kind: &str, plural: &str) -> ApiResource {
+pub(super) fn snapshot_resource(kind: &str, plural: &str) -> ApiResource {
     ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(GROUP, "v1", kind), plural)
 }
 
-fn volume_snapshots() -> ApiResource {
+pub(super) fn volume_snapshots() -> ApiResource {
     snapshot_resource("VolumeSnapshot", "volumesnapshots")
 }
 
-fn contents(ctx: &Context) -> Api<DynamicObject> {
+pub(super) fn contents(ctx: &Context) -> Api<DynamicObject> {
     let resource = snapshot_resource("VolumeSnapshotContent", "volumesnapshotcontents");
     Api::all_with(ctx.client.clone(), &resource)
 }
 
-fn pvcs() -> ApiResource {
+pub(super) fn pvcs() -> ApiResource {
     ApiResource::erase::<PersistentVolumeClaim>(&())
 }
 
-fn api(ctx: &Context, namespace: &str, resource: &ApiResource) -> Api<DynamicObject> {
+pub(super) fn api(ctx: &Context, namespace: &str, resource: &ApiResource) -> Api<DynamicObject> {
     Api::namespaced_with(ctx.client.clone(), namespace, resource)
 }
 
@@ -144,6 +144,12 @@ impl CsiCopy {
 
     /// Creates the temporary PVC. It may be unbound, because its StorageClass can wait for the backup pod.
     pub(super) async fn stage(&self, ctx: &Context, owner: &Owner) -> Checked<()> {
+        let spec = self.claim_spec(ctx, owner).await?;
+        ensure(ctx, owner, &pvcs(), spec).await.map(drop)
+    }
+
+    /// Takes the VolumeSnapshot, if any, and returns the spec of the temporary PVC.
+    pub(super) async fn claim_spec(&self, ctx: &Context, owner: &Owner) -> Checked<Value> {
         let (source, snapshot_class) = self.inspect(ctx, &owner.key.namespace).await?;
         let mut spec = json!({
             "accessModes": source["spec"]["accessModes"],
@@ -180,7 +186,7 @@ impl CsiCopy {
         if !access_modes.is_empty() {
             spec["accessModes"] = json!(access_modes);
         }
-        ensure(ctx, owner, &pvcs(), spec).await.map(drop)
+        Ok(spec)
     }
 
     /// Blocks until the VolumeSnapshot is ready, then returns its `restoreSize`.
@@ -329,7 +335,7 @@ async fn stop_retaining_content(ctx: &Context, content: &DynamicObject) -> Resul
 
 /// Changes the reclaim policy from Retain to Delete if the volume was provisioned for a temporary PVC. Such a volume
 /// is named after the PVC's UID, so a tenant cannot get an existing volume deleted by binding a look-alike PVC to it.
-async fn stop_retaining(ctx: &Context, volume: &PersistentVolume) -> Result<(), Error> {
+pub(super) async fn stop_retaining(ctx: &Context, volume: &PersistentVolume) -> Result<(), Error> {
     let (name, spec) = (volume.name_any(), volume.spec.clone().unwrap_or_default());
     let pvc = spec.claim_ref.unwrap_or_default();
     // A populator's volume keeps its policy while it can still be rebound to the target PVC.

@@ -139,10 +139,9 @@ impl<'a> Backups<'a> {
         let mut done = true;
         for job in self.cached() {
             let name = job.annotation(names::JOB_OWNER).unwrap_or_default();
-            let snapshot = self
-                .ctx
-                .cache
-                .snapshot(&ObjectKey::new(job.key().namespace, name));
+            let tenant = job.tenant(&self.ctx.settings.namespace);
+            let namespace = tenant.map_or_else(|| job.key().namespace, str::to_owned);
+            let snapshot = self.ctx.cache.snapshot(&ObjectKey::new(namespace, name));
             let cancelled = snapshot.is_some_and(|view| view.metadata.deletion_timestamp.is_some());
             if job.is_suspended_for_batch() && !cancelled && (!delete_is_waiting || job.is_stopped()) {
                 tracing::info!(job = %job.key(), "resuming a backup Job");

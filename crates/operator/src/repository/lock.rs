@@ -192,11 +192,23 @@ pub async fn is_deleting(ctx: &Context, unique_id: &str) -> Result<bool, Error> 
 async fn pin_of_pending_deletion(ctx: &Context, unique_id: &str) -> Result<Option<String>, Error> {
     for pending in ctx.cache.pending(&queue(unique_id)) {
         let view = pending.snapshot;
-        if let Some(name) = view.status.as_ref().and_then(|s| s.pin.as_ref()?.job.as_ref())
-            && let Some(job) = get_job(ctx, &ObjectKey::new(view.key().namespace, name)).await?
-            && is_running(&job, unique_id, Operation::Pin)
+        let Some(name) = view.status.as_ref().and_then(|s| s.pin.as_ref()?.job.as_ref()) else {
+            continue;
+        };
+        let namespace = view.key().namespace;
+        let central = ctx.settings.central_movers.then(|| {
+            let name = crate::cache::naming::central_job_name(&namespace, name, view.uid());
+            ObjectKey::new(&ctx.settings.namespace, name)
+        });
+        for key in [Some(ObjectKey::new(&namespace, name)), central]
+            .into_iter()
+            .flatten()
         {
-            return Ok(Some(describe(&job)));
+            if let Some(job) = get_job(ctx, &key).await?
+                && is_running(&job, unique_id, Operation::Pin)
+            {
+                return Ok(Some(describe(&job)));
+            }
         }
     }
     Ok(None)

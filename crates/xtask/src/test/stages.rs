@@ -268,6 +268,7 @@ fn install(context: &Context) -> Result<Outcome> {
         "features.kopiaUi.enabled=true".to_owned(),
         "features.credentialProjection.enabled=true".to_owned(),
         "features.hooks.enabled=true".to_owned(),
+        "features.centralMovers.enabled=true".to_owned(),
     ];
     if !args.full {
         let env = SHORT_TIMERS.map(|(name, value)| json!({ "name": name, "value": value }));

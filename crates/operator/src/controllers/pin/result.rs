@@ -16,7 +16,8 @@ const WARN_AT_ATTEMPT: u32 = 3;
 
 /// Records the result unless that was already done.
 pub async fn record(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timestamp) -> Result<(), Error> {
-    if pin_status(view).and_then(|pin| pin.job.as_ref()) != Some(&job.job.key().name) {
+    let recorded = pin_status(view).and_then(|pin| pin.job.as_deref());
+    if recorded.is_none_or(|name| !job.job.is_named(name)) {
         return Ok(());
     }
     let (id, observed) = match parse_result(view, &job.output) {

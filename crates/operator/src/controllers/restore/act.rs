@@ -13,7 +13,7 @@ use crate::jobs::{
 use holdfast_api::restore::{
     AccessFindings, PvcIdentity, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus,
 };
-use holdfast_api::snapshot::{JobStatus, Timing};
+use holdfast_api::snapshot::Timing;
 use holdfast_api::{conditions, names};
 use holdfast_core::backoff;
 use holdfast_core::reasons::Reason;
@@ -61,6 +61,7 @@ pub async fn apply(ctx: &Context, facts: &Facts, step: Step, now: Timestamp) -> 
             start(ctx, facts, &repository, operation, Some(target), now).await
         }
         Step::CreatePvc => create_target(ctx, facts, now).await,
+        Step::RecordPvc(pvc) => super::central::record_pvc(ctx, facts, &pvc).await,
         Step::CreatePrime(pvc) => {
             credentials::while_waiting(ctx, facts).await?;
             create_prime(ctx, facts, &pvc, now).await
@@ -191,7 +192,11 @@ async fn record_resolved(
     };
     report::write(ctx, facts, |status| {
         status.resolved = Some(resolved);
-        status.job = None;
+        // After a lookup, `status.job.namespace` tells the plugin that the repository uses central movers.
+        status.job = status
+            .job
+            .take()
+            .filter(|job| facts.browses() && job.namespace.is_some());
         status.attempts = None;
         status.next_attempt_at = None;
         if !facts.populates() && !facts.browses() {
@@ -242,7 +247,7 @@ async fn start(
         }
         jobs::block::write_device(&mut mover, existing.is_none());
     }
-    let workloads = Workloads::of(&ctx.client, &mover.key().namespace);
+    let workloads = Workloads::of(&ctx.client, &ObjectKey::of(&*facts.view).namespace);
     let user = match StartError::split(set_user(ctx, facts, &workloads, &mut mover).await)? {
         Ok(user) => user,
         Err(blocked) => {
@@ -251,7 +256,7 @@ async fn start(
     };
     let (key, status) = (mover.key(), facts.view.status.clone().unwrap_or_default());
     if status.job.is_none_or(|job| job.name != key.name) {
-        report::write(ctx, facts, |s| set_started(s, facts, &key, target, &user, now)).await?;
+        report::write(ctx, facts, |s| set_started(s, facts, &mover, target, &user, now)).await?;
         return Ok(Next::Settled);
     }
     let id = job::progress_id(&facts.view);
@@ -306,13 +311,13 @@ async fn set_user(
 fn set_started(
     status: &mut RestoreStatus,
     facts: &Facts,
-    key: &ObjectKey,
+    mover: &Mover,
     target: Option<String>,
     user: &str,
     now: Timestamp,
 ) {
-    let name = key.name.clone();
-    status.job = Some(JobStatus { name });
+    let key = mover.key();
+    status.job = Some(mover.status());
     status.next_attempt_at = None;
     let Some(pvc) = target else {
         let message = match session::token_hash(&facts.view) {
@@ -322,8 +327,8 @@ fn set_started(
         return report::set_phase(status, facts, RestoreReason::Resolving, &message, now);
     };
     status.timing.insert(Timing::default()).start_time = Some(now);
-    if facts.populates() {
-        status.target.get_or_insert_default().pvc_prime = Some(job::prime(&facts.view));
+    if facts.rebinds() {
+        status.target.get_or_insert_default().pvc_prime = Some(facts.prime());
     }
     let message = format!("Job {key} is restoring to PVC {pvc}. {user}");
     report::set_phase(status, facts, RestoreReason::Restoring, &message, now);
@@ -453,7 +458,12 @@ async fn create_target(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<N
     let Some(new) = &facts.view.spec.target.pvc else {
         return Err(Error::Conflict);
     };
-    let spec = pvcs::new_spec(ctx, new, facts.resolved()).await?;
+    let mut spec = pvcs::new_spec(ctx, new, facts.resolved()).await?;
+    if facts.central.is_some() {
+        // The PVC counts toward the ResourceQuota, but provisioners leave it unbound until the volume is handed over.
+        spec["dataSourceRef"] =
+            json!({ "apiGroup": names::GROUP, "kind": "Restore", "name": facts.view.metadata.name });
+    }
     let metadata = json!({
         "name": new.name,
         "annotations": { names::CREATED_BY_RESTORE: facts.view.metadata.uid },
@@ -464,7 +474,7 @@ async fn create_target(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<N
 /// Creates the temporary PVC: a copy of the target PVC without its data source.
 async fn create_prime(ctx: &Context, facts: &Facts, pvc: &Pvc, now: Timestamp) -> Result<Next, Error> {
     let restore = &facts.view;
-    let name = job::prime(restore);
+    let name = facts.prime();
     let recorded = restore
         .status
         .as_ref()
@@ -478,13 +488,24 @@ async fn create_prime(ctx: &Context, facts: &Facts, pvc: &Pvc, now: Timestamp) -
         return Ok(Next::Settled);
     }
     let wanted = pvc.object.spec.clone().unwrap_or_default();
-    let spec = json!({
+    let mut spec = json!({
         "accessModes": wanted.access_modes,
         "resources": { "requests": wanted.resources.and_then(|r| r.requests) },
         "storageClassName": wanted.storage_class_name,
         "volumeMode": wanted.volume_mode,
     });
-    let owner = match &facts.job {
+    let namespace = facts
+        .central
+        .clone()
+        .unwrap_or(ObjectKey::of(&**restore).namespace);
+    if let Some(class) = super::central::annotated_class(pvc).filter(|_| facts.central.is_some()) {
+        spec["storageClassName"] = json!(class);
+    }
+    let owner = match facts
+        .job
+        .as_ref()
+        .filter(|job| job.job.key().namespace == namespace)
+    {
         Some(job) => {
             json!({ "apiVersion": "batch/v1", "kind": "Job", "name": job.job.key().name, "uid": job.job.uid() })
         }
@@ -498,7 +519,9 @@ async fn create_prime(ctx: &Context, facts: &Facts, pvc: &Pvc, now: Timestamp) -
     if let Some(node) = existing.and_then(|a| a.get(SELECTED_NODE)) {
         annotations[SELECTED_NODE] = json!(node);
     }
-    let metadata = json!({ "name": name, "annotations": annotations, "ownerReferences": [owner] });
+    let metadata = json!({
+        "name": name, "namespace": namespace, "annotations": annotations, "ownerReferences": [owner],
+    });
     create_pvc(ctx, facts, metadata, spec, now).await
 }
 
@@ -509,7 +532,8 @@ async fn create_pvc(
     spec: Value,
     now: Timestamp,
 ) -> Result<Next, Error> {
-    let namespace = ObjectKey::of(facts.view.as_ref()).namespace;
+    let own = ObjectKey::of(facts.view.as_ref()).namespace;
+    let namespace = metadata["namespace"].as_str().map_or(own, str::to_owned);
     metadata["namespace"] = json!(namespace);
     metadata["labels"] = json!({ names::MANAGED_BY_LABEL: names::MANAGED_BY });
     let pvc: PersistentVolumeClaim = serde_json::from_value(json!({ "metadata": metadata, "spec": spec }))?;

@@ -44,6 +44,8 @@ pub enum Step {
     /// Start the Job that searches the repository for the snapshot.
     StartQuery(Box<Query>, Arc<RepositoryView>),
     CreatePvc,
+    /// Record the UID of the new PVC, which alone may receive the volume of a central Job.
+    RecordPvc(Box<Pvc>),
     /// Create the temporary ("prime") PVC that receives the data on behalf of this PVC.
     CreatePrime(Box<Pvc>),
     /// Start the Job that restores into the named PVC.
@@ -87,6 +89,9 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
     }
     if needs_restart(facts) {
         return Step::Restart;
+    }
+    if let Some(step) = super::central::reject(facts) {
+        return step;
     }
     if let Target::Populate(populate) = &facts.target
         && let Some(step) = choose_pvc(facts, populate)
@@ -491,7 +496,10 @@ fn start_restore(facts: &Facts, resolved: &ResolvedRestore, view: Arc<Repository
         let message = format!("spec.options.{field} requires a Kopia repository: remove the field.");
         return Step::Fail(RestoreReason::InvalidSpec, message);
     }
-    Step::StartRestore(view, job::target(&facts.view))
+    match facts.central {
+        Some(_) => Step::StartRestore(view, facts.prime()),
+        None => Step::StartRestore(view, job::target(&facts.view)),
+    }
 }
 
 fn rejected(cause: Rejection, message: String, resolved: &ResolvedRestore) -> Step {
@@ -533,6 +541,7 @@ fn target_missing(facts: &Facts) -> Option<Step> {
                 pvc.name
             ),
         )),
+        Target::New(Some(pvc)) if facts.central.is_some() => Some(Step::RecordPvc(Box::new(pvc.clone()))),
         Target::Existing(None) => Some(Step::Wait(
             RestoreReason::TargetNotFound,
             "The PVC in spec.target.pvcRef does not exist. Create it.".into(),

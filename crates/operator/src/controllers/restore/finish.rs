@@ -63,7 +63,7 @@ pub async fn written(ctx: &Context, facts: &Facts, written: &Written, now: Times
     if let Some(job) = facts
         .job
         .as_ref()
-        .filter(|_| !facts.populates() || written.failed.is_some())
+        .filter(|_| !facts.rebinds() || written.failed.is_some())
     {
         jobs::set_ttl(ctx, &job.job).await?;
     }
@@ -175,7 +175,7 @@ pub async fn end(
         status.next_attempt_at = None;
         mark_attempted(status, facts);
         if !failed
-            && facts.populates()
+            && facts.rebinds()
             && let Some(target) = &mut status.target
         {
             target.pvc_prime = None;
@@ -187,7 +187,7 @@ pub async fn end(
         publish_result(ctx, facts, reason, message, now).await;
     }
     let unfinished = facts.job.as_ref().is_some_and(|job| !job.is_finished());
-    if facts.populates() && !failed {
+    if facts.rebinds() && !failed {
         // This also garbage-collects the prime PVC.
         delete_jobs(ctx, &Owner::of(&*facts.view).jobs(ctx)).await?;
     } else if unfinished {

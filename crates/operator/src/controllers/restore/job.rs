@@ -68,7 +68,7 @@ pub fn is_left_over(job: &JobView, wanted: Option<&str>) -> bool {
     let terminating = job.metadata.deletion_timestamp.is_some();
     !job.is_terminal()
         && match wanted {
-            Some(wanted) => job.key().name != wanted,
+            Some(wanted) => !job.is_named(wanted),
             None => !terminating,
         }
 }

@@ -9,6 +9,7 @@
 //! No other pod is expected to write to the target during the restore.
 
 mod act;
+mod central;
 mod credentials;
 mod decide;
 mod finish;

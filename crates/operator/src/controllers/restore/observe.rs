@@ -33,6 +33,8 @@ pub struct Facts {
     pub leftovers: Vec<Arc<JobView>>,
     /// The repository stored on the target PVC, if any.
     pub stored_repository: Option<RepositoryKey>,
+    /// The operator's namespace, if the Jobs and the prime PVC are there.
+    pub central: Option<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -41,7 +43,7 @@ pub enum Target {
     New(Option<Pvc>),
     /// `spec.target.pvcRef`.
     Existing(Option<Pvc>),
-    /// `spec.target.populator`.
+    /// `spec.target.populator`, or the PVC of `spec.target.pvc` that waits for a central Job's volume.
     Populate(Populate),
     /// Not read, because the Restore is finished, invalid or only browses.
     Unread,
@@ -85,6 +87,22 @@ impl Facts {
     #[must_use]
     pub fn populates(&self) -> bool {
         self.view.spec.target.populator.is_some()
+    }
+
+    /// Whether the files are written to a prime PVC, whose volume is then rebound to the target.
+    #[must_use]
+    pub fn rebinds(&self) -> bool {
+        self.populates() || matches!(self.target, Target::Populate(_))
+    }
+
+    /// The name of the prime PVC of the current attempt. In the operator's namespace, it also differs between Restores.
+    #[must_use]
+    pub fn prime(&self) -> String {
+        let name = job::prime(&self.view);
+        match (&self.central, &self.view.metadata.uid) {
+            (Some(_), Some(uid)) => format!("{name}-{}", jobs::short_hash(uid)),
+            (_, _) => name,
+        }
     }
 
     #[must_use]
@@ -159,6 +177,7 @@ pub async fn facts(ctx: &Context, view: Arc<Restore>) -> Result<Facts, Error> {
         job: None,
         leftovers: Vec::new(),
         stored_repository: None,
+        central: None,
     };
     facts.leftovers = leftovers(ctx, &facts);
     if !facts.spec_errors.is_empty() || (facts.has_ended() && !facts.populates()) {
@@ -187,6 +206,7 @@ pub async fn facts(ctx: &Context, view: Arc<Restore>) -> Result<Facts, Error> {
         facts.source = Some(source::source(ctx, &facts.view, now).await?);
     }
     observe_repository(ctx, &mut facts).await?;
+    Box::pin(super::central::observe(ctx, &mut facts)).await?;
     Ok(facts)
 }
 
@@ -288,7 +308,9 @@ pub(super) fn target_names(restore: &Restore) -> Vec<String> {
 fn leftovers(ctx: &Context, facts: &Facts) -> Vec<Arc<JobView>> {
     let wanted = (!facts.has_ended()).then(|| job::current(&facts.view));
     let mut all = Owner::of(&*facts.view).jobs(ctx);
-    all.retain(|job| job::is_left_over(job, wanted.as_deref()));
+    all.retain(|job| {
+        job::is_left_over(job, wanted.as_deref()) || super::central::is_left_over(ctx, job, wanted.as_deref())
+    });
     all
 }
 

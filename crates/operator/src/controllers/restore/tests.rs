@@ -95,6 +95,7 @@ fn facts(spec: Value, status: Value) -> Facts {
         job: None,
         leftovers: Vec::new(),
         stored_repository: None,
+        central: None,
     }
 }
 

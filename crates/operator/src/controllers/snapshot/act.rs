@@ -121,7 +121,16 @@ pub async fn apply(
                 Err(blocked) => report_blocked(ctx, view, blocked, now).await?,
             };
         }
-        Step::Running(job) => next = monitor(ctx, view, &job, now).await?,
+        Step::Running(job) | Step::Record(job) if backup::is_untrusted(ctx, view, &job.job) => {
+            backup::cleanup(ctx, view).await?;
+            next = delete_job(ctx, &job).await?;
+        }
+        Step::Running(job) => {
+            next = match StartError::split(Box::pin(jobs::central::source::provide(ctx, &job.job)).await)? {
+                Ok(()) => monitor(ctx, view, &job, now).await?,
+                Err(blocked) => report_blocked(ctx, view, blocked, now).await?,
+            };
+        }
         Step::Record(job) => backup::record(ctx, view, &job.job, &job.output, now).await?,
         Step::DeleteJob(job) => next = delete_job(ctx, &job).await?,
     }
@@ -250,11 +259,16 @@ async fn start(
     };
     let staged = inputs.source.staged(&Owner::of(view));
     let recorded = view.status.as_ref().map(|s| (s.resolved.as_ref(), &s.staged));
-    if view.phase() != Some(SnapshotPhase::Running) || recorded != Some((Some(&resolved), &staged)) {
+    let job = jobs::central::job_status(ctx, repository, &Owner::of(view), job_name(&view.key().name));
+    let recorded_job = view.status.as_ref().and_then(|s| s.job.as_ref());
+    if view.phase() != Some(SnapshotPhase::Running)
+        || recorded != Some((Some(&resolved), &staged))
+        || recorded_job.and_then(|job| job.namespace.as_ref()) != job.namespace.as_ref()
+    {
         cleanup_abandoned_start(ctx, view).await?;
         update(ctx, view, |status| {
             (status.resolved, status.staged) = (Some(resolved), staged);
-            set_running(status, view, inputs, now);
+            set_running(status, view, inputs, job, now);
         })
         .await?;
         return Ok(Next::Settled);
@@ -297,11 +311,21 @@ async fn start(
     Ok(Next::Settled)
 }
 
-fn set_running(status: &mut SnapshotStatusView, view: &SnapshotView, inputs: &BackupInputs, now: Timestamp) {
-    let (name, pvc) = (job_name(&view.key().name), inputs.source.pvc());
-    let message = format!("Job {}/{name} is backing up PVC {pvc}.", view.key().namespace);
+fn set_running(
+    status: &mut SnapshotStatusView,
+    view: &SnapshotView,
+    inputs: &BackupInputs,
+    job: JobStatus,
+    now: Timestamp,
+) {
+    let namespace = job.namespace.clone().unwrap_or(view.key().namespace);
+    let message = format!(
+        "Job {namespace}/{} is backing up PVC {}.",
+        job.name,
+        inputs.source.pvc()
+    );
     status.phase = Some(SnapshotPhase::Running);
-    status.job = Some(JobStatus { name });
+    status.job = Some(job);
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
     if inputs.project_credentials {
         // Set once the projected Secret exists.

@@ -158,10 +158,14 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
         };
         blocked(reason, format!("SnapshotPolicy {key}: {}", error.message()))
     })?;
-    let project_credentials = policy.spec.credential_projection.iter().any(|c| c.enabled);
+    let project_credentials =
+        !repository.central && policy.spec.credential_projection.iter().any(|c| c.enabled);
     jobs::check_prerequisites(ctx, &repository, &namespace, project_credentials).await??;
     let source = Source::from_policy(&policy.spec);
     source.check(ctx, &view.key()).await?;
+    if repository.central {
+        Box::pin(jobs::central::source::check(ctx, &namespace, source.pvc())).await?;
+    }
     Ok(BackupInputs {
         snapshot,
         policy,

@@ -142,6 +142,9 @@ async fn scratch_volume(
         schedule: _, // Read by `observe`.
         parallel: _, // Read by `tuning`.
     } = spec.deep.clone().unwrap_or_default();
+    // The tenant's ResourceQuota does not apply to a volume in the operator's namespace.
+    let [capacity, storage_class_name] =
+        [capacity, storage_class_name].map(|own| own.filter(|_| !repository.central));
     let Scratch {
         capacity: default_capacity,
         storage_class_name: default_class,

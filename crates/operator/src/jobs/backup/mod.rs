@@ -40,6 +40,15 @@ pub async fn find(ctx: &Context, view: &SnapshotView) -> Result<Option<MoverJob>
     owner.find(ctx, Some(names::OP_BACKUP), Some(&name)).await
 }
 
+/// Whether the Job runs in the Snapshot's namespace although its repository now uses central movers.
+#[must_use]
+pub fn is_untrusted(ctx: &Context, view: &SnapshotView, job: &JobView) -> bool {
+    let repository = view
+        .recorded_repository()
+        .and_then(|key| ctx.cache.repository(&key));
+    super::central::is_untrusted(ctx, repository.as_deref(), job)
+}
+
 /// The Snapshot's current entitlement to projected credentials, which its policy requests.
 #[must_use]
 pub fn credential_consumer<'a>(ctx: &Context, view: &'a SnapshotView) -> Consumer<'a> {
@@ -73,7 +82,7 @@ pub async fn expire_job(ctx: &Context, view: &SnapshotView) -> Result<(), Error>
             )
             && let Some(job) = crate::repository::lock::get_job(ctx, &cached.key()).await?
             && is_left(&job)
-            && owner.owns(&job)
+            && (owner.owns(&job) || owner.owns_central(ctx, &job))
         {
             let recorded = view.status.as_ref().and_then(|status| status.stats.as_ref());
             set_job_ttl(ctx, view, &job, recorded).await?;
@@ -129,9 +138,16 @@ pub async fn record(
     output: &Output,
     now: Timestamp,
 ) -> Result<(), Error> {
+    let no_result = Output::Missing(super::NoResult::NoPod);
+    let output = if is_untrusted(ctx, view, job) {
+        &no_result
+    } else {
+        output
+    };
     vanished::report(ctx, view, output, now).await?;
     // Clean up first, because the Job is not reconciled again. A failure must not cost the result.
-    match cleanup(ctx, view).await {
+    let released = Box::pin(super::central::source::release(ctx, job)).await;
+    match cleanup(ctx, view).await.and(released) {
         Ok(()) => {}
         Err(Error::NotLeader) => return Err(Error::NotLeader),
         Err(error) => tracing::warn!(snapshot = %view.key(), %error, "backup cleanup failed"),

@@ -1,0 +1,172 @@
+//! Runs the Jobs of a tenant's Snapshots, Restores and SnapshotPolicies in the operator's namespace, so that the tenant
+//! never has the repository's keys (`docs/design/central-movers.md`).
+//!
+//! A central Job has the same lifecycle as any other. It differs in its namespace, its name and its limits, and it has
+//! a label in place of an owner reference.
+
+pub mod gc;
+pub mod source;
+
+use super::operation::Access;
+use super::{Blocked, Mover, Owner, StartError, blocked};
+use crate::cache::views::{JobState, JobView, RepositoryView};
+use crate::context::{Context, Error};
+use holdfast_api::backend::Location;
+use holdfast_api::names;
+use holdfast_api::snapshot::JobStatus;
+use holdfast_core::reasons::Reason;
+use holdfast_protocol::work::Operation;
+use holdfast_runtime::read;
+use kube::api::ListParams;
+
+/// A finished Job keeps its temporary volume, which no ResourceQuota of the tenant covers.
+pub(super) const MAX_TTL_SECONDS: i32 = 60;
+/// Upper bounds of a tenant's `spec.failurePolicy`.
+const MAX_RETRIES: i32 = 6;
+const MAX_DEADLINE_SECONDS: i64 = 7 * 24 * 3600;
+
+/// Accepts or refuses `spec.execution.mode: Central`. A refused repository gets no Job in any namespace.
+pub(super) fn check_enabled(ctx: &Context, repository: &RepositoryView) -> Result<(), Blocked> {
+    if !repository.central || ctx.settings.central_movers {
+        return Ok(());
+    }
+    let message = format!(
+        "{} sets spec.execution.mode: Central, which this installation does not allow. Set the Helm value \
+         features.centralMovers.enabled: true.",
+        repository.key
+    );
+    Err(Blocked::new(Reason::FeatureDisabled, message))
+}
+
+/// The namespace of all Jobs of the repository, if it uses central movers.
+#[must_use]
+pub fn namespace<'a>(ctx: &'a Context, repository: &RepositoryView) -> Option<&'a str> {
+    repository.central.then_some(ctx.settings.namespace.as_str())
+}
+
+/// Whether tenants request the operation. The other operations belong to objects in the operator's namespace.
+pub(super) fn applies_to(operation: &Operation) -> bool {
+    matches!(
+        operation,
+        Operation::Backup { .. }
+            | Operation::Pin { .. }
+            | Operation::Verify { .. }
+            | Operation::Resolve { .. }
+            | Operation::Browse { .. }
+            | Operation::Restore { .. }
+    )
+}
+
+/// The value of `status.job` for the owner's Job `name`.
+#[must_use]
+pub fn job_status(ctx: &Context, repository: &RepositoryView, owner: &Owner, name: String) -> JobStatus {
+    let namespace = namespace(ctx, repository).map(str::to_owned);
+    let name = match namespace {
+        Some(_) => owner.central_job_name(&name),
+        None => name,
+    };
+    JobStatus { name, namespace }
+}
+
+/// Whether the Job runs in the operator's namespace for a tenant's object.
+#[must_use]
+pub fn is_central(ctx: &Context, job: &JobView) -> bool {
+    job.tenant(&ctx.settings.namespace).is_some()
+}
+
+/// Whether a tenant's Job predates the repository's switch to central movers. The tenant can falsify its result.
+pub(super) fn is_untrusted(ctx: &Context, repository: Option<&RepositoryView>, job: &JobView) -> bool {
+    repository.is_some_and(|repository| repository.central) && !is_central(ctx, job)
+}
+
+/// Blocks every pod that would open a central repository outside the operator's namespace.
+pub(super) fn check_placement(ctx: &Context, mover: &Mover) -> Result<(), Blocked> {
+    check_enabled(ctx, &mover.repository)?;
+    let actual = mover.key().namespace;
+    let Some(required) = namespace(ctx, &mover.repository).filter(|required| *required != actual) else {
+        return Ok(());
+    };
+    let message = format!(
+        "{} uses central movers, so no pod in namespace {actual} may open it. Run its maintenance, replication and \
+         web UI in namespace {required}.",
+        mover.repository.key
+    );
+    Err(Blocked::new(Reason::NamespaceNotAllowed, message))
+}
+
+/// Checks the Job's placement, and removes from a central Job what the tenant must not decide. [`Mover::configure`]
+/// has already ignored most of `spec.mover`.
+pub(super) fn confine(ctx: &Context, mover: &mut Mover) -> Result<(), Blocked> {
+    check_placement(ctx, mover)?;
+    if mover.central.is_none() {
+        return Ok(());
+    }
+    // The controllers reject this earlier, but a tenant can replace its PVC in between.
+    if mover.block {
+        return Err(Blocked::new(
+            Reason::StagingFailed,
+            "Central movers do not support block volumes.",
+        ));
+    }
+    // A persistent cache would be a volume that outlives the Job without an owner.
+    (mover.project_credentials, mover.cache_owner) = (false, None);
+    mover.backoff_limit = mover.backoff_limit.min(MAX_RETRIES);
+    mover.active_deadline_seconds = mover.active_deadline_seconds.min(MAX_DEADLINE_SECONDS);
+    let defaults = mover.repository.mover_defaults();
+    let writes_files = mover.profile.mount == Access::ReadWrite
+        && matches!(
+            mover.repository.storage().location(),
+            Some(Location::Pvc(_) | Location::Nfs(_))
+        );
+    // Other tenants' Jobs could not read repository files that have this tenant's group.
+    let repository_group = defaults.group().unwrap_or(super::mover::MOVER_UID);
+    if let Some(group) = mover
+        .settings
+        .group()
+        .filter(|group| writes_files && *group != repository_group)
+    {
+        mover
+            .settings
+            .security_context
+            .get_or_insert_default()
+            .run_as_group = Some(repository_group);
+        let pod = mover.settings.pod_security_context.get_or_insert_default();
+        pod.supplemental_groups.get_or_insert_default().push(group);
+    }
+    // Other steps copy tolerations from the tenant's pods.
+    mover.settings.tolerations = defaults.tolerations;
+    Ok(())
+}
+
+/// Counts the other Jobs of the same tenant and operation, uncached. A Job keeps its slot until it is gone, unless it
+/// has succeeded and its result is recorded, so that failures cannot pile up temporary volumes.
+pub(super) async fn occupied_slots(ctx: &Context, mover: &Mover) -> Result<usize, Error> {
+    let selector = format!(
+        "{}={},{}={}",
+        names::TENANT_LABEL,
+        mover.owner.key.namespace,
+        names::OP_LABEL,
+        mover.profile.label
+    );
+    let (key, params) = (mover.key(), ListParams::default().labels(&selector));
+    let jobs: Vec<JobView> = read::list(&ctx.api(&key.namespace), &params).await?;
+    let is_done =
+        |job: &JobView| job.state() == JobState::Succeeded && job.spec.ttl_seconds_after_finished.is_some();
+    Ok(jobs
+        .iter()
+        .filter(|job| job.key() != key && !is_done(job))
+        .count())
+}
+
+/// Blocks if a tenant that occupies this many slots may not start another Job.
+pub(super) fn check_slots(ctx: &Context, occupied: usize) -> Result<(), StartError> {
+    let limit = ctx.settings.central_jobs_per_namespace;
+    if occupied < limit as usize {
+        return Ok(());
+    }
+    let message = format!(
+        "Waiting for another Job of this namespace to finish: the Helm value \
+         features.centralMovers.maxJobsPerNamespace is {limit}."
+    );
+    Err(blocked(Reason::ConcurrencyLimitReached, message))
+}

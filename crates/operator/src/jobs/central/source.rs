@@ -1,0 +1,233 @@
+//! Makes a tenant's CSI snapshot readable for a backup Job in the operator's namespace.
+//!
+//! The VolumeSnapshot is taken in the tenant's namespace as usual. A second VolumeSnapshotContent, which never deletes
+//! the storage snapshot, imports it into the operator's namespace. The Job is created first and describes these
+//! objects in an annotation, so a tenant has no more copies than Jobs.
+
+use crate::cache::views::JobView;
+use crate::context::{Context, Error};
+use crate::jobs::operation::DEFAULT_STARTUP_SECONDS;
+use crate::jobs::owner::controller_reference;
+use crate::jobs::{Mover, Source, StartError, blocked, managed_metadata, staging};
+use holdfast_api::names;
+use holdfast_api::policy::CopyMethod;
+use holdfast_core::hash::hex_digest_of;
+use holdfast_core::reasons::Reason;
+use holdfast_runtime::read::find;
+use holdfast_runtime::write::WriteError;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kube::ResourceExt;
+use kube::api::{Api, DynamicObject, PropagationPolicy};
+use serde_json::{Value, json};
+
+/// With node-local storage, this label names the node whose snapshotter manages a VolumeSnapshotContent.
+const SNAPSHOTTER_LABEL: &str = "snapshot.storage.kubernetes.io/managed-by";
+/// Upper bound of the time that a pod may wait for its volume.
+const MAX_STARTUP_SECONDS: i64 = 6 * 3600;
+
+/// Checks that the source PVC is a filesystem that is really bound, and returns its volume.
+pub async fn check(ctx: &Context, namespace: &str, pvc: &str) -> Result<PersistentVolume, StartError> {
+    let claim = find(&ctx.api::<PersistentVolumeClaim>(namespace), pvc)
+        .await?
+        .unwrap_or_default();
+    let spec = claim.spec.unwrap_or_default();
+    if spec.volume_mode.as_deref() == Some("Block") {
+        let message = format!(
+            "PVC {pvc} is a block volume, which central movers cannot back up. Use a Repository in this namespace."
+        );
+        return Err(blocked(Reason::StagingFailed, message));
+    }
+    let volume = match spec.volume_name {
+        Some(name) => find(&Api::<PersistentVolume>::all(ctx.client.clone()), &name).await?,
+        None => None,
+    };
+    // A PVC can name any volume. Only the volume's own reference proves the binding.
+    let bound_to = |volume: &PersistentVolume| volume.spec.as_ref()?.claim_ref.as_ref()?.uid.clone();
+    let volume = volume.filter(|volume| bound_to(volume).is_some_and(|uid| Some(uid) == claim.metadata.uid));
+    let message = format!("PVC {pvc} is not bound to a volume. The backup starts once it is.");
+    volume.ok_or_else(|| blocked(Reason::StagingFailed, message))
+}
+
+/// Takes the tenant's VolumeSnapshot, and adds the PVC that [`provide`] will create to the Job.
+pub(in crate::jobs) async fn prepare(
+    ctx: &Context,
+    source: &Source,
+    mover: &mut Mover,
+) -> Result<(), StartError> {
+    let copy = match source {
+        Source::Copy(copy) if copy.method == CopyMethod::Snapshot => copy,
+        Source::Copy(_) | Source::Direct(_) => {
+            return Err(blocked(
+                Reason::StagingFailed,
+                "Central movers need copyMethod: Snapshot.",
+            ));
+        }
+    };
+    let owner = mover.owner.clone();
+    let volume = check(ctx, &owner.key.namespace, source.pvc()).await?;
+    let mut claim = copy.claim_spec(ctx, &owner).await?;
+    let content = verified_content(ctx, mover, &volume).await?;
+    // A Job that replaces another gets new objects, because a VolumeSnapshotContent binds only once.
+    let unique = hex_digest_of([owner.uid.clone(), ctx.clock.now().to_string()], 12);
+    let name = format!("{}{unique}", names::CENTRAL_STAGE_PREFIX);
+    claim["dataSource"]["name"] = json!(name);
+    // The size in the tenant's VolumeSnapshot is not trusted.
+    let capacity = json!(volume.spec)["capacity"]["storage"].clone();
+    claim["resources"]["requests"]["storage"] = match content.data["status"]["restoreSize"].as_i64() {
+        Some(bytes) if bytes > 0 => json!(bytes.to_string()),
+        Some(_) | None => capacity,
+    };
+    let original = &content.data["spec"];
+    let mut imported = json!({
+        "deletionPolicy": "Retain",
+        "driver": original["driver"],
+        "source": { "snapshotHandle": content.data["status"]["snapshotHandle"] },
+        "volumeSnapshotRef": { "namespace": ctx.settings.namespace, "name": name },
+    });
+    for field in ["volumeSnapshotClassName", "sourceVolumeMode"] {
+        if !original[field].is_null() {
+            imported[field] = original[field].clone();
+        }
+    }
+    let snapshotter = content.labels().get(SNAPSHOTTER_LABEL);
+    let plan = json!({ "name": name, "content": imported, "snapshotter": snapshotter, "claim": claim });
+    mover.annotate(names::CENTRAL_SOURCE, plan);
+    let extra = copy.timeout().map_or(i64::MAX, |timeout| timeout.as_secs());
+    let seconds = mover.startup_seconds.unwrap_or(DEFAULT_STARTUP_SECONDS);
+    mover.startup_seconds = Some(seconds.saturating_add(extra).min(MAX_STARTUP_SECONDS));
+    mover.fs_group_changes_sources = !copy.read_only;
+    mover.sources.push((name, source.mount_path()));
+    Ok(())
+}
+
+/// The VolumeSnapshotContent of the tenant's VolumeSnapshot, if it was taken of `volume`. A tenant can replace the
+/// VolumeSnapshot, so only its UID is used. The content is cluster-scoped and written by the snapshot controller.
+async fn verified_content(
+    ctx: &Context,
+    mover: &Mover,
+    volume: &PersistentVolume,
+) -> Result<DynamicObject, StartError> {
+    let (namespace, name) = (&mover.owner.key.namespace, staging::name(&mover.owner));
+    let snapshots = staging::api(ctx, namespace, &staging::volume_snapshots());
+    let uid = find(&snapshots, &name)
+        .await?
+        .and_then(|snapshot| snapshot.uid())
+        .ok_or(Error::Conflict)?;
+    let content = find(&staging::contents(ctx), &format!("snapcontent-{uid}")).await?;
+    let csi = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
+    let is_of_volume = |content: &DynamicObject| {
+        let spec = &content.data["spec"];
+        spec["volumeSnapshotRef"]["uid"] == uid
+            && content.data["status"]["snapshotHandle"].is_string()
+            && csi.is_some_and(|csi| {
+                spec["driver"] == csi.driver && spec["source"]["volumeHandle"] == csi.volume_handle
+            })
+    };
+    let message =
+        format!("VolumeSnapshot {name} is not a snapshot of the source PVC. Delete that VolumeSnapshot.");
+    content
+        .filter(is_of_volume)
+        .ok_or_else(|| blocked(Reason::StagingFailed, message))
+}
+
+/// What [`prepare`] recorded in a central backup Job.
+fn plan_of(ctx: &Context, job: &JobView) -> Option<(String, Value)> {
+    let text = job
+        .annotation(names::CENTRAL_SOURCE)
+        .filter(|_| super::is_central(ctx, job))?;
+    let plan: Value = serde_json::from_str(text).ok()?;
+    Some((plan["name"].as_str()?.to_owned(), plan))
+}
+
+/// The name of the temporary objects of a central backup Job.
+pub(super) fn name_of(ctx: &Context, job: &JobView) -> Option<String> {
+    plan_of(ctx, job).map(|(name, _)| name)
+}
+
+/// Creates the VolumeSnapshotContent, VolumeSnapshot and PVC that the pod of a central backup Job waits for. Does
+/// nothing for other Jobs. The Job owns the last two; [`super::gc`] covers the first.
+pub async fn provide(ctx: &Context, job: &JobView) -> Result<(), StartError> {
+    let Some((name, plan)) = plan_of(ctx, job).filter(|_| job.metadata.deletion_timestamp.is_none()) else {
+        return Ok(());
+    };
+    let key = job.key();
+    let claims = staging::api(ctx, &key.namespace, &staging::pvcs());
+    if find(&claims, &name).await?.is_some() {
+        return Ok(());
+    }
+    let resource = staging::snapshot_resource("VolumeSnapshotContent", "volumesnapshotcontents");
+    let mut content = DynamicObject::new(&name, &resource).data(json!({ "spec": plan["content"] }));
+    let labels = [
+        (names::MANAGED_BY_LABEL, Some(names::MANAGED_BY)),
+        (names::TENANT_LABEL, job.label(names::TENANT_LABEL)),
+        (SNAPSHOTTER_LABEL, plan["snapshotter"].as_str()),
+    ];
+    for (label, value) in labels {
+        content
+            .labels_mut()
+            .extend(value.map(|value| (label.to_owned(), value.to_owned())));
+    }
+    content
+        .annotations_mut()
+        .insert(names::CENTRAL_JOB.to_owned(), key.name.clone());
+    create(ctx, &staging::contents(ctx), &content).await?;
+    let snapshot = json!({ "source": { "volumeSnapshotContentName": name } });
+    for (resource, spec) in [
+        (staging::volume_snapshots(), snapshot),
+        (staging::pvcs(), plan["claim"].clone()),
+    ] {
+        let mut object = DynamicObject::new(&name, &resource).data(json!({ "spec": spec }));
+        object.metadata = managed_metadata(&key.namespace, &name);
+        object
+            .owner_references_mut()
+            .push(controller_reference("batch/v1", "Job", &key.name, job.uid()));
+        create(ctx, &staging::api(ctx, &key.namespace, &resource), &object).await?;
+    }
+    Ok(())
+}
+
+async fn create(ctx: &Context, api: &Api<DynamicObject>, object: &DynamicObject) -> Result<(), StartError> {
+    let error = match ctx.writer.create(api, object).await {
+        Ok(_) | Err(WriteError::Conflict) => return Ok(()),
+        Err(error) => Error::from(error),
+    };
+    if !error.is_rejection() {
+        return Err(error.into());
+    }
+    let message = format!("Cannot create the central copy {}: {error}", object.name_any());
+    Err(blocked(Reason::ApiRequestRejected, message))
+}
+
+/// Deletes the objects that [`provide`] created for the Job.
+pub(in crate::jobs) async fn release(ctx: &Context, job: &JobView) -> Result<(), Error> {
+    match name_of(ctx, job) {
+        Some(name) => delete(ctx, &name).await,
+        None => Ok(()),
+    }
+}
+
+/// Deletes the VolumeSnapshotContent last, because it is how the garbage collection finds the others.
+pub(super) async fn delete(ctx: &Context, name: &str) -> Result<(), Error> {
+    let namespace = &ctx.settings.namespace;
+    for api in [
+        staging::api(ctx, namespace, &staging::pvcs()),
+        staging::api(ctx, namespace, &staging::volume_snapshots()),
+        staging::contents(ctx),
+    ] {
+        let Some(object) = find(&api, name).await? else {
+            continue;
+        };
+        if let Some(volume) = object.data["spec"]["volumeName"].as_str()
+            && let Some(volume) = find(&Api::<PersistentVolume>::all(ctx.client.clone()), volume).await?
+        {
+            staging::stop_retaining(ctx, &volume).await?;
+        }
+        if object.metadata.deletion_timestamp.is_none() {
+            let uid = object.uid().unwrap_or_default();
+            ctx.writer
+                .delete(&api, name, &uid, None, PropagationPolicy::Background)
+                .await?;
+        }
+    }
+    Ok(())
+}
