@@ -42,12 +42,12 @@ pub struct Args {
 
 /// Everything that one value of the annotation approves.
 #[derive(Debug)]
-struct Review {
-    value: String,
+pub struct Review {
+    pub value: String,
     /// Terminating Snapshots, whose data is deleted at once.
-    wave: Vec<Deletion>,
+    pub wave: Vec<Deletion>,
     /// Snapshots in the bin, which still expire on their own dates.
-    binned: Vec<Deletion>,
+    pub binned: Vec<Deletion>,
 }
 
 /// Runs `approve`.
@@ -104,7 +104,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
 }
 
 /// Gets the named repository, or else the only visible one with held deletions. Fails if there are several.
-async fn find(connection: &Connection, object: Option<&str>) -> Result<Option<RepositoryView>> {
+pub async fn find(connection: &Connection, object: Option<&str>) -> Result<Option<RepositoryView>> {
     if let Some(object) = object {
         let key = Target::repository(object, &connection.namespace)?;
         let found = read::repository(connection, &key).await;
@@ -136,7 +136,7 @@ async fn find(connection: &Connection, object: Option<&str>) -> Result<Option<Re
 }
 
 /// Lists every namespace that can use the repository. An approval without a complete review is left to kubectl.
-async fn read_affected(
+pub async fn read_affected(
     connection: &Connection,
     view: &RepositoryView,
     operator_namespace: &str,
@@ -181,7 +181,7 @@ fn ensure_complete(
 
 impl Review {
     /// Returns `None` if nothing is held. `latest_held_deletion_at` covers Snapshots whose conditions are not written yet.
-    fn new(
+    pub fn new(
         key: &RepositoryKey,
         latest_held_deletion_at: Option<Timestamp>,
         listing: &Listing,
@@ -260,7 +260,8 @@ pub async fn require(connection: &Connection, key: &RepositoryKey, verbs: &[&str
     connection.require_permissions(permissions).await
 }
 
-async fn write(connection: &Connection, key: &RepositoryKey, value: &str) -> Result<()> {
+/// Sets the annotation that approves the deletions up to the time `value`.
+pub async fn write(connection: &Connection, key: &RepositoryKey, value: &str) -> Result<()> {
     let annotation = Approval::MassDeletion.annotation();
     let patch = Patch::Merge(json!({ "metadata": { "annotations": { annotation: value } } }));
     let params = PatchParams {

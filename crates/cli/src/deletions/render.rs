@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::Snapshot;
 use jiff::Timestamp;
+use serde::Serialize;
 
 use super::{Deletion, State, argument};
 use crate::output::{cell, table};
@@ -96,8 +97,17 @@ fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
     text
 }
 
-/// Shows for each PVC which snapshots will be deleted, and which of `snapshots` remain in the same repository.
-pub fn review(deleted: &[Deletion], snapshots: &[Snapshot], style: Style) -> String {
+/// What a deletion takes from each PVC.
+#[derive(Debug, Serialize)]
+pub struct Loss {
+    /// The cells of the table of [`review`].
+    pub rows: Vec<[String; 8]>,
+    /// Set if a PVC loses all of its Snapshots.
+    pub warning: Option<String>,
+}
+
+/// Finds for each PVC which snapshots will be deleted, and which of `snapshots` remain in the same repository.
+pub fn loss(deleted: &[Deletion], snapshots: &[Snapshot]) -> Loss {
     let source = |one: &Deletion| {
         (
             one.snapshot_namespace.clone(),
@@ -133,6 +143,21 @@ pub fn review(deleted: &[Deletion], snapshots: &[Snapshot], style: Style) -> Str
             dates(left.iter()),
         ]
     });
+    let sources: BTreeSet<_> = groups.keys().map(|(source, _)| source).collect();
+    let emptied = sources
+        .iter()
+        .filter(|source| !remaining.contains_key(**source))
+        .count();
+    Loss {
+        rows: rows.collect(),
+        warning: (emptied > 0)
+            .then(|| format!("No Snapshot remains for {emptied} of {} PVCs.", sources.len())),
+    }
+}
+
+/// Formats the [`loss`] as a table.
+pub fn review(deleted: &[Deletion], snapshots: &[Snapshot], style: Style) -> String {
+    let Loss { rows, warning } = loss(deleted, snapshots);
     let headings = [
         "NAMESPACE",
         "POLICY",
@@ -144,13 +169,7 @@ pub fn review(deleted: &[Deletion], snapshots: &[Snapshot], style: Style) -> Str
         "REMAINING TAKEN",
     ];
     let mut text = table(headings.map(|heading| (heading, true)), rows);
-    let sources: BTreeSet<_> = groups.keys().map(|(source, _)| source).collect();
-    let emptied = sources
-        .iter()
-        .filter(|source| !remaining.contains_key(**source))
-        .count();
-    if emptied > 0 {
-        let warning = format!("No Snapshot remains for {emptied} of {} PVCs.", sources.len());
+    if let Some(warning) = warning {
         text.push_str(&format!("{}\n", style.bad(&warning)));
     }
     text
