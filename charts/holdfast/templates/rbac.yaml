@@ -95,7 +95,7 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, patch]
-  # Create and remove the temporary copies that backups read. Deletion is restricted by policies/volumes.yaml.
+  # Create and remove the temporary copies that backups read, and unreachable caches. Deletion is restricted by policies/volumes.yaml.
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots]
     verbs: [get, create, delete]

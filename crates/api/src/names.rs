@@ -197,6 +197,8 @@ pub const TENANT_LABEL: &str = "kopiur.home-operations.com/tenant-namespace";
 pub const CENTRAL_SOURCE: &str = "kopiur.home-operations.com/central-source";
 /// Annotation on the VolumeSnapshotContent of a central backup Job: the name of that Job.
 pub const CENTRAL_JOB: &str = "kopiur.home-operations.com/central-job";
+/// Name prefix of the PVCs that hold a persistent cache.
+pub const CACHE_PREFIX: &str = "holdfast-cache-";
 /// Job annotation: seconds within which the pod must start.
 pub const POD_STARTUP_SECONDS: &str = "kopiur.home-operations.com/pod-startup-seconds";
 /// Job annotation: hash of the pod settings that the Job was created with.

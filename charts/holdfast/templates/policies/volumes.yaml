@@ -87,12 +87,15 @@ spec:
     - name: the-operator
       expression: request.userInfo.username == '{{ include "holdfast.operatorUser" . }}'
   validations:
-    - expression: request.name.startsWith('holdfast-stage-')
+    - expression: >-
+        request.name.startsWith('holdfast-stage-')
+        || (request.resource.resource == 'persistentvolumeclaims' && request.name.startsWith('holdfast-cache-'))
       reason: Forbidden
-      message: the operator may delete only the temporary copies named holdfast-stage-*
+      message: the operator may delete only the temporary copies named holdfast-stage-* and its caches
       messageExpression: >-
         request.userInfo.username + ' may not delete ' + request.name
-        + ': the operator may delete only the temporary copies named holdfast-stage-*. Report this as a Holdfast bug.'
+        + ': the operator may delete only the temporary copies named holdfast-stage-* and its caches. Report this '
+        + 'as a Holdfast bug.'
 {{ include "holdfast.binding" (list . "holdfast-staging") }}
 ---
 apiVersion: admissionregistration.k8s.io/v1

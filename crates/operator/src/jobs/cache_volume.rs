@@ -3,7 +3,8 @@
 //! The cache limits always fit the volume, because the kubelet evicts a pod that exceeds an `emptyDir` size
 //! limit.
 
-use super::{Mover, StartError, blocked, job_name, managed_metadata, short_hash};
+use super::colocation::SELECTED_NODE;
+use super::{Mover, MoverJob, NoResult, Output, StartError, blocked, job_name, managed_metadata, short_hash};
 use crate::context::{Context, Error};
 use holdfast_api::mover::{CacheMode, MoverCache};
 use holdfast_api::names;
@@ -13,11 +14,15 @@ use holdfast_quota_core::amount;
 use holdfast_runtime::read::find;
 use holdfast_runtime::write::WriteError;
 use k8s_openapi::api::core::v1::{
-    PersistentVolumeClaim, PersistentVolumeClaimSpec, Volume, VolumeResourceRequirements,
+    PersistentVolumeClaim, PersistentVolumeClaimSpec, PodTemplateSpec, Volume, VolumeResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kube::ResourceExt as _;
+use kube::api::PropagationPolicy;
 use serde_json::json;
 
+/// The name of the volume in the pod.
+pub(super) const VOLUME: &str = "cache";
 /// Share of the volume that the cache may fill. The rest is for kopia's temporary files.
 const USABLE_PERCENT: u64 = 90;
 const MIB: u64 = 1024 * 1024;
@@ -108,7 +113,7 @@ fn pvc_spec(cache: &MoverCache) -> PersistentVolumeClaimSpec {
 }
 
 /// The name of the persistent cache PVC, if the mover uses one. A cache cannot be reused with another repository,
-/// user or volume spec, or on another node if its storage is local, so each combination gets its own PVC.
+/// user or volume spec, so each combination gets its own PVC.
 fn pvc_name(mover: &Mover) -> Option<String> {
     let cache = mover.cache().filter(|c| c.mode == Some(CacheMode::Persistent))?;
     let owner = mover.cache_owner.as_ref()?;
@@ -120,10 +125,13 @@ fn pvc_name(mover: &Mover) -> Option<String> {
         // The sources of a policy are backed up concurrently, possibly on different nodes.
         mover.sources.first().map(|(_, mount_path)| mount_path),
         pvc_spec(cache),
-        mover.annotations.get(names::SOURCE_NODE)
     ]);
     let hash = short_hash(&inputs.to_string());
-    Some(job_name(&format!("holdfast-cache-{}-{hash}", owner.key.name)))
+    Some(job_name(&format!(
+        "{}{}-{hash}",
+        names::CACHE_PREFIX,
+        owner.key.name
+    )))
 }
 
 /// Returns the mover's persistent cache PVC, or else an ephemeral volume.
@@ -131,15 +139,33 @@ pub(super) fn pod_volume(mover: &Mover, cache: &MoverCache) -> Volume {
     pvc_name(mover).map_or_else(|| volume(cache), |name| super::pod::pvc(&name, None))
 }
 
-/// Creates the persistent cache PVC if the mover needs one. It is garbage-collected with its owner.
-pub(super) async fn ensure_pvc(ctx: &Context, mover: &Mover) -> Result<(), StartError> {
+/// Creates the persistent cache PVC if the mover needs one. It is garbage-collected with its owner. While the
+/// PVC is terminating, which lasts as long as an old pod refers to it, `template` gets an ephemeral cache instead.
+pub(super) async fn ensure_pvc(
+    ctx: &Context,
+    mover: &Mover,
+    template: &mut PodTemplateSpec,
+) -> Result<(), StartError> {
     let (Some(name), Some(cache), Some(owner)) = (pvc_name(mover), mover.cache(), &mover.cache_owner) else {
         return Ok(());
     };
     let api = ctx.api::<PersistentVolumeClaim>(&owner.key.namespace);
     let cause = match find(&api, &name).await? {
         Some(pvc) if pvc.metadata.deletion_timestamp.is_none() => return Ok(()),
-        Some(_) => "the PVC is terminating. Delete the finished Jobs that still mount it.".to_owned(),
+        Some(_) => {
+            let volumes = template
+                .spec
+                .get_or_insert_default()
+                .volumes
+                .get_or_insert_default();
+            if let Some(persistent) = volumes.iter_mut().find(|volume| volume.name == VOLUME) {
+                *persistent = Volume {
+                    name: VOLUME.to_owned(),
+                    ..volume(cache)
+                };
+            }
+            return Ok(());
+        }
         None => {
             let mut metadata = managed_metadata(&owner.key.namespace, &name);
             metadata.owner_references = Some(vec![owner.reference()]);
@@ -161,6 +187,40 @@ pub(super) async fn ensure_pvc(ctx: &Context, mover: &Mover) -> Result<(), Start
         Reason::ApiRequestRejected,
         format!("Cannot create the cache PVC {name}: {cause}"),
     ))
+}
+
+/// Deletes the Job and its persistent cache if the cache is on a node where the pod cannot run, for example because the
+/// node is drained or the source has moved. Returns whether it did.
+pub(super) async fn discard_if_unreachable(ctx: &Context, job: &MoverJob) -> Result<bool, Error> {
+    // The scheduler has no structured cause. It reports this one only for a node that suits the pod otherwise.
+    let is_conflict = matches!(&job.output, Output::Missing(NoResult::Pending(cause))
+        if cause.contains("PersistentVolume's node affinity"));
+    if !is_conflict {
+        return Ok(false);
+    }
+    let pods = super::output::pods(&ctx.client, &job.job).await?;
+    let name = pods
+        .into_iter()
+        .flat_map(|pod| pod.spec.and_then(|spec| spec.volumes).unwrap_or_default())
+        .filter(|volume| volume.name == VOLUME)
+        .find_map(|volume| Some(volume.persistent_volume_claim?.claim_name));
+    let Some(name) = name else {
+        return Ok(false);
+    };
+    let api = ctx.api::<PersistentVolumeClaim>(&job.job.key().namespace);
+    // A new PVC gets this annotation only once a pod fits on a node, so the next Job cannot be replaced in turn.
+    let is_placed = |pvc: &PersistentVolumeClaim| pvc.annotations().contains_key(SELECTED_NODE);
+    let Some(pvc) = find(&api, &name).await?.filter(is_placed) else {
+        return Ok(false);
+    };
+    tracing::info!(job = %job.job.key(), pvc = %name, "discarding a cache that keeps the pod from being scheduled");
+    // The Job goes first, because its pod would wait forever for a deleted PVC.
+    super::delete(ctx, &job.job, PropagationPolicy::Foreground).await?;
+    let uid = pvc.uid().unwrap_or_default();
+    ctx.writer
+        .delete(&api, &name, &uid, None, PropagationPolicy::Background)
+        .await?;
+    Ok(true)
 }
 
 #[cfg(test)]

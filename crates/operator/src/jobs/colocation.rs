@@ -1,7 +1,7 @@
-//! Schedules a backup pod on the node where its ReadWriteOnce source PVC is in use
-//! (`docs/design/backups.md#source-volumes`).
+//! Schedules a mover on the node where its ReadWriteOnce PVC is in use, or where the source of its temporary copy is
+//! stored (`docs/design/backups.md#source-volumes`).
 //!
-//! The scheduler ignores this constraint, and a pod on another node would wait for the volume until its
+//! The scheduler ignores these constraints, and a pod on another node would wait for the volume until its
 //! deadline. User-defined affinity still applies. Other mover pods are ignored because they exit on their
 //! own.
 
@@ -12,10 +12,13 @@ use crate::cache::views::JobView;
 use holdfast_api::mover::{ColocationMode, MoverAffinity, MoverDefaults};
 use holdfast_api::names;
 use holdfast_runtime::read;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Toleration};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Toleration};
 use kube::Client;
 use kube::api::Api;
 use serde_json::{Value, json};
+
+/// The annotation in which the scheduler records the node chosen for a PVC's pod.
+pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 /// The placement of a pod that uses a PVC.
 struct Holder {
@@ -30,10 +33,8 @@ pub async fn colocate(
     mover: &mut Mover,
     pvc: &str,
 ) -> Result<(), kube::Error> {
-    match mover.settings.source_colocation.unwrap_or_default().mode {
-        ColocationMode::Auto => {}
-        // Validation rejects unknown modes.
-        ColocationMode::Disabled | ColocationMode::Unknown => return Ok(()),
+    if !is_enabled(mover) {
+        return Ok(());
     }
     let pvcs: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &mover.owner.key.namespace);
     if !read::find(&pvcs, pvc).await?.is_some_and(is_single_node) {
@@ -47,6 +48,40 @@ pub async fn colocate(
         .annotations
         .insert(names::SOURCE_NODE.to_owned(), node_of(holder));
     Ok(())
+}
+
+/// Restricts the mover to the nodes that can access the volume of `pvc`. The mover's node determines where a copy is
+/// provisioned, and node-local or zonal storage can provision it only beside the original.
+pub async fn follow_volume(
+    client: &Client,
+    workloads: &Workloads,
+    mover: &mut Mover,
+    pvc: &str,
+) -> Result<(), kube::Error> {
+    if !is_enabled(mover) {
+        return Ok(());
+    }
+    let pvcs: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &mover.owner.key.namespace);
+    let Some(name) = read::find(&pvcs, pvc)
+        .await?
+        .and_then(|pvc| pvc.spec?.volume_name)
+    else {
+        return Ok(());
+    };
+    let volume = read::find(&Api::<PersistentVolume>::all(client.clone()), &name).await?;
+    let Some(nodes) = volume.and_then(|volume| volume.spec?.node_affinity?.required) else {
+        return Ok(());
+    };
+    require(&mut mover.settings, &json!(nodes.node_selector_terms));
+    inherit_tolerations(workloads, mover, pvc).await
+}
+
+fn is_enabled(mover: &Mover) -> bool {
+    match mover.settings.source_colocation.unwrap_or_default().mode {
+        ColocationMode::Auto => true,
+        // Validation rejects unknown modes.
+        ColocationMode::Disabled | ColocationMode::Unknown => false,
+    }
 }
 
 /// Whether the Job's pod is pending and `pvc` has moved since the Job was created, for example after a node
@@ -69,7 +104,7 @@ pub async fn is_misplaced(client: &Client, job: &JobView, pvc: &str) -> Result<b
     })
 }
 
-/// Copies the tolerations of a pod that waits for `pvc`, because the volume is provisioned on that pod's
+/// Copies the tolerations of a pod that uses or waits for `pvc`, because the volume may exist only on that pod's
 /// node.
 pub async fn inherit_tolerations(
     workloads: &Workloads,
@@ -114,6 +149,12 @@ async fn holder(workloads: &Workloads, pvc: &str) -> Result<Option<Holder>, kube
 fn require_node(settings: &mut MoverDefaults, holder: &Holder) {
     let tolerations = settings.tolerations.get_or_insert_default();
     tolerations.extend(holder.tolerations.iter().cloned());
+    let name = json!({ "key": "metadata.name", "operator": "In", "values": [holder.node] });
+    require(settings, &json!([{ "matchFields": [name] }]));
+}
+
+/// Restricts the required node affinity to the nodes that also match one of the node selector terms in `wanted`.
+fn require(settings: &mut MoverDefaults, wanted: &Value) {
     let MoverAffinity(affinity) = settings.affinity.get_or_insert(MoverAffinity(Value::Null));
     let required = &mut affinity["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
@@ -121,11 +162,18 @@ fn require_node(settings: &mut MoverDefaults, holder: &Holder) {
     if terms.is_empty() {
         terms.push(json!({}));
     }
-    // Terms are ORed, so each one must name the node.
-    for term in &mut terms {
-        let mut fields = list(&term["matchFields"]);
-        fields.push(json!({ "key": "metadata.name", "operator": "In", "values": [holder.node] }));
-        term["matchFields"] = fields.into();
+    // Terms are ORed and their requirements are ANDed, so each pair becomes one term.
+    let mut combined = Vec::new();
+    for term in &terms {
+        for other in list(wanted) {
+            let mut both = term.clone();
+            for key in ["matchExpressions", "matchFields"] {
+                if !other[key].is_null() {
+                    both[key] = [list(&term[key]), list(&other[key])].concat().into();
+                }
+            }
+            combined.push(both);
+        }
     }
-    required["nodeSelectorTerms"] = terms.into();
+    required["nodeSelectorTerms"] = combined.into();
 }

@@ -2,7 +2,7 @@
 
 use super::operation::{Cleanup, Profile};
 use super::projection::{Consumer, ProjectedSecret};
-use super::{Blocked, MoverJob, NoResult, Output, delete, set_ttl, stuck};
+use super::{Blocked, MoverJob, NoResult, Output, cache_volume, delete, set_ttl, stuck};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use holdfast_api::mover::MoverSpec;
@@ -17,7 +17,7 @@ pub enum Progress {
     Running,
     /// The API server rejects the pod.
     Blocked(Blocked),
-    /// The pod had not started and its settings have changed. The Job is being deleted, because a pod template is
+    /// The pod had not started and its settings or its cache have changed. The Job is being deleted, because a pod template is
     /// immutable, and the controller creates it again.
     Replaced,
     /// The Job has succeeded or failed.
@@ -86,6 +86,10 @@ pub async fn monitor(
         tracing::info!(job = %job.job.key(), "replacing a Job that has not started because its settings changed");
         // Foreground deletion keeps the old and the new pod from overlapping.
         delete(ctx, &job.job, PropagationPolicy::Foreground).await?;
+        return Ok(Progress::Replaced);
+    }
+    // Without its repository, the Job could not be created again.
+    if repository.is_some() && Box::pin(cache_volume::discard_if_unreachable(ctx, job)).await? {
         return Ok(Progress::Replaced);
     }
     Ok(

@@ -156,8 +156,8 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
         .await?;
     }
     super::mirror::apply(ctx, mover).await?;
-    super::cache_volume::ensure_pvc(ctx, mover).await?;
     let template = &mut job.spec.get_or_insert_default().template;
+    super::cache_volume::ensure_pvc(ctx, mover, template).await?;
     Box::pin(super::ca_bundle::provide(ctx, mover, template)).await?;
     let created = async {
         ensure_service_account(ctx, &key.namespace).await?;

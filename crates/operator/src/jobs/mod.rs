@@ -27,6 +27,7 @@ mod drive;
 pub mod exec;
 mod lifecycle;
 pub mod limits;
+mod lost_node;
 mod mirror;
 mod mover;
 mod operation;

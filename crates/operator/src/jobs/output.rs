@@ -63,6 +63,12 @@ pub enum NoResult {
     /// The pod did not start within this many seconds.
     #[error("podStartupDeadlineSeconds was exceeded after {0} s, because {1}")]
     StartupTimeout(i64, String),
+    /// The kubelet of this node no longer reports on the pod.
+    #[error(
+        "node {0} does not respond. If it is powered off, release its pods and volumes with `kubectl taint node {0} \
+         node.kubernetes.io/out-of-service=nodeshutdown:NoExecute`"
+    )]
+    NodeLost(String),
     /// The container is running.
     #[error("the pod has not finished")]
     Running,
@@ -114,7 +120,7 @@ impl MoverJob {
         created.is_some_and(|t| now.duration_since(t.0) > USUAL_STARTUP)
     }
 
-    /// Whether the Job still has no running pod after the usual startup time.
+    /// Whether the Job has no running pod on a responsive node after the usual startup time.
     #[must_use]
     pub fn is_slow_to_start(&self, now: Timestamp) -> bool {
         let cause = self.output.outcome().err();
@@ -122,7 +128,7 @@ impl MoverJob {
             cause,
             Some(NoResult::NoPod | NoResult::PodRejected(_) | NoResult::Creating | NoResult::Pending(_))
         );
-        waiting && self.is_past_startup(now)
+        (waiting || matches!(cause, Some(NoResult::NodeLost(_)))) && self.is_past_startup(now)
     }
 
     /// Describes an unfinished Job for a condition.

@@ -288,7 +288,7 @@ fn runtime_mounts(mover: &Mover) -> Vec<Mount> {
         Mount::new("tmp", "/tmp", cache_volume::empty_dir(None)),
     ];
     let cache = mover.cache().map(|cache| cache_volume::pod_volume(mover, cache));
-    mounts.extend(cache.map(|volume| Mount::new("cache", CACHE_DIR, volume)));
+    mounts.extend(cache.map(|volume| Mount::new(cache_volume::VOLUME, CACHE_DIR, volume)));
     mounts
 }
 

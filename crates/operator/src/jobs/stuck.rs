@@ -1,8 +1,8 @@
-//! Handles Jobs that would otherwise stay unfinished until their deadline: the pod cannot start, or an injected
-//! sidecar keeps running after the backup or restore container has exited.
+//! Handles Jobs that would otherwise stay unfinished until their deadline: the pod cannot start, its node is lost, or
+//! an injected sidecar keeps running after the backup or restore container has exited.
 
 use super::operation::Profile;
-use super::{MoverJob, NoResult, Output, short_hash};
+use super::{MoverJob, NoResult, Output, lost_node, short_hash};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::Context;
 use holdfast_api::mover::MoverSpec;
@@ -33,7 +33,7 @@ pub fn ended_early(job: &JobView) -> bool {
     conditions.any(|c| c.reason.as_deref() == Some(ENDED_EARLY))
 }
 
-/// Marks an unfinished Job as finished if only sidecars are left or its startup deadline has passed.
+/// Marks an unfinished Job as finished if only sidecars are left, its node is lost or its startup deadline has passed.
 pub fn detect(observed: &mut MoverJob, pods: &[Pod], now: Timestamp) {
     let job = &observed.job;
     if job.is_terminal() || job.spec.suspend == Some(true) || job.metadata.deletion_timestamp.is_some() {
@@ -41,6 +41,14 @@ pub fn detect(observed: &mut MoverJob, pods: &[Pod], now: Timestamp) {
     }
     if let Some(code) = pods.iter().find_map(exit_code_behind_sidecar) {
         return end_early(observed, code == 0);
+    }
+    if let Some((pod, node)) = pods.iter().find_map(|pod| Some((pod, lost_node::of(pod, now)?))) {
+        let is_abandoned = lost_node::is_abandoned(job, pod, now);
+        observed.output = Output::Missing(NoResult::NodeLost(node.to_owned()));
+        if is_abandoned {
+            end_early(observed, false);
+        }
+        return;
     }
     let configured = job
         .annotation(names::POD_STARTUP_SECONDS)

@@ -1,7 +1,8 @@
-//! Tests that a backup pod is scheduled on the node where its source PVC is mounted.
+//! Tests the node on which a mover is scheduled, and what happens when that node is drained or lost.
 
 use crate::cluster_repository::SHARED;
-use crate::fixture::{Fixture, JOBS, repository_path};
+use crate::csi::{advance, csi};
+use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use crate::projection::{policy_path, projection_fixture};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -164,4 +165,176 @@ async fn bound_access_modes_take_precedence() {
         });
         assert_eq!(mover(&fixture).await["affinity"], expected, "{more}");
     }
+}
+
+#[tokio::test]
+async fn copy_is_read_where_the_source_volume_is_stored() {
+    let has = |key: &str| json!({ "key": key, "operator": "Exists" });
+    let term = |keys: &[&str]| json!({ "matchExpressions": Vec::from_iter(keys.iter().map(|key| has(key))) });
+    let own = affinity(json!([term(&["own"])]));
+    let both = affinity(json!([term(&["own", "x"]), term(&["own", "y"])]));
+    for (mode, is_local, expected) in [
+        ("Auto", true, [both, json!([has("there")])]),
+        ("Auto", false, [own.clone(), Value::Null]),
+        ("Disabled", true, [own.clone(), Value::Null]),
+    ] {
+        let fixture = csi(json!({ "mover": { "affinity": own, "sourceColocation": { "mode": mode } } }));
+        pod(&fixture, "there", "Running", "data");
+        if is_local {
+            fixture.server.edit("/api/v1/persistentvolumes/v", |volume| {
+                volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"] =
+                    json!([term(&["x"]), term(&["y"])]);
+            });
+        }
+        advance(&fixture).await;
+        let mover = mover(&fixture).await;
+        let placement = [mover["affinity"].clone(), mover["tolerations"].clone()];
+        assert_eq!(placement, expected, "{mode}, local: {is_local}");
+    }
+}
+
+fn ago(seconds: i64) -> Timestamp {
+    Timestamp::now() - SignedDuration::from_secs(seconds)
+}
+
+/// Gives the Job `name` a minute-old pod with this status, and returns the path of the pod.
+fn start_pod(fixture: &Fixture, name: &str, node: Option<&str>, status: Value) -> String {
+    let (job_path, path) = (format!("{JOBS}/{name}"), format!("{PODS}/{name}-x"));
+    fixture.end(&job_path, "", true);
+    fixture
+        .server
+        .edit(&job_path, |job| job["status"] = json!({ "active": 1 }));
+    let mut spec = fixture.server.get(&job_path).unwrap()["spec"]["template"]["spec"].take();
+    spec["nodeName"] = json!(node);
+    fixture
+        .server
+        .edit(&path, |pod| (pod["spec"], pod["status"]) = (spec, status));
+    for path in [&job_path, &path] {
+        fixture.server.set_created(path, ago(60));
+    }
+    path
+}
+
+fn unschedulable(message: &str) -> Value {
+    let condition =
+        json!({ "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message });
+    json!({ "phase": "Pending", "conditions": [condition] })
+}
+
+#[tokio::test]
+async fn pending_restore_follows_its_target() {
+    for overwrite in [false, true] {
+        let fixture = Fixture::new(10);
+        fixture.restore_of(json!({ "options": { "overwriteFiles": overwrite } }));
+        in_use(&fixture, "ReadWriteOnce");
+        fixture.writing_job().await;
+        start_pod(&fixture, "back-restore", None, unschedulable("cordoned"));
+        for node in ["there", "moved"] {
+            pod(&fixture, "there", "Succeeded", "data");
+            pod(&fixture, node, "Running", "data");
+            fixture.reconcile_restore().await;
+            let job = fixture.server.get(&format!("{JOBS}/back-restore")).unwrap();
+            assert_eq!(job["spec"]["template"]["spec"]["affinity"], node_affinity(node));
+        }
+    }
+}
+
+#[tokio::test]
+async fn cache_is_discarded_only_if_it_keeps_the_pod_from_being_scheduled() {
+    let conflict = "1 node(s) didn't match PersistentVolume's node affinity";
+    for case @ (message, is_placed, is_protected) in [
+        (conflict, true, false),
+        (conflict, true, true),
+        (conflict, false, false),
+        ("1 Insufficient cpu", true, false),
+    ] {
+        let fixture = Fixture::new(10);
+        fixture
+            .server
+            .edit(&repository_path(), |r| r["spec"]["engine"] = json!("Kopia"));
+        let settings = json!({ "mover": { "cache": { "mode": "Persistent" } } });
+        let first = fixture.backup_job(settings, json!({})).await;
+        let cache = |job: &Value| {
+            let volumes = job["spec"]["template"]["spec"]["volumes"].as_array().unwrap();
+            volumes.iter().find(|v| v["name"] == "cache").unwrap().clone()
+        };
+        let name = cache(&first)["persistentVolumeClaim"]["claimName"].take();
+        let path = PVC.replace("data", name.as_str().unwrap());
+        fixture.server.edit(&path, |pvc| {
+            if is_placed {
+                pvc["metadata"]["annotations"] = json!({ "volume.kubernetes.io/selected-node": "there" });
+            }
+            if is_protected {
+                pvc["metadata"]["finalizers"] = json!(["kubernetes.io/pvc-protection"]);
+            }
+        });
+        let uid = || fixture.server.get(&path).unwrap()["metadata"]["uid"].take();
+        let old = uid();
+        start_pod(&fixture, "a", None, unschedulable(message));
+        for _ in 0..3 {
+            fixture.reconcile_snapshot("a").await;
+        }
+        let job = fixture.job_of("a").expect("a Job");
+        let discarded = message == conflict && is_placed;
+        assert_eq!(
+            job["metadata"]["uid"] != first["metadata"]["uid"],
+            discarded,
+            "{case:?}"
+        );
+        assert_eq!(uid() != old, discarded && !is_protected, "{case:?}");
+        assert_eq!(cache(&job)["emptyDir"].is_object(), is_protected, "{case:?}");
+    }
+}
+
+/// Starts the Job's pod on a node that stops responding. Kubernetes may have evicted the pod `evicted` seconds ago.
+fn lose_node(fixture: &Fixture, job: &str, evicted: Option<i64>) {
+    let status = json!({
+        "phase": "Running",
+        "conditions": [{ "type": "Ready", "status": "False" }, { "type": "ContainersReady", "status": "True" }],
+        "containerStatuses": [{ "name": "mover", "state": { "running": {} } }],
+    });
+    let path = start_pod(fixture, job, Some("lost"), status);
+    if let Some(seconds) = evicted {
+        fixture.server.edit(&path, |pod| {
+            pod["metadata"]["finalizers"] = json!(["batch.kubernetes.io/job-tracking"]);
+            pod["metadata"]["deletionTimestamp"] = json!(ago(seconds));
+        });
+        fixture.server.edit(&format!("{JOBS}/{job}"), |job| {
+            job["status"] = json!({ "terminating": 1 })
+        });
+    }
+}
+
+#[tokio::test]
+async fn backup_on_a_lost_node_fails_once_its_pod_is_evicted() {
+    for (evicted, phase) in [(None, "Running"), (Some(-600), "Running"), (Some(60), "Failed")] {
+        let fixture = Fixture::new(10);
+        fixture.backup_job(json!({}), json!({})).await;
+        lose_node(&fixture, "a", evicted);
+        fixture.reconcile_snapshot("a").await;
+        let status = fixture.server.get(&snapshot_path("a")).unwrap()["status"].take();
+        assert_eq!(status["phase"], phase, "{status}");
+        assert!(
+            status.to_string().contains("node lost does not respond"),
+            "{status}"
+        );
+        assert_eq!(fixture.job_of("a").is_none(), phase == "Failed", "{evicted:?}");
+    }
+}
+
+#[tokio::test]
+async fn restore_on_a_lost_node_reports_it_and_starts_no_second_writer() {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(json!({}));
+    in_use(&fixture, "ReadWriteOnce");
+    fixture.writing_job().await;
+    lose_node(&fixture, "back-restore", Some(3600));
+    pod(&fixture, "there", "Succeeded", "data");
+    pod(&fixture, "moved", "Running", "data");
+    let jobs = fixture.server.under(JOBS);
+    fixture.reconcile_restore().await;
+    let path = snapshot_path("back").replace("/snapshots/", "/restores/");
+    let restore = fixture.server.get(&path).unwrap();
+    fixture.assert_cause(&restore, "Ready", "PodNotStarted", "kubectl taint node lost");
+    assert_eq!(fixture.server.under(JOBS), jobs);
 }

@@ -2,7 +2,7 @@
 
 use super::decide::Step;
 use super::observe::Facts;
-use super::pvcs::{Pvc, SELECTED_NODE};
+use super::pvcs::Pvc;
 use super::{credentials, finish, job, pvcs, report, session};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, RepositoryView};
@@ -337,7 +337,13 @@ fn set_started(
 async fn monitor(ctx: &Context, facts: &Facts, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
     let repository = facts.repository_key().and_then(|key| ctx.cache.repository(&key));
     let state = jobs::monitor(ctx, job, repository.as_deref(), facts.view.spec.mover.as_ref()).await?;
-    if state == jobs::Progress::Replaced {
+    let has_moved = job.is_slow_to_start(now)
+        && colocation::is_misplaced(&ctx.client, &job.job, &job::target(&facts.view)).await?;
+    if has_moved {
+        tracing::info!(job = %job.job.key(), "the target volume moved to another node; re-creating the Job");
+        delete_job(ctx, facts).await?;
+    }
+    if has_moved || state == jobs::Progress::Replaced {
         report::write(ctx, facts, |status| status.progress = None).await?;
         return Ok(Next::After(PROGRESS_INTERVAL));
     }
@@ -516,8 +522,8 @@ async fn create_prime(ctx: &Context, facts: &Facts, pvc: &Pvc, now: Timestamp) -
     };
     let mut annotations = json!({ names::CREATED_BY_RESTORE: restore.metadata.uid });
     let existing = pvc.object.metadata.annotations.as_ref();
-    if let Some(node) = existing.and_then(|a| a.get(SELECTED_NODE)) {
-        annotations[SELECTED_NODE] = json!(node);
+    if let Some(node) = existing.and_then(|a| a.get(colocation::SELECTED_NODE)) {
+        annotations[colocation::SELECTED_NODE] = json!(node);
     }
     let metadata = json!({
         "name": name, "namespace": namespace, "annotations": annotations, "ownerReferences": [owner],

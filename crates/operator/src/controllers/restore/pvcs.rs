@@ -3,6 +3,7 @@
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
+use crate::jobs::colocation::SELECTED_NODE;
 use holdfast_api::restore::{NewPvc, RecordedVolume, ResolvedRestore};
 use holdfast_api::{Restore, names};
 use holdfast_core::restore::pvc_size_for;
@@ -13,9 +14,6 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{Api, ListParams};
 use serde_json::{Value, json};
-
-/// The annotation in which the scheduler records the node chosen for a PVC's pod.
-pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 /// A PVC with the fields that restore decisions use.
 #[derive(Debug, Clone)]

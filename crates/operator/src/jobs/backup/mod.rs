@@ -20,6 +20,7 @@ use holdfast_core::units;
 use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
 use holdfast_runtime::condition_set::{ConditionSet, State};
 use jiff::Timestamp;
+use kube::api::PropagationPolicy;
 
 /// Failure classes that are caused by the repository and therefore retried.
 const RETRYABLE: [Reason; 2] = [Reason::BackendUnreachable, Reason::CredentialsRefused];
@@ -98,7 +99,10 @@ async fn set_job_ttl(
     job: &JobView,
     stats: Option<&Stats>,
 ) -> Result<(), Error> {
-    if Source::is_staged(view) && stats.is_some_and(|stats| stats.files_failed == 0) {
+    if job.status.iter().any(|status| status.terminating > 0) {
+        // With a pod on a lost node, the Job would never finish, and would keep its lock and its concurrency slot.
+        super::delete(ctx, job, PropagationPolicy::Background).await
+    } else if Source::is_staged(view) && stats.is_some_and(|stats| stats.files_failed == 0) {
         // Kubernetes keeps the temporary PVC until the finished pod is deleted. With a TTL of a day, hourly
         // backups would hold 24 copies of the volume.
         super::lifecycle::set_ttl_at_most(ctx, job, 10).await
