@@ -22,5 +22,6 @@ mod s3;
 mod schedule;
 mod serial;
 mod source_volume;
+mod two_nodes;
 mod validation;
 mod verification;

@@ -91,6 +91,7 @@ pub const STAGES: &[Stage] = &[
     stage("registry",       Tier::Full,    Needs::OwnCluster, Phase::Last,         registry),
     stage("dist",           Tier::Full,    Needs::Source,     Phase::Last,         dist),
     stage("two-clusters",   Tier::Full,    Needs::OwnCluster, Phase::Last,         two_clusters),
+    stage("two-nodes",      Tier::Full,    Needs::OwnCluster, Phase::Last,         two_nodes),
     stage("disaster",       Tier::Full,    Needs::OwnCluster, Phase::Last,         |context| context.devtools("disaster")),
     stage("migration",      Tier::Full,    Needs::OwnCluster, Phase::Last,         |context| context.devtools("migration")),
     stage("corpus",         Tier::Full,    Needs::OwnCluster, Phase::Last,         |context| context.devtools("corpus")),
@@ -328,4 +329,44 @@ fn scenarios(context: &Context, profile: &str, engine: &str) -> Result<Outcome> 
 
 fn two_clusters(context: &Context) -> Result<Outcome> {
     Ok(Outcome::of("two-clusters", cluster::selftest(&context.workspace)))
+}
+
+/// Runs the scenarios in `two_nodes/` on a cluster of their own, with Kopia if it is available.
+fn two_nodes(context: &Context) -> Result<Outcome> {
+    const NAME: &str = "two-nodes";
+    if !sh::available("go") {
+        return Ok(Outcome::skip(NAME, "no Go, which builds the CSI driver"));
+    }
+    let (runner, names) = (context.runner()?, [NAME.to_owned()]);
+    // A killed run may have left the cluster behind.
+    drop(Cleanup(&context.workspace, &names));
+    let _cleanup = (!context.args.keep).then(|| Cleanup(&context.workspace, &names));
+    let mut running = cluster::up(&cluster::Options {
+        workspace: context.workspace.clone(),
+        name: NAME.to_owned(),
+        minor: Some(context.args.minor().to_owned()),
+        control_plane_only: false,
+    })?;
+    cluster::second_node::add(&mut running)?;
+    cluster::csi::enable(&mut running)?;
+    // Before the installation, so that the operator is not on the node that the scenarios drain and power off.
+    let taint = ["taint", "node", cluster::SECOND_NODE, "dedicated=apps:NoSchedule"];
+    sh::run("taint the second node", &mut running.kubectl(taint))?;
+    deploy::run(&deploy::Args {
+        name: NAME.to_owned(),
+        kubeconfig: None,
+        image_prefix: None,
+        set: Vec::new(),
+    })?;
+    let engine = if deploy::has_kopia() { "Kopia" } else { "Restic" };
+    let power = format!(
+        "'{}' cluster power --name {NAME}",
+        runner.binary("xtask")?.display()
+    );
+    let env: Env = vec![
+        ("HOLDFAST_E2E_ENGINE", engine.into()),
+        ("HOLDFAST_E2E_KUBECONFIG", running.kubeconfig().into()),
+        ("HOLDFAST_E2E_POWER", power.into()),
+    ];
+    runner.nextest(context, NAME, env)
 }

@@ -1,0 +1,84 @@
+//! Tests that movers run on the node that can mount their volumes.
+
+use super::{APP, App, FIRST, LOCAL, NETWORK, SECOND, kubectl, lab};
+use anyhow::Result;
+use holdfast_api::names::CACHE_PREFIX;
+use holdfast_api::repository::Engine;
+use holdfast_e2e::{eventually, objects, restores};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+use serde_json::{Value, json};
+
+#[tokio::test]
+async fn read_write_once_volume_in_use_is_backed_up_and_restored() -> Result<()> {
+    let Some(lab) = lab().await? else {
+        return Ok(());
+    };
+    let app = App::start(&lab, "in-use", NETWORK).await?;
+    let policy = app.policy("Direct", Value::Null).await?;
+    app.s.back_up("one", &policy).await?;
+    app.exec(APP, SECOND, "rm blob").await?;
+    lab.create(app.restore("one", json!({ "pvcRef": { "name": APP } })))
+        .await?;
+    app.verify_restore("one", APP, SECOND).await?;
+    app.end().await
+}
+
+#[tokio::test]
+async fn node_local_volume_is_staged_and_populated_on_its_node() -> Result<()> {
+    let Some(lab) = lab().await? else {
+        return Ok(());
+    };
+    let app = App::start(&lab, "local", LOCAL).await?;
+    let round_trip = async |method: &str| -> Result<()> {
+        let name = app.policy(method, Value::Null).await?;
+        app.s.back_up(&name, &name).await?;
+        lab.create(app.restore(&name, json!({ "populator": {} }))).await?;
+        app.deploy(restores::populated_pvc(&app.s.namespace, &name, &name), LOCAL)
+            .await?;
+        app.verify_restore(&name, &name, SECOND).await
+    };
+    tokio::try_join!(round_trip("Snapshot"), round_trip("Clone"))?;
+    app.end().await
+}
+
+/// The node of each persistent cache.
+async fn cache_nodes(app: &App) -> Result<Vec<String>> {
+    let api = app.s.lab.api::<PersistentVolumeClaim>(&app.s.namespace);
+    let pvcs = api.list(&Default::default()).await?;
+    let caches = pvcs.iter().filter(|pvc| pvc.name_any().starts_with(CACHE_PREFIX));
+    let nodes = caches.filter_map(|pvc| pvc.annotations().get("volume.kubernetes.io/selected-node"));
+    Ok(nodes.cloned().collect())
+}
+
+#[tokio::test]
+async fn persistent_cache_on_the_other_node_is_replaced() -> Result<()> {
+    let Some(lab) = lab().await? else {
+        return Ok(());
+    };
+    if objects::engine() != Engine::Kopia {
+        println!("skipped: only Kopia has a cache (KOPIA_BIN is not set)");
+        return Ok(());
+    }
+    let app = App::start(&lab, "cache", NETWORK).await?;
+    let cache = json!({ "mode": "Persistent", "capacity": "1Gi", "storageClassName": LOCAL });
+    let policy = app.policy("Direct", json!({ "cache": cache })).await?;
+    app.s.back_up("one", &policy).await?;
+    assert_eq!(cache_nodes(&app).await?, [SECOND]);
+
+    let moved = json!({ "spec": { "template": { "spec": { "nodeSelector": { "kubernetes.io/hostname": FIRST } } } } });
+    let ns = &app.s.namespace;
+    kubectl(&lab, &format!("patch -n {ns} deployment/{APP} -p '{moved}'")).await?;
+    app.exec(APP, FIRST, "true").await?;
+    app.s.back_up("two", &policy).await?;
+    eventually("the old cache to be deleted", || async {
+        let nodes = cache_nodes(&app).await?;
+        anyhow::ensure!(nodes.iter().all(|node| node == FIRST), "{nodes:?}");
+        Ok(())
+    })
+    .await?;
+    app.s.back_up("three", &policy).await?;
+    assert_eq!(cache_nodes(&app).await?, [FIRST]);
+    app.verify("two").await?;
+    app.end().await
+}
