@@ -61,6 +61,10 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list]
+  # Find the user of a stopped application, which its backup runs as.
+  - apiGroups: [apps]
+    resources: [deployments, statefulsets]
+    verbs: [list]
   # The Job controller reports rejected pods only in events.
   - apiGroups: [""]
     resources: [events]

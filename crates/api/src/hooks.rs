@@ -80,6 +80,8 @@ pub struct HooksStatus {
     /// changes when the pod is replaced or one of its containers restarts.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pods: BTreeMap<String, String>,
+    /// One of `pods` that restarted or stopped while the source was being read or copied.
+    pub restarted_pod: Option<String>,
     /// Hooks that still have to run, even if the policy is changed or deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pending_after_snapshot: Vec<WorkloadExec>,

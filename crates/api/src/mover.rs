@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MoverDefaults {
-    /// Container security context, as in a Pod. Defaults to UID and GID 65532 without privileges; a restore
-    /// prefers the application's user. Root and other elevated settings are allowed only for backups and restores,
+    /// Container security context, as in a Pod. Defaults to UID and GID 65532 without privileges; backups and
+    /// restores prefer the application's user. Root and other elevated settings are allowed only for backups and restores,
     /// in namespaces that allow privileged movers.
     pub security_context: Option<SecurityContext>,
     /// Pod security context, as in a Pod, with the same restrictions. `fsGroup` defaults to 65532. On a PVC

@@ -180,8 +180,7 @@ pub const ALLOW_RESTORES_TO: &str = "kopiur.home-operations.com/allow-restores-t
 /// Restore annotation. `"true"` lets `onMissingSnapshot: Continue` apply although the repository may have data for the volume.
 pub const ALLOW_EMPTY_RESTORE: &str = "kopiur.home-operations.com/allow-empty-restore";
 /// Snapshot annotation that marks the backup taken before a rollback. It runs no hooks, displaces no other backup, is
-/// restored only by name, and is kept for at least a week. The value is the stopped workload's user as JSON, for
-/// `inheritSecurityContextFrom`.
+/// restored only by name, and is kept for at least a week. The value is ignored.
 pub const SAFETY_BACKUP: &str = "kopiur.home-operations.com/safety-backup";
 /// Annotation of a Deployment or StatefulSet that `kubectl holdfast rollback` has stopped. Holds what is needed to resume.
 pub const ROLLBACK: &str = "kopiur.home-operations.com/rollback";

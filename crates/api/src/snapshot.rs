@@ -107,7 +107,7 @@ pub struct SnapshotStatus {
     pub hooks: Option<crate::hooks::HooksStatus>,
     /// Why the run failed.
     pub failure: Option<RunFailure>,
-    /// Retry state of a backup that could not reach the repository.
+    /// Retry state of a backup that could not reach the repository, or that needs another user.
     pub interrupted: Option<Interrupted>,
     /// Whether the snapshot is pinned in the repository, by any client. Retention never prunes a pinned
     /// snapshot.
@@ -238,7 +238,8 @@ pub struct JobStatus {
     pub namespace: Option<String>,
 }
 
-/// Retry state of a backup that could not reach the repository.
+/// Retry state of a backup that could not reach the repository, or that needs another user.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Interrupted {
@@ -248,6 +249,8 @@ pub struct Interrupted {
     pub attempts: u32,
     /// Earliest time of the next retry.
     pub next_attempt_at: Timestamp,
+    /// User that the retries run as, because the first user lacked permissions.
+    pub user: Option<crate::restore::RecordedUser>,
 }
 
 /// Inputs of a backup, fixed when it starts.

@@ -105,6 +105,18 @@ impl Cache {
         self.state.write().apply(change, now)
     }
 
+    /// The PVCs that have a deletion timestamp.
+    #[must_use]
+    pub fn terminating_pvcs(&self) -> BTreeSet<ObjectKey> {
+        self.read().terminating_pvcs.clone()
+    }
+
+    /// The number of temporary populator PVCs that were deleted since the operator started.
+    #[must_use]
+    pub fn deleted_prime_pvcs(&self) -> u64 {
+        self.read().deleted_prime_pvcs
+    }
+
     /// Whether the initial list of every kind has completed.
     #[must_use]
     pub fn is_synced(&self) -> bool {

@@ -89,6 +89,19 @@ pub enum Observed {
     Namespace(String, NamespaceView),
     /// A PVC with the result of [`selection::selectable`].
     Pvc(ObjectKey, Option<selection::Labels>),
+    /// A PVC that has a deletion timestamp.
+    TerminatingPvc(ObjectKey),
+}
+
+impl Observed {
+    /// Reduces a PVC's metadata to what the cache keeps.
+    #[must_use]
+    pub fn pvc(key: ObjectKey, metadata: &ObjectMeta) -> Self {
+        match metadata.deletion_timestamp {
+            Some(_) => Self::TerminatingPvc(key),
+            None => Self::Pvc(key, selection::selectable(metadata)),
+        }
+    }
 }
 
 /// The cached fields of a namespace.
@@ -159,6 +172,8 @@ pub struct State {
     pub(super) replications: HashMap<ObjectKey, Arc<RepositoryReplication>>,
     pub(super) namespaces: HashMap<String, NamespaceView>,
     pub(super) selection: selection::Index,
+    pub(super) terminating_pvcs: BTreeSet<ObjectKey>,
+    pub(super) deleted_prime_pvcs: u64,
     pub(super) jobs: HashMap<ObjectKey, Arc<JobView>>,
     pub(super) jobs_by_owner: HashMap<String, BTreeSet<ObjectKey>>,
     pub(super) batch_jobs: BTreeSet<ObjectKey>,
@@ -288,7 +303,7 @@ impl State {
             Observed::Replication(r) => (Kind::Replication, AnyKey::Replication(ObjectKey::of(r.as_ref()))),
             Observed::Job(j) => (Kind::Job, AnyKey::Job(j.key())),
             Observed::Namespace(name, _) => (Kind::Namespace, AnyKey::Namespace(name.clone())),
-            Observed::Pvc(key, _) => (Kind::Pvc, AnyKey::Pvc(key.clone())),
+            Observed::Pvc(key, _) | Observed::TerminatingPvc(key) => (Kind::Pvc, AnyKey::Pvc(key.clone())),
         }
     }
 
@@ -350,7 +365,13 @@ impl State {
                 .collect(),
             Kind::Job => self.jobs.keys().cloned().map(AnyKey::Job).collect(),
             Kind::Namespace => self.namespaces.keys().cloned().map(AnyKey::Namespace).collect(),
-            Kind::Pvc => self.selection.pvcs().cloned().map(AnyKey::Pvc).collect(),
+            Kind::Pvc => self
+                .selection
+                .pvcs()
+                .chain(&self.terminating_pvcs)
+                .cloned()
+                .map(AnyKey::Pvc)
+                .collect(),
         }
     }
 
@@ -380,6 +401,10 @@ impl State {
                 dirty.insert(Dirty::Replication(key));
             }
             Observed::Pvc(key, labels) => self.set_pvc(&key, labels, dirty),
+            Observed::TerminatingPvc(key) => {
+                self.set_pvc(&key, None, dirty);
+                self.terminating_pvcs.insert(key);
+            }
             Observed::Job(new) => self.set_job(Arc::new(*new), dirty),
             Observed::Namespace(name, view) => {
                 let before = self.namespaces.insert(name.clone(), view.clone());
@@ -447,7 +472,10 @@ impl State {
                     self.job_changed(&old, dirty);
                 }
             }
-            AnyKey::Pvc(key) => self.set_pvc(key, None, dirty),
+            AnyKey::Pvc(key) => {
+                self.set_pvc(key, None, dirty);
+                self.deleted_prime_pvcs += u64::from(key.name.starts_with(holdfast_api::names::PRIME_PREFIX));
+            }
             AnyKey::Namespace(name) => {
                 if self.namespaces.remove(name).is_some() {
                     self.namespace_changed(name, dirty);
@@ -583,6 +611,7 @@ impl State {
     }
 
     fn set_pvc(&mut self, key: &ObjectKey, labels: Option<selection::Labels>, dirty: &mut BTreeSet<Dirty>) {
+        self.terminating_pvcs.remove(key);
         for policy in self.selection.set_pvc(key, labels) {
             self.policy_changed(&policy, dirty);
         }

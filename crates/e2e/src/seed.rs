@@ -236,6 +236,7 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
                     tags: BTreeMap::new(),
                     description: None,
                     options: Default::default(),
+                    default_user: None,
                 })
                 .collect(),
         },

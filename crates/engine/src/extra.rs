@@ -5,7 +5,7 @@
 
 use crate::files::FileKind;
 use crate::selection::Writable;
-use crate::{EngineError, RestoreOptions, SYSTEM_DIRECTORIES};
+use crate::{EngineError, ErrorClass, RestoreOptions, SYSTEM_DIRECTORIES};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -83,7 +83,14 @@ impl<'a> Extra<'a> {
             let _writable = Writable::nearest(path.parent().unwrap_or(self.to));
             match remove(&path) {
                 Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
-                    return Err(EngineError::target(&path, format!("cannot delete it: {cause}")));
+                    let context = format!("cannot delete {}, which is not in the snapshot", path.display());
+                    let advice = "Delete it yourself, or set spec.mover.privilegedMode";
+                    return Err(EngineError::new(
+                        ErrorClass::TargetUnwritable,
+                        context,
+                        cause,
+                        advice,
+                    ));
                 }
                 Ok(()) | Err(_) => {}
             }

@@ -1,4 +1,4 @@
-//! Checks, before a restore writes anything, that the Job's user can read the repository and write to the target.
+//! Checks whether the Job's user has the permissions that a restore or a backup needs.
 //!
 //! The operator cannot see file permissions. It uses the reported problem to choose another user or other groups.
 
@@ -8,6 +8,7 @@ use holdfast_engine::files::{FileInfo, FileKind};
 use holdfast_engine::{Repository, SYSTEM_DIRECTORIES, SnapshotInfo};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{AccessProblem, Existing, RestoreItem, RestoreResult};
+use holdfast_protocol::work::BackupItem;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
@@ -15,6 +16,9 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+
+/// The permissions to list a directory and to look at its entries.
+const LIST: Access = Access::READ_OK.union(Access::EXEC_OK);
 
 /// Other errors are left to the engine, which reports them with more context.
 fn is_denied(path: &Path, access: Access) -> bool {
@@ -28,8 +32,11 @@ pub(crate) fn is_writable(directory: &Path) -> bool {
 
 /// The engines make the user's own read-only directories writable.
 fn can_restore_into(directory: &Path) -> bool {
-    let user = rustix::process::geteuid().as_raw();
-    is_writable(directory) || fs::metadata(directory).is_ok_and(|found| found.uid() == user)
+    is_writable(directory) || is_own(directory)
+}
+
+fn is_own(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|found| found.uid() == rustix::process::geteuid().as_raw())
 }
 
 fn is_system_directory(name: &OsStr) -> bool {
@@ -43,25 +50,105 @@ fn no_access(problem: AccessProblem, message: String) -> Failed {
     }
 }
 
+/// The files under `root` that the Job's user cannot read, and the directories for which it lacks `of_directory`.
+fn denied(root: &Path, of_directory: Access) -> impl Iterator<Item = (PathBuf, fs::Metadata)> {
+    // Only the root may be a symlink.
+    let mut pending = vec![(root.to_owned(), root.metadata())];
+    std::iter::from_fn(move || {
+        while let Some((path, found)) = pending.pop() {
+            let found = match found {
+                Ok(found) if found.is_dir() || found.is_file() => found,
+                Ok(_) | Err(_) => continue,
+            };
+            if is_denied(
+                &path,
+                if found.is_dir() {
+                    of_directory
+                } else {
+                    Access::READ_OK
+                },
+            ) {
+                return Some((path, found));
+            }
+            if found.is_dir() {
+                let entries = fs::read_dir(&path).into_iter().flatten().flatten();
+                let entries = entries.filter(|entry| !is_system_directory(&entry.file_name()));
+                pending.extend(entries.map(|entry| (entry.path(), entry.metadata())));
+            }
+        }
+        None
+    })
+}
+
+/// The first result of [`denied`], or `root` if the Job's user cannot reach it.
+fn first_denied(root: &Path, of_directory: Access) -> Option<PathBuf> {
+    if is_denied(root, of_directory) {
+        return Some(root.to_owned());
+    }
+    denied(root, of_directory).next().map(|(path, _)| path)
+}
+
 /// Fails if any file under `root` is unreadable. Finding that out while restoring would leave a partly written target.
 pub(crate) fn check_repository(root: &Path) -> Result<(), Failed> {
-    let mut pending = vec![root.to_owned()];
-    while let Some(path) = pending.pop() {
-        if is_denied(&path, Access::READ_OK) {
-            let message = format!(
-                "the Job's user cannot read the repository's {}. Nothing was written. Make the repository \
-                 readable for its group, or set spec.mover.securityContext.runAsUser",
-                path.display()
-            );
-            return Err(no_access(AccessProblem::Repository, message));
-        }
-        if path == root || path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
-            let entries = fs::read_dir(&path).into_iter().flatten().flatten();
-            let entries = entries.filter(|entry| !is_system_directory(&entry.file_name()));
-            pending.extend(entries.map(|entry| entry.path()));
-        }
+    let Some(path) = first_denied(root, LIST) else {
+        return Ok(());
+    };
+    let message = format!(
+        "the Job's user cannot read the repository's {}. Nothing was written. Make the repository \
+         readable for its group, or set spec.mover.securityContext.runAsUser",
+        path.display()
+    );
+    Err(no_access(AccessProblem::Repository, message))
+}
+
+/// Runs a backup. If the backup fails and the operator may choose another user, reports who has the missing permissions:
+/// preferably the default user, or else the owner of an unreadable file. `repository` is the directory of a repository
+/// on a volume.
+pub(crate) fn suggest_user(
+    item: &BackupItem,
+    repository: Option<&Path>,
+    back_up: impl FnOnce() -> Result<OperationResult, Failed>,
+) -> Result<OperationResult, Failed> {
+    let Some(default) = item.default_user else {
+        return back_up();
+    };
+    let (own, source) = (rustix::process::geteuid().as_raw(), Path::new(&item.read_from));
+    let needs = |failure, uid, gid| Failed {
+        failure,
+        result: Box::new(OperationResult::NeedsUser { uid, gid }),
+    };
+    let of_default_user = || {
+        let unreadable = (own != default).then(|| denied(source, LIST));
+        unreadable?.find(|(_, found)| found.uid() == default)
+    };
+    // Such a backup would succeed without the default user's files.
+    if (item.options.ignore_file_errors || item.options.ignore_dir_errors)
+        && let Some((path, _)) = of_default_user()
+    {
+        let message = format!("user {own} cannot read {}", path.display());
+        return Err(needs(
+            failure(FailureClass::SourceUnreadable, message),
+            default,
+            None,
+        ));
     }
-    Ok(())
+    let failed = match back_up() {
+        Ok(result) => return Ok(result),
+        Err(failed) => failed,
+    };
+    let class = failed.failure.class;
+    let is_source = [FailureClass::SourceUnreadable, FailureClass::OperationFailed].contains(&class);
+    let repository = repository.filter(|_| own != default && class != FailureClass::SourceUnreadable);
+    let is_locked = repository.is_some_and(|root| first_denied(root, LIST | Access::WRITE_OK).is_some());
+    if is_locked || (is_source && of_default_user().is_some()) {
+        return Err(needs(failed.failure, default, None));
+    }
+    if class == FailureClass::SourceUnreadable
+        && let Some((_, found)) = denied(source, LIST).find(|(_, found)| ![0, own].contains(&found.uid()))
+    {
+        return Err(needs(failed.failure, found.uid(), Some(found.gid())));
+    }
+    Err(failed)
 }
 
 /// The names in the target's root directory.
@@ -96,7 +183,11 @@ pub(crate) fn check_directories(
     renames: bool,
 ) -> Result<(), Failed> {
     let (to, scope) = (Path::new(&item.to), Marker::of(item));
-    let locked = locked_directories(to, &scope);
+    let (locked, unlisted) = locked_directories(to, &scope);
+    // The restore can neither find nor delete the extra files of a directory that it cannot list.
+    if let Some(directory) = unlisted.filter(|_| item.options.delete_extra) {
+        return Err(unwritable(&to.join(directory), false));
+    }
     if locked.is_empty() {
         return Ok(());
     }
@@ -139,9 +230,10 @@ pub(crate) fn check_directories(
     blocked.map_or(Ok(()), |directory| Err(unwritable(&directory, false)))
 }
 
-/// Relative paths of the directories in or above `scope` that the Job's user cannot write to.
-fn locked_directories(to: &Path, scope: &Marker) -> HashSet<PathBuf> {
-    let (mut locked, mut pending) = (HashSet::new(), vec![PathBuf::new()]);
+/// Relative paths of the directories in or above `scope` that the Job's user cannot write to, and of one directory in
+/// `scope` that belongs to another user and cannot be listed.
+fn locked_directories(to: &Path, scope: &Marker) -> (HashSet<PathBuf>, Option<PathBuf>) {
+    let (mut locked, mut unlisted, mut pending) = (HashSet::new(), None, vec![PathBuf::new()]);
     while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(to.join(&directory)).into_iter().flatten().flatten() {
             let path = directory.join(entry.file_name());
@@ -150,11 +242,15 @@ fn locked_directories(to: &Path, scope: &Marker) -> HashSet<PathBuf> {
                 pending.push(path);
             }
         }
-        if !can_restore_into(&to.join(&directory)) {
+        let path = to.join(&directory);
+        if scope.includes(&directory) && is_denied(&path, LIST) && !is_own(&path) {
+            unlisted.get_or_insert_with(|| directory.clone());
+        }
+        if !can_restore_into(&path) {
             locked.insert(directory);
         }
     }
-    locked
+    (locked, unlisted)
 }
 
 fn unwritable(directory: &Path, empty: bool) -> Failed {

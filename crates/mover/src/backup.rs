@@ -313,6 +313,7 @@ mod tests {
             tags: BTreeMap::new(),
             description: None,
             options: Default::default(),
+            default_user: None,
         };
         let (a, renamed) = (snapshot("a", "/data"), snapshot("b", "/data"));
         let gone = |after: &[SnapshotInfo]| {
@@ -341,6 +342,7 @@ mod tests {
             tags: BTreeMap::new(),
             description: None,
             options: Default::default(),
+            default_user: None,
         };
         let Ok(result) = run(&mut repository, "cluster", &[item("one"), item("two")]) else {
             panic!("a success");

@@ -133,6 +133,11 @@ impl Marker {
             .any(|own| own.starts_with(path) || path.starts_with(own))
     }
 
+    /// Whether the relative `path` is one of the restored paths, or is inside one.
+    pub(crate) fn includes(&self, path: &Path) -> bool {
+        self.paths.iter().any(|own| path.starts_with(own))
+    }
+
     /// Whether `restore` would find files that this unfinished restore may have written.
     pub(crate) fn affects(&self, restore: &Self) -> bool {
         let mut selected = restore.paths.iter();
@@ -141,8 +146,7 @@ impl Marker {
 
     /// Whether this restore writes every file that `other` may have written. Another snapshot can lack some of them.
     pub(crate) fn covers(&self, other: &Self) -> bool {
-        let includes = |path: &PathBuf| self.paths.iter().any(|own| path.starts_with(own));
-        self.snapshot_id == other.snapshot_id && other.paths.iter().all(includes)
+        self.snapshot_id == other.snapshot_id && other.paths.iter().all(|path| self.includes(path))
     }
 
     /// Whether the marker tells this restore's files from the application's.

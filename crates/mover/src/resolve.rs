@@ -72,6 +72,9 @@ pub(crate) fn resolve_in(
     let is_binned =
         |info: &&SnapshotInfo| of_identity(info) && wanted.binned.iter().any(|id| id == short_id(&info.id));
     let (binned, stored): (Vec<_>, Vec<_>) = listing.snapshots.iter().partition(is_binned);
+    let has_failed =
+        |info: &&SnapshotInfo| of_identity(info) && wanted.failed.iter().any(|id| id == short_id(&info.id));
+    let (failed, stored): (Vec<_>, Vec<_>) = stored.into_iter().partition(has_failed);
     let candidates: Vec<Candidate> = stored.into_iter().filter_map(candidate).collect();
     let scope = wanted.others.as_ref().map(|others| SearchScope {
         namespace: others.namespace.clone(),
@@ -96,7 +99,7 @@ pub(crate) fn resolve_in(
             let names = scope.map(|scope| other_names(&candidates, &wanted, &scope));
             let truncate = |name: String| name.chars().take(EXAMPLE_LENGTH).collect();
             let names = names.into_iter().flatten().take(NAMES_LIMIT).map(truncate);
-            to_result(None, of_identity, Vec::new(), names.collect())
+            to_result(None, of_identity + failed.len(), Vec::new(), names.collect())
         }
         Choice::Ambiguous(paths) => {
             let count = paths.len();

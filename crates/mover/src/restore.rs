@@ -474,6 +474,26 @@ mod tests {
     }
 
     #[test]
+    fn snapshot_of_a_failed_backup_is_skipped_but_counted() {
+        let listing = Listing {
+            snapshots: vec![info("a", "/a", 1), info("b", "/a", 2)],
+            unreadable: Vec::new(),
+        };
+        for (failed, expected) in [(&["b"][..], (Some("a"), 1)), (&["a", "b"][..], (None, 2))] {
+            let query = serde_json::json!({ "username": "p", "hostname": "n", "failed": failed });
+            let wanted: SnapshotQuery = serde_json::from_value(query).expect("a query");
+            let Ok(OperationResult::Restore(RestoreResult::Resolved {
+                found, of_identity, ..
+            })) = resolve_in(&listing, "c", &wanted)
+            else {
+                panic!("no result");
+            };
+            let id = found.as_ref().map(|found| found.snapshot_id.as_str());
+            assert_eq!((id, of_identity), expected);
+        }
+    }
+
+    #[test]
     fn reports_other_identities_only_on_request() {
         let listing = Listing {
             snapshots: vec![info("a", "/a", 1), info("b", "/b", 2)],
@@ -482,6 +502,7 @@ mod tests {
         let reported = |username: &str, others: Option<IdentityScope>| {
             let wanted = SnapshotQuery {
                 binned: Vec::new(),
+                failed: Vec::new(),
                 username: username.to_owned(),
                 hostname: "n".to_owned(),
                 path: Some("/a".to_owned()),
@@ -525,6 +546,7 @@ mod tests {
         };
         let wanted = |id: Option<&str>| SnapshotQuery {
             binned: Vec::new(),
+            failed: Vec::new(),
             username: "p".to_owned(),
             hostname: "n".to_owned(),
             path: Some("/a".to_owned()),

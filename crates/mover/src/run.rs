@@ -85,6 +85,7 @@ pub(crate) fn confirmed(outcome: &Outcome) -> bool {
         OperationResult::Restore(
             RestoreResult::Restored { .. } | RestoreResult::Incomplete | RestoreResult::NoAccess(_)
         ) | OperationResult::Verified(_)
+            | OperationResult::NeedsUser { .. }
     );
     (outcome.error.is_none() && batch) || is_final
 }
@@ -129,14 +130,22 @@ fn try_perform(settings: &Settings, unique_id: &mut Option<String>) -> Result<Op
     {
         access::check_repository(directory)?;
     }
-    let (mut repository, created) = match engine.open(&at, &password) {
-        Ok(repository) => (repository, false),
-        Err(error) if error.class() == ErrorClass::NotInitialized && may_create(&spec) => {
-            (engine.initialize(&at, &password)?, true)
-        }
-        Err(error) => return Err(error.into()),
+    let mut run = || -> Result<OperationResult, Failed> {
+        let (mut repository, created) = match engine.open(&at, &password) {
+            Ok(repository) => (repository, false),
+            Err(error) if error.class() == ErrorClass::NotInitialized && may_create(&spec) => {
+                (engine.initialize(&at, &password)?, true)
+            }
+            Err(error) => return Err(error.into()),
+        };
+        dispatch(repository.as_mut(), &spec, created, settings, unique_id)
     };
-    dispatch(repository.as_mut(), &spec, created, settings, unique_id)
+    if let Operation::Backup { items } = &spec.operation
+        && let [item] = items.as_slice()
+    {
+        return access::suggest_user(item, at.directory(), run);
+    }
+    run()
 }
 
 fn engine(repository: &RepositoryAccess, settings: &Settings) -> Box<dyn Engine> {

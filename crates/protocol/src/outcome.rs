@@ -116,6 +116,13 @@ pub enum OperationResult {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         vanished: Vec<String>,
     },
+    /// A backup lacked permissions that this non-root user probably has. The outcome also has an error.
+    NeedsUser {
+        /// The owner of an unreadable file, or [`crate::work::BackupItem::default_user`].
+        uid: u32,
+        /// The group of that file. Absent for the default user.
+        gid: Option<u32>,
+    },
     /// A listing was posted. The operator checks the received chunks against these values.
     Listed {
         /// Number of snapshots.
@@ -297,6 +304,7 @@ impl Outcome {
             | OperationResult::Pinned { .. }
             | OperationResult::Verified(_)
             | OperationResult::Replicated(_)
+            | OperationResult::NeedsUser { .. }
             | OperationResult::NotOwner { .. } => None,
         }
     }

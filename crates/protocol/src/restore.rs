@@ -41,6 +41,9 @@ pub struct SnapshotQuery {
     /// IDs, shortened by [`crate::work::short_id`], of snapshots in the recycle bin. These are not selected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub binned: Vec<String>,
+    /// Shortened IDs of snapshots whose backup failed after storing them. These are not selected either.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed: Vec<String>,
 }
 
 /// Limits which other identities a result may reveal.

@@ -271,6 +271,10 @@ pub struct BackupItem {
     /// How the source is read and stored.
     #[serde(default)]
     pub options: BackupOptions,
+    /// The user that the operator would run the Job as without an application. If set, the mover reports
+    /// [`crate::outcome::OperationResult::NeedsUser`] when another user may succeed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_user: Option<u32>,
 }
 
 /// Backup options from the SnapshotPolicy. Absent fields follow the engine and the repository's policies.

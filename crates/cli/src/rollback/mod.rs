@@ -97,11 +97,6 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         None => {
             check_pods(connection, &workloads, &pvc).await?;
             let mut plan = plan(connection, args, &source, &pvc, deadline).await?;
-            if let Some(snapshot) = &mut plan.safety_backup {
-                let user = workloads.first().map(|workload| workload.user.clone());
-                let user = serde_json::to_string(&user.unwrap_or_default())?;
-                snapshot["metadata"]["annotations"] = json!({ names::SAFETY_BACKUP: user });
-            }
             // After a failed rollback, only its safety backup has the original files.
             if let Some(earlier) = stopped_by(&workloads).and_then(|earlier| earlier.safety_backup.as_ref())
                 && has_ended::<Snapshot>(connection, earlier).await? == Some(true)
@@ -298,7 +293,9 @@ fn safety_backup(connection: &Connection, source: &Source, pvc: &str, name: &str
     if let [first, _, ..] = &Vec::from_iter(policy.spec.repository_refs())[..] {
         spec["repository"] = json!(first);
     }
-    Ok(manifest(connection, "Snapshot", &format!("{name}-safety"), spec))
+    let mut snapshot = manifest(connection, "Snapshot", &format!("{name}-safety"), spec);
+    snapshot["metadata"]["annotations"] = json!({ names::SAFETY_BACKUP: "true" });
+    Ok(snapshot)
 }
 
 /// Checks RBAC, admission and quota without changing anything.

@@ -221,10 +221,7 @@ async fn restores_the_resolved_snapshot_while_the_workload_is_stopped() {
     let (restore, snapshot) = (cluster.only("restores/"), cluster.only("snapshots/"));
     assert_eq!(restore["spec"]["source"]["identity"]["snapshotID"], "id");
     assert_eq!(restore["spec"]["options"]["enableFileDeletion"], true);
-    assert_eq!(
-        snapshot["metadata"]["annotations"][names::SAFETY_BACKUP],
-        r#"{"uid":1000}"#
-    );
+    assert_eq!(snapshot["metadata"]["annotations"][names::SAFETY_BACKUP], "true");
     assert_eq!(cluster.only("deployments/")["metadata"]["annotations"], json!({}));
     for manifest in [restore, snapshot] {
         assert_eq!(holdfast_api::manifest::violations(manifest).unwrap(), []);

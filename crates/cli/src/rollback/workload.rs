@@ -2,7 +2,6 @@
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::names;
-use holdfast_api::restore::RecordedUser;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -33,8 +32,6 @@ pub struct Workload {
     selector: Selector,
     /// `spec.replicas`.
     pub replicas: i32,
-    /// The user of the container that mounts the PVC.
-    pub user: RecordedUser,
     /// Set while a rollback is unfinished.
     pub stopped: Option<Stopped>,
 }
@@ -54,7 +51,6 @@ pub async fn find(connection: &Connection, pvc: &str) -> Result<Vec<Workload>> {
                 metadata,
                 spec.selector,
                 spec.replicas,
-                user_of(spec.template, pvc),
             )?);
         }
     }
@@ -82,41 +78,10 @@ pub async fn find(connection: &Connection, pvc: &str) -> Result<Vec<Workload>> {
                 metadata,
                 spec.selector,
                 spec.replicas,
-                user_of(spec.template, pvc),
             )?);
         }
     }
     Ok(found)
-}
-
-/// The user and groups of the container that mounts `pvc`, or else of the pod.
-fn user_of(template: PodTemplateSpec, pvc: &str) -> RecordedUser {
-    let pod = template.spec.unwrap_or_default();
-    let is_pvc = |name: &str| match pod.volumes.iter().flatten().find(|volume| volume.name == name) {
-        Some(volume) => volume
-            .persistent_volume_claim
-            .iter()
-            .any(|claim| claim.claim_name == pvc),
-        // A StatefulSet's PVCs are named after their template.
-        None => pvc.starts_with(&format!("{name}-")),
-    };
-    let own = pod
-        .containers
-        .iter()
-        .find(|container| {
-            let mut mounts = container.volume_mounts.iter().flatten();
-            let mut devices = container.volume_devices.iter().flatten();
-            mounts.any(|mount| is_pvc(&mount.name)) || devices.any(|device| is_pvc(&device.name))
-        })
-        .and_then(|container| container.security_context.clone())
-        .unwrap_or_default();
-    let shared = pod.security_context.clone().unwrap_or_default();
-    RecordedUser {
-        uid: own.run_as_user.or(shared.run_as_user),
-        gid: own.run_as_group.or(shared.run_as_group),
-        fs_group: shared.fs_group,
-        supplemental_groups: shared.supplemental_groups.unwrap_or_default(),
-    }
 }
 
 impl Workload {
@@ -125,7 +90,6 @@ impl Workload {
         metadata: ObjectMeta,
         selector: LabelSelector,
         replicas: Option<i32>,
-        user: RecordedUser,
     ) -> Result<Self> {
         let name = metadata.name.unwrap_or_default();
         let state = metadata.annotations.unwrap_or_default().remove(names::ROLLBACK);
@@ -139,7 +103,6 @@ impl Workload {
             })?,
             resource,
             name,
-            user,
             selector: selector.try_into()?,
             replicas: replicas.unwrap_or(1),
         })

@@ -181,7 +181,7 @@ reasons! {
         WaitingForRestore: Transient, Run(&["kubectl get kopiarestore -n {namespace}  # let the Restore in the message finish, or delete it"]),
             "An unfinished Restore targets the PVC, so a backup would store an empty or half-restored volume.";
         RunningHooks: Normal, NoCommand, "The `beforeSnapshot` hooks are running.";
-        HookFailed: Error, Edit(Policy, "correct the command or timeout in spec.hooks"), "A hook failed or timed out, or its pod restarted between the hooks. The message names the pod.";
+        HookFailed: Error, Edit(Policy, "correct the command or timeout in spec.hooks"), "A hook failed or timed out, or its pod restarted between the hooks, so that the backup may be inconsistent. The message names the pod.";
         WaitingForVolumeSnapshot: Normal, NoCommand, "The CSI driver is creating the VolumeSnapshot.";
         SourceStaged: Normal, NoCommand, "The backup uses a point-in-time copy of the source PVC.";
         StagingFailed: Error, Patch(Policy, r#"{"copyMethod":"Direct"}"#, "reads the live volume, unless you fix the cause in the message"),
@@ -236,7 +236,7 @@ reasons! {
         IdentityNotAllowed: Error, CHOOSE_BACKUP, "The snapshot belongs to another namespace. In a ClusterRepository, the hostname identifies the owner.";
         RestoreNotAllowed: Error, Run(&["kubectl describe {this}  # shows the annotation that an administrator has to set"]),
             "The source is in another namespace, which does not allow restores into this one. Have an administrator run the command in the message.";
-        TargetNotUsable: Error, NewRestore, "The target already exists, contains data, stores a repository, has the wrong volume mode, or is a block volume that is too small or inaccessible, so nothing was written. Restore to another PVC, or set the option that the message names.";
+        TargetNotUsable: Error, NewRestore, "The target already exists, contains data, stores a repository, has the wrong volume mode, is not writable, or is a block volume that is too small, so nothing was written. Restore to another PVC, or set the option that the message names.";
         TargetAlreadyBound: Normal, NoCommand, "The PVC that refers to this Restore was already bound, so nothing was written to it.";
         WaitingForConsumer: Normal, NoCommand, "No unbound PVC names the Restore in `spec.dataSourceRef`, or no pod uses a `WaitForFirstConsumer` PVC yet.";
         WaitingForVolume: Transient, CHECK_EVENTS, "The volume is not provisioned or bound yet, or a pod still uses the block volume that the Restore would overwrite.";

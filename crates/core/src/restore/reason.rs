@@ -51,7 +51,7 @@ crate::causes! {
         TargetExists => TargetNotUsable,
         TargetNotEmpty => TargetNotUsable,
         TargetIsRepository => TargetNotUsable,
-        /// The target has the wrong volume mode, or is a block volume that cannot take the snapshot.
+        /// The target has the wrong volume mode, is not writable, or is a block volume that cannot take the snapshot.
         TargetUnsuitable => TargetNotUsable,
         RepositoryReplaced => RepositoryReplaced,
         MetadataNotRestored => MetadataNotRestored,

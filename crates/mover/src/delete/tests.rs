@@ -175,6 +175,7 @@ fn run_batch(fake: &Fake, count: usize) -> (Option<Vec<ResultCode>>, Option<Stri
         | OperationResult::Pinned { .. }
         | OperationResult::Verified(_)
         | OperationResult::Replicated(_)
+        | OperationResult::NeedsUser { .. }
         | OperationResult::NotOwner { .. } => None,
     };
     (result_codes, message)

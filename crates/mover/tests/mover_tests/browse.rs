@@ -81,6 +81,7 @@ fn session() -> Operation {
             as_of: None,
             others: None,
             binned: Vec::new(),
+            failed: Vec::new(),
         },
         session: Session {
             token_hash: digest(b"token"),

@@ -23,6 +23,7 @@ pub fn wanted(offset: u32) -> Operation {
     Operation::Resolve {
         wanted: SnapshotQuery {
             binned: Vec::new(),
+            failed: Vec::new(),
             username: source.username,
             hostname: source.hostname,
             path: None,

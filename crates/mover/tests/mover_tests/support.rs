@@ -236,6 +236,7 @@ impl Fixture {
             tags: BTreeMap::new(),
             description: None,
             options: Default::default(),
+            default_user: None,
         }
     }
 

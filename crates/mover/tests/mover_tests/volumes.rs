@@ -2,7 +2,7 @@
 
 use crate::restores::{restore_item, result};
 use crate::support::{Fixture, Run, batch, member};
-use holdfast_protocol::outcome::{FailureClass, TakenSnapshot};
+use holdfast_protocol::outcome::{FailureClass, OperationResult, TakenSnapshot};
 use holdfast_protocol::restore::{AccessProblem, Existing, Rejection, RestoreItem, RestoreResult};
 use holdfast_protocol::work::{Effort, EngineKind, Operation, Ownership};
 use std::fs;
@@ -42,6 +42,8 @@ on_both_engines!(
     skip_existing_is_rejected_until_an_unfinished_restore_is_replaced,
     half_restored_volume_is_backed_up_only_if_the_restore_was_of_selected_paths,
     undeletable_extra_file_fails_restore,
+    unreadable_extra_directory_is_reported_before_deleting,
+    failed_backup_names_the_user_that_has_the_permissions,
     rollback_succeeds_on_an_ordinary_volume,
     rollback_fits_a_volume_that_is_three_quarters_full,
     skip_existing_is_completed_after_the_volume_filled_up,
@@ -122,6 +124,56 @@ fn undeletable_extra_file_fails_restore(fixture: &Fixture, taken: &TakenSnapshot
         1,
         "deleting extra files must not remove the marker"
     );
+}
+
+fn unreadable_extra_directory_is_reported_before_deleting(fixture: &Fixture, taken: &TakenSnapshot) {
+    fs::write(fixture.path("target/extra"), "").unwrap();
+    fixture.directory("target/private/inner", 0o755);
+    fixture.directory("target/private", 0o700);
+    chown(fixture.path("target/private"), Some(7), Some(8)).unwrap();
+    let mut item = named(fixture, taken, "r", Existing::Replace, &[]);
+    item.options.delete_extra = true;
+    let problem = AccessProblem::Target {
+        empty: false,
+        uid: 7,
+        gid: 8,
+    };
+    let run = fail_without_writing(fixture, item.clone());
+    assert_eq!(result(&run), &RestoreResult::NoAccess(problem));
+    item.paths = vec!["sub".to_owned()];
+    succeed(fixture, item);
+}
+
+fn failed_backup_names_the_user_that_has_the_permissions(fixture: &Fixture, _: &TakenSnapshot) {
+    let mut item = fixture.item("private");
+    item.default_user = Some(1000);
+    let run_as = |user| {
+        fixture.run_as(
+            user,
+            Operation::Backup {
+                items: vec![item.clone()],
+            },
+        )
+    };
+    let expect = |uid, gid| {
+        let run = run_as(1234);
+        let expected = (Some(0), &OperationResult::NeedsUser { uid, gid });
+        assert_eq!((run.code, &run.outcome().result), expected, "{}", run.message);
+        assert!(run.class().is_some() && run.taken().is_empty());
+    };
+    // Another tool created the repository for its owner only.
+    chown(fixture.path("repository"), Some(1000), Some(2000)).unwrap();
+    fixture.directory("repository", 0o700);
+    expect(1000, None);
+    fixture.directory("repository", 0o770);
+    for (name, owner, gid) in [("source/other", 7, Some(8)), ("source/restored", 1000, None)] {
+        fixture.directory(name, 0o700);
+        chown(fixture.path(name), Some(owner), Some(8)).unwrap();
+        expect(owner, gid);
+    }
+    fs::remove_dir(fixture.path("source/other")).unwrap();
+    let run = run_as(1000);
+    assert_eq!((run.class(), run.taken().len()), (None, 1), "{}", run.message);
 }
 
 fn rollback_succeeds_on_an_ordinary_volume(fixture: &Fixture, _: &TakenSnapshot) {

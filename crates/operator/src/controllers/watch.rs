@@ -1,9 +1,9 @@
 //! Watches the backup custom resources, Holdfast's Jobs, Namespaces and PVCs, and keeps the cache up to date.
 
+use crate::cache::foreign_writes;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::cache::{Change, Dirty, Kind, NamespaceView, Observed};
-use crate::cache::{foreign_writes, selection};
 use crate::context::Context;
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -51,7 +51,7 @@ pub fn start(ctx: &Arc<Context>, sink: Sink) -> Tasks {
         Observed::Namespace(o.metadata.name.unwrap_or_default(), view)
     });
     feed(Kind::Pvc).start::<PartialObjectMeta<PersistentVolumeClaim>>(&mut tasks, |o| {
-        Observed::Pvc(ObjectKey::of(&*o), selection::selectable(&o.metadata))
+        Observed::pvc(ObjectKey::of(&*o), &o.metadata)
     });
     tasks
 }

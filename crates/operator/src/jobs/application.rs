@@ -5,9 +5,10 @@
 use holdfast_api::names;
 use holdfast_api::restore::RecordedUser;
 use holdfast_runtime::read;
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
-use kube::Client;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodTemplateSpec, Volume};
 use kube::api::{Api, ListParams};
+use kube::{Client, ResourceExt as _};
 use tokio::sync::OnceCell;
 
 /// The running and pending pods of a namespace, except movers. They are listed at most once, when first needed.
@@ -15,6 +16,46 @@ use tokio::sync::OnceCell;
 pub struct Workloads {
     api: Api<Pod>,
     pods: OnceCell<Vec<Pod>>,
+    deployments: Api<Deployment>,
+    stateful_sets: Api<StatefulSet>,
+    templates: OnceCell<Vec<Template>>,
+}
+
+/// The pod that a Deployment or StatefulSet would create.
+#[derive(Debug, Clone)]
+struct Template {
+    pod: Pod,
+    /// For each claim template of a StatefulSet, the volume's name and the PVCs' name without the ordinal.
+    claims: Vec<(String, String)>,
+}
+
+impl Template {
+    fn new(template: PodTemplateSpec, claims: Vec<(String, String)>) -> Self {
+        let pod = Pod {
+            metadata: template.metadata.unwrap_or_default(),
+            spec: template.spec,
+            status: None,
+        };
+        Self { pod, claims }
+    }
+
+    /// The pod, with `pvc` as a volume if a claim template creates it.
+    fn pod_for(&self, pvc: &str) -> Pod {
+        let mut pod = self.pod.clone();
+        for (name, prefix) in &self.claims {
+            let ordinal = pvc.strip_prefix(prefix.as_str());
+            if ordinal.is_some_and(|ordinal| ordinal.parse::<u32>().is_ok()) {
+                let mut volume = super::pod::pvc(pvc, None);
+                volume.name.clone_from(name);
+                pod.spec
+                    .get_or_insert_default()
+                    .volumes
+                    .get_or_insert_default()
+                    .push(volume);
+            }
+        }
+        pod
+    }
 }
 
 impl Workloads {
@@ -24,6 +65,9 @@ impl Workloads {
         Self {
             api: Api::namespaced(client.clone(), namespace),
             pods: OnceCell::new(),
+            deployments: Api::namespaced(client.clone(), namespace),
+            stateful_sets: Api::namespaced(client.clone(), namespace),
+            templates: OnceCell::new(),
         }
     }
 
@@ -52,6 +96,41 @@ impl Workloads {
     /// The user of the application that writes to `pvc`. `None` if there is none, or if nothing is known about it.
     pub(super) async fn user(&self, pvc: &str) -> Result<Option<RecordedUser>, kube::Error> {
         Ok(writer(self.pods().await?, pvc))
+    }
+
+    /// The pods that the Deployments and StatefulSets would create, also those that are scaled to zero.
+    pub(super) async fn planned_pods(&self, pvc: &str) -> Result<Vec<Pod>, kube::Error> {
+        let templates = self
+            .templates
+            .get_or_try_init(|| Box::pin(self.list_templates()))
+            .await?;
+        Ok(templates.iter().map(|template| template.pod_for(pvc)).collect())
+    }
+
+    async fn list_templates(&self) -> Result<Vec<Template>, kube::Error> {
+        let (all, mut found) = (ListParams::default(), Vec::new());
+        for deployment in read::list(&self.deployments, &all).await? {
+            found.extend(
+                deployment
+                    .spec
+                    .map(|spec| Template::new(spec.template, Vec::new())),
+            );
+        }
+        for set in read::list(&self.stateful_sets, &all).await? {
+            let (name, spec) = (set.name_any(), set.spec.unwrap_or_default());
+            let claims = spec.volume_claim_templates.iter().flatten();
+            let claims = claims.map(|claim| (claim.name_any(), format!("{}-{name}-", claim.name_any())));
+            found.push(Template::new(spec.template, claims.collect()));
+        }
+        Ok(found)
+    }
+
+    /// Like [`Self::user`], but also finds an application that is stopped.
+    pub(super) async fn usual_user(&self, pvc: &str) -> Result<Option<RecordedUser>, kube::Error> {
+        match self.user(pvc).await? {
+            Some(user) => Ok(Some(user)),
+            None => Ok(writer(&self.planned_pods(pvc).await?, pvc)),
+        }
     }
 }
 

@@ -237,15 +237,10 @@ pub async fn suspend(ctx: &Context, job: &JobView) -> Result<(), Error> {
 
 /// Sets `ttlSecondsAfterFinished`, so that the log stays available for a while. Record the result first.
 pub async fn set_ttl(ctx: &Context, job: &JobView) -> Result<(), Error> {
-    set_ttl_at_most(ctx, job, i32::MAX).await
-}
-
-/// Like [`set_ttl`], but the TTL does not exceed `limit` seconds.
-pub(super) async fn set_ttl_at_most(ctx: &Context, job: &JobView, limit: i32) -> Result<(), Error> {
     let configured = job
         .annotation(names::TTL_SECONDS_AFTER_FINISHED)
         .and_then(|s| s.parse().ok());
-    let mut seconds = configured.unwrap_or(DEFAULT_TTL_SECONDS).min(limit);
+    let mut seconds = configured.unwrap_or(DEFAULT_TTL_SECONDS);
     if super::central::is_central(ctx, job) {
         seconds = seconds.min(super::central::MAX_TTL_SECONDS);
     }

@@ -48,7 +48,7 @@ struct Choice {
     warning: &'static str,
 }
 
-fn non_root(id: Option<i64>) -> Option<i64> {
+pub(super) fn non_root(id: Option<i64>) -> Option<i64> {
     id.filter(|id| (1..=i64::from(i32::MAX)).contains(id))
 }
 
@@ -56,7 +56,7 @@ fn fs_group(settings: &MoverDefaults) -> Option<i64> {
     settings.pod_security_context.as_ref()?.fs_group
 }
 
-fn groups_of(user: &RecordedUser) -> impl Iterator<Item = i64> {
+pub(super) fn groups_of(user: &RecordedUser) -> impl Iterator<Item = i64> {
     let supplemental = user.supplemental_groups.iter().copied().map(Some);
     [user.gid, user.fs_group]
         .into_iter()
@@ -67,6 +67,22 @@ fn groups_of(user: &RecordedUser) -> impl Iterator<Item = i64> {
 fn findings(restore: &Restore) -> AccessFindings {
     let recorded = restore.status.as_ref().and_then(|status| status.access.clone());
     recorded.unwrap_or_default()
+}
+
+/// The user of the backup Job, unless that was the default user, which says nothing about the application.
+pub(super) fn backup_user(restore: &Restore) -> Option<&RecordedUser> {
+    let user = restore.status.as_ref()?.resolved.as_ref()?.backup_user.as_ref();
+    user.filter(|user| user.uid != Some(MOVER_UID))
+}
+
+/// Whether the Restore overwrites or deletes every file in the volume.
+fn replaces_volume(restore: &Restore) -> bool {
+    restore.spec.selection.is_none()
+        && restore
+            .spec
+            .options
+            .iter()
+            .any(|options| options.enable_file_deletion)
 }
 
 /// Only a PVC that existed before the Restore can have data.
@@ -99,9 +115,8 @@ fn choose(inputs: &Inputs<'_>) -> Choice {
     let default_uid = defaults.user().unwrap_or(MOVER_UID);
     let configured = non_root(own.own.user());
     let automatic = configured.is_none() && !privileged && !found.repository_unreadable;
-    // A backup that ran as the default user says nothing about the application.
     let candidates = found.target_owner.iter().chain(applications());
-    let candidates = candidates.chain(backup.filter(|user| user.uid != Some(MOVER_UID)));
+    let candidates = candidates.chain(backup_user(restore));
     // The files tell the user of an application that was stopped, or that starts as root and then switches.
     let mut candidates = candidates.chain(owners());
     let user =
@@ -129,10 +144,12 @@ fn choose(inputs: &Inputs<'_>) -> Choice {
             .or(Some(MOVER_UID))
     };
     let explicit_fs_group = restore.spec.mover.as_ref().and_then(|mover| fs_group(&mover.own));
-    // The kubelet applies an application's own fsGroup anyway, and root needs no group.
+    // The kubelet applies an application's own fsGroup anyway, and root needs no group. A restore that replaces the
+    // volume leaves no other files that could change.
     let mut users = found.target_owner.iter().chain(applications());
     let is_harmless = application_fs_group.is_some_and(|group| Some(group) == fs_group_if_empty)
-        || (application_fs_group.is_none() && users.all(|user| non_root(user.uid).is_none()));
+        || (application_fs_group.is_none()
+            && (replaces_volume(restore) || users.all(|user| non_root(user.uid).is_none())));
     let falls_back = found.needs_fs_group && is_harmless && explicit_fs_group.is_none();
     let pod_fs_group = if may_have_data(restore) && !falls_back {
         explicit_fs_group
@@ -270,7 +287,10 @@ mod tests {
         };
         let restore = json!({
             "metadata": {},
-            "spec": { "source": {}, "target": target, "mover": case["mover"] },
+            "spec": {
+                "source": {}, "target": target, "mover": case["mover"], "options": case["options"],
+                "selection": case["selection"],
+            },
             "status": {
                 "access": case["access"],
                 "resolved": {
@@ -414,11 +434,17 @@ mod tests {
             gid: 0,
         };
         let plain = json!({ "uid": 20, "gid": 21 });
+        let exact = json!({ "enableFileDeletion": true });
         for (mut case, expected) in [
             (json!({}), Some(65532)),
             (json!({ "pod": { "uid": 0, "gid": 0 } }), Some(65532)),
             (json!({ "pod": user(20) }), Some(22)),
             (json!({ "pod": plain }), None),
+            (json!({ "pod": plain, "options": exact }), Some(21)),
+            (
+                json!({ "pod": plain, "options": exact, "selection": { "paths": ["a"] } }),
+                None,
+            ),
             (json!({ "recorded": plain }), None),
             (
                 json!({ "pod": { "uid": 0 }, "access": { "targetOwner": plain } }),

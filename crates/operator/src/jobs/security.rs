@@ -3,24 +3,69 @@
 //! [`super::restore_user`] completes the result for a restore.
 
 use super::mover::MOVER_UID;
+use super::restore_user::{self, groups_of, non_root};
 use super::{StartError, Workloads, application, blocked};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::Error;
 use holdfast_api::backend::Location;
 use holdfast_api::mover::{InheritSecurityContext, MoverSpec};
 use holdfast_api::restore::RecordedUser;
-use holdfast_api::{Restore, SnapshotPolicy, names};
+use holdfast_api::{Restore, SnapshotPolicy};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser, GROUPS_LIMIT};
 use k8s_openapi::api::core::v1::{Pod, PodSecurityContext};
 use kube::ResourceExt;
 
-const NO_POD: &str = "spec.mover.inheritSecurityContextFrom matches no container of a running or pending pod. \
-    Start the workload, or set spec.mover.securityContext.runAsUser.";
+const NO_POD: &str = "spec.mover.inheritSecurityContextFrom matches no container of a pod, Deployment or \
+    StatefulSet. Start the workload, or set spec.mover.securityContext.runAsUser.";
 const NOT_RECORDED: &str = "spec.mover.inheritSecurityContextFrom.snapshot is set, but the snapshot does not record \
     a user. Use a Restore that sets spec.mover.securityContext.runAsUser.";
 
-/// Returns the policy's `spec.mover` with `inheritSecurityContextFrom` resolved. Blocks if no pod matches and no user is set.
+/// Whether the operator chooses a backup's user. With a group of its own, a policy's files in a repository on a volume
+/// are accessible to other movers only through their common user.
+fn is_automatic(spec: &MoverSpec, repository: &RepositoryView) -> bool {
+    spec.inherit_security_context_from.is_none()
+        && !spec.requests_privileges()
+        && spec.own.group().is_none()
+        && spec.over(&repository.mover_defaults()).user().is_none()
+}
+
+/// The user that an earlier Job of this backup asked for. It is untrusted.
+pub(super) fn retry_user(snapshot: &SnapshotView) -> Option<&RecordedUser> {
+    snapshot.status.as_ref()?.interrupted.as_ref()?.user.as_ref()
+}
+
+/// The value of `BackupItem::default_user`: set if the Job may still ask for another user.
+#[must_use]
+pub fn default_user(snapshot: &SnapshotView, spec: &MoverSpec, repository: &RepositoryView) -> Option<u32> {
+    let may_change = is_automatic(spec, repository) && retry_user(snapshot).is_none();
+    u32::try_from(MOVER_UID).ok().filter(|_| may_change)
+}
+
+/// Adds the application's non-root user and groups to the result of [`backup_settings`], unless a user is configured
+/// (ADR 26). The primary group and the `fsGroup` stay, so no volume changes and other movers can use the new files.
+pub async fn as_application(
+    workloads: &Workloads,
+    snapshot: &SnapshotView,
+    pvc: &str,
+    spec: &MoverSpec,
+    repository: &RepositoryView,
+) -> Result<MoverSpec, Error> {
+    let mut spec = spec.clone();
+    if is_automatic(&spec, repository) {
+        let application = workloads.usual_user(pvc).await?;
+        let users = || retry_user(snapshot).into_iter().chain(&application);
+        let uid = users().find_map(|user| non_root(user.uid));
+        if let Some(uid) = uid.filter(|uid| *uid != MOVER_UID) {
+            spec.own.security_context.get_or_insert_default().run_as_user = Some(uid);
+        }
+        join_groups(&mut spec, repository, users().flat_map(groups_of));
+    }
+    Ok(spec)
+}
+
+/// Returns the policy's `spec.mover` with `inheritSecurityContextFrom` resolved. Blocks if no container matches and no
+/// user is set.
 pub async fn backup_settings(
     workloads: &Workloads,
     snapshot: &SnapshotView,
@@ -28,26 +73,16 @@ pub async fn backup_settings(
     repository: &RepositoryView,
 ) -> Result<MoverSpec, StartError> {
     let spec = policy.spec.mover.clone().unwrap_or_default();
-    // A rollback has stopped the workload, and passes on its user.
-    let stopped = snapshot.annotation(names::SAFETY_BACKUP);
-    let stopped = stopped.map(|user| from_recorded(&serde_json::from_str(user).unwrap_or_default()));
-    let pvc = policy.spec.sources.first().and_then(|source| source.pvc.as_ref());
-    let found = match &spec.inherit_security_context_from {
-        Some(from) => find_workload(workloads, from, pvc.map(|pvc| pvc.name.as_str())).await?,
-        // Unless a user is configured, a safety backup runs as the application, which may have created private files.
-        None => {
-            let is_default =
-                !spec.needs_consent() && spec.over(&repository.mover_defaults()).user().is_none();
-            let as_application = inherit(spec.clone(), stopped.clone());
-            if !is_default || as_application.is_none_or(|own| own.own.user().is_none() || own.needs_consent())
-            {
-                return Ok(spec);
-            }
-            None
-        }
+    let Some(from) = &spec.inherit_security_context_from else {
+        return Ok(spec);
     };
+    let pvc = policy.spec.sources.first().and_then(|source| source.pvc.as_ref());
+    let pvc = pvc.map_or("", |pvc| pvc.name.as_str());
+    let found = find_workload(workloads, from, pvc).await?;
+    // A rollback must not wait for a workload.
+    let found = found.or_else(|| snapshot.is_safety_backup().then(PodSecurityContext::default));
     let inherits_group = spec.own.group().is_none();
-    let mut spec = inherit(spec, found.or(stopped)).ok_or_else(|| {
+    let mut spec = inherit(spec, found).ok_or_else(|| {
         blocked(
             Reason::SecurityContextNotInherited,
             format!("SnapshotPolicy {}: {NO_POD}", policy.name_any()),
@@ -57,24 +92,25 @@ pub async fn backup_settings(
         Some(Location::Pvc(_) | Location::Nfs(_)) => true,
         Some(Location::Remote(_)) | None => false,
     };
+    // New files in a repository get the primary group, and other movers could not read them with the application's.
     if inherits_group && is_on_volume {
-        keep_repository_group(&mut spec, repository);
+        let container = spec.own.security_context.as_mut();
+        let group = container.and_then(|container| container.run_as_group.take());
+        join_groups(&mut spec, repository, group.into_iter());
     }
     Ok(spec)
 }
 
-/// Makes an inherited group a supplemental one. New files in a repository get the primary group, and other movers could
-/// not read them with the application's.
-fn keep_repository_group(spec: &mut MoverSpec, repository: &RepositoryView) {
-    let container = spec.own.security_context.as_mut();
-    if let Some(group) = container.and_then(|container| container.run_as_group.take()) {
+/// Adds to the supplemental groups that the policy or the repository sets.
+fn join_groups(spec: &mut MoverSpec, repository: &RepositoryView, groups: impl Iterator<Item = i64>) {
+    for group in groups {
         let pod = spec.over(&repository.mover_defaults()).pod_security_context;
-        let mut groups = pod.and_then(|pod| pod.supplemental_groups).unwrap_or_default();
-        groups.push(group);
-        spec.own
-            .pod_security_context
-            .get_or_insert_default()
-            .supplemental_groups = Some(groups);
+        let mut all = pod.and_then(|pod| pod.supplemental_groups).unwrap_or_default();
+        if !all.contains(&group) {
+            all.push(group);
+            let own = spec.own.pod_security_context.get_or_insert_default();
+            own.supplemental_groups = Some(all);
+        }
     }
 }
 
@@ -89,44 +125,40 @@ pub async fn restore_settings(workloads: &Workloads, restore: &Restore) -> Resul
             .status
             .as_ref()
             .and_then(|status| status.resolved.as_ref());
-        let has_application = resolved.is_some_and(|resolved| resolved.application_user.is_some());
-        let user = recorded_user(restore);
-        // A backup that ran as the default user says nothing about the application, whose files it cannot replace.
-        if has_application
-            && user
-                .as_ref()
-                .is_some_and(|user| user.run_as_user == Some(MOVER_UID))
-        {
-            return Ok(MoverSpec {
-                inherit_security_context_from: None,
-                ..spec
-            });
-        }
-        (user, NOT_RECORDED)
+        let is_recorded = resolved.is_some_and(|resolved| resolved.backup_user.is_some());
+        // An empty context leaves the choice to `restore_user`.
+        let user = restore_user::backup_user(restore).map(from_recorded);
+        (is_recorded.then(|| user.unwrap_or_default()), NOT_RECORDED)
     } else {
-        (find_workload(workloads, from, None).await?, NO_POD)
+        (find_workload(workloads, from, "").await?, NO_POD)
     };
     inherit(spec, found).ok_or_else(|| blocked(Reason::SecurityContextNotInherited, message))
 }
 
 /// The content of the snapshot tag that records the PVC, its application's user and the user of a backup. `spec` is the
-/// result of [`backup_settings`].
+/// result of [`as_application`].
 pub async fn metadata(
     workloads: &Workloads,
+    snapshot: &SnapshotView,
     pvc: &str,
     spec: &MoverSpec,
     repository: &RepositoryView,
 ) -> Result<BackupMetadata, Error> {
-    let application = workloads.user(pvc).await?;
+    let application = workloads.usual_user(pvc).await?;
     let settings = spec.over(&repository.mover_defaults());
     let uid = if spec.requests_privileges() {
         Some(0)
     } else {
         settings.user()
     };
+    // The Job may have kept the repository's primary group, which a restore must not give to the files.
+    let mut users = retry_user(snapshot).into_iter().chain(&application);
+    let same = users.find(|user| non_root(user.uid).is_some() && user.uid == uid);
+    let own_group = same.and_then(|user| non_root(user.gid).or(non_root(user.fs_group)).or(user.uid));
+    let gid = spec.own.group().or(own_group).or(settings.group());
     let user = BackupUser {
         uid: uid.unwrap_or(MOVER_UID).try_into().ok(),
-        gid: settings.group().unwrap_or(MOVER_UID).try_into().ok(),
+        gid: gid.unwrap_or(MOVER_UID).try_into().ok(),
         fs_group: settings
             .pod_security_context
             .and_then(|pod| pod.fs_group?.try_into().ok()),
@@ -149,11 +181,6 @@ fn to_tag(user: RecordedUser) -> BackupUser {
     }
 }
 
-fn recorded_user(restore: &Restore) -> Option<PodSecurityContext> {
-    let user = restore.status.as_ref()?.resolved.as_ref()?.backup_user.as_ref()?;
-    Some(from_recorded(user))
-}
-
 fn from_recorded(user: &RecordedUser) -> PodSecurityContext {
     PodSecurityContext {
         run_as_user: user.uid,
@@ -164,28 +191,32 @@ fn from_recorded(user: &RecordedUser) -> PodSecurityContext {
     }
 }
 
+/// Prefers existing pods to the templates of workloads. `pvc` is empty for a restore.
 async fn find_workload(
     workloads: &Workloads,
     from: &InheritSecurityContext,
-    pvc: Option<&str>,
+    pvc: &str,
 ) -> Result<Option<PodSecurityContext>, Error> {
-    let pods = workloads.pods().await?;
-    let found = match (&from.workload_selector, &from.pvc_consumer, pvc) {
-        (Some(workload), ..) => {
-            let mut selected = pods
-                .iter()
-                .filter(|pod| workload.pod_selector.selects(pod.labels()));
-            selected.find_map(|pod| context_of(pod, workload.container.as_ref()))
-        }
-        (None, Some(wanted), Some(pvc)) => application::consumers(pods, pvc).into_iter().find_map(|found| {
-            context_of(
-                found.pod,
-                wanted.container.as_ref().or(Some(&found.container.name)),
-            )
-        }),
-        (None, ..) => None,
-    };
-    Ok(found)
+    match find_context(workloads.pods().await?, from, pvc) {
+        Some(found) => Ok(Some(found)),
+        None => Ok(find_context(&workloads.planned_pods(pvc).await?, from, pvc)),
+    }
+}
+
+fn find_context(pods: &[Pod], from: &InheritSecurityContext, pvc: &str) -> Option<PodSecurityContext> {
+    if let Some(workload) = &from.workload_selector {
+        let mut selected = pods
+            .iter()
+            .filter(|pod| workload.pod_selector.selects(pod.labels()));
+        return selected.find_map(|pod| context_of(pod, workload.container.as_ref()));
+    }
+    let wanted = from.pvc_consumer.as_ref()?;
+    application::consumers(pods, pvc).into_iter().find_map(|found| {
+        context_of(
+            found.pod,
+            wanted.container.as_ref().or(Some(&found.container.name)),
+        )
+    })
 }
 
 /// The pod's security context with the user and group of the named container, or else of the first.

@@ -6,7 +6,7 @@ use crate::server::Handling;
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::reconcile_snapshot;
-use holdfast_operator::jobs::reclaim_staged_volumes;
+use holdfast_operator::jobs::{reclaim_staged_volumes, release_pvcs};
 use holdfast_runtime::leader::Leadership;
 use holdfast_runtime::write::Writer;
 use jiff::{SignedDuration, Timestamp};
@@ -202,24 +202,28 @@ async fn default_backup_reads_a_volume_snapshot() {
     fixture.complete_backup("a").await;
     advance(&fixture).await;
     assert_eq!(snapshot(&fixture)["status"]["phase"], "Succeeded");
-    assert_eq!(
-        fixture.job_of("a").unwrap()["spec"]["ttlSecondsAfterFinished"],
-        10
-    );
     assert_no_leak(&fixture);
 }
 
 #[tokio::test]
-async fn only_a_failed_backup_holds_its_copy_for_a_long_ttl() {
-    for (result, expected) in [(crate::stuck_jobs::backup_result(), 10), (String::new(), 86_400)] {
-        let fixture = csi(json!({ "mover": { "ttlSecondsAfterFinished": 86_400 } }));
+async fn finished_job_does_not_keep_its_copy() {
+    for result in [crate::stuck_jobs::backup_result(), String::new()] {
+        let fixture = csi(json!({}));
         advance(&fixture).await;
+        let mut copy = fixture.server.get(PVC).unwrap();
+        let spec = fixture.job_of("a").unwrap()["spec"]["template"]["spec"].take();
         fixture.end(&format!("{JOBS}/a"), &result, !result.is_empty());
+        fixture
+            .server
+            .edit("/api/v1/namespaces/backup/pods/a-x", |pod| pod["spec"] = spec);
         advance(&fixture).await;
-        assert_eq!(
-            fixture.job_of("a").unwrap()["spec"]["ttlSecondsAfterFinished"],
-            expected
-        );
+        // Kubernetes keeps a deleted PVC for as long as a pod refers to it.
+        copy["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        copy["metadata"]["finalizers"] = json!(["kubernetes.io/pvc-protection"]);
+        fixture.server.put(PVC, copy);
+        assert!(fixture.job_of("a").is_some());
+        release_pvcs(&fixture.ctx).await.unwrap();
+        assert_eq!(fixture.job_of("a"), None, "{result}");
     }
 }
 
@@ -402,11 +406,7 @@ async fn back_up_with_fault(at: usize, fault: Handling, result: &str) -> usize {
     assert_eq!(fixture.server.writes(&Method::POST, "/volumesnapshots").len(), 1);
     assert_no_leak(&fixture);
     let ttl = fixture.job_of("a").unwrap()["spec"]["ttlSecondsAfterFinished"].take();
-    assert_eq!(
-        ttl,
-        if result.is_empty() { 3_600 } else { 10 },
-        "{fault:?} at {at}"
-    );
+    assert_eq!(ttl, 3_600, "{fault:?} at {at}");
     writes.load(Ordering::SeqCst)
 }
 

@@ -144,7 +144,7 @@ async fn safety_backup_runs_no_hooks_and_is_tagged() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restart_between_the_hooks_is_reported() {
+async fn restart_between_the_hooks_fails_the_backup_and_hides_it_from_restores() {
     let restarted = json!({ "status": { "containerStatuses": [
         { "name": "main", "image": "", "imageID": "", "ready": true, "restartCount": 1 },
     ] } });
@@ -162,7 +162,31 @@ async fn restart_between_the_hooks_is_reported() {
             "HookFailed",
             "Pod db restarted",
         );
+        let status = test.snapshot()["status"].take();
+        assert_eq!(
+            (&status["phase"], &status["snapshot"]["kopiaSnapshotID"]),
+            (&json!("Failed"), &json!("id-a")),
+            "{status}"
+        );
+        test.fixture
+            .restore_of(json!({ "source": { "identity": null, "fromPolicy": { "name": "p" } } }));
+        test.fixture.reconcile_restore().await;
+        let query = crate::pod_fields::work(&test.fixture.job_of("back-restore-find").expect("a Job"));
+        assert_eq!(query["operation"]["resolve"]["wanted"]["failed"], json!(["id-a"]));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restart_after_the_backup_has_ended_is_harmless() {
+    let test = Test::freezing("Direct");
+    assert_eq!(test.settle().await, "freeze");
+    test.fixture.complete_backup("a").await;
+    test.fixture.server.edit(&format!("{PODS}/db"), |pod| {
+        pod["metadata"]["uid"] = json!("replacement")
+    });
+    assert_eq!(test.settle().await, "freeze thaw");
+    assert_eq!(test.snapshot()["status"]["phase"], "Succeeded");
+    assert_eq!(test.condition("HooksSucceeded").0, "True");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,8 +1,7 @@
-//! Tests that a restore Job runs as the application's user and leaves other files alone.
+//! Tests that backup and restore Jobs run as the application's user and leave other files alone.
 
-use crate::fixture::{Fixture, JOBS, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use crate::pod_fields::{merge, restore_path, work};
-use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::jobs::release_pvcs;
 use serde_json::{Value, json};
 
@@ -142,7 +141,7 @@ async fn empty_pvc_gets_the_fs_group_once() {
     let job = finish(&fixture, problem.clone()).await;
     assert_eq!(ids(&job.unwrap()), json!([1000, 1001, 1002, [7, 65532]]));
     assert_eq!(finish(&fixture, problem).await, None);
-    assert_eq!(ready(&fixture).0, "OperationFailed");
+    assert_eq!(ready(&fixture).0, "TargetNotUsable");
 }
 
 #[tokio::test]
@@ -174,9 +173,14 @@ async fn finished_job_is_deleted_when_it_keeps_a_pvc_terminating() {
     );
     fixture.server.put(POD, pod);
     let survives = async |pvc: &str| {
-        release_pvcs(&fixture.ctx, &[ObjectKey::new("backup", pvc)].into())
-            .await
-            .unwrap();
+        let at = format!("/api/v1/namespaces/backup/persistentvolumeclaims/{pvc}");
+        let mut claim = json!({ "metadata": { "name": pvc, "uid": format!("{pvc}-uid") }, "spec": {} });
+        let original = claim.clone();
+        claim["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        claim["metadata"]["finalizers"] = json!(["kubernetes.io/pvc-protection"]);
+        fixture.server.put(&at, claim);
+        release_pvcs(&fixture.ctx).await.unwrap();
+        fixture.server.put(&at, original);
         fixture.server.get(&path).is_some()
     };
     assert!(survives("data").await, "the result is not recorded");
@@ -247,39 +251,117 @@ async fn new_pvc_gets_the_settings_of_the_pvc_that_was_backed_up() {
 }
 
 #[tokio::test]
-async fn safety_backup_inherits_the_stopped_workloads_user_and_keeps_the_repositorys_group() {
-    let fixture = Fixture::new(10);
-    let mover = json!({ "inheritSecurityContextFrom": { "pvcConsumer": {} } });
-    let waiting = fixture
-        .maybe_backup_job(json!({ "mover": mover }), json!({}))
-        .await;
-    assert_eq!(waiting, None);
-    fixture.server.edit(&snapshot_path("a"), |snapshot| {
-        snapshot["metadata"]["annotations"][holdfast_api::names::SAFETY_BACKUP] =
-            json!(r#"{"uid":1000,"gid":1001}"#);
-    });
-    fixture.runs("a").await;
-    let job = fixture.job_of("a").expect("a Job");
-    assert_eq!(ids(&job), json!([1000, null, 65532, [1001]]));
+async fn backup_runs_as_a_non_root_application_and_keeps_the_repositorys_groups() {
+    let fixture = with_application();
+    let job = fixture.backup_job(json!({}), json!({})).await;
+    assert_eq!(ids(&job), json!([1000, null, 65532, [1001, 1002, 7]]));
+    let pod = &job["spec"]["template"]["spec"];
+    assert_eq!(pod["securityContext"]["runAsGroup"], 65532);
+    let mut volumes = pod["volumes"].as_array().unwrap().iter();
+    let source = volumes.find(|volume| volume["name"] == "source-0").unwrap();
+    assert_eq!(source["persistentVolumeClaim"]["readOnly"], true);
+    let item = &work(&job)["operation"]["backup"]["items"][0];
+    let tag: Value = serde_json::from_str(item["tags"]["kopiur-meta"].as_str().unwrap()).unwrap();
     assert_eq!(
-        job["spec"]["template"]["spec"]["securityContext"]["runAsGroup"],
-        65532
+        json!([tag["uid"], tag["gid"], item["defaultUser"]]),
+        json!([1000, 1001, 65532])
     );
+
+    let root = with_application();
+    root.server
+        .edit(POD, |pod| pod["spec"]["securityContext"]["runAsUser"] = json!(0));
+    let job = root.backup_job(json!({}), json!({})).await;
+    assert_eq!(ids(&job), json!([null, null, 65532, [1001, 1002, 7]]));
 }
 
 #[tokio::test]
-async fn safety_backup_without_mover_settings_runs_as_a_non_root_application() {
-    for (uid, expected) in [(1000, json!(1000)), (0, Value::Null)] {
-        let fixture = Fixture::new(10);
-        fixture.run("a");
-        fixture.server.edit(&snapshot_path("a"), |snapshot| {
-            snapshot["metadata"]["annotations"][holdfast_api::names::SAFETY_BACKUP] =
-                json!(json!({ "uid": uid }).to_string());
-        });
-        for _ in 0..2 {
-            fixture.reconcile_snapshot("a").await;
+async fn configured_user_or_group_of_a_backup_is_not_replaced() {
+    let with = |field: &str| json!({ "securityContext": { field: 5 } });
+    for (own, defaults, expected) in [
+        (with("runAsUser"), json!({}), json!([5, null, 65532, null])),
+        (with("runAsGroup"), json!({}), json!([null, 5, 65532, null])),
+        (json!({}), with("runAsUser"), json!([5, null, 65532, null])),
+    ] {
+        let fixture = with_application();
+        fixture
+            .server
+            .edit(&repository_path(), |r| r["spec"]["moverDefaults"] = defaults);
+        let job = fixture.backup_job(json!({ "mover": own }), json!({})).await;
+        assert_eq!(ids(&job), expected);
+        assert!(work(&job)["operation"]["backup"]["items"][0]["defaultUser"].is_null());
+    }
+}
+
+#[tokio::test]
+async fn backup_of_a_stopped_workload_runs_as_the_user_of_its_template() {
+    let inheriting = json!({ "inheritSecurityContextFrom": { "pvcConsumer": {} } });
+    for (plural, pvc, mover, expected) in [
+        ("deployments", "data", json!({}), json!(1000)),
+        ("deployments", "data", inheriting, json!(1000)),
+        ("statefulsets", "v-app-12", json!({}), json!(1000)),
+        ("statefulsets", "v-app-other-0", json!({}), Value::Null),
+    ] {
+        let fixture = with_application();
+        let mut pod = fixture.server.get(POD).unwrap()["spec"].take();
+        fixture.server.remove(POD);
+        pod["securityContext"]["supplementalGroups"] = json!([]);
+        let mut spec = json!({ "replicas": 0, "selector": {}, "template": { "spec": pod } });
+        if plural == "statefulsets" {
+            spec["template"]["spec"]["volumes"] = json!([]);
+            spec["volumeClaimTemplates"] = json!([{ "metadata": { "name": "v" } }]);
         }
-        assert_eq!(ids(&fixture.job_of("a").expect("a Job"))[0], expected);
+        fixture.server.put(
+            &format!("/apis/apps/v1/namespaces/backup/{plural}/app"),
+            json!({ "metadata": { "name": "app", "namespace": "backup" }, "spec": spec }),
+        );
+        fixture.server.put(
+            &format!("/api/v1/namespaces/backup/persistentvolumeclaims/{pvc}"),
+            json!({ "metadata": { "name": pvc } }),
+        );
+        let policy = json!({ "mover": mover, "sources": [{ "pvc": { "name": pvc } }] });
+        let job = fixture.backup_job(policy, json!({})).await;
+        assert_eq!(ids(&job)[0], expected, "{plural} {pvc}");
+        assert_eq!(ids(&job)[2], 65532, "{plural} {pvc}");
+    }
+}
+
+#[tokio::test]
+async fn backup_that_lacks_permissions_changes_its_user_once() {
+    for (class, user, expected) in [
+        (
+            "BackendUnreachable",
+            json!({ "uid": 65532 }),
+            json!([null, null, 65532, [1001, 1002, 7]]),
+        ),
+        (
+            "SourceUnreadable",
+            json!({ "uid": 8, "gid": 9 }),
+            json!([8, null, 65532, [9, 1001, 1002, 7]]),
+        ),
+        (
+            "SourceUnreadable",
+            json!({ "uid": 0, "gid": 0 }),
+            json!([1000, null, 65532, [1001, 1002, 7]]),
+        ),
+    ] {
+        let fixture = with_application();
+        fixture.backup_job(json!({}), json!({})).await;
+        let fail = async |class: &str| {
+            let error = json!({ "class": class, "message": "permission denied." });
+            let outcome = json!({ "version": 1, "error": error, "result": { "needsUser": user } });
+            fixture.end(&format!("{JOBS}/a"), &outcome.to_string(), true);
+            for _ in 0..3 {
+                fixture.runs("a").await;
+            }
+            fixture.server.get(&snapshot_path("a")).unwrap()["status"].take()
+        };
+        let status = fail(class).await;
+        assert_eq!(status["phase"], "Running", "{status}");
+        let job = fixture.job_of("a").expect("a second Job");
+        assert_eq!(ids(&job), expected);
+        assert!(work(&job)["operation"]["backup"]["items"][0]["defaultUser"].is_null());
+        let status = fail("SourceUnreadable").await;
+        assert_eq!(status["phase"], "Failed", "{status}");
     }
 }
 

@@ -442,7 +442,7 @@ fn write(facts: &Facts, resolved: &ResolvedRestore) -> Step {
         Some((RestoreResult::NoAccess(problem), error)) => {
             match restore_user::next_findings(&facts.view, problem) {
                 Some(findings) => Step::ChangeUser(findings),
-                None => Step::Fail(RestoreReason::RestoreFailed, error.unwrap_or_default()),
+                None => Step::Fail(RestoreReason::TargetUnsuitable, error.unwrap_or_default()),
             }
         }
         _ if !job.is_finished() => {

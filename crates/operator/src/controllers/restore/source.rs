@@ -27,6 +27,8 @@ use std::sync::Arc;
 
 /// The newest binned snapshots that a query excludes, so that it fits the job spec.
 const MAX_BINNED: usize = 4_000;
+/// The same limit for failed Snapshots.
+const MAX_FAILED: usize = 500;
 
 #[derive(Debug, Clone)]
 pub enum Source {
@@ -92,10 +94,15 @@ pub async fn missing_consent(ctx: &Context, restore: &Restore) -> Result<Option<
         .and_then(|found| found.metadata.annotations?.remove(annotation))
         .unwrap_or_default();
     Ok((!allowed.split(',').any(|name| name.trim() == to)).then(|| {
+        // `--overwrite` replaces the list, so the command repeats the other namespaces.
+        let others = allowed
+            .split(',')
+            .map(str::trim)
+            .filter(|name| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-'));
+        let list = Vec::from_iter(others.chain([to.as_str()])).join(",");
         format!(
-            "Namespace {from} does not allow restores into namespace {to}. Have an administrator add {to} to its \
-             annotation: `kubectl annotate namespace {from} {annotation}={to}`. If that is already set, extend its \
-             comma-separated list with --overwrite."
+            "Namespace {from} does not allow restores into namespace {to}. Have an administrator run: \
+             kubectl annotate namespace {from} {annotation}={list} --overwrite"
         )
     }))
 }
@@ -143,6 +150,7 @@ pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<
         as_of,
         others: None,
         binned: Vec::new(),
+        failed: Vec::new(),
     };
     let reference = restore.spec.repository.as_ref();
     let repository = reference.and_then(|r| keys::resolve(r, &namespace));
@@ -246,6 +254,7 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
         .map(|id| work::short_id(id).to_owned());
     let wanted = SnapshotQuery {
         binned: binned.collect(),
+        failed: failed_ids(&ctx.cache, &key),
         username,
         hostname,
         path: Some(path),
@@ -265,6 +274,16 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
             known: None,
         },
     )
+}
+
+/// The shortened IDs of the policy's failed Snapshots that have data, which may be inconsistent.
+fn failed_ids(cache: &Cache, policy: &ObjectKey) -> Vec<String> {
+    let all = cache.snapshots_of_policy(policy);
+    let failed = all
+        .iter()
+        .filter(|view| view.phase() == Some(SnapshotPhase::Failed));
+    let ids = failed.filter_map(|view| Some(work::short_id(view.snapshot_id()?).to_owned()));
+    ids.take(MAX_FAILED).collect()
 }
 
 /// Only the repository records the users of a backup and the settings of its PVC, so even a known snapshot needs a query.
@@ -287,6 +306,7 @@ fn query_for_user(restore: &Restore, namespace: &str, source: &Source) -> Option
         as_of: None,
         others: None,
         binned: Vec::new(),
+        failed: Vec::new(),
     };
     let repository = keys::resolve(known.repository.as_ref()?, namespace);
     Some(Source::Query(Box::new(Query {

@@ -72,6 +72,7 @@ fn query() -> Source {
         }),
         wanted: SnapshotQuery {
             binned: Vec::new(),
+            failed: Vec::new(),
             username: "p".into(),
             hostname: "a".into(),
             path: Some("/pvc/c".into()),

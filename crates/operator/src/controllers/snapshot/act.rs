@@ -82,7 +82,6 @@ pub async fn apply(
         Step::RejectRecreated(at) => update(ctx, view, |s| set_recreated(s, view, at, now)).await?,
         Step::Done { .. } if Source::is_staged(view) && view.phase() != Some(SnapshotPhase::Unknown) => {
             backup::cleanup(ctx, view).await?;
-            // The Job's TTL depends on `status.staged`.
             backup::expire_job(ctx, view).await?;
             update(ctx, view, |status| status.staged = None).await?;
         }
@@ -131,7 +130,11 @@ pub async fn apply(
                 Err(blocked) => report_blocked(ctx, view, blocked, now).await?,
             };
         }
-        Step::Record(job) => backup::record(ctx, view, &job.job, &job.output, now).await?,
+        Step::Record(job) => {
+            if !Box::pin(hooks::record_restart(ctx, view)).await? {
+                backup::record(ctx, view, &job.job, &job.output, now).await?;
+            }
+        }
         Step::DeleteJob(job) => next = delete_job(ctx, &job).await?,
     }
     Ok(Some(next))
@@ -274,7 +277,8 @@ async fn start(
         return Ok(Next::Settled);
     }
     let (workloads, pvc) = (&inputs.workloads, inputs.source.pvc());
-    let mut metadata = jobs::security::metadata(workloads, pvc, &inputs.mover, repository).await?;
+    let settings = jobs::security::as_application(workloads, view, pvc, &inputs.mover, repository).await?;
+    let mut metadata = jobs::security::metadata(workloads, view, pvc, &settings, repository).await?;
     metadata.safety = view.is_safety_backup();
     metadata.volume = inputs.source.volume(ctx, &view.key().namespace).await?;
     let items = vec![BackupItem {
@@ -284,13 +288,14 @@ async fn start(
         tags: spec.tags.clone().into_iter().chain([metadata.tag()]).collect(),
         description: spec.description.clone(),
         options: backup_options(policy),
+        default_user: jobs::security::default_user(view, &inputs.mover, repository),
     }];
     let (owner, name) = (Owner::of(view), job_name(&view.key().name));
     let mut mover = Mover::new(ctx, repository, owner, name, Operation::Backup { items });
     let failure_policy = spec.failure_policy.as_ref();
     mover.configure(policy.mover.as_ref(), failure_policy, DEFAULT_DEADLINE_SECONDS);
     mover.overrides.clone_from(&policy.mover);
-    mover.apply_inherited(&inputs.mover);
+    mover.apply_inherited(&settings);
 
     mover.cache_owner = Some(Owner::of(inputs.policy.as_ref()));
     mover.project_credentials = inputs.project_credentials;

@@ -4,7 +4,7 @@
 //!   therefore run after any failure, restart or deletion.
 //! - A backup only reads data from between the two lists. If the application was resumed earlier, both run again.
 //! - An application that restarts between the lists is no longer paused. A VolumeSnapshot is then taken again, and any
-//!   other backup reports the restart.
+//!   other backup fails.
 //! - The Snapshots of a policy take turns, so that one does not resume the application while another is reading.
 //! - A versioned status write precedes every run, so a stale cache never repeats a command.
 
@@ -34,7 +34,7 @@ use std::collections::BTreeMap;
 /// How long the application stays paused while API errors keep the backup from starting.
 const START_DEADLINE: SignedDuration = SignedDuration::from_mins(2);
 
-/// After this many attempts, a backup keeps its VolumeSnapshot although the application restarted.
+/// After this many attempts, a backup reads its VolumeSnapshot although the application restarted, and then fails.
 const MAX_ATTEMPTS_AFTER_RESTART: u32 = 3;
 
 type Checked<T> = Result<T, StartError>;
@@ -285,6 +285,40 @@ async fn is_progressing(ctx: &Context, view: &SnapshotView, paused: SignedDurati
     Ok(job.is_some_and(|job| Owner::of(view).owns(&job)))
 }
 
+/// The name of a pod of the `beforeSnapshot` hooks that has restarted or stopped since.
+fn restarted_pod(state: &HooksStatus, running: &[Pod]) -> Option<String> {
+    let is_same = |name: &str, hash: &str| {
+        running
+            .iter()
+            .any(|pod| pod.name_any() == name && instance(pod) == hash)
+    };
+    let restarted = state.pods.iter().find(|(name, hash)| !is_same(name, hash));
+    restarted.map(|(name, _)| name.clone())
+}
+
+fn set_restarted(list: &mut ConditionSet<'_>, pod: &str) {
+    let message = format!("Pod {pod} restarted or stopped after the beforeSnapshot hooks.");
+    list.set(HOOKS_SUCCEEDED, false, Reason::HookFailed, &message);
+}
+
+/// Checks, when a backup Job has finished, that the application is still paused. Returns whether it updated the status.
+pub async fn record_restart(ctx: &Context, view: &SnapshotView) -> Result<bool, Error> {
+    let paused = unfinished(view).filter(|state| state.post_attempts == 0 && state.restarted_pod.is_none());
+    let Some(state) = paused else {
+        return Ok(false);
+    };
+    let Some(pod) = restarted_pod(state, &running_pods(ctx, view).await?) else {
+        return Ok(false);
+    };
+    update(ctx, view, |status| {
+        let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, ctx.clock.now());
+        set_restarted(&mut list, &pod);
+        status.hooks.get_or_insert_default().restarted_pod = Some(pod);
+    })
+    .await?;
+    Ok(true)
+}
+
 async fn after(
     ctx: &Context,
     view: &SnapshotView,
@@ -292,41 +326,30 @@ async fn after(
     volume_snapshot_taken: bool,
 ) -> Result<(), Error> {
     let pods = running_pods(ctx, view).await?;
-    let was_paused = state.pre_completed_at.is_some() && state.post_attempts == 0;
-    let is_same = |name: &str, hash: &str| {
-        pods.iter()
-            .any(|pod| pod.name_any() == name && instance(pod) == hash)
-    };
-    let restarted = state
-        .pods
-        .iter()
-        .find(|(name, hash)| was_paused && !is_same(name, hash));
-    let failure = restarted.map(|(name, _)| {
-        format!(
-            "Pod {name} restarted or stopped after the beforeSnapshot hooks, so the application may have written \
-             during the backup. Do not rely on this backup being consistent."
-        )
-    });
-    let repeats = failure.is_some() && state.pre_attempts < MAX_ATTEMPTS_AFTER_RESTART;
+    let restarted = restarted_pod(state, &pods).filter(|_| volume_snapshot_taken && state.post_attempts == 0);
+    let repeats = restarted.is_some() && state.pre_attempts < MAX_ATTEMPTS_AFTER_RESTART;
     let run = choose_pods(pods, view, state.pending_after_snapshot.clone(), &state.pods);
     let state = HooksStatus {
         post_attempts: state.post_attempts.saturating_add(1),
         volume_snapshot_taken: volume_snapshot_taken && !repeats,
+        restarted_pod: restarted.clone().or_else(|| state.restarted_pod.clone()),
         ..state.clone()
     };
     let id = run_id(view, &state);
     update(ctx, view, |status| {
         status.hooks = Some(Box::new(state));
-        if let Some(message) = &failure {
+        if let Some(pod) = &restarted {
             let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, ctx.clock.now());
-            list.set(HOOKS_SUCCEEDED, false, Reason::HookFailed, message);
+            set_restarted(&mut list, pod);
         }
     })
     .await?;
     ctx.hooks.spawn(ctx, view.key(), id, run);
-    if let Some(message) = &failure {
+    if let Some(pod) = restarted.filter(|_| repeats) {
+        let message =
+            format!("Pod {pod} restarted or stopped after the beforeSnapshot hooks, so they run again.");
         ctx.events
-            .warn(view, Reason::HookFailed, message, "CheckWorkload")
+            .warn(view, Reason::HookFailed, &message, "CheckWorkload")
             .await;
     }
     Ok(())

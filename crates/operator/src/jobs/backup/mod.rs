@@ -11,12 +11,13 @@ use crate::cache::views::{JobView, SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::metrics::BackupResult;
 use crate::repository::{access, snapshot_status};
+use holdfast_api::restore::RecordedUser;
 use holdfast_api::snapshot::{Interrupted, RecordedSnapshot, RunFailure, SnapshotPhase, Stats, Timing};
 use holdfast_api::{conditions, names};
-use holdfast_core::health;
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::ended;
 use holdfast_core::units;
+use holdfast_core::{backoff, health};
 use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
 use holdfast_runtime::condition_set::{ConditionSet, State};
 use jiff::Timestamp;
@@ -25,8 +26,8 @@ use kube::api::PropagationPolicy;
 /// Failure classes that are caused by the repository and therefore retried.
 const RETRYABLE: [Reason; 2] = [Reason::BackendUnreachable, Reason::CredentialsRefused];
 
-const PRIVILEGED_HINT: &str = "(In the SnapshotPolicy, set spec.mover.inheritSecurityContextFrom.pvcConsumer: {} to read \
-    as the application's user, or spec.mover.privilegedMode to read as root.)";
+const PRIVILEGED_HINT: &str = "(To read files of root or of several users, set spec.mover.privilegedMode in the \
+    SnapshotPolicy.)";
 
 /// Why a backup failed.
 #[derive(Debug)]
@@ -85,27 +86,17 @@ pub async fn expire_job(ctx: &Context, view: &SnapshotView) -> Result<(), Error>
             && is_left(&job)
             && (owner.owns(&job) || owner.owns_central(ctx, &job))
         {
-            let recorded = view.status.as_ref().and_then(|status| status.stats.as_ref());
-            set_job_ttl(ctx, view, &job, recorded).await?;
+            set_job_ttl(ctx, &job).await?;
         }
     }
     Ok(())
 }
 
-/// Sets the TTL of a backup Job whose result is recorded. `stats` is `None` if the backup failed.
-async fn set_job_ttl(
-    ctx: &Context,
-    view: &SnapshotView,
-    job: &JobView,
-    stats: Option<&Stats>,
-) -> Result<(), Error> {
+/// Sets the TTL of a backup Job whose result is recorded.
+async fn set_job_ttl(ctx: &Context, job: &JobView) -> Result<(), Error> {
     if job.status.iter().any(|status| status.terminating > 0) {
         // With a pod on a lost node, the Job would never finish, and would keep its lock and its concurrency slot.
         super::delete(ctx, job, PropagationPolicy::Background).await
-    } else if Source::is_staged(view) && stats.is_some_and(|stats| stats.files_failed == 0) {
-        // Kubernetes keeps the temporary PVC until the finished pod is deleted. With a TTL of a day, hourly
-        // backups would hold 24 copies of the volume.
-        super::lifecycle::set_ttl_at_most(ctx, job, 10).await
     } else {
         super::set_ttl(ctx, job).await
     }
@@ -156,16 +147,35 @@ pub async fn record(
         Err(Error::NotLeader) => return Err(Error::NotLeader),
         Err(error) => tracing::warn!(snapshot = %view.key(), %error, "backup cleanup failed"),
     }
-    let outcome = parse_result(view.uid(), output);
-    let retry = interrupted(view, job, &outcome, now);
+    let mut outcome = parse_result(view.uid(), output);
+    let retry = interrupted(view, job, &outcome, output, now);
+    let stored = outcome.as_ref().ok().cloned();
+    let hooks = view.status.as_ref().and_then(|status| status.hooks.as_ref());
+    if let Some(pod) = hooks.and_then(|hooks| hooks.restarted_pod.as_ref())
+        && stored.is_some()
+    {
+        outcome = Err(Failure {
+            reason: Reason::HookFailed,
+            message: format!(
+                "Pod {pod} restarted or stopped after the beforeSnapshot hooks, so the backup may be inconsistent. \
+                 Take another backup. The data is kept, but only a Restore that names this Snapshot uses it."
+            ),
+        });
+    }
     snapshot_status::update(ctx, view, |status| {
         status.interrupted.clone_from(&retry);
-        match &outcome {
-            Ok(taken) => set_succeeded(status, view, taken, now),
-            Err(failure) => set_failed(status, view, failure, now),
+        // A failed Snapshot owns its data too. Otherwise a scan would adopt the data as a good backup.
+        if let Some(taken) = &stored {
+            set_succeeded(status, view, taken, now);
+        }
+        if let Err(failure) = &outcome {
+            set_failed(status, view, failure, now);
         }
     })
     .await?;
+    if retry.is_some() && needed_user(view, output).is_some() {
+        return Ok(());
+    }
     if let Err(Failure { reason, message }) = &outcome {
         if let Some(repository) = view.recorded_repository().filter(|_| RETRYABLE.contains(reason)) {
             access::request_probe(ctx, &repository, now).await?;
@@ -178,7 +188,7 @@ pub async fn record(
             return Ok(());
         }
     }
-    set_job_ttl(ctx, view, job, outcome.as_ref().ok().map(stats).as_ref()).await?;
+    set_job_ttl(ctx, job).await?;
     publish_result(ctx, view, &outcome).await;
     Ok(())
 }
@@ -256,8 +266,10 @@ fn set_failed(status: &mut SnapshotStatusView, view: &SnapshotView, failure: &Fa
     if let Some(retry) = &status.interrupted {
         status.phase = Some(SnapshotPhase::Pending);
         status.job = None;
+        let user = retry.user.as_ref().and_then(|user| user.uid);
         let message = format!(
-            "{message} The backup will be retried after {}.",
+            "{message} The backup will be retried{} after {}.",
+            user.map_or_else(String::new, |uid| format!(" as user {uid}")),
             retry.next_attempt_at
         );
         return list.set_state(State::Reconciling, *reason, &message);
@@ -273,23 +285,47 @@ fn set_failed(status: &mut SnapshotStatusView, view: &SnapshotView, failure: &Fa
     list.set_state(State::Stalled, Reason::SnapshotFailed, message);
 }
 
-/// Schedules a retry after a repository failure, unless the retry limit is reached.
+/// The user that the Job asks for, unless the backup has already changed its user.
+fn needed_user(view: &SnapshotView, output: &Output) -> Option<RecordedUser> {
+    let OperationResult::NeedsUser { uid, gid } = &output.outcome().ok()?.result else {
+        return None;
+    };
+    super::security::retry_user(view).is_none().then(|| RecordedUser {
+        uid: Some(i64::from(*uid)),
+        gid: gid.map(i64::from),
+        ..RecordedUser::default()
+    })
+}
+
+/// Schedules a retry: at once with another user, or after a repository failure unless the retry limit is reached.
 fn interrupted(
     view: &SnapshotView,
     job: &JobView,
     outcome: &Result<TakenSnapshot, Failure>,
+    output: &Output,
     now: Timestamp,
 ) -> Option<Interrupted> {
     let failure = outcome.as_ref().err()?;
-    if !RETRYABLE.contains(&failure.reason) || view.metadata.deletion_timestamp.is_some() {
+    if view.metadata.deletion_timestamp.is_some() {
         return None;
     }
     let before = view.status.as_ref().and_then(|s| s.interrupted.as_ref());
-    let attempts = before.map_or(0, |run| run.attempts).saturating_add(1);
-    Some(Interrupted {
-        job_uid: job.uid().to_owned(),
+    let (job_uid, attempts) = (job.uid().to_owned(), before.map_or(0, |run| run.attempts));
+    if let Some(user) = needed_user(view, output) {
+        return Some(Interrupted {
+            job_uid,
+            attempts,
+            next_attempt_at: backoff::REPOSITORY.next(0, now),
+            user: Some(user),
+        });
+    }
+    let attempts = attempts.saturating_add(1);
+    let next_attempt_at = health::retry_run_at(attempts, now)?;
+    RETRYABLE.contains(&failure.reason).then(|| Interrupted {
+        job_uid,
         attempts,
-        next_attempt_at: health::retry_run_at(attempts, now)?,
+        next_attempt_at,
+        user: super::security::retry_user(view).cloned(),
     })
 }
 
@@ -314,7 +350,7 @@ fn skipped_files(taken: &TakenSnapshot) -> Option<String> {
     (taken.files_failed > 0).then(|| {
         format!(
             "The backup completed without {} files or directories that could not be read, as allowed by \
-             spec.errorHandling in the SnapshotPolicy. The Job's log lists them.",
+             spec.errorHandling in the SnapshotPolicy. With copyMethod: Direct, the Job's log lists them.",
             taken.files_failed
         )
     })

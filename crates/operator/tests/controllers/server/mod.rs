@@ -17,7 +17,6 @@ use axum::response::{IntoResponse, Response};
 use error::ApiError;
 use holdfast_api::decode::Decoded;
 use holdfast_operator::cache::keys::ObjectKey;
-use holdfast_operator::cache::selection;
 use holdfast_operator::cache::views::{JobView, RepositoryView, SnapshotView};
 use holdfast_operator::cache::{Cache, Change as CacheChange, Kind, NamespaceView, Observed};
 use holdfast_runtime::clock::Clock;
@@ -449,9 +448,9 @@ fn observe(path: &str, object: &Value) -> Option<Observed> {
         "maintenances" => Observed::Maintenance(Box::new(serde_json::from_value(object).unwrap())),
         "snapshotpolicies" => Observed::Policy(Box::new(serde_json::from_value(object).unwrap())),
         "jobs" => Observed::Job(Box::new(serde_json::from_value::<JobView>(object).unwrap())),
-        "persistentvolumeclaims" => Observed::Pvc(
+        "persistentvolumeclaims" => Observed::pvc(
             ObjectKey::new(parts[parts.len() - 3], parts[parts.len() - 1]),
-            selection::selectable(&serde_json::from_value(object["metadata"].clone()).ok()?),
+            &serde_json::from_value(object["metadata"].clone()).ok()?,
         ),
         "namespaces" => Observed::Namespace(
             parts[parts.len() - 1].to_owned(),

@@ -1,11 +1,11 @@
 //! Tests that an application can use its volume after a rollback, a re-created PVC or a move to another namespace.
 
-use super::{checksums, patch, sh, start};
+use super::{checksums, patch, restore, sh, start, status_with};
 use crate::cli::User;
 use crate::csi;
 use crate::restore::application::{FILL, LIST, WRITE, Wiki};
-use anyhow::{Context as _, Result, ensure};
-use holdfast_api::{conditions, names};
+use anyhow::{Context as _, Result};
+use holdfast_api::names;
 use holdfast_e2e::scenario::{
     DATA_PVC, POLICY, REPOSITORY, Scenario, remove_namespace, shared_ready, shell, suffix,
 };
@@ -109,7 +109,7 @@ async fn deleted_pvc_comes_back_with_its_class_size_owners_and_modes() -> Result
 }
 
 #[tokio::test]
-async fn restart_between_the_hooks_is_reported() -> Result<()> {
+async fn restart_between_the_hooks_fails_the_backup() -> Result<()> {
     let Some(wiki) = Wiki::new("restarted", "Deployment").await? else {
         return Ok(());
     };
@@ -125,20 +125,14 @@ async fn restart_between_the_hooks_is_reported() -> Result<()> {
         "afterSnapshot": hook(json!(["true"])),
     });
     s.lab.create(policy).await?;
-    s.back_up("one", "wiki").await?;
-    let hooks = s
-        .snapshot_condition("one", conditions::HOOKS_SUCCEEDED, |_| true)
+    s.lab
+        .create(objects::snapshot(&s.namespace, "one", "wiki"))
         .await?;
-    assert_eq!(hooks.status, "False", "{hooks:?}");
-    eventually("the warning", || async {
-        let messages = s.event_messages("HookFailed").await?;
-        ensure!(
-            messages.iter().any(|text| text.contains("restarted")),
-            "{messages:?}"
-        );
-        Ok(())
-    })
-    .await?;
+    let status = status_with(s, "Snapshot", "one", r#""phase":"Failed""#).await?;
+    assert_eq!(status["failure"]["kopiaErrorClass"], "HookFailed", "{status}");
+    let newest = json!({ "source": { "fromPolicy": { "name": "wiki" } } });
+    restore(s, "newest", newest, "SnapshotNotFound").await?;
+    restore(s, "named", json!({}), "RestoreSucceeded").await?;
     wiki.scenario.end().await
 }
 
