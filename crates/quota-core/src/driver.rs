@@ -1,5 +1,5 @@
 //! Decides from a backup driver's Kubernetes objects, such as Velero's Backup and DeleteBackupRequest,
-//! whether backup data was deleted and whether a run has finished (`docs/quota-accounting.md#freeing-quota`).
+//! whether backup data was deleted and whether a run has finished (`docs/reference/quota-accounting.md#freeing-quota`).
 //!
 //! Data counts as deleted only if the driver reports success, or if its previously observed backup object
 //! disappears after a deletion was requested. The absence of an object that was never observed, or whose CRD

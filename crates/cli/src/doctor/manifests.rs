@@ -132,7 +132,7 @@ impl Checker {
     }
 }
 
-/// Explains each part of a spec that is accepted, but means something else in Kopiur (`docs/kopiur-differences.md`).
+/// Explains each part of a spec that is accepted, but means something else in Kopiur (`docs/reference/kopiur-differences.md`).
 fn kopiur_differences(kind: &str, spec: &Value) -> Vec<&'static str> {
     let options = &spec["options"];
     let sources = spec["sources"].as_array().map_or(&[][..], Vec::as_slice);

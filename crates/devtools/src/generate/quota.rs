@@ -11,8 +11,8 @@ pub fn page() -> Generated {
     let mut text = format!(
         "{MARKDOWN_HEAD}# Known backup drivers
 
-The [quota](../quota-accounting.md) knows these kinds in `strategy.backups.cozystack.io`. Other kinds have neither
-[capability](../quota-accounting.md#driver-capabilities) unless they declare it, and a deadline of 24 hours.
+The [quota](quota-accounting.md) knows these kinds in `strategy.backups.cozystack.io`. Other kinds have neither
+[capability](quota-accounting.md#driver-capabilities) unless they declare it, and a deadline of 24 hours.
 
 | Kind | Deletes data | Prunes after a backup | Run deadline | Driver object |
 |---|---|---|---|---|

@@ -1,4 +1,4 @@
-//! Tests behaviour that users of Kopiur rely on (`docs/kopiur-differences.md`).
+//! Tests behaviour that users of Kopiur rely on (`docs/reference/kopiur-differences.md`).
 
 use crate::cluster_repository::{SHARED, shared};
 use crate::fixture::{Fixture, repository_path, snapshot_path};

@@ -47,7 +47,11 @@ async fn tutorial_works_as_written() -> Result<()> {
             ensure!(output.contains(expected), "{script} did not print {expected:?}");
         }
     }
-    Ok(())
+    // The nightly example uses the tutorial's namespace, so it cannot run in a concurrent test.
+    let nightly = "kubectl apply -f examples/
+        kubectl -n holdfast-example wait kopiasnap/photos-by-hand --for=condition=Ready --timeout=5m
+        kubectl delete namespace holdfast-example";
+    run(&lab, nightly).await.map(drop)
 }
 
 /// These examples need the user's bucket, so they must get as far as asking for its credentials.
