@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, bail};
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_quota_core::amount;
-use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
@@ -19,6 +19,7 @@ use crate::connect::{Connection, RequestInfo, list_matching, scoped};
 use crate::kinds::{KINDS, Kind};
 use crate::objects::{self, Object, Scope};
 use crate::read::{DEPLOYMENT, enforces_quota};
+use crate::rollback::Unfinished;
 use crate::{failure, style};
 
 /// The objects in the selected namespaces.
@@ -28,6 +29,8 @@ pub struct Inventory {
     pub objects: Vec<(&'static Kind, DynamicObject)>,
     /// Empty if a label selector hides some policies, because coverage is then unknown.
     pub pvcs: Vec<PersistentVolumeClaim>,
+    /// The workloads that an unfinished rollback keeps stopped.
+    pub rollbacks: Vec<Unfinished>,
     /// All ResourceQuotas.
     pub quotas: Vec<ResourceQuota>,
     /// The Helm value `quota.enforcement`; `None` unless the operator's Deployment was read.
@@ -109,6 +112,16 @@ impl Inventory {
             bail!("there is no namespace {name}: choose another with -n, or use -A for all namespaces");
         }
         this.quotas = this.optional(connection, scope).await?;
+        for found in this.optional::<Deployment>(connection, scope).await? {
+            let replicas = found.spec.and_then(|spec| spec.replicas);
+            this.rollbacks
+                .extend(Unfinished::of("deployment", &found.metadata, replicas));
+        }
+        for found in this.optional::<StatefulSet>(connection, scope).await? {
+            let replicas = found.spec.and_then(|spec| spec.replicas);
+            this.rollbacks
+                .extend(Unfinished::of("statefulset", &found.metadata, replicas));
+        }
         match scope.selector {
             None => this.pvcs = this.optional(connection, scope).await?,
             Some(_) => this.drop_other_policies(),

@@ -1,7 +1,7 @@
 //! `kubectl holdfast snapshots`: lists Snapshot objects by the time of their backup.
 
 use anyhow::Result;
-use holdfast_api::snapshot::DisplayValues;
+use holdfast_api::snapshot::{DisplayValues, SnapshotPhase};
 use holdfast_api::{Snapshot, conditions, names};
 use jiff::Timestamp;
 use kube::ResourceExt as _;
@@ -151,12 +151,12 @@ pub fn started(snapshot: &Snapshot) -> Option<Timestamp> {
     recorded.or(snapshot.creation_timestamp().map(|time| time.0))
 }
 
-/// Whether the Snapshot has data that is neither missing nor being deleted.
+/// Whether the Snapshot has data that is neither missing, possibly inconsistent nor being deleted.
 pub fn is_restore_point(snapshot: &Snapshot) -> bool {
     snapshot
         .status
         .as_ref()
-        .is_some_and(|status| status.snapshot.is_some())
+        .is_some_and(|status| status.snapshot.is_some() && status.phase != Some(SnapshotPhase::Failed))
         && snapshot.metadata.deletion_timestamp.is_none()
         && !conditions::is_true(snapshot.conditions(), conditions::VANISHED)
 }

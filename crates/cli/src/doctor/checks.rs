@@ -89,6 +89,12 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
                 .command(format!("kubectl edit {object}  # or raise the limit")),
         );
     }
+    for stopped in &inventory.rollbacks {
+        let reason = Reason::RollbackUnfinished;
+        // A stopped application is listed before the failures that caused it.
+        let finding = Finding::new(Error, &stopped.workload, reason, &reason.message());
+        findings.insert(0, finding.command(stopped.command.clone()));
+    }
     findings.extend(unmanaged(inventory));
     findings.sort_by_key(|finding| finding.severity);
     findings

@@ -26,6 +26,7 @@ use crate::restore::pods_using;
 use crate::source::{Selection, Source};
 use crate::submit::{self, Run};
 use crate::{objects, prompt};
+pub use workload::Unfinished;
 use workload::Workload;
 
 const EXAMPLES: &str = "Examples:
@@ -68,6 +69,14 @@ struct Plan {
     safety_backup: Option<Value>,
     /// The manifest of the Restore.
     restore: Value,
+}
+
+impl Plan {
+    /// The Snapshot that undoes the rollback. The undo of a failed rollback restores its safety backup and takes none.
+    fn undone_by(&self) -> Option<&str> {
+        let name = self.safety_backup.as_ref().map(name_of);
+        name.filter(|name| self.requested["snapshotRef"]["name"] != *name)
+    }
 }
 
 fn name_of(manifest: &Value) -> &str {
@@ -339,11 +348,8 @@ fn confirm(connection: &Connection, workloads: &[Workload], plan: &Plan, yes: bo
     for workload in workloads {
         eprintln!("  All pods of {} are stopped meanwhile.", workload.title());
     }
-    match &plan.safety_backup {
-        Some(snapshot) => eprintln!(
-            "  Snapshot {} keeps the current files for a week.",
-            name_of(snapshot)
-        ),
+    match plan.undone_by() {
+        Some(snapshot) => eprintln!("  Snapshot {snapshot} keeps the current files for a week."),
         None => eprintln!("  There is no safety backup, so this cannot be undone."),
     }
     prompt::confirm(&format!("Roll back PVC {pvc}?"), yes)
@@ -535,16 +541,12 @@ impl Rollback<'_> {
     }
 
     fn undo(&self) -> String {
-        self.plan
-            .safety_backup
-            .as_ref()
-            .map_or_else(String::new, |snapshot| {
-                format!(
-                    "To undo the rollback within a week: kubectl holdfast rollback snapshot/{} -n {}\n",
-                    name_of(snapshot),
-                    self.connection.namespace
-                )
-            })
+        self.plan.undone_by().map_or_else(String::new, |snapshot| {
+            format!(
+                "To undo the rollback within a week: kubectl holdfast rollback snapshot/{snapshot} -n {}\n",
+                self.connection.namespace
+            )
+        })
     }
 }
 

@@ -319,6 +319,54 @@ async fn workload_is_started_after_a_failure_only_if_the_volume_is_unchanged() {
 }
 
 #[tokio::test]
+async fn undo_of_a_failed_rollback_offers_no_further_undo() {
+    let test = Test::new(|cluster| cluster.failure = Some(("restore", "damaged")));
+    let (output, _) = test.run("rollback wiki").await;
+    let safety = output
+        .split(' ')
+        .find(|word| word.starts_with("snapshot/"))
+        .expect(&output);
+    test.cluster().failure = None;
+    let key = safety.replace("snapshot/", "snapshots/");
+    test.cluster().objects.get_mut(&key).unwrap()["status"]["resolved"] =
+        json!({ "sources": [{ "pvc": "data", "sourcePath": "/pvc/data" }] });
+    let (output, log) = test.run(&format!("rollback {safety}")).await;
+    assert_eq!(log, "lookup, scale 0, restore, scale 2", "{output}");
+    assert!(
+        output.contains("was rolled back") && !output.contains("To undo"),
+        "{output}"
+    );
+}
+
+#[tokio::test]
+async fn doctor_names_the_command_that_resumes_an_interrupted_rollback() {
+    let test = Test::new(|cluster| cluster.outage = Some("restore"));
+    test.run("rollback wiki --at 2d").await;
+    let findings = || {
+        let mut metadata = test.cluster().only("deployments/")["metadata"].clone();
+        metadata["namespace"] = json!("shop");
+        let replicas = test.cluster().replicas().try_into().ok();
+        let stopped =
+            super::Unfinished::of("deployment", &serde_json::from_value(metadata).unwrap(), replicas);
+        let inventory = crate::inventory::Inventory {
+            rollbacks: Vec::from_iter(stopped),
+            ..Default::default()
+        };
+        crate::doctor::checks::all(&inventory, "ops", jiff::Timestamp::now())
+    };
+    let found = findings().remove(0);
+    assert_eq!(
+        (found.object.as_str(), found.reason.as_str()),
+        ("deployment/wiki -n shop", "RollbackUnfinished")
+    );
+    test.cluster().outage = None;
+    let line = found.commands[0].trim_start_matches("kubectl holdfast ");
+    test.expect(line, "was rolled back", "scale 0, restore, scale 2")
+        .await;
+    assert!(findings().is_empty());
+}
+
+#[tokio::test]
 async fn workload_that_is_started_meanwhile_fails_the_rollback() {
     let test = Test::new(|cluster| cluster.restart = Some("restore"));
     test.expect("rollback wiki", "GitOps", "lookup, scale 0, backup, restore")

@@ -24,6 +24,45 @@ pub struct Stopped {
     pub plan: Plan,
 }
 
+/// A workload that a rollback has stopped and not started again.
+#[derive(Debug)]
+pub struct Unfinished {
+    /// The workload as kubectl arguments.
+    pub workload: String,
+    /// The command that resumes the rollback.
+    pub command: String,
+}
+
+impl Unfinished {
+    /// `None` unless the workload of this `kind` has a rollback's annotation and no replicas.
+    pub fn of(kind: &str, metadata: &ObjectMeta, replicas: Option<i32>) -> Option<Self> {
+        let state = metadata.annotations.as_ref()?.get(names::ROLLBACK)?;
+        let Stopped { plan, .. } = serde_json::from_str(state).ok().filter(|_| replicas == Some(0))?;
+        let (name, namespace) = (metadata.name.as_ref()?, metadata.namespace.as_ref()?);
+        // Anyone who can edit the workload can write the annotation, and the command is pasted into a shell.
+        let word = |text: &str| {
+            let is_plain = |c: char| c.is_ascii_alphanumeric() || "-.:".contains(c);
+            String::from_iter(text.trim_start_matches('-').chars().filter(|c| is_plain(*c)))
+        };
+        let field = |pointer: &str| plan.requested.pointer(pointer)?.as_str().map(word);
+        let mut backup = match (field("/fromPolicy/name"), field("/snapshotRef/name")) {
+            (Some(policy), _) => format!("{policy} --pvc {}", word(&plan.pvc)),
+            (None, Some(snapshot)) => format!("snapshot/{snapshot}"),
+            (None, None) => "BACKUP".to_owned(),
+        };
+        if let Some(time) = field("/fromPolicy/asOf") {
+            backup.push_str(&format!(" --at {time}"));
+        }
+        if plan.safety_backup.is_none() {
+            backup.push_str(" --no-safety-backup");
+        }
+        Some(Self {
+            workload: format!("{kind}/{name} -n {namespace}"),
+            command: format!("kubectl holdfast rollback {backup} -n {namespace}"),
+        })
+    }
+}
+
 /// A Deployment or StatefulSet.
 #[derive(Debug)]
 pub struct Workload {

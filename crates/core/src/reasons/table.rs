@@ -279,6 +279,7 @@ reasons! {
     "Findings of kubectl holdfast doctor" {
         OperatorUnavailable: Error, NoCommand, "The operator has no available replica, so no backup or restore starts. If it is installed in another namespace, pass `--operator-namespace`.";
         NotReconciled: Error, ReadOperatorLogs, "The operator has not processed this object. Check that the operator is running, that Kopiur is stopped, and the object's events.";
+        RollbackUnfinished: Error, NoCommand, "`kubectl holdfast rollback` stopped this workload and has not started it again. Unless that command is still running, run it again.";
         NoSchedule: Warning, NoCommand, "No SnapshotSchedule runs this policy. Create one, or back up manually.";
     }
 }

@@ -24,7 +24,7 @@ pub struct Facts {
     /// Whether the bootstrap pod is waiting for its volumes.
     pub mounting: bool,
     pub list: Option<MoverJob>,
-    /// Other objects that point to the same physical repository.
+    /// Other writable objects that point to the same physical repository. Empty for a read-only object.
     pub shared_with: Vec<String>,
     /// Other objects whose key prefix overlaps with this one.
     pub overlaps: Vec<String>,
@@ -74,7 +74,8 @@ pub async fn facts(
     let namespace = view.job_namespace(&ctx.settings.namespace).to_owned();
     let prerequisites = jobs::check_prerequisites(ctx, &view, &namespace, false).await?;
     let mut shared = ctx.cache.repositories_of(&ctx.cache.queue_of(&view.key));
-    shared.retain(|other| other.key != view.key);
+    // A read-only object deletes nothing, and is the usual way to restore into another namespace.
+    shared.retain(|other| other.key != view.key && !other.is_read_only() && !view.is_read_only());
     let allowed_namespaces = view.allowed.as_ref().map(|allowed| {
         let count = ctx
             .cache
