@@ -8,6 +8,7 @@ mod block;
 mod cache_barrier;
 mod cases;
 mod catalog;
+mod central;
 mod cluster_repository;
 mod colocation;
 mod concurrency;

@@ -2,6 +2,7 @@
 
 mod backup_store;
 mod block;
+mod central;
 mod data;
 mod docs;
 mod lost_history;

@@ -10,7 +10,6 @@ use super::report;
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::central;
-use holdfast_api::names;
 use holdfast_api::restore::PvcIdentity;
 use holdfast_core::restore::RestoreReason;
 use holdfast_runtime::queue::Next;
@@ -111,11 +110,10 @@ pub fn annotated_class(pvc: &Pvc) -> Option<&str> {
     annotations.get(CLASS_ANNOTATION).map(String::as_str)
 }
 
-/// Whether a central restore Job is obsolete but would never expire, and so would keep its volume.
+/// Whether a central Job is obsolete but would never expire, and so would keep its slot and its volume.
 #[must_use]
 pub fn is_left_over(ctx: &Context, job: &JobView, wanted: Option<&str>) -> bool {
     central::is_central(ctx, job)
-        && job.label(names::OP_LABEL) == Some(names::OP_RESTORE)
         && job.spec.ttl_seconds_after_finished.is_none()
         && job.metadata.deletion_timestamp.is_none()
         && wanted.is_none_or(|wanted| !job.is_named(wanted))
