@@ -48,7 +48,7 @@ pub struct S3Backend {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 512))]
     pub prefix: String,
-    /// `host` or `host:port`, without a scheme. Defaults to AWS S3.
+    /// `host`, `host:port` or a URL without a path. `http://` turns TLS off. Defaults to AWS S3.
     #[schemars(length(min = 1, max = 512))]
     pub endpoint: Option<String>,
     /// Region of the bucket.
@@ -60,6 +60,25 @@ pub struct S3Backend {
     pub auth: S3Auth,
     /// Opens a versioned bucket read-only, as it was at this time. Kopia only. Use a new object for each time.
     pub point_in_time: Option<Timestamp>,
+}
+
+impl S3Backend {
+    /// `endpoint` as `host` or `host:port`.
+    #[must_use]
+    pub fn host(&self) -> Option<&str> {
+        let endpoint = self.endpoint.as_deref()?;
+        let host = endpoint.split_once("://").map_or(endpoint, |(_, host)| host);
+        Some(host.trim_end_matches('/'))
+    }
+
+    /// Whether `endpoint` or `tls.disableTls` selects plain HTTP.
+    #[must_use]
+    pub fn is_plain_http(&self) -> bool {
+        self.endpoint
+            .as_ref()
+            .is_some_and(|url| url.starts_with("http://"))
+            || self.tls.as_ref().is_some_and(|tls| tls.disable_tls)
+    }
 }
 
 /// TLS options of an S3 backend. At most one may be set.
@@ -338,7 +357,7 @@ impl<'a> Storage<'a> {
                 (None, Some(nfs)) => Some(Location::Nfs(nfs)),
                 (Some(_), _) | (None, None) => None,
             },
-            Self::S3(s3) => Remote::bucket("s3", s3.endpoint.as_deref(), &s3.bucket, &s3.prefix).located(),
+            Self::S3(s3) => Remote::bucket("s3", s3.host(), &s3.bucket, &s3.prefix).located(),
             Self::Azure(at) => {
                 Remote::bucket("azure", Some(&at.storage_account), &at.container, &at.prefix).located()
             }

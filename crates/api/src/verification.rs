@@ -85,7 +85,7 @@ pub struct Scratch {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct VerificationSchedule {
-    /// Five-field cron expression. `H` is a stable value derived from the object's UID.
+    /// Five-field cron expression, or a macro such as `@daily`. `H` is a stable value derived from the object's UID.
     #[schemars(length(min = 1, max = 128))]
     pub cron: String,
     /// Maximum delay added to each run, such as `5m`. At most 24h.

@@ -258,6 +258,12 @@ impl Cache {
         self.read().restores.get(key).cloned()
     }
 
+    /// Whether the PVC exists and is [`selection::selectable`].
+    #[must_use]
+    pub fn has_pvc(&self, key: &ObjectKey) -> bool {
+        self.read().selection.has_pvc(key)
+    }
+
     /// The Restores in a namespace.
     #[must_use]
     pub fn restores_in(&self, namespace: &str) -> Vec<Arc<Restore>> {

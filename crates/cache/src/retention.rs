@@ -210,15 +210,14 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Decision {
     };
     let inactive = inactive(policy);
     let paused = inactive.is_some() || facts.targets.iter().all(TargetFacts::pauses_retention);
+    // Only `SourcesReady` reports missing PVCs, because a rollout that waits for `Ready` may create them later.
+    let selection_problem = facts.selection_problem.clone();
     if let Some((reason, message)) = inactive
-        .or_else(|| facts.selection_problem.clone())
+        .or_else(|| selection_problem.filter(|(reason, _)| *reason != Reason::SourcePvcMissing))
         .or_else(|| facts.targets.iter().find_map(TargetFacts::reported_problem))
     {
         decision.ready = false;
-        decision.stalled = !matches!(
-            reason,
-            Reason::Suspended | Reason::RepositoryNotFound | Reason::SourcePvcMissing
-        );
+        decision.stalled = !matches!(reason, Reason::Suspended | Reason::RepositoryNotFound);
         (decision.reason, decision.message) = (reason, message);
     }
     if paused {
@@ -374,10 +373,7 @@ fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String>
             ));
         }
     };
-    let object = format!(
-        "snapshotpolicy/{}",
-        policy.metadata.name.as_deref().unwrap_or_default()
-    );
+    let object = format!("kopiasp/{}", policy.metadata.name.as_deref().unwrap_or_default());
     let command = Approval::IdentityChange.command(
         policy.metadata.namespace.as_deref(),
         &object,

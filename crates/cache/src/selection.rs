@@ -24,6 +24,13 @@ pub fn selectable(pvc: &ObjectMeta) -> Option<Labels> {
     (!is_temporary && pvc.deletion_timestamp.is_none()).then_some(labels)
 }
 
+/// The PVCs that a policy lists by name.
+pub(crate) fn named(policy: &SnapshotPolicy) -> impl Iterator<Item = ObjectKey> {
+    let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
+    let sources = policy.spec.sources.iter();
+    sources.filter_map(move |source| Some(ObjectKey::new(namespace, &source.pvc.as_ref()?.name)))
+}
+
 #[derive(Default)]
 pub(crate) struct Index {
     pvcs: BTreeMap<ObjectKey, Labels>,
@@ -34,6 +41,10 @@ pub(crate) struct Index {
 impl Index {
     pub(crate) fn pvcs(&self) -> impl Iterator<Item = &ObjectKey> {
         self.pvcs.keys()
+    }
+
+    pub(crate) fn has_pvc(&self, key: &ObjectKey) -> bool {
+        self.pvcs.contains_key(key)
     }
 
     /// Stores or removes a PVC, and returns the policies that now treat it differently.

@@ -174,6 +174,8 @@ pub struct State {
     pub(super) selection: selection::Index,
     pub(super) terminating_pvcs: BTreeSet<ObjectKey>,
     pub(super) deleted_prime_pvcs: u64,
+    /// The policies that list each PVC by name.
+    policies_by_pvc: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     pub(super) jobs: HashMap<ObjectKey, Arc<JobView>>,
     pub(super) jobs_by_owner: HashMap<String, BTreeSet<ObjectKey>>,
     pub(super) batch_jobs: BTreeSet<ObjectKey>,
@@ -600,6 +602,9 @@ impl State {
             self.unlink_policy(&key, old);
         }
         self.selection.set_policy(&key, &new);
+        for pvc in selection::named(&new) {
+            link(&mut self.policies_by_pvc, pvc, key.clone());
+        }
         for repository in targets::repositories(&new) {
             link(&mut self.policies_by_repository, repository, key.clone());
         }
@@ -612,12 +617,19 @@ impl State {
 
     fn set_pvc(&mut self, key: &ObjectKey, labels: Option<selection::Labels>, dirty: &mut BTreeSet<Dirty>) {
         self.terminating_pvcs.remove(key);
+        if self.selection.has_pvc(key) != labels.is_some() {
+            let policies = self.policies_by_pvc.get(key).into_iter().flatten();
+            dirty.extend(policies.cloned().map(Dirty::Policy));
+        }
         for policy in self.selection.set_pvc(key, labels) {
             self.policy_changed(&policy, dirty);
         }
     }
 
     fn unlink_policy(&mut self, key: &ObjectKey, old: &SnapshotPolicy) {
+        for pvc in selection::named(old) {
+            unlink(&mut self.policies_by_pvc, &pvc, key);
+        }
         for repository in targets::repositories(old) {
             unlink(&mut self.policies_by_repository, &repository, key);
         }

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
-use holdfast_api::{Snapshot, SnapshotPolicy, names};
+use anyhow::{Result, bail, ensure};
+use holdfast_api::{Snapshot, SnapshotPolicy, conditions, names};
 use holdfast_cache::retention::{counted, keep};
+use holdfast_core::reasons::Reason;
 use holdfast_core::retention::retain;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
@@ -15,14 +16,20 @@ use serde_json::{Value, json};
 
 use crate::cluster::view_of;
 use crate::connect::{Connection, scoped};
+use crate::inventory::conditions_of;
+use crate::kinds::Kind;
 use crate::objects::{self, Scope};
-use crate::output::cell;
+use crate::output::{cell, printable};
 use crate::snapshots;
-use crate::submit::{self, Flags};
+use crate::submit::{self, Flags, Run as _};
 use crate::target::Target;
 
 /// Seconds to wait for the operator to prune the Snapshots that a backup displaces.
 const PRUNE_WAIT: u32 = 10;
+
+/// Waiting ends after this many consecutive checks find an error. Errors that the operator retries get one retry.
+const BLOCKED_CHECKS: u32 = 5;
+const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
 
 const EXAMPLES: &str = "Examples:
   kubectl holdfast backup photos
@@ -60,6 +67,80 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         "there is no SnapshotPolicy {}",
         args.scope.describe(connection)
     );
+    back_up(connection, &policies, args).await
+}
+
+/// Takes the first backup of new policies in the selected namespace.
+pub async fn first(connection: &Connection, policies: &[SnapshotPolicy], mut flags: Flags) -> Result<String> {
+    flags.name = None;
+    let args = Args {
+        policy: None,
+        scope: Scope {
+            all_namespaces: false,
+            selector: None,
+        },
+        pin: false,
+        description: None,
+        flags,
+    };
+    back_up(connection, policies, &args).await
+}
+
+/// Like [`submit::wait`], but gives up on a backup that cannot start until a user fixes something.
+async fn wait(connection: &Connection, snapshot: Snapshot, deadline: Option<Instant>) -> Result<Snapshot> {
+    let (title, name, namespace) = (
+        submit::title(&snapshot),
+        snapshot.name_any(),
+        snapshot.namespace(),
+    );
+    let api = scoped::<Snapshot>(connection, namespace.as_deref());
+    let blocked = async {
+        let mut checks = 0;
+        loop {
+            tokio::time::sleep(BLOCKED_INTERVAL).await;
+            let cause = match api.get(&name).await {
+                Ok(current) => blocker(connection, &current).await,
+                Err(_) => None,
+            };
+            checks = if cause.is_some() { checks + 1 } else { 0 };
+            if let Some(cause) = cause.filter(|_| checks >= BLOCKED_CHECKS) {
+                return cause;
+            }
+        }
+    };
+    tokio::select! {
+        finished = submit::wait(connection, snapshot, deadline, true) => finished,
+        cause = blocked => bail!("{title} cannot run: {}\nThe backup starts by itself once that is fixed.", printable(&cause)),
+    }
+}
+
+/// The error that keeps a backup from running: its own, or that of its repository.
+async fn blocker(connection: &Connection, snapshot: &Snapshot) -> Option<String> {
+    let ready = conditions::get(snapshot.conditions(), conditions::READY)?;
+    if ready.reason != Reason::RepositoryNotReady {
+        return submit::obstacle(snapshot.conditions()).map(|own| own.message.clone());
+    }
+    let namespace = snapshot.metadata.namespace.as_deref();
+    let policies = scoped::<SnapshotPolicy>(connection, namespace);
+    let policy = policies.get(snapshots::policy(snapshot)?).await.ok()?;
+    let wanted = snapshot.spec.repository.as_ref().map(|reference| &reference.name);
+    let reference = policy
+        .spec
+        .repository_refs()
+        .find(|own| wanted.is_none_or(|name| *name == own.name))?;
+    let api = Kind::named(reference.kind.as_str())
+        .ok()?
+        .api(connection, namespace);
+    let Ok(repository) = api.get(&reference.name).await else {
+        // Tenants may not read a ClusterRepository.
+        return Some(ready.message.clone());
+    };
+    let list = conditions_of(&repository);
+    submit::obstacle(&list)
+        .map(|cause| format!("repository {} is not ready: {}", reference.name, cause.message))
+}
+
+async fn back_up(connection: &Connection, policies: &[SnapshotPolicy], args: &Args) -> Result<String> {
     let manifests = policies
         .iter()
         .map(|policy| manifest(policy, args))
@@ -90,10 +171,10 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             names::REQUESTED_BY_LABEL,
             snapshot.uid().unwrap_or_default()
         );
-        finished.push(submit::wait(connection, snapshot, deadline, true).await?);
+        finished.push(wait(connection, snapshot, deadline).await?);
         // The operator adds a Snapshot for each further source and repository of the policy.
         for sibling in objects::list(connection, namespace.as_deref(), Some(&siblings)).await? {
-            finished.push(submit::wait(connection, sibling, deadline, true).await?);
+            finished.push(wait(connection, sibling, deadline).await?);
         }
     }
     let mut text = args.flags.report(&finished)?;

@@ -234,6 +234,9 @@ impl<'a> RequestInfo<'a> {
                 "ask an administrator for the ClusterRole view, or choose another namespace with -n"
             }
             ("get" | "list", None) => "ask an administrator for the ClusterRole holdfast-view",
+            ("create" | "update", _) if plural.ends_with("repositories") => {
+                "ask a cluster administrator to run this command"
+            }
             _ if plural.ends_with("repositories") => {
                 "ask an administrator for the ClusterRole holdfast-approver"
             }
@@ -258,8 +261,9 @@ impl<'a> RequestInfo<'a> {
                 if status.code == 404 && status.message.contains(name) && self.is_ledger_resource() =>
             {
                 anyhow!(
-                    "there is no {} {name}: list them with `kubectl get {plural}`",
+                    "there is no {} {name}: list them with `kubectl get {plural}.{}`",
                     plural.trim_end_matches('s'),
+                    holdfast_api::names::LEDGER_GROUP,
                 )
             }
             (kube::Error::Api(status), Some(name)) if status.code == 404 && status.message.contains(name) => {

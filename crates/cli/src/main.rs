@@ -15,12 +15,14 @@ mod deletions;
 mod doctor;
 mod failure;
 mod forecast;
+mod init;
 mod inventory;
 mod kinds;
 mod logs;
 mod objects;
 mod output;
 mod prompt;
+mod protect;
 mod purge;
 mod quota;
 mod read;
@@ -47,7 +49,7 @@ use crate::style::Style;
 /// Field manager for the plugin's writes.
 const MANAGER: &str = "kubectl-holdfast";
 
-/// Back up and restore PVCs, review mass deletions and check backup quota. Start with `status`.
+/// Back up and restore PVCs, review mass deletions and check backup quota. Start with `init` and `protect`.
 #[derive(Debug, Parser)]
 #[command(name = "kubectl holdfast", bin_name = "kubectl holdfast", version, after_help = failure::CODES)]
 struct Cli {
@@ -59,6 +61,10 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Create a repository for this namespace's backups, or connect to an existing one.
+    Init(init::Args),
+    /// Back up a PVC or a workload now and on a schedule.
+    Protect(protect::Args),
     /// Show repositories, policies, restore points, quota and PVCs without backups.
     Status(status::Args),
     /// Back up now and wait for the result.
@@ -111,7 +117,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let style = Style::of(&std::io::stderr());
-            eprintln!("{} {error:#}", style.bad("error:"));
+            eprintln!("{}", output::wrap(&format!("{} {error:#}", style.bad("error:"))));
             ExitCode::from(failure::code_of(&error))
         }
     }
@@ -131,6 +137,8 @@ async fn dispatch(cli: &Cli) -> Result<String> {
     let style = Style::of(&std::io::stdout());
     let connect = || cli.connection.connect();
     match &cli.command {
+        Command::Init(args) => init::run(&connect().await?, args).await,
+        Command::Protect(args) => protect::run(&connect().await?, args).await,
         Command::Status(args) => status::run(&connect().await?, args, style).await,
         Command::Backup(args) => backup::run(&connect().await?, args).await,
         Command::Snapshots(args) => snapshots::run(&connect().await?, args).await,

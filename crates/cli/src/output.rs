@@ -62,9 +62,53 @@ pub fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
+/// Breaks prose between words at the width of the terminal. Output to a pipe or file is unchanged.
+pub fn wrap(text: &str) -> String {
+    match Table::new().width().filter(|width| *width >= 40) {
+        Some(width) => Vec::from_iter(text.split('\n').map(|line| wrap_line(line, width.into()))).join("\n"),
+        None => text.to_owned(),
+    }
+}
+
+/// Keeps the indentation. Table rows and commands stay on one line, so that they can be read and copied.
+fn wrap_line(line: &str, width: usize) -> String {
+    let words = line.trim_start();
+    let indent = &line[..line.len() - words.len()];
+    if words.contains("  ") || words.starts_with("$ ") {
+        return line.to_owned();
+    }
+    let (mut lines, mut rest) = (Vec::<String>::new(), words);
+    while !rest.is_empty() {
+        let (word, after) = match rest.split_once(' ') {
+            Some((word, after)) if !word.ends_with("kubectl") => (word, after),
+            Some(_) | None => (rest, ""),
+        };
+        match lines.last_mut() {
+            Some(last) if last.chars().count() + word.chars().count() < width => {
+                *last = format!("{last} {word}")
+            }
+            Some(_) | None => lines.push(format!("{indent}{word}")),
+        }
+        rest = after;
+    }
+    lines.join("\n")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn prose_breaks_between_words_but_commands_and_tables_do_not() {
+        assert_eq!(wrap_line("  one two three four", 12), "  one two\n  three four");
+        assert_eq!(
+            wrap_line("Run: kubectl get kopiasnap -A", 12),
+            "Run:\nkubectl get kopiasnap -A"
+        );
+        for line in ["NAME   SIZE   STATUS", "  $ helm upgrade holdfast", ""] {
+            assert_eq!(wrap_line(line, 12), line);
+        }
+    }
 
     #[test]
     fn table_hides_columns_and_escape_sequences() {

@@ -266,7 +266,7 @@ fn state(list: &[Condition]) -> String {
     {
         return held.type_.clone();
     }
-    let mut relevant = [conditions::READY, conditions::VERIFIED]
+    let mut relevant = [conditions::READY, conditions::SOURCES_READY, conditions::VERIFIED]
         .into_iter()
         .filter_map(|kind| conditions::get(list, kind));
     match relevant.find(|c| c.status == "False") {

@@ -15,7 +15,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use crate::connect::Connection;
 use crate::deletions::{self, Deletion, State, argument};
 use crate::objects;
-use crate::output::Output;
+use crate::output::{Output, wrap};
 use crate::style::{Style, ago, bytes};
 use crate::target::Target;
 use explain::Explanation;
@@ -26,7 +26,7 @@ pub struct Args {
     /// The Snapshot, as NAME or snapshot/NAME. It may be in the recycle bin.
     #[arg(value_name = "SNAPSHOT")]
     object: String,
-    /// Output format.
+    /// Output format. `wide` adds the rule that decides, and its inputs.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
     /// Namespace of the operator.
@@ -46,13 +46,14 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
             Some(entry) if args.output.is_structured() => {
                 return args.output.serialize(&Deletion::of_entry(&entry));
             }
-            Some(entry) => return Ok(render_entry(&entry, now, style)),
+            Some(entry) => return Ok(wrap(&render_entry(&entry, now, style))),
             None => objects::get(connection, name).await?,
         },
     };
-    let explanation = explain::read(connection, &snapshot, &args.operator_namespace, now).await?;
+    let mut explanation = explain::read(connection, &snapshot, &args.operator_namespace, now).await?;
+    explanation.wide = args.output == Output::Wide;
     match args.output {
-        Output::Table | Output::Wide => Ok(render(&snapshot, Some(&explanation), now, style)),
+        Output::Table | Output::Wide => Ok(wrap(&render(&snapshot, Some(&explanation), now, style))),
         Output::Json | Output::Yaml => args.output.serialize(&explain::json(&snapshot, &explanation)),
     }
 }

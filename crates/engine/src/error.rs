@@ -38,6 +38,8 @@ pub enum ErrorClass {
 pub struct EngineError {
     class: ErrorClass,
     message: String,
+    /// Replaces the message if the cause is a known one.
+    plain: Option<String>,
 }
 
 impl EngineError {
@@ -49,6 +51,7 @@ impl EngineError {
         Self {
             class,
             message: format!("{context}: {why}. {advice}"),
+            plain: crate::diagnosis::of(class, why).map(|(cause, fix)| format!("{context}: {cause}. {fix}")),
         }
     }
 
@@ -73,6 +76,12 @@ impl EngineError {
             why,
             "Check the snapshot's id and the target",
         )
+    }
+
+    /// The cause and its fix without the text of kopia or a library. `None` unless the cause is a known one.
+    #[must_use]
+    pub fn plain(&self) -> Option<&str> {
+        self.plain.as_deref()
     }
 
     /// The kind of failure.

@@ -11,6 +11,7 @@
 
 mod backend;
 pub mod block;
+mod diagnosis;
 mod error;
 mod extra;
 pub mod files;

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 const LIST: Access = Access::READ_OK.union(Access::EXEC_OK);
 
 /// Other errors are left to the engine, which reports them with more context.
-fn is_denied(path: &Path, access: Access) -> bool {
+pub(crate) fn is_denied(path: &Path, access: Access) -> bool {
     accessat(CWD, path, access, AtFlags::EACCESS) == Err(rustix::io::Errno::ACCESS)
 }
 

@@ -116,7 +116,7 @@ pub(crate) fn run(
     match done {
         Ok(()) => Ok(result),
         Err(error) => Err(Failed {
-            failure: failure_of(&error),
+            failure: crate::unreadable::explain(failure_of(&error), items),
             result: Box::new(result),
         }),
     }

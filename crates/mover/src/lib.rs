@@ -27,6 +27,7 @@ mod settings;
 #[cfg(test)]
 mod test_support;
 mod ticker;
+mod unreadable;
 mod verify;
 
 use holdfast_engine::Repository;

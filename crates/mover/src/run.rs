@@ -52,7 +52,13 @@ pub(crate) fn failure_of(error: &EngineError) -> Failure {
             FailureClass::OperationFailed
         }
     };
-    failure(class, error.to_string())
+    match error.plain() {
+        Some(plain) => {
+            log(&format!("details: {error}"));
+            failure(class, plain)
+        }
+        None => failure(class, error.to_string()),
+    }
 }
 
 pub(crate) fn failure(class: FailureClass, message: impl Into<String>) -> Failure {

@@ -331,7 +331,7 @@ pub enum WriteOff {
 pub fn write_off(ledger: &Ledger, name: &str, user: &str, now: Timestamp) -> WriteOff {
     let Some(record) = ledger.get(name) else {
         return WriteOff::Rejected(format!(
-            "quota record {name} not found: check the name with `kubectl get artifacts`"
+            "quota record {name} not found: check the name with `kubectl get artifacts.ledger.backups.cozystack.io`"
         ));
     };
     match record.state {

@@ -18,7 +18,8 @@ pub const HOSTNAME: &str = "spec.identity.hostname must have 1 to 253 bytes, mus
 /// Message for a `pvcSelector` that reaches beyond its policy's namespace.
 pub const OTHER_NAMESPACES: &str = "spec.sources[].pvcSelector.namespaceSelector may name only the policy's own namespace: \
  create a SnapshotPolicy in each namespace";
-const CRON: &str = r"self.cron.matches('^\\S+( +\\S+){4}$')";
+const CRON: &str =
+    r"self.cron.matches('^(\\S+( +\\S+){4}|@(hourly|daily|midnight|weekly|monthly|yearly|annually))$')";
 const JITTER: &str = r"!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))";
 const VALUES_MATCH_OPERATOR: &str =
     "(self.operator in ['In', 'NotIn']) == (has(self.values) && size(self.values) > 0)";
@@ -43,7 +44,7 @@ const ONE_BACKEND: &str = "(has(self.filesystem) ? 1 : 0) + (has(self.s3) ? 1 : 
 const ENGINE_HAS_BACKEND: &str = "self.engine == 'Kopia' || !(has(self.backend.azure) || has(self.backend.gcs) || has(self.backend.sftp) || has(self.backend.webDav))";
 const HAS_CREDENTIALS: &str = "has(self.secretRef) || has(self.workloadIdentity)";
 const ONE_CREDENTIAL: &str = "has(self.secretRef) != has(self.workloadIdentity)";
-const BARE_ENDPOINT: &str = "!has(self.endpoint) || !self.endpoint.contains('/')";
+const ENDPOINT: &str = "!has(self.endpoint) || (self.endpoint.matches('^(https?://)?[^/@]+/?$') && (!has(self.tls) || !self.endpoint.contains('://') || self.endpoint.startsWith('http://') == (has(self.tls.disableTls) && self.tls.disableTls)))";
 const CLEAN_PREFIX: &str = "!has(self.prefix) || !(self.prefix.startsWith('/') || self.prefix.contains('//') || self.prefix.split('/').exists(part, part == '.' || part == '..'))";
 const ONE_TLS_OPTION: &str = "(has(self.disableTls) && self.disableTls ? 1 : 0) + (has(self.insecureSkipVerify) && self.insecureSkipVerify ? 1 : 0) + (has(self.caBundleRef) ? 1 : 0) <= 1";
 const PLAIN_URL: &str = "self.url.matches('^https?://[^/@?# ]+(/[^?#]*)?$')";
@@ -133,11 +134,11 @@ pub const REPOSITORY: &[Rule] = rules! {
         JITTER => "spec.scheduleDefaults.jitter must be a duration of at most 24h, such as 90s or 1h30m",
     }
     "spec.maintenance.schedule.quick" {
-        CRON => "spec.maintenance.schedule.quick.cron needs five fields: minute hour day month weekday",
+        CRON => "spec.maintenance.schedule.quick.cron needs five fields (minute hour day month weekday) or a macro such as @daily",
         JITTER => "spec.maintenance.schedule.quick.jitter must be a duration of at most 24h, such as 90s or 1h30m",
     }
     "spec.maintenance.schedule.full" {
-        CRON => "spec.maintenance.schedule.full.cron needs five fields: minute hour day month weekday",
+        CRON => "spec.maintenance.schedule.full.cron needs five fields (minute hour day month weekday) or a macro such as @daily",
         JITTER => "spec.maintenance.schedule.full.jitter must be a duration of at most 24h, such as 90s or 1h30m",
     }
     "spec.identityDefaults" {
@@ -185,7 +186,7 @@ pub const REPOSITORY: &[Rule] = rules! {
         ONE_CREDENTIAL => "spec.backend.s3.auth needs exactly one of secretRef and workloadIdentity",
     }
     "spec.backend.s3" {
-        BARE_ENDPOINT => "spec.backend.s3.endpoint must be host or host:port, without a scheme or path",
+        ENDPOINT => "spec.backend.s3.endpoint must be [http:// or https://]host[:port] without a path, and its scheme must agree with tls",
         CLEAN_PREFIX => "spec.backend.s3.prefix must not start with '/' or contain an empty, '.' or '..' segment",
     }
     "spec.parameters.blobRetention" {
@@ -379,7 +380,7 @@ pub const SCHEDULE: &[Rule] = rules! {
             => "spec.policySelector.matchExpressions[].values must be set for In and NotIn, and empty for other operators",
     }
     "spec.schedule" {
-        CRON => "spec.schedule.cron needs five fields: minute hour day month weekday",
+        CRON => "spec.schedule.cron needs five fields (minute hour day month weekday) or a macro such as @daily",
         JITTER => "spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m",
     }
 };
@@ -520,11 +521,11 @@ pub const MAINTENANCE: &[Rule] = rules! {
             => "spec.repository.namespace is not allowed with kind ClusterRepository: remove it",
     }
     "spec.schedule.quick" {
-        CRON => "spec.schedule.quick.cron needs five fields: minute hour day month weekday",
+        CRON => "spec.schedule.quick.cron needs five fields (minute hour day month weekday) or a macro such as @daily",
         JITTER => "spec.schedule.quick.jitter must be a duration of at most 24h, such as 90s or 1h30m",
     }
     "spec.schedule.full" {
-        CRON => "spec.schedule.full.cron needs five fields: minute hour day month weekday",
+        CRON => "spec.schedule.full.cron needs five fields (minute hour day month weekday) or a macro such as @daily",
         JITTER => "spec.schedule.full.jitter must be a duration of at most 24h, such as 90s or 1h30m",
     }
     "spec.ownership" {
@@ -543,7 +544,7 @@ pub const REPLICATION: &[Rule] = rules! {
         ONE_CREDENTIAL => "spec.destination.s3.auth needs exactly one of secretRef and workloadIdentity",
     }
     "spec.destination.s3" {
-        BARE_ENDPOINT => "spec.destination.s3.endpoint must be host or host:port, without a scheme or path",
+        ENDPOINT => "spec.destination.s3.endpoint must be [http:// or https://]host[:port] without a path, and its scheme must agree with tls",
         CLEAN_PREFIX => "spec.destination.s3.prefix must not start with '/' or contain an empty, '.' or '..' segment",
     }
     "spec.destination.s3.tls" {
@@ -571,7 +572,7 @@ pub const REPLICATION: &[Rule] = rules! {
             => "spec.sourceRef.namespace is not allowed with kind ClusterRepository: remove it",
     }
     "spec.schedule" {
-        CRON => "spec.schedule.cron needs five fields: minute hour day month weekday",
+        CRON => "spec.schedule.cron needs five fields (minute hour day month weekday) or a macro such as @daily",
         JITTER => "spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m",
     }
 };

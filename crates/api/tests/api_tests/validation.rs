@@ -294,7 +294,12 @@ fn s3_backend_is_validated() {
     for (path, change) in [
         (
             "spec.backend.s3.endpoint",
-            json!({ "endpoint": "https://s3.example.org" }),
+            json!({ "endpoint": "https://s3.example.org/bucket" }),
+        ),
+        // The base has a CA bundle, which plain HTTP would ignore.
+        (
+            "spec.backend.s3.endpoint",
+            json!({ "endpoint": "http://s3.example.org" }),
         ),
         ("spec.backend.s3.prefix", json!({ "prefix": "/a" })),
         ("spec.backend.s3.prefix", json!({ "prefix": "a//b" })),

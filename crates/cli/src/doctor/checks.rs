@@ -96,8 +96,41 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
         findings.insert(0, finding.command(stopped.command.clone()));
     }
     findings.extend(unmanaged(inventory));
+    findings.extend(unprotected(inventory));
     findings.sort_by_key(|finding| finding.severity);
     findings
+}
+
+/// One finding for each namespace with PVCs that no policy backs up.
+fn unprotected(inventory: &Inventory) -> Vec<Finding> {
+    const NAMED: usize = 8;
+    let all = inventory.uncovered_pvcs();
+    let mut namespaces = BTreeMap::<&str, Vec<&str>>::new();
+    for (namespace, name) in all.iter().filter_map(|pvc| pvc.split_once('/')) {
+        namespaces.entry(namespace).or_default().push(name);
+    }
+    let findings = namespaces.into_iter().map(|(namespace, pvcs)| {
+        let more = if pvcs.len() > NAMED { " and others" } else { "" };
+        let message = format!(
+            "No policy backs up PVC {}{more}.",
+            pvcs[..pvcs.len().min(NAMED)].join(", ")
+        );
+        let object = format!("pvc/{} -n {namespace}", pvcs[0]);
+        let mut finding = Finding::new(Warning, &object, Reason::PvcNotProtected, &message);
+        finding.similar = pvcs.len() - 1;
+        let has_repository = inventory.objects.iter().any(|(kind, object)| {
+            kind.name == "ClusterRepository"
+                || (kind.name == "Repository" && object.metadata.namespace.as_deref() == Some(namespace))
+        });
+        if !has_repository {
+            finding = finding.command(format!(
+                "kubectl holdfast init URL -n {namespace}  # such as s3://BUCKET/PREFIX"
+            ));
+        }
+        let which = if pvcs.len() == 1 { pvcs[0] } else { "--all" };
+        finding.command(format!("kubectl holdfast protect {which} -n {namespace}"))
+    });
+    findings.collect()
 }
 
 /// One finding for each source with restore points that belong to no policy.
@@ -427,6 +460,36 @@ mod tests {
         assert_eq!(
             Vec::from_iter(found.iter().map(|f| f.headline(Style::PLAIN))),
             ["WARNING snapshot/found-2 -n shop (and 1 more): UnmanagedSnapshots"]
+        );
+    }
+
+    #[test]
+    fn unprotected_pvc_is_a_warning_and_a_missing_source_is_an_error() {
+        let mut inventory = Inventory::default();
+        inventory.insert("PersistentVolumeClaim", "photos", 1, json!({}), json!({}));
+        let found = all(&inventory, "ops", now());
+        assert_eq!(
+            found[0].headline(Style::PLAIN),
+            "WARNING pvc/photos -n shop: PvcNotProtected"
+        );
+        assert!(found[0].commands[0].contains(" init "), "{found:?}");
+        assert_eq!(found[0].commands[1], "kubectl holdfast protect photos -n shop");
+
+        let spec = json!({ "repository": { "name": "vault" }, "sources": [{ "pvc": { "name": "fotos" } }] });
+        let conditions = [
+            condition("Ready", "True", "AsExpected", ""),
+            condition("SourcesReady", "False", "SourcePvcMissing", ""),
+        ];
+        inventory.insert(
+            "SnapshotPolicy",
+            "app",
+            1,
+            spec,
+            json!({ "conditions": conditions }),
+        );
+        assert_eq!(
+            all(&inventory, "ops", now())[0].headline(Style::PLAIN),
+            "ERROR snapshotpolicy/app -n shop: SourcePvcMissing"
         );
     }
 

@@ -197,5 +197,5 @@ fn render(findings: &[Finding], notes: &[String], style: Style) -> String {
     } else {
         count(findings) + "."
     });
-    lines.join("\n") + "\n"
+    crate::output::wrap(&lines.join("\n")) + "\n"
 }

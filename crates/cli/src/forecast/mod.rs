@@ -61,7 +61,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let cluster = read::cluster(connection, namespace, &args.operator_namespace).await?;
     let found = forecast(cluster, &target, Timestamp::now())?;
     match args.output {
-        Output::Table | Output::Wide => Ok(render::table(&found, style)),
+        Output::Table | Output::Wide => Ok(crate::output::wrap(&render::table(&found, style))),
         Output::Json | Output::Yaml => args.output.serialize(&found),
     }
 }

@@ -103,7 +103,7 @@ fn rows(rows: &[Row]) -> String {
     let mut table = Table::new();
     table
         .load_style(presets::NOTHING)
-        .set_header(["OUTCOME", "SNAPSHOTS", "SIZE", "RULE", "REASON"]);
+        .set_header(["OUTCOME", "SNAPSHOTS", "SIZE", "REASON"]);
     for row in rows {
         let size = match row.unknown_size {
             0 => bytes(row.bytes),
@@ -114,7 +114,6 @@ fn rows(rows: &[Row]) -> String {
             row.outcome.word().to_owned(),
             row.count.to_string(),
             size,
-            format!("{} {}", row.rule, row.rule_name),
             row.reason.to_owned(),
         ]);
     }

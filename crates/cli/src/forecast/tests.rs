@@ -436,7 +436,6 @@ fn table_and_json_agree() {
         "If snapshotschedule a/nightly were deleted now, 12 Snapshots would be deleted with it: 12 held.\n",
         "repository a/main: threshold 10, 12 pending deletions would count\n",
         "12.0 KiB",
-        "9 MassDeletionBreaker",
         "MassDeletionBreaker: 12 deletions are pending on repository a/main, the threshold is 10.",
         "To approve, a user with the verb acknowledge on repository a/main would run",
         "Nothing was changed.",

@@ -58,7 +58,7 @@ pub fn text(report: &Report, only: Option<&str>, wide: bool, now: Timestamp, sty
     if wide {
         text
     } else {
-        text.lines().map(wrap).collect()
+        crate::output::wrap(&text.lines().map(wrap).collect::<String>())
     }
 }
 

@@ -29,7 +29,7 @@ use crate::{MANAGER, prompt};
 /// Arguments of `quota write-off`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Names of the Artifacts, as shown by `kubectl get artifacts`.
+    /// Names of the Artifacts, as shown by `kubectl holdfast quota -o wide`.
     #[arg(
         value_name = "ARTIFACT",
         required_unless_present = "Selector",

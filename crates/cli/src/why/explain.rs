@@ -30,6 +30,9 @@ pub struct Explanation {
     #[serde(skip_serializing_if = "Option::is_none")]
     to_approve: Option<String>,
     notes: Vec<String>,
+    /// Whether the text includes the rule and its inputs.
+    #[serde(skip)]
+    pub wide: bool,
 }
 
 /// Explains `snapshot` using the objects that the user can read.
@@ -239,11 +242,8 @@ impl Explanation {
                 Outcome::Unknown => style.waits("the outcome is unknown"),
             };
             text.push_str(&format!(
-                "{}{when}: {outcome}, {}, by rule {} ({}).\n",
-                if preview { "\n" } else { "" },
-                summary.reason,
-                summary.rule,
-                summary.rule_name
+                "{}{when}: {outcome}.\n",
+                if preview { "\n" } else { "" }
             ));
             // The caller has already printed the message of a held deletion.
             if preview || summary.outcome != Outcome::Held {
@@ -252,9 +252,14 @@ impl Explanation {
             if let Some(approve) = self.to_approve.as_ref().filter(|_| preview) {
                 text.push_str(&format!("  {approve}\n"));
             }
-            text.push_str("Decision inputs:\n");
-            for (name, value) in &self.facts {
-                text.push_str(&format!("  {name:<22} {value}\n"));
+            if self.wide {
+                text.push_str(&format!(
+                    "{}, by rule {} ({}), with these inputs:\n",
+                    summary.reason, summary.rule, summary.rule_name
+                ));
+                for (name, value) in &self.facts {
+                    text.push_str(&format!("  {name:<22} {value}\n"));
+                }
             }
         }
         for note in &self.notes {
@@ -311,16 +316,22 @@ mod tests {
             .unwrap()
             .clone();
         let preview = found.metadata.deletion_timestamp.is_none();
-        explain(cluster, &found, now())
-            .unwrap()
-            .text(preview, Style::PLAIN)
+        let mut explanation = explain(cluster, &found, now()).unwrap();
+        let short = explanation.text(preview, Style::PLAIN);
+        assert!(
+            !short.contains("by rule") && !short.contains("breaker  "),
+            "{short}"
+        );
+        explanation.wide = true;
+        explanation.text(preview, Style::PLAIN)
     }
 
     #[test]
     fn non_terminating_snapshot_shows_preview() {
         let text = text(nightly(3, "Delete"), "s00");
         for part in [
-            "If it were deleted now: its data is deleted, BelowThreshold, by rule 9 (MassDeletionBreaker).",
+            "If it were deleted now: its data is deleted.\n",
+            "BelowThreshold, by rule 9 (MassDeletionBreaker)",
             "owner                  snapshotschedule nightly exists, onScheduleDelete Delete\n",
             "breaker                threshold 10, 1 pending deletions count\n",
             "repository             repository a/main\n",
@@ -339,10 +350,8 @@ mod tests {
         }
         let text = text(all, "s00");
         assert!(
-            text.contains(
-                "the object is removed and its data is kept, SnapshotRetainedOnScheduleDelete, by rule 6 \
-                 (ScheduleGuard)."
-            ),
+            text.contains("SnapshotRetainedOnScheduleDelete, by rule 6 (ScheduleGuard)")
+                && text.contains("the object is removed and its data is kept."),
             "{text}"
         );
         assert!(text.contains("snapshotschedule nightly is gone"), "{text}");
@@ -355,7 +364,7 @@ mod tests {
         all.unread.schedules.insert(ObjectKey::new("a", "nightly"));
         let text = text(all, "s00");
         assert!(
-            text.contains("the outcome is unknown, ClusterStateUnknown, by rule 6"),
+            text.contains("the outcome is unknown.") && text.contains("ClusterStateUnknown, by rule 6"),
             "{text}"
         );
         assert!(text.contains("nightly cannot be read"), "{text}");

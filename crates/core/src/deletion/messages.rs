@@ -30,7 +30,7 @@ pub fn acknowledge_command(
 ) -> String {
     let (scope, object) = match repository {
         RepositoryKey::Repository { namespace, name } => {
-            (format!("-n {namespace} "), format!("repository/{name}"))
+            (format!("-n {namespace} "), format!("kopiarepo/{name}"))
         }
         RepositoryKey::ClusterRepository { name } => (String::new(), format!("clusterrepository/{name}")),
     };
@@ -45,7 +45,7 @@ pub fn acknowledge_command(
 #[must_use]
 pub fn skip_command(keys: AnnotationKeys<'_>, namespace: &str, name: &str) -> String {
     format!(
-        "kubectl -n {namespace} annotate snapshot/{name} {}=\"\"",
+        "kubectl -n {namespace} annotate kopiasnap/{name} {}=\"\"",
         keys.skip_snapshot_cleanup
     )
 }

@@ -46,7 +46,7 @@ macro_rules! reasons {
 const WHY: Remedy = Run(&["kubectl holdfast why {this}"]);
 const CHECK_BACKEND: Remedy = Run(&[
     "kubectl holdfast logs {repository}",
-    "kubectl edit {repository}  # correct spec.backend, unless the storage is down",
+    "kubectl edit {repository}  # only if the message names a field",
 ]);
 const CHECK_BACKUPS: Remedy = Run(&[
     "kubectl holdfast logs {policy}",
@@ -83,7 +83,7 @@ reasons! {
         InvalidSchedule: Error, FixSpec, "A cron expression, time zone or jitter is invalid. Nothing runs until you correct it.";
         InvalidRunRequest: Warning, NoCommand, "The annotation that requests a run has an invalid value and is ignored.";
         UndecodableObject: Error, Edit(This, "correct the field in the message"), "The operator skips the object because a field has the wrong type. Correct the field.";
-        PolicyNotReady: Error, Run(&["kubectl get snapshotpolicies -n {namespace}  # create or fix the policy first"]),
+        PolicyNotReady: Error, Run(&["kubectl get kopiasp -n {namespace}  # create or fix the policy first"]),
             "The SnapshotPolicy is missing, invalid or being deleted. Work continues once the policy is ready.";
         RepositoryNotFound: Error, FixRepositoryRef, "The Repository or ClusterRepository does not exist. Create it, or correct the reference. A deleted Snapshot without a repository keeps its data.";
         RepositoryNotReady: Transient, CHECK_REPOSITORY, "The repository is not ready; see its conditions. Work resumes once it is ready.";
@@ -130,7 +130,7 @@ reasons! {
             "The storage location contains no repository. Set `spec.create.enabled: true` to create one. A previously connected repository is never recreated: restore its data, or create a new object.";
         RepositoryReplaced: Error, Edit(Repository, "point spec.backend at the original repository"),
             "The storage location now contains a different repository, which was not modified. Restore the original, or create a new object for the new repository.";
-        BackendUnreachable: Error, CHECK_BACKEND, "The storage does not respond, or no node can mount it. Work resumes once a health probe succeeds.";
+        BackendUnreachable: Error, CHECK_BACKEND, "The storage does not respond, lacks the bucket, fails the TLS handshake, is not writable or cannot be mounted. The message says which. Work resumes once a health probe succeeds.";
         BootstrapDeadlineExceeded: Error, CHECK_BACKEND, "The first connection timed out. The operator retries with a longer deadline.";
         ProbeDeadlineExceeded: Error, CHECK_BACKEND, "A health probe timed out. The operator retries with a longer deadline.";
         BootstrapJobFailed: Error, CHECK_BACKEND, "The Job that connects to the repository was rejected or failed. The operator retries.";
@@ -153,6 +153,7 @@ reasons! {
         IdentityChangeHeld: Error, DecideIdentity, "A spec change would alter the snapshot identity. Backups keep the old identity until a user runs the command in the message.";
         SourceShrank: Warning, Run(&["kubectl holdfast ls {this}  # check that no files were lost"]),
             "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps. A populator does not restore an empty newest backup until you confirm it.";
+        PvcNotProtected: Warning, Run(&["kubectl holdfast protect --all -n {namespace}"]), "No SnapshotPolicy backs up the PVC. Only `kubectl holdfast doctor` and `status` report this.";
         AdoptionScanRequested: Normal, NoCommand, "The policy requested a repository scan to find snapshots to adopt.";
         UnmanagedSnapshots: Warning, NoCommand, "A PVC has restore points that no policy manages, so retention never prunes them.";
         SnapshotsAdopted: Normal, NoCommand, "The policy adopted existing snapshots of its source.";
@@ -176,7 +177,7 @@ reasons! {
         SourceNotInPolicy: Error, NewBackup, "The SnapshotPolicy does not list `spec.pvc` or `spec.repository`. Create a new Snapshot.";
         RecreatedAfterPrune: Error, NewBackup, "Retention pruned a Snapshot with this name and it was recreated, so the backup does not run. [Remove it from the applied manifests](../retention.md#snapshots-managed-by-gitops).";
         SourcePvcMissing: Error, Edit(Policy, "correct spec.sources, unless you create the PVC"), "The PVC to back up does not exist, or `pvcSelector` matches no PVC. Create or label the PVC.";
-        SourceUnreadable: Error, SET_USER, "The backup pod's user cannot read a file. See [backup pod permissions](../movers.md#privileged-movers) and [`errorHandling`](../sources.md).";
+        SourceUnreadable: Error, Edit(JobSettings, "set the field in the message"), "The backup pod's user cannot read a file. See [backup pod permissions](../movers.md#privileged-movers) and [`errorHandling`](../sources.md).";
         SnapshotIncompleteUnreadableEntries: Warning, SET_USER, "The snapshot omits unreadable files, as `errorHandling` allows. Retention never prefers it to a complete one.";
         WaitingForRestore: Transient, Run(&["kubectl get kopiarestore -n {namespace}  # let the Restore in the message finish, or delete it"]),
             "An unfinished Restore targets the PVC, so a backup would store an empty or half-restored volume.";

@@ -13,7 +13,7 @@ use std::fmt;
 pub enum ScheduleError {
     /// Not five fields.
     #[error(
-        "spec.schedule.cron needs five fields (minute, hour, day of month, month, day of week), found {0}"
+        "spec.schedule.cron needs five fields (minute, hour, day of month, month, day of week) or a macro such as @daily, found {0}"
     )]
     Fields(usize),
     /// An `H` token is invalid.
@@ -125,11 +125,19 @@ pub fn parse(pattern: &str, uid: &str) -> Result<Cron, ScheduleError> {
         })
 }
 
-/// Replaces every `H` with the value derived from `uid`.
+/// Expands a macro such as `@daily` as a Kubernetes CronJob does, and replaces every `H` with the value derived from `uid`.
 ///
 /// # Errors
 /// If there are not exactly five fields or an `H` token is invalid.
 pub fn substitute(pattern: &str, uid: &str) -> Result<String, ScheduleError> {
+    let pattern = match pattern {
+        "@hourly" => "0 * * * *",
+        "@daily" | "@midnight" => "0 0 * * *",
+        "@weekly" => "0 0 * * 0",
+        "@monthly" => "0 0 1 * *",
+        "@yearly" | "@annually" => "0 0 1 1 *",
+        fields => fields,
+    };
     let fields: Vec<&str> = pattern.split_whitespace().collect();
     if fields.len() != Field::ALL.len() {
         return Err(ScheduleError::Fields(fields.len()));

@@ -88,10 +88,26 @@ fn five_fields_with_names_and_steps() {
 }
 
 #[test]
+fn macros_run_when_they_do_in_a_cron_job() {
+    for (name, first) in [
+        ("@hourly", "2026-01-01T01:00:00Z"),
+        ("@daily", "2026-01-02T00:00:00Z"),
+        ("@weekly", "2026-01-04T00:00:00Z"),
+        ("@monthly", "2026-02-01T00:00:00Z"),
+        ("@yearly", "2027-01-01T00:00:00Z"),
+    ] {
+        assert_eq!(
+            slots(&timetable(name, None, 0), "2026-01-01T00:30:00Z", 1),
+            [first]
+        );
+    }
+}
+
+#[test]
 fn invalid_cron_error_names_the_problem() {
     for (pattern, part) in [
         ("", "found 0"),
-        ("@daily", "found 1"),
+        ("@reboot", "found 1"),
         ("* * * *", "found 4"),
         ("0 0 3 * * *", "found 6"),
         ("61 * * * *", "61 * * * *"),

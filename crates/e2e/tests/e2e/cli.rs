@@ -182,7 +182,7 @@ async fn forecast_matches_hold_and_approval_deletes() -> Result<()> {
     );
     scenario.delete_schedule("nightly").await?;
     let message = held(&scenario, 4).await?;
-    let reported = viewer.run(&["why", &one]).await?;
+    let reported = viewer.run(&["why", &one, "-o", "wide"]).await?;
     assert!(
         reported.out.contains("by rule 9 (MassDeletionBreaker)"),
         "{}{}",

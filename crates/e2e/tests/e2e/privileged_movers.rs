@@ -163,7 +163,16 @@ async fn unprivileged_backup_fails_on_unreadable_files() -> Result<()> {
         "{}",
         failure.message
     );
-    assert!(failure.message.contains("privilegedMode"), "{}", failure.message);
+    let fix = if whole {
+        "privilegedMode"
+    } else {
+        "set spec.mover."
+    };
+    assert!(
+        failure.message.contains(fix) && failure.message.contains("(owner "),
+        "{}",
+        failure.message
+    );
     assert_eq!(status.snapshot, None);
     // Kopia leaves an incomplete manifest, which it cleans up itself.
     if objects::keeps_every_kind_of_file() {

@@ -261,7 +261,7 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
         ]);
         for fields in [
             json!({ "auth": {} }),
-            json!({ "endpoint": "https://s3.example.org" }),
+            json!({ "endpoint": "https://s3.example.org/bucket" }),
             json!({ "prefix": "a/../b/" }),
             json!({ "tls": { "disableTls": true, "insecureSkipVerify": true } }),
         ] {

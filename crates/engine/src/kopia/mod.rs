@@ -355,7 +355,7 @@ impl Connection {
         request: &BackupRequest,
         files: &policy::Files,
     ) -> Result<SnapshotInfo, EngineError> {
-        let context = format!("the backup for {} failed", request.snapshot_uid);
+        let context = "the backup failed".to_owned();
         let unreadable = |why: String| source_unreadable(&context, why);
         let displayed = request.read_from.display();
         fs::read_dir(&request.read_from).map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;

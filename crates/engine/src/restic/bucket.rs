@@ -168,7 +168,14 @@ fn engine_error(context: &str, cause: &Error) -> EngineError {
     } else {
         "Check the bucket name, the endpoint and network access to it"
     };
-    EngineError::new(class, context, cause, advice)
+    // Only the innermost error says why a connection failed.
+    let chain = std::iter::successors(std::error::Error::source(cause), |&inner| inner.source());
+    let (text, root) = (cause.to_string(), chain.last().map(|root| root.to_string()));
+    let why = match root {
+        Some(root) if !text.contains(&root) => format!("{text}: {root}"),
+        Some(_) | None => text,
+    };
+    EngineError::new(class, context, why, advice)
 }
 
 #[derive(Debug)]

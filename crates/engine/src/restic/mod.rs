@@ -269,7 +269,7 @@ impl Connection {
         parent: Option<&String>,
     ) -> Result<SnapshotFile, EngineError> {
         let uid = &request.snapshot_uid;
-        let context = format!("the backup for {uid} failed");
+        let context = "the backup failed".to_owned();
         let unreadable = |why: String| {
             EngineError::new(
                 ErrorClass::SourceUnreadable,

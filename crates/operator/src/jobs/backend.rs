@@ -156,23 +156,23 @@ fn bucket(s3: &S3Backend) -> BucketAccess {
     let S3Backend {
         bucket,
         prefix,
-        endpoint,
+        endpoint: _, // Read by `host` and `is_plain_http`.
         region,
         tls,
         point_in_time,
         auth,
     } = s3.clone();
     let S3Tls {
-        disable_tls,
+        disable_tls: _, // Read by `is_plain_http`.
         insecure_skip_verify,
         ca_bundle_ref,
     } = tls.unwrap_or_default();
     BucketAccess {
         name: bucket,
         prefix,
-        endpoint,
+        endpoint: s3.host().map(str::to_owned),
         region,
-        disable_tls,
+        disable_tls: s3.is_plain_http(),
         insecure_skip_verify,
         private_ca: ca_bundle_ref.is_some(),
         point_in_time,

@@ -93,6 +93,24 @@ impl Source {
         Ok(())
     }
 
+    /// Checks that the PVC exists and that the cluster can copy it, without changing anything.
+    pub async fn check_volume(&self, ctx: &Context, namespace: &str) -> Result<(), StartError> {
+        let name = self.pvc();
+        let pvc = read::find(&ctx.api::<PersistentVolumeClaim>(namespace), name).await?;
+        let Some(pvc) = pvc.filter(|pvc| pvc.metadata.deletion_timestamp.is_none()) else {
+            let message = format!(
+                "PVC {name} does not exist, so it cannot be backed up. Create it, or correct spec.sources."
+            );
+            return Err(blocked(Reason::SourcePvcMissing, message));
+        };
+        let Self::Copy(copy) = self else { return Ok(()) };
+        if pvc.spec.is_none_or(|spec| spec.volume_name.is_none()) {
+            let message = format!("PVC {name} has no volume yet. Backups wait until the PVC is bound.");
+            return Err(blocked(Reason::WaitingForVolume, message));
+        }
+        copy.inspect(ctx, namespace).await.map(drop)
+    }
+
     /// The settings of the workload's PVC, which a restore gives to a new PVC.
     pub async fn volume(&self, ctx: &Context, namespace: &str) -> Result<Option<SourceVolume>, Error> {
         let pvc = read::find(&ctx.api::<PersistentVolumeClaim>(namespace), self.pvc()).await?;

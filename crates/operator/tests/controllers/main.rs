@@ -230,7 +230,7 @@ async fn held_snapshots_are_written_once_without_job() {
     let (status, reason, message) = fixture.condition(&repository, "MassDeletionHeld");
     assert_eq!((status.as_str(), reason.as_str()), ("True", "ThresholdExceeded"));
     assert!(
-        message.contains("kubectl -n backup annotate repository/nas"),
+        message.contains("kubectl -n backup annotate kopiarepo/nas"),
         "{message}"
     );
     assert!(!repository["status"]["deletionProtection"]["latestHeldDeletionAt"].is_null());

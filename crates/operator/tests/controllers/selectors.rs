@@ -152,7 +152,9 @@ async fn pvc_that_disappears_keeps_its_history() {
     fixture.server.remove(&format!("{PVCS}/db-0"));
     fixture.retention().await;
     assert_eq!(pruned(), ["nas-db-0-2"]);
-    assert_eq!(ready(&fixture, &policy_path()).1, "SourcePvcMissing");
+    let policy = fixture.server.get(&policy_path()).unwrap();
+    fixture.assert_cause(&policy, "SourcesReady", "SourcePvcMissing", "matches no PVC");
+    assert_eq!(ready(&fixture, &policy_path()).0, "True", "{policy}");
 }
 
 #[tokio::test]
@@ -171,7 +173,7 @@ async fn policy_without_usable_selection_starts_no_backup_and_says_why() {
         fixture.retention().await;
         fixture.assert_cause(
             &fixture.server.get(&policy_path()).unwrap(),
-            "Ready",
+            if count == 0 { "SourcesReady" } else { "Ready" },
             reason,
             text,
         );
@@ -247,4 +249,63 @@ async fn pvc_event_requeues_a_policy_only_if_its_selection_changes() {
     assert!(set("backup", "db").contains(&policy));
     assert_eq!(set("backup", "db"), BTreeSet::new());
     assert!(set("backup", "web").contains(&policy));
+}
+
+#[tokio::test]
+async fn unusable_source_is_reported_without_blocking_a_rollout() {
+    let fixture = crate::csi::csi(json!({}));
+    edit(
+        &fixture,
+        &policy_path(),
+        json!({ "metadata": { "finalizers": [names::POLICY_FINALIZER] } }),
+    );
+    let expect = async |reason: &str, text: &str| {
+        fixture.retention().await;
+        let policy = fixture.server.get(&policy_path()).unwrap();
+        fixture.assert_cause(&policy, "SourcesReady", reason, text);
+        // kstatus reads these three.
+        let states = ["Ready", "Reconciling", "Stalled"].map(|kind| fixture.condition(&policy, kind).0);
+        assert_eq!(states, ["True", "False", "False"], "{policy}");
+    };
+    expect("AsExpected", "").await;
+    fixture.server.remove(crate::csi::SOURCE);
+    expect("SourcePvcMissing", "PVC data does not exist").await;
+
+    let created = Observed::Pvc(ObjectKey::new("backup", "data"), Some(Default::default()));
+    let dirty = fixture
+        .ctx
+        .cache
+        .apply(Change::Set(created.clone()), Timestamp::now());
+    assert_eq!(
+        dirty,
+        BTreeSet::from([Dirty::Policy(ObjectKey::new("backup", "p"))])
+    );
+    assert!(
+        fixture
+            .ctx
+            .cache
+            .apply(Change::Set(created), Timestamp::now())
+            .is_empty()
+    );
+
+    add_pvc(&fixture, "data", json!({}));
+    expect("WaitingForVolume", "bound").await;
+    put(
+        &fixture,
+        "/api/v1/persistentvolumes",
+        "local",
+        json!({ "spec": { "hostPath": { "path": "/v" } } }),
+    );
+    edit(
+        &fixture,
+        crate::csi::SOURCE,
+        json!({ "spec": { "volumeName": "local" } }),
+    );
+    expect("StagingFailed", "copyMethod: Direct").await;
+    edit(
+        &fixture,
+        &policy_path(),
+        json!({ "spec": { "copyMethod": "Direct" } }),
+    );
+    expect("AsExpected", "").await;
 }

@@ -58,6 +58,19 @@ async fn filesystem_backend_is_mounted() {
 }
 
 #[tokio::test]
+async fn scheme_of_the_endpoint_selects_tls() {
+    for (endpoint, plain) in [("http://minio:9000/", true), ("https://minio:9000", false)] {
+        let s3 = json!({ "bucket": "b", "endpoint": endpoint, "auth": { "secretRef": { "name": "other" } } });
+        let job = backup(json!({ "backend": { "s3": s3 } })).await;
+        let bucket = &work(&job)["repository"]["backend"]["s3"];
+        assert_eq!(
+            (&bucket["endpoint"], &bucket["disableTls"]),
+            (&json!("minio:9000"), &json!(plain))
+        );
+    }
+}
+
+#[tokio::test]
 async fn s3_backend_is_passed_to_mover() {
     let s3 = |tls: Value| {
         json!({ "backend": { "s3": {

@@ -13,7 +13,7 @@ pub const KEYS: AnnotationKeys<'static> = AnnotationKeys {
 fn approval_command_has_namespace_only_for_repository() {
     assert_eq!(
         acknowledge_command(KEYS, &nas(), t(0)),
-        "kubectl -n backup annotate repository/nas kopiur.home-operations.com/allow-mass-deletion=\"2027-01-15T08:00:00Z\" --overwrite"
+        "kubectl -n backup annotate kopiarepo/nas kopiur.home-operations.com/allow-mass-deletion=\"2027-01-15T08:00:00Z\" --overwrite"
     );
     let cluster = RepositoryKey::ClusterRepository { name: "nas".into() };
     assert_eq!(
@@ -46,7 +46,7 @@ fn hold_message_has_count_threshold_and_commands() {
     assert!(message.len() < 1024, "fits an event");
     let condition = mass_deletion(KEYS, &plan.repositories[0]).unwrap();
     assert!(
-        condition.contains("app (12)") && condition.contains("annotate repository/nas"),
+        condition.contains("app (12)") && condition.contains("annotate kopiarepo/nas"),
         "{condition}"
     );
     let mut earlier = queue;

@@ -311,6 +311,28 @@ fn denied_request_never_means_absent() {
 }
 
 #[test]
+fn misconfigured_storage_is_reported_with_its_cause() {
+    for_each_engine(|engine, _, server| {
+        let over_tls = |server| {
+            let mut location = bucket(server, "repository", "");
+            location.access.disable_tls = false;
+            location
+        };
+        for (location, cause) in [
+            (bucket(server, "absent", ""), "the bucket does not exist"),
+            (over_tls(server), "plain HTTP"),
+            (over_tls(with_tls(server).0), "caBundleRef"),
+        ] {
+            let error = engine.open(&Location::S3(location), &password()).err().unwrap();
+            assert!(
+                error.plain().is_some_and(|text| text.contains(cause)),
+                "{cause}: {error:?}"
+            );
+        }
+    });
+}
+
+#[test]
 fn private_ca_is_trusted_only_when_configured() {
     for_each_engine(|engine, fixture, server| {
         let (server, ca) = with_tls(server);

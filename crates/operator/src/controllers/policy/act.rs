@@ -1,6 +1,6 @@
 //! Carries out a SnapshotPolicy's retention decision by annotating and deleting Snapshot objects, one at a time.
 
-use super::{REQUEUE_LATER, REQUEUE_SOON, report};
+use super::{REQUEUE_LATER, REQUEUE_SOON, report, sources};
 use crate::cache::foreign_writes;
 use crate::cache::keys::ObjectKey;
 use crate::cache::retention::{Decision, Facts, Prune, is_adopting, missing_deletion_policy};
@@ -82,9 +82,12 @@ pub async fn apply(
         }
     }
     let completed = decision.evaluated && !decision.postponed && !progress.conflict && !progress.rejected;
-    report::update(ctx, &facts, &decision, progress.pruned, completed, now).await?;
+    let sources = Box::pin(sources::check(ctx, &facts.policy)).await;
+    report::update(ctx, &facts, &decision, &sources, progress.pruned, completed, now).await?;
     Ok(if progress.conflict {
         REQUEUE_SOON
+    } else if let Some(delay) = sources.recheck_after(&facts.policy, now) {
+        Next::After(delay)
     } else if progress.rejected
         || facts.targets.iter().any(|t| t.identity.is_err())
         || decision.identity_held.is_some()

@@ -8,6 +8,7 @@ mod adoption;
 mod cleanup;
 mod metrics;
 mod report;
+mod sources;
 
 use crate::cache::keys::ObjectKey;
 use crate::cache::retention::{decide, observe};

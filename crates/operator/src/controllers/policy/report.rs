@@ -1,5 +1,6 @@
 //! Updates a SnapshotPolicy's status after retention has run, and publishes a Warning when a change needs approval.
 
+use super::sources::Sources;
 use crate::cache::identity::Resolved;
 use crate::cache::retention::{Decision, Facts, TargetFacts, is_adopting};
 use crate::context::{Context, Error};
@@ -16,6 +17,7 @@ pub async fn update(
     ctx: &Context,
     facts: &Facts,
     decision: &Decision,
+    sources: &Sources,
     pruned: usize,
     completed: bool,
     now: Timestamp,
@@ -46,6 +48,7 @@ pub async fn update(
     status.resolved = identities.next();
     status.resolved_in_other_repositories = identities.collect();
     set_conditions(&mut status.conditions, facts, decision, now);
+    sources.set_condition(&mut status.conditions, policy.metadata.generation, now);
     let Some(patch) = diff::merge_patch(&before, &status) else {
         return Ok(());
     };

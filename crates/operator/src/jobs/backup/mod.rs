@@ -26,9 +26,6 @@ use kube::api::PropagationPolicy;
 /// Failure classes that are caused by the repository and therefore retried.
 const RETRYABLE: [Reason; 2] = [Reason::BackendUnreachable, Reason::CredentialsRefused];
 
-const PRIVILEGED_HINT: &str = "(To read files of root or of several users, set spec.mover.privilegedMode in the \
-    SnapshotPolicy.)";
-
 /// Why a backup failed.
 #[derive(Debug)]
 struct Failure {
@@ -371,7 +368,7 @@ fn stats(taken: &TakenSnapshot) -> Stats {
 
 /// Accepts only a successful result for the Snapshot with this UID.
 fn parse_result(uid: &str, output: &Output) -> Result<TakenSnapshot, Failure> {
-    let (reason, mut message) = match output.outcome().map(|o| (&o.error, &o.result)) {
+    let (reason, message) = match output.outcome().map(|o| (&o.error, &o.result)) {
         Ok((
             None,
             OperationResult::BackedUp {
@@ -391,8 +388,5 @@ fn parse_result(uid: &str, output: &Output) -> Result<TakenSnapshot, Failure> {
             format!("The backup Job failed: {cause}. Any data it uploaded remains in the repository."),
         ),
     };
-    if reason == Reason::SourceUnreadable {
-        message = format!("{message} {PRIVILEGED_HINT}");
-    }
     Err(Failure { reason, message })
 }

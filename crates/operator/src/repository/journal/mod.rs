@@ -151,7 +151,12 @@ fn incomplete_since(status: &RepositoryStatus) -> Option<Timestamp> {
 }
 
 fn set_incomplete(status: &mut RepositoryStatus, view: &RepositoryView, cause: &str, at: Timestamp) {
-    let object = format!("{}/{}", view.key.kind().to_lowercase(), view.key.name());
+    let object = format!(
+        "{}.{}/{}",
+        view.key.kind().to_lowercase(),
+        holdfast_api::names::GROUP,
+        view.key.name()
+    );
     let message = format!(
         "{cause} Adoption resumes when a scan finds an object for every snapshot. To adopt without the lost \
          settings, run: {}, then request a scan.",

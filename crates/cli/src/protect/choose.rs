@@ -1,0 +1,184 @@
+//! Chooses a new policy's copy method, user and retention. Performs no I/O.
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_api::policy::CopyMethod;
+use holdfast_core::schedule::cron;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use kube::ResourceExt as _;
+use kube::api::DynamicObject;
+use serde_json::{Value, json};
+
+/// Names the CSI driver on the PVC, which tenants can read, unlike its PersistentVolume.
+const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
+
+const PERIODS: [(&str, &str); 6] = [
+    ("latest", "keepLatest"),
+    ("hourly", "keepHourly"),
+    ("daily", "keepDaily"),
+    ("weekly", "keepWeekly"),
+    ("monthly", "keepMonthly"),
+    ("annual", "keepAnnual"),
+];
+
+/// `Snapshot` if the operator will find a VolumeSnapshotClass for every PVC, and else `Direct`, with an explanation.
+/// `classes` is `None` if the user may not list them.
+pub fn copy_method(
+    pvcs: &[&PersistentVolumeClaim],
+    classes: Option<&[DynamicObject]>,
+) -> (CopyMethod, String) {
+    let direct = |why: String| (CopyMethod::Direct, format!("the live volume, because {why}"));
+    let Some(classes) = classes else {
+        return direct("you may not list VolumeSnapshotClasses (see --copy-method)".to_owned());
+    };
+    for pvc in pvcs {
+        let driver = pvc.annotations().get(PROVISIONER).map_or("", String::as_str);
+        let own = Vec::from_iter(classes.iter().filter(|class| class.data["driver"] == driver));
+        let defaults = own.iter().filter(|class| {
+            class
+                .annotations()
+                .get(DEFAULT_CLASS)
+                .is_some_and(|v| v == "true")
+        });
+        if own.is_empty() {
+            return direct(format!(
+                "the storage of PVC {} has no VolumeSnapshotClass",
+                pvc.name_any()
+            ));
+        }
+        if own.len() > 1 && defaults.count() != 1 {
+            return direct(format!(
+                "no single VolumeSnapshotClass is the default of {driver}"
+            ));
+        }
+    }
+    (CopyMethod::Snapshot, "a point-in-time VolumeSnapshot".to_owned())
+}
+
+/// Whether containers mount the PVC and none of them is known to run as a user other than root.
+pub fn is_used_by_root(pods: &[Pod], pvc: &str) -> bool {
+    let mut users = Vec::new();
+    for (pod, spec) in pods.iter().filter_map(|pod| Some((pod, pod.spec.as_ref()?))) {
+        let is_pvc = |name: &str| {
+            let mut volumes = spec.volumes.iter().flatten().filter(|volume| volume.name == name);
+            volumes.any(|volume| {
+                volume
+                    .persistent_volume_claim
+                    .iter()
+                    .any(|claim| claim.claim_name == pvc)
+            })
+        };
+        for container in &spec.containers {
+            let mut mounts = container.volume_mounts.iter().flatten();
+            if !mounts.any(|mount| is_pvc(&mount.name) && mount.read_only != Some(true)) {
+                continue;
+            }
+            let mut statuses = pod
+                .status
+                .iter()
+                .flat_map(|status| status.container_statuses.iter().flatten());
+            let status = statuses.find(|status| status.name == container.name);
+            let actual = status.and_then(|status| Some(status.user.as_ref()?.linux.as_ref()?.uid));
+            let own = container
+                .security_context
+                .as_ref()
+                .and_then(|own| own.run_as_user);
+            let shared = spec
+                .security_context
+                .as_ref()
+                .and_then(|shared| shared.run_as_user);
+            users.push(own.or(shared).or(actual).unwrap_or(0));
+        }
+    }
+    users.iter().max() == Some(&0)
+}
+
+/// `spec.retention` for the values of `--keep`, or the default for the schedule, and its description.
+pub fn retention(keep: &[String], schedule: &str) -> Result<(Value, String)> {
+    let fields = cron::substitute(schedule, "")?;
+    let is_daily_at_most = fields.split(' ').take(2).all(|field| field.parse::<u8>().is_ok());
+    let mut rules = Vec::from_iter(keep.iter().map(String::as_str));
+    if rules.is_empty() {
+        // Without `latest`, a manual backup would replace the day's scheduled one.
+        rules = vec!["latest=3", "hourly=24", "daily=14", "weekly=8", "monthly=6"];
+        rules.retain(|rule| !(is_daily_at_most && rule.starts_with("hourly")));
+    }
+    let (mut retention, mut parts) = (json!({}), Vec::new());
+    for rule in rules {
+        let parsed = rule.split_once('=').and_then(|(period, count)| {
+            Some((
+                PERIODS.iter().find(|(name, _)| *name == period)?,
+                count.parse::<u32>().ok()?,
+            ))
+        });
+        let (&(period, field), count) = parsed.with_context(|| {
+            format!("--keep {rule} is not PERIOD=COUNT with latest, hourly, daily, weekly, monthly or annual")
+        })?;
+        ensure!(retention.get(field).is_none(), "--keep lists {period} twice");
+        retention[field] = json!(count);
+        parts.push(format!("{count} {period}"));
+    }
+    Ok((retention, parts.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::from_value;
+
+    #[test]
+    fn snapshots_are_chosen_only_if_the_operator_finds_a_class() {
+        let pvc: PersistentVolumeClaim =
+            from_value(json!({ "metadata": { "name": "a", "annotations": { PROVISIONER: "csi" } } }))
+                .unwrap();
+        let class = |driver: &str, default: &str| -> DynamicObject {
+            from_value(json!({ "driver": driver, "metadata": { "annotations": { DEFAULT_CLASS: default } } }))
+                .unwrap()
+        };
+        for (classes, expected) in [
+            (vec![], CopyMethod::Direct),
+            (vec![class("other", "true")], CopyMethod::Direct),
+            (vec![class("csi", "")], CopyMethod::Snapshot),
+            (vec![class("csi", ""), class("csi", "")], CopyMethod::Direct),
+            (vec![class("csi", ""), class("csi", "true")], CopyMethod::Snapshot),
+        ] {
+            assert_eq!(
+                copy_method(&[&pvc], Some(classes.as_slice())).0,
+                expected,
+                "{classes:?}"
+            );
+        }
+        assert_eq!(copy_method(&[&pvc], None).0, CopyMethod::Direct);
+    }
+
+    #[test]
+    fn root_is_needed_only_if_no_writer_has_its_own_user() {
+        let pod = |user: Option<i64>| -> Pod {
+            let container = json!({ "name": "app", "volumeMounts": [{ "name": "v", "mountPath": "/v" }] });
+            let volume = json!({ "name": "v", "persistentVolumeClaim": { "claimName": "data" } });
+            let spec = json!({ "securityContext": { "runAsUser": user }, "containers": [container], "volumes": [volume] });
+            from_value(json!({ "metadata": {}, "spec": spec })).unwrap()
+        };
+        assert!(is_used_by_root(&[pod(Some(0))], "data") && is_used_by_root(&[pod(None)], "data"));
+        assert!(!is_used_by_root(&[pod(None), pod(Some(999))], "data"));
+        assert!(!is_used_by_root(&[pod(Some(0))], "unused"));
+    }
+
+    #[test]
+    fn default_retention_follows_the_schedule() {
+        let described = |keep: &[&str], schedule: &str| {
+            retention(
+                &Vec::from_iter(keep.iter().map(|rule| (*rule).to_owned())),
+                schedule,
+            )
+            .map(|(_, text)| text)
+        };
+        assert_eq!(
+            described(&[], "H 2 * * *").unwrap(),
+            "3 latest, 14 daily, 8 weekly, 6 monthly"
+        );
+        assert!(described(&[], "@hourly").unwrap().contains("24 hourly"));
+        assert_eq!(described(&["daily=30"], "@daily").unwrap(), "30 daily");
+        described(&["days=30"], "@daily").unwrap_err();
+    }
+}

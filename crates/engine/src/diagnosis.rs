@@ -1,0 +1,148 @@
+//! Recognizes common storage failures in the error text of kopia, rustic and their HTTP clients.
+
+use crate::ErrorClass::{self, CredentialsRefused, InvalidPassword, NotInitialized, Unreachable};
+
+/// The class, lowercase texts that identify the failure, its cause and its fix. The first match wins.
+const KNOWN: &[(ErrorClass, &[&str], &str, &str)] = &[
+    (
+        InvalidPassword,
+        &["invalid repository password"],
+        "the password is wrong",
+        "Correct the Secret that spec.encryption.passwordSecretRef names",
+    ),
+    (
+        NotInitialized,
+        &["repository not initialized in the provided storage"],
+        "the storage contains no repository",
+        "Check spec.backend, or set spec.create.enabled to create a repository",
+    ),
+    (
+        CredentialsRefused,
+        &["invalidaccesskeyid", "access key id you provided does not exist"],
+        "the server does not know the access key",
+        "Check the Secret's AWS_ACCESS_KEY_ID, and that the endpoint is the server that issued it",
+    ),
+    (
+        CredentialsRefused,
+        &["signaturedoesnotmatch", "signature we calculated does not match"],
+        "the secret key does not belong to the access key",
+        "Check the Secret's AWS_SECRET_ACCESS_KEY",
+    ),
+    (
+        Unreachable,
+        &[
+            "does not look like a tls handshake",
+            "http response to https client",
+            "invalidcontenttype",
+        ],
+        "the server speaks plain HTTP, not TLS",
+        "Start the endpoint with http://, or use the server's TLS port",
+    ),
+    (
+        Unreachable,
+        &[
+            "http request to an https server",
+            "plain http request was sent to https port",
+        ],
+        "the server requires TLS",
+        "Start the endpoint with https://, and remove tls.disableTls",
+    ),
+    (
+        Unreachable,
+        &["certificate signed by unknown authority", "unknownissuer"],
+        "an unknown authority signed the server's TLS certificate",
+        "For S3, put the CA certificate in a ConfigMap and name it in tls.caBundleRef",
+    ),
+    (
+        Unreachable,
+        &[
+            "certificate is valid for",
+            "cannot validate certificate for",
+            "not valid for name",
+            "notvalidforname",
+        ],
+        "the server's TLS certificate is for another host name",
+        "Use a name from the certificate in the endpoint",
+    ),
+    (
+        Unreachable,
+        &["certificate has expired", "certificate expired"],
+        "the server's TLS certificate has expired",
+        "Renew the certificate",
+    ),
+    (
+        Unreachable,
+        &[
+            "nosuchbucket",
+            "bucket does not exist",
+            "bucket doesn't exist",
+            "container does not exist",
+        ],
+        "the bucket does not exist",
+        "Create the bucket, or correct its name",
+    ),
+    (
+        Unreachable,
+        &["no such host", "failed to lookup address"],
+        "the cluster's DNS does not know the server's name",
+        "Correct the host name",
+    ),
+    (
+        Unreachable,
+        &["connection refused"],
+        "the server refuses connections",
+        "Check that the server is running, and that the host and port are correct",
+    ),
+    (
+        Unreachable,
+        &["no space left on device"],
+        "no space is left on the volume",
+        "Enlarge the repository's volume or, if that has space, the Job's cache",
+    ),
+    (
+        Unreachable,
+        &["permission denied"],
+        "the Job's user may not read or write the repository's files",
+        "Make the files readable and writable for that user or its group (65532 by default), for example with \
+         chgrp -R and chmod -R g+rwX",
+    ),
+];
+
+/// The cause of a failure and its fix, if `text` reports a known one.
+pub(crate) fn of(class: ErrorClass, text: &str) -> Option<(&'static str, &'static str)> {
+    let text = text.to_lowercase();
+    KNOWN
+        .iter()
+        .find(|(own, signs, _, _)| *own == class && signs.iter().any(|sign| text.contains(sign)))
+        .map(|&(_, _, cause, fix)| (cause, fix))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{EngineError, ErrorClass};
+
+    #[test]
+    fn known_cause_replaces_library_text_and_generic_advice() {
+        let plain = |class, why| {
+            let error = EngineError::new(class, "cannot connect", why, "Check everything");
+            error.plain().map(str::to_owned)
+        };
+        let tls = "can't connect to storage: error retrieving storage config from bucket \"b\": Get \
+                   \"https://s3:9000/b/?location=\": tls: first record does not look like a TLS handshake";
+        assert_eq!(
+            plain(ErrorClass::Unreachable, tls).as_deref(),
+            Some(
+                "cannot connect: the server speaks plain HTTP, not TLS. Start the endpoint with http://, or use \
+                 the server's TLS port"
+            )
+        );
+        let denied = "/repository/keys: Permission denied (os error 13)";
+        let repository = plain(ErrorClass::Unreachable, denied).unwrap_or_default();
+        assert!(
+            repository.contains("g+rwX") && !repository.contains("os error"),
+            "{repository}"
+        );
+        assert_eq!(plain(ErrorClass::SourceUnreadable, denied), None);
+        assert_eq!(plain(ErrorClass::Unreachable, "something new"), None);
+    }
+}
