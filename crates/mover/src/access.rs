@@ -18,10 +18,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 /// The permissions to list a directory and to look at its entries.
-const LIST: Access = Access::READ_OK.union(Access::EXEC_OK);
+pub(crate) const LIST: Access = Access::READ_OK.union(Access::EXEC_OK);
 
 /// Other errors are left to the engine, which reports them with more context.
-pub(crate) fn is_denied(path: &Path, access: Access) -> bool {
+fn is_denied(path: &Path, access: Access) -> bool {
     accessat(CWD, path, access, AtFlags::EACCESS) == Err(rustix::io::Errno::ACCESS)
 }
 
@@ -51,7 +51,7 @@ fn no_access(problem: AccessProblem, message: String) -> Failed {
 }
 
 /// The files under `root` that the Job's user cannot read, and the directories for which it lacks `of_directory`.
-fn denied(root: &Path, of_directory: Access) -> impl Iterator<Item = (PathBuf, fs::Metadata)> {
+pub(crate) fn denied(root: &Path, of_directory: Access) -> impl Iterator<Item = (PathBuf, fs::Metadata)> {
     // Only the root may be a symlink.
     let mut pending = vec![(root.to_owned(), root.metadata())];
     std::iter::from_fn(move || {

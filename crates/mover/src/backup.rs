@@ -156,7 +156,7 @@ fn reject_duplicates(items: &[BackupItem]) -> Result<(), Failed> {
 
 /// The most common owners among the files nearest to `root`, the most common first. Directories do not count, because
 /// the kubelet creates those of `subPath` mounts as root.
-fn owners(root: &Path) -> Vec<BackupUser> {
+pub(crate) fn owners(root: &Path) -> Vec<BackupUser> {
     let (mut pending, mut budget) = (VecDeque::from([root.to_owned()]), OWNER_SAMPLE);
     let mut found = BTreeMap::new();
     while let Some(directory) = pending.pop_front() {

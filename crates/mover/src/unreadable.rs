@@ -1,13 +1,12 @@
 //! Explains a backup that file permissions made fail: who owns the files, and which setting lets the Job read them.
 
-use crate::access::is_denied;
+use crate::access;
+use crate::backup::owners;
 use crate::run::log;
 use holdfast_protocol::outcome::{Failure, FailureClass};
 use holdfast_protocol::work::BackupItem;
-use rustix::fs::Access;
-use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The number of files that a message names.
 const NAMED: usize = 5;
@@ -28,42 +27,40 @@ pub(crate) fn explain(mut failure: Failure, items: &[BackupItem]) -> Failure {
     {
         return failure;
     }
-    let roots = items.iter().map(|item| Path::new(&item.read_from));
-    let denied = Vec::from_iter(roots.flat_map(|root| find_denied(root, &failure.message)));
+    let Some(root) = items.first().map(|item| Path::new(&item.read_from)) else {
+        return failure;
+    };
+    let denied = find_denied(root, &failure.message);
     if !denied.is_empty() {
         log(&format!("details: {}", failure.message));
-        failure.message = message(&denied, rustix::process::geteuid().as_raw());
+        let user = rustix::process::geteuid().as_raw();
+        let owns_files = owners(root)
+            .iter()
+            .any(|owner| owner.uid.is_some_and(|uid| uid.unsigned_abs() == user));
+        failure.message = message(&denied, user, owns_files);
     }
     failure
 }
 
 /// The unreadable entries that the engine's `report` mentions. Other unreadable entries may be excluded from the backup.
 fn find_denied(root: &Path, report: &str) -> Vec<Denied> {
-    let (mut found, mut pending) = (Vec::new(), vec![PathBuf::new()]);
-    while let Some(relative) = pending.pop() {
-        let (path, name) = (root.join(&relative), relative.to_string_lossy());
-        let metadata = path.symlink_metadata().ok();
-        let Some(file) = metadata.filter(|file| !file.is_symlink() && report.contains(&*name)) else {
-            continue;
-        };
-        if is_denied(&path, Access::READ_OK) || (file.is_dir() && is_denied(&path, Access::EXEC_OK)) {
-            found.push(Denied {
-                path: name.into_owned(),
-                uid: file.uid(),
-                gid: file.gid(),
-                mode: file.mode() & 0o777,
-            });
-        } else if file.is_dir() {
-            let entries = fs::read_dir(&path).into_iter().flatten().flatten();
-            pending.extend(entries.map(|entry| relative.join(entry.file_name())));
-        }
-    }
+    let all = access::denied(root, access::LIST).map(|(path, file)| Denied {
+        path: path
+            .strip_prefix(root)
+            .unwrap_or(&path)
+            .to_string_lossy()
+            .into_owned(),
+        uid: file.uid(),
+        gid: file.gid(),
+        mode: file.mode() & 0o777,
+    });
+    let mut found = Vec::from_iter(all.filter(|file| report.contains(&file.path)));
     found.sort_by(|a, b| a.path.cmp(&b.path));
     found
 }
 
-/// `denied` must not be empty.
-fn message(denied: &[Denied], user: u32) -> String {
+/// `denied` must not be empty. If the user `owns_files` too, only root can read them all.
+fn message(denied: &[Denied], user: u32, owns_files: bool) -> String {
     let files = Vec::from_iter(
         denied
             .iter()
@@ -74,7 +71,7 @@ fn message(denied: &[Denied], user: u32) -> String {
     let owner_can_read = denied
         .iter()
         .all(|file| file.uid == owner && file.mode & 0o400 != 0);
-    let fix = if owner_can_read && owner != 0 && owner != user {
+    let fix = if owner_can_read && owner != 0 && !owns_files {
         format!("To back up as the owner, set spec.mover.securityContext.runAsUser: {owner}")
     } else {
         "To back up as root, set spec.mover.privilegedMode: true".to_owned()
@@ -99,17 +96,18 @@ mod tests {
             mode,
         };
         assert_eq!(
-            message(&[file(999, 0o700)], 65532),
+            message(&[file(999, 0o700)], 65532, false),
             "The backup ran as user 65532, who may not read /pgdata (owner 999:70, mode 0700) in the volume. No \
              snapshot was saved. To back up as the owner, set spec.mover.securityContext.runAsUser: 999 in the \
              SnapshotPolicy."
         );
+        assert!(message(&[file(999, 0o700)], 1000, true).contains("privilegedMode"));
         for files in [
             vec![file(0, 0o600)],
             vec![file(999, 0o200)],
             vec![file(999, 0o600), file(1000, 0o600)],
         ] {
-            let text = message(&files, 65532);
+            let text = message(&files, 65532, false);
             assert!(
                 text.contains("privilegedMode") && !text.contains("runAsUser"),
                 "{text}"

@@ -2,6 +2,7 @@
 //! with the caller's RBAC permissions.
 
 mod daily;
+mod first_use;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_api::{conditions, names};

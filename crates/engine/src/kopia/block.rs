@@ -14,7 +14,7 @@ use std::thread;
 
 impl Connection {
     pub(super) fn snapshot_device(&self, request: &BackupRequest) -> Result<SnapshotInfo, EngineError> {
-        let context = format!("the backup for {} failed", request.snapshot_uid);
+        let context = "the backup failed".to_owned();
         let device = Device::source(request)?;
         let size = device.size();
         let result = self.stream_device(&context, request, device)?;

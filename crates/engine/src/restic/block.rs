@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 impl Connection {
     pub(super) fn take_device(&self, request: &BackupRequest) -> Result<SnapshotFile, EngineError> {
-        let context = format!("the backup for {} failed", request.snapshot_uid);
+        let context = "the backup failed".to_owned();
         let device = Device::source(request)?;
         let snapshot = convert::snapshot_file(request, Timestamp::now())?;
         let index = self.with_fixed_chunks().map_err(|e| failed(&context, &e))?;

@@ -1,0 +1,81 @@
+//! Tests `init` and `protect` as a new user runs them: on storage without CSI, for an application with its own user.
+
+use super::User;
+use anyhow::Result;
+use holdfast_e2e::scenario::{Scenario, shell, suffix};
+use holdfast_e2e::{Lab, objects};
+use serde_json::json;
+
+#[tokio::test]
+async fn two_commands_protect_an_application() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let namespace = format!("first-use-{}", suffix());
+    let scenario = Scenario { lab, namespace };
+    let (lab, ns) = (&scenario.lab, &scenario.namespace);
+    let kubectl = async |arguments: &str| {
+        shell(
+            lab,
+            &format!("kubectl -n {ns} {arguments}"),
+            lab.kubeconfig.parent(),
+        )
+        .await
+    };
+    lab.create(objects::namespace(ns, "e2e")).await?;
+    for pvc in ["vault", "pages"] {
+        lab.create(objects::pvc(ns, pvc)).await?;
+    }
+    let mut job = objects::shell_job(ns, "wiki", &lab.tools_image, &["pages".to_owned()], "sleep 3600");
+    let mut pod = job["spec"]["template"]["spec"].take();
+    pod["restartPolicy"] = json!("Always");
+    pod["terminationGracePeriodSeconds"] = json!(1);
+    let labels = json!({ "app": "wiki" });
+    let spec = json!({ "selector": { "matchLabels": labels }, "template": { "metadata": { "labels": labels }, "spec": pod } });
+    lab.create(
+        json!({ "apiVersion": "apps/v1", "kind": "Deployment", "metadata": job["metadata"], "spec": spec }),
+    )
+    .await?;
+
+    let user = User::new(&scenario)?;
+    let init = format!("init pvc://vault --engine {:?} --timeout 4m", objects::engine());
+    user.expect(&format!("{init} --dry-run -o yaml"), 0, "immutable: true")
+        .await?;
+    user.expect(&init, 0, "Store the password outside").await?;
+    let show =
+        "get secret backups-password -o go-template='{{index .data \"KOPIA_PASSWORD\" | base64decode}}'";
+    let password = kubectl(show).await?;
+    user.expect(&init, 0, "is ready").await?;
+    assert_eq!(kubectl(show).await?, password, "after running init again");
+    user.expect("init pvc://vault/other", 1, "nothing was changed")
+        .await?;
+
+    kubectl("rollout status deployment/wiki --timeout=5m").await?;
+    kubectl("exec deployment/wiki -- sh -c 'umask 077 && echo private > /volumes/pages/home'").await?;
+    user.expect("doctor", 0, "kubectl holdfast protect pages").await?;
+    user.expect(
+        "protect --all --schedule @yearly --dry-run=server -o yaml",
+        0,
+        "copyMethod: Direct",
+    )
+    .await?;
+    user.expect(
+        "protect deployment/wiki --schedule @yearly --timeout 4m",
+        0,
+        "succeeded",
+    )
+    .await?;
+    user.expect("protect pages", 0, "Policy wiki already backs up PVC pages")
+        .await?;
+    kubectl("wait kopiasp/wiki --for=condition=SourcesReady --timeout=1m").await?;
+
+    // As in a new cluster: the storage has backups, and at first the user forgets to give their password.
+    let again = format!("{init} --name recovered");
+    user.expect(&again, 1, "--existing --password-file").await?;
+    kubectl("delete secret recovered-password").await?;
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(file.path(), &password)?;
+    let existing = format!("{again} --existing --password-file {}", file.path().display());
+    user.expect(&existing, 0, "kubectl holdfast snapshots").await?;
+    scenario.end().await
+}
