@@ -25,7 +25,6 @@ spec:
   repository: {kind: ClusterRepository, name: offsite}
   credentialProjection: {enabled: true}
   sources: [{pvc: {name: postgres}}]
-  mover: {inheritSecurityContextFrom: {pvcConsumer: {}}} # only PostgreSQL's user can read its files
   retention: {keepLatest: 1} # so that the drill sees prunes
 ---
 apiVersion: kopiur.home-operations.com/v1alpha1

@@ -462,6 +462,31 @@ async fn sharing_the_unique_id_of_another_namespace_needs_its_password() {
 }
 
 #[tokio::test]
+async fn only_writable_objects_of_one_repository_are_reported_as_shared() {
+    for (own, other, expected) in [
+        ("ReadWrite", "ReadWrite", true),
+        ("ReadWrite", "ReadOnly", false),
+        ("ReadOnly", "ReadWrite", false),
+    ] {
+        let fixture = Fixture::new(10);
+        let mut second = fixture.nas();
+        second["metadata"] = json!({ "name": "second", "namespace": "backup", "uid": "second" });
+        second["spec"]["mode"] = json!(other);
+        fixture
+            .server
+            .put(&repository_path().replace("/nas", "/second"), second);
+        set_mode(&fixture, own);
+        fixture.connects().await;
+        let conditions = fixture.nas()["status"]["conditions"].to_string();
+        assert_eq!(
+            conditions.contains("SharedRepository"),
+            expected,
+            "{own} {other}: {conditions}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn read_only_mode_allows_restores_and_catalog_scans() {
     let fixture = Fixture::new(10);
     set_mode(&fixture, "ReadOnly");

@@ -16,6 +16,8 @@ pub const WRITE: &str =
 pub const FILL: &str =
     "mkdir pages && echo new > pages/new.md && echo old > pages/old.md && chmod 444 pages/old.md";
 
+pub const PRIVATE: &str = "mkdir -m 700 keys && echo secret > keys/id && chmod 600 keys/id";
+
 /// A namespace with a repository on a CSI volume and a workload named `wiki`.
 pub struct Wiki {
     pub scenario: Scenario,
@@ -107,7 +109,7 @@ async fn application_keeps_its_owners_modes_and_write_access() -> Result<()> {
     lab.create(objects::policy(ns, "wiki", REPOSITORY, "wiki", None))
         .await?;
     wiki.deploy("sleep 3600").await?;
-    let original = wiki.exec(&format!("{FILL} && {LIST}")).await?;
+    let original = wiki.exec(&format!("{FILL} && {PRIVATE} && {LIST}")).await?;
     scenario.repository_ready().await?;
     scenario.back_up("one", "wiki").await?;
     let tenant = User::new(scenario)?.with_role(scenario, "tenant", "edit").await?;

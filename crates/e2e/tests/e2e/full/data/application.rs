@@ -3,25 +3,33 @@
 use super::{checksums, patch, restore, sh, start, status_with};
 use crate::cli::User;
 use crate::csi;
-use crate::restore::application::{FILL, LIST, WRITE, Wiki};
+use crate::restore::application::{FILL, LIST, PRIVATE, WRITE, Wiki};
 use anyhow::{Context as _, Result};
 use holdfast_api::names;
 use holdfast_e2e::scenario::{
-    DATA_PVC, POLICY, REPOSITORY, Scenario, remove_namespace, shared_ready, shell, suffix,
+    DATA_PVC, POLICY, REPOSITORY, Scenario, VAULT_PVC, remove_namespace, shared_ready, shell, suffix,
 };
 use holdfast_e2e::{Lab, TIMEOUT, eventually, objects, pods, restores, testkit};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
-const PRIVATE: &str = "mkdir -m 700 keys && echo secret > keys/id && chmod 600 keys/id";
-
-/// A policy with the default copy method that reads the application's private files.
-fn inheriting_policy(namespace: &str, pvc: &str) -> Value {
+/// A policy with the default copy method and no mover settings.
+fn default_policy(namespace: &str, pvc: &str) -> Value {
     let mut policy = objects::policy(namespace, "wiki", REPOSITORY, pvc, None);
     policy["spec"]["copyMethod"] = json!(null);
-    policy["spec"]["mover"] = json!({ "inheritSecurityContextFrom": { "pvcConsumer": {} } });
     policy
+}
+
+/// Runs a script as root in the root directory of a PVC.
+async fn as_root(s: &Scenario, pvc: &str, script: &str) -> Result<()> {
+    let (lab, ns) = (&s.lab, &s.namespace);
+    restores::admit(lab, ns, "privileged").await?;
+    let (name, script) = (format!("root-{}", suffix()), format!("cd /volumes/* && {script}"));
+    let mut job = objects::shell_job(ns, &name, &lab.tools_image, &[pvc.to_owned()], &script);
+    restores::as_root(&mut job);
+    pods::run(lab, job, TIMEOUT).await?;
+    restores::admit(lab, ns, "restricted").await
 }
 
 async fn kubectl(lab: &Lab, arguments: &str) -> Result<()> {
@@ -39,13 +47,13 @@ async fn stateful_set_is_rolled_back_and_the_rollback_is_undone() -> Result<()> 
     let (lab, ns) = (&s.lab, &s.namespace);
     wiki.deploy("sleep 3600").await?;
     let original = wiki.exec(&format!("{FILL} && {PRIVATE} && {LIST}")).await?;
-    restores::admit(lab, ns, "privileged").await?;
-    let script = "cd /volumes/* && mkdir lost+found && chown 0:0 lost+found && chmod 700 lost+found";
-    let mut job = objects::shell_job(ns, "mkfs", &lab.tools_image, &["v0-wiki-0".to_owned()], script);
-    restores::as_root(&mut job);
-    pods::run(lab, job, TIMEOUT).await?;
-    restores::admit(lab, ns, "restricted").await?;
-    lab.create(inheriting_policy(ns, "v0-wiki-0")).await?;
+    as_root(
+        s,
+        "v0-wiki-0",
+        "mkdir lost+found && chown 0:0 lost+found && chmod 700 lost+found",
+    )
+    .await?;
+    lab.create(default_policy(ns, "v0-wiki-0")).await?;
     s.back_up("one", "wiki").await?;
 
     let changed = wiki
@@ -77,7 +85,7 @@ async fn deleted_pvc_comes_back_with_its_class_size_owners_and_modes() -> Result
     let s = &wiki.scenario;
     let (lab, ns) = (&s.lab, &s.namespace);
     lab.create(wiki.pvc("wiki")).await?;
-    lab.create(inheriting_policy(ns, "wiki")).await?;
+    lab.create(default_policy(ns, "wiki")).await?;
     wiki.deploy("sleep 3600").await?;
     let original = wiki.exec(&format!("{FILL} && {PRIVATE} && {LIST}")).await?;
     s.back_up("one", "wiki").await?;
@@ -106,6 +114,104 @@ async fn deleted_pvc_comes_back_with_its_class_size_owners_and_modes() -> Result
     assert_eq!(wiki.exec(LIST).await?, original, "in a populated PVC");
     wiki.exec(WRITE).await?;
     wiki.scenario.end().await
+}
+
+#[tokio::test]
+async fn directories_of_root_change_only_if_the_whole_volume_is_replaced() -> Result<()> {
+    let Some(wiki) = Wiki::new("root-only", "Deployment").await? else {
+        return Ok(());
+    };
+    let s = &wiki.scenario;
+    s.lab.create(wiki.pvc("wiki")).await?;
+    s.lab.create(default_policy(&s.namespace, "wiki")).await?;
+    wiki.deploy("sleep 3600").await?;
+    wiki.exec(FILL).await?;
+    let without = json!({ "spec": { "template": { "spec": { "securityContext": { "fsGroup": null } } } } });
+    wiki.kubectl(&format!("patch deployment/wiki --type=merge -p '{without}'"))
+        .await?;
+    wiki.kubectl("rollout status deployment/wiki --timeout=5m")
+        .await?;
+    as_root(
+        s,
+        "wiki",
+        "chown -R 0:0 . && chmod 755 . pages && chmod g-s . pages",
+    )
+    .await?;
+    s.back_up("one", "wiki").await?;
+    as_root(s, "wiki", "rm pages/new.md && echo extra > pages/extra.md").await?;
+    let changed = wiki.exec(LIST).await?;
+
+    let user = User::new(s)?;
+    user.expect(
+        "restore wiki --path pages/new.md --yes --timeout 5m",
+        1,
+        "Nothing was written",
+    )
+    .await?;
+    assert_eq!(wiki.exec(LIST).await?, changed);
+    user.expect("rollback wiki --yes --timeout 8m", 0, "sets fsGroup")
+        .await?;
+    assert_eq!(wiki.exec("cat pages/*").await?, "new\nold\n");
+    wiki.scenario.end().await
+}
+
+#[tokio::test]
+async fn backup_runs_as_the_user_that_has_the_permissions() -> Result<()> {
+    let Some(s) = start("data-users").await? else {
+        return Ok(());
+    };
+    let (lab, ns) = (&s.lab, &s.namespace);
+    let script = "touch /volumes/data/started && sleep 3600";
+    let mut app = objects::shell_job(ns, "app", &lab.tools_image, &[DATA_PVC.to_owned()], script);
+    app["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(1);
+    lab.create(app).await?;
+    sh(
+        &s,
+        DATA_PVC,
+        "timeout 100 sh -c 'until [ -e started ]; do sleep 1; done'",
+    )
+    .await?;
+    let writers = || {
+        sh(
+            &s,
+            VAULT_PVC,
+            "echo $(find . -type f -exec stat -c %u {} + | sort -nu)",
+        )
+    };
+
+    // Other tools create repositories that only their owner can use.
+    sh(&s, VAULT_PVC, "chmod -R go-rwx ./*").await?;
+    s.back_up("one", POLICY).await?;
+    assert_eq!(writers().await?, "65532\n");
+    restore(&s, "locked", json!({}), "cannot read the repository").await?;
+
+    sh(&s, VAULT_PVC, "chmod -R g+rwX ./*").await?;
+    s.back_up("two", POLICY).await?;
+    assert_eq!(writers().await?, "1000 65532\n");
+
+    // An application can start as one user and write as another.
+    pods::run_as(lab, 999, ns, DATA_PVC, PRIVATE).await?;
+    s.back_up("three", POLICY).await?;
+    assert_eq!(writers().await?, "999 1000 65532\n");
+    s.delete("two").await?;
+    s.gone("two").await?;
+    assert_eq!(s.count().await?, 2);
+    s.end().await
+}
+
+#[tokio::test]
+async fn failed_backup_leaves_no_temporary_copy() -> Result<()> {
+    let Some(s) = csi::start("unreadable-copy").await? else {
+        return Ok(());
+    };
+    let mut policy = csi::policy(&s.namespace, "disk", PRIVATE, "true");
+    policy["spec"]["mover"] = json!({ "securityContext": { "runAsUser": 1234 } });
+    s.lab.create(policy).await?;
+    let mut snapshot = objects::snapshot(&s.namespace, "one", "disk");
+    snapshot["spec"]["failurePolicy"] = json!({ "backoffLimit": 0 });
+    s.lab.create(snapshot).await?;
+    status_with(&s, "Snapshot", "one", "SourceUnreadable").await?;
+    csi::end_without_leaks(s).await
 }
 
 #[tokio::test]
