@@ -132,7 +132,7 @@ impl Source {
         mover: &mut Mover,
     ) -> Result<(), StartError> {
         if mover.central.is_some() {
-            return Box::pin(super::central::source::prepare(ctx, self, mover)).await;
+            return Box::pin(super::central::source::prepare(ctx, self, workloads, mover)).await;
         }
         let pvc = match self {
             Self::Direct(pvc) => {

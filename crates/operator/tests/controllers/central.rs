@@ -349,7 +349,19 @@ async fn tenant_chooses_only_the_user_and_groups_of_a_central_pod() {
         "podAnnotations": { "chosen": "yes" }, "ttlSecondsAfterFinished": 86_400,
     });
     let fixture = backup(json!({ "mover": mover, "credentialProjection": { "enabled": true } }));
+    let terms = json!({ "nodeSelectorTerms": [{
+        "matchExpressions": [{ "key": "node", "operator": "In", "values": ["has-the-volume"] }],
+    }] });
+    fixture.server.edit(&format!("{VOLUMES}/v"), |volume| {
+        volume["spec"]["nodeAffinity"]["required"] = terms
+    });
     let (path, job) = start(&fixture, names::OP_BACKUP).await;
+    assert!(
+        job["spec"]["template"]["spec"]["affinity"]
+            .to_string()
+            .contains("has-the-volume"),
+        "{job}"
+    );
     assert!(
         !job.to_string().contains("chosen") && !job.to_string().contains("9Ti"),
         "{job}"

@@ -8,7 +8,7 @@ use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::operation::DEFAULT_STARTUP_SECONDS;
 use crate::jobs::owner::controller_reference;
-use crate::jobs::{Mover, Source, StartError, blocked, managed_metadata, staging};
+use crate::jobs::{Mover, Source, StartError, Workloads, blocked, colocation, managed_metadata, staging};
 use holdfast_api::names;
 use holdfast_api::policy::CopyMethod;
 use holdfast_core::hash::hex_digest_of;
@@ -52,6 +52,7 @@ pub async fn check(ctx: &Context, namespace: &str, pvc: &str) -> Result<Persiste
 pub(in crate::jobs) async fn prepare(
     ctx: &Context,
     source: &Source,
+    workloads: &Workloads,
     mover: &mut Mover,
 ) -> Result<(), StartError> {
     let copy = match source {
@@ -67,6 +68,7 @@ pub(in crate::jobs) async fn prepare(
     let volume = check(ctx, &owner.key.namespace, source.pvc()).await?;
     let mut claim = copy.claim_spec(ctx, &owner).await?;
     let content = verified_content(ctx, mover, &volume).await?;
+    colocation::follow_volume(&ctx.client, workloads, mover, source.pvc()).await?;
     // A Job that replaces another gets new objects, because a VolumeSnapshotContent binds only once.
     let unique = hex_digest_of([owner.uid.clone(), ctx.clock.now().to_string()], 12);
     let name = format!("{}{unique}", names::CENTRAL_STAGE_PREFIX);
