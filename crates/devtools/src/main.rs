@@ -25,7 +25,7 @@ use xtask::deploy;
 enum Command {
     /// Run benchmarks and check them against dev/bench-limits.json.
     Bench(bench::Args),
-    /// Demonstrate mass-deletion protection and backup quota on a real cluster.
+    /// Back up an application on a real cluster, and rescue backups from several accidents.
     Demo(demo::Args),
     /// Build the documentation site.
     Docs,

@@ -123,12 +123,12 @@ fn demo(context: &Context) -> Result<Outcome> {
     Ok(Outcome::of("demo", demo::run(&demo_args(context))))
 }
 
-/// Only the deletion part of the demo depends on the engine. Each snapshot costs two kopia processes, so use fewer.
+/// Skips the quota, which does not depend on the engine. Each snapshot costs two kopia processes, so use fewer.
 fn demo_kopia(context: &Context) -> Result<Outcome> {
     if !deploy::has_kopia() {
         return Ok(Outcome::skip("demo-kopia", NO_KOPIA));
     }
-    let args = demo_args(context).deletion_only(EngineName::Kopia, 250);
+    let args = demo_args(context).without_quota(EngineName::Kopia, 250);
     Ok(Outcome::of("demo-kopia", demo::run(&args)))
 }
 

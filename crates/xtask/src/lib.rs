@@ -20,7 +20,7 @@ pub const DEVTOOLS_COMMANDS: [(&str, &str); 6] = [
     ),
     (
         "demo",
-        "Demonstrate mass-deletion protection and backup quota on a real cluster",
+        "Back up an application on a real cluster, and rescue backups from several accidents",
     ),
     ("docs", "Build the documentation site"),
     (

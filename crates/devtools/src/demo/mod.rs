@@ -1,38 +1,37 @@
-//! `cargo xtask demo`: demonstrates mass-deletion protection and backup storage quota on a real cluster.
+//! `cargo xtask demo`: backs up an application on a real cluster, and rescues backups from several accidents.
 //!
-//! Every printed result is verified first, independently of the operator. The demo stops at the first failed
-//! check.
+//! The demo verifies each result before it prints it, and stops at the first failed check. The steps mostly wait
+//! for the cluster, so those of different namespaces run at the same time and are printed in order.
 
+mod application;
+mod incident;
 mod picture;
-mod prepare;
 mod prometheus;
-mod release;
-mod restore;
-mod stage;
 mod tenant;
-mod waves;
+mod terminal;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use holdfast_api::repository::Engine;
 use holdfast_e2e::scenario::{remove_namespace, suffix};
 use holdfast_e2e::{Lab, lab, objects};
-use jiff::Timestamp;
 
+use self::incident::Incident;
 use self::prometheus::Prometheus;
-use self::stage::Stage;
+use self::terminal::{Progress, Terminal};
 use crate::cluster::{self, Options};
 use crate::deploy;
 use crate::image;
 use crate::paths::{self, DEFAULT_CLUSTER};
 use crate::progress::{Step, print_line, seconds};
 
-/// The demo's namespace.
+/// The namespace of the application, and the prefix of the incident's namespace.
 const NAMESPACE: &str = "holdfast-demo";
-const BINARIES: [&str; 2] = ["holdfast-operator", "holdfast-mover"];
+const BINARIES: [&str; 3] = ["kubectl-holdfast", "holdfast-operator", "holdfast-mover"];
+/// The default number of Snapshots in the incident.
+const OBJECTS: u64 = 700;
 
 /// Arguments of `cargo xtask demo`.
 #[derive(Clone, Debug, clap::Args)]
@@ -46,18 +45,18 @@ pub struct Args {
     /// Registry and path of the images for another cluster, as in registry.example/team.
     #[arg(long, requires = "kubeconfig")]
     image_prefix: Option<String>,
-    /// Use a new namespace instead of deleting the previous run's.
+    /// Use new namespaces instead of deleting the previous run's.
     #[arg(long)]
     keep: bool,
     /// Repository engine. Kopia requires KOPIA_BIN, the path of the kopia binary.
     #[arg(long, value_enum, default_value_t = EngineName::Restic)]
     engine: EngineName,
-    /// Number of Snapshots in each of the two mass deletions.
-    #[arg(long, default_value_t = prepare::SET as u64, value_parser = clap::value_parser!(u64).range(50..=2000))]
+    /// Number of Snapshots in the first mass deletion. The second has half as many.
+    #[arg(long, default_value_t = OBJECTS, value_parser = clap::value_parser!(u64).range(50..=2000))]
     objects: u64,
-    /// Run only part 1 (mass deletion) or part 2 (quota).
-    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=2))]
-    act: Option<u8>,
+    /// Skip the quota, which is the last step.
+    #[arg(long)]
+    no_quota: bool,
     /// Also run Prometheus, check the alerts and dashboards, and draw target/prometheus/held-wave.svg.
     #[arg(long)]
     prometheus: bool,
@@ -91,18 +90,18 @@ impl Args {
             image_prefix: None,
             keep: false,
             engine: EngineName::Restic,
-            objects: prepare::SET as u64,
-            act: None,
+            objects: OBJECTS,
+            no_quota: false,
             prometheus: true,
         }
     }
 
-    /// Runs only part 1, with this engine and number of Snapshots.
-    pub fn deletion_only(self, engine: EngineName, objects: u64) -> Self {
+    /// Skips the quota, and uses this engine and number of Snapshots.
+    pub fn without_quota(self, engine: EngineName, objects: u64) -> Self {
         Self {
             engine,
             objects,
-            act: Some(1),
+            no_quota: true,
             ..self
         }
     }
@@ -123,6 +122,15 @@ struct Target {
     tools_image: String,
     /// Directory of the local cluster's kubectl; `None` uses `PATH`.
     kubectl: Option<PathBuf>,
+    /// Directory of the kubectl plugin.
+    plugin: PathBuf,
+}
+
+impl Target {
+    /// The directories of the plugin and kubectl, in the syntax of `PATH`.
+    fn path(&self) -> Result<PathBuf> {
+        Ok(std::env::join_paths(std::iter::once(&self.plugin).chain(&self.kubectl))?.into())
+    }
 }
 
 /// Runs `cargo xtask demo`.
@@ -148,16 +156,17 @@ pub fn run(args: &Args) -> Result<()> {
         .prometheus
         .then(|| Prometheus::start(&workspace, &kubectl, &target.kubeconfig))
         .transpose()?;
-    runtime.block_on(play(&target, &namespace, args, prometheus.as_ref()))?;
-    if let (Some(prometheus), None) = (prometheus, args.act) {
+    let playing = Instant::now();
+    runtime.block_on(Box::pin(play(&target, &namespace, args, prometheus.as_ref())))?;
+    if let (Some(prometheus), false) = (prometheus, args.no_quota) {
         prometheus.check_dashboards()?;
     }
-    print_next_steps(args, &target, &namespace);
     print_line(format!(
-        "demo: all checks passed ({})",
+        "\ndemo: all checks passed (the steps took {}; {} with the build and set-up)",
+        seconds(playing.elapsed()),
         seconds(started.elapsed())
     ));
-    Ok(())
+    print_next_steps(args, &target, &namespace)
 }
 
 /// Brings up the cluster and installs Holdfast in it.
@@ -171,12 +180,10 @@ fn set_up(workspace: &Path, args: &Args) -> Result<Target> {
             control_plane_only: false,
         };
         // Starting the cluster is mostly downloading and waiting, so compile at the same time.
-        let running = std::thread::scope(|scope| {
+        let (running, plugin) = std::thread::scope(|scope| {
             let starting = scope.spawn(|| cluster::helm(workspace).and_then(|_| cluster::up(&options)));
-            let step = Step::start("building Holdfast");
-            deploy::build_binaries(workspace, &step, &BINARIES, &[])?;
-            step.done("built");
-            xtask::test::join(starting)
+            let plugin = build(workspace)?;
+            anyhow::Ok((xtask::test::join(starting)?, plugin))
         })?;
         let images = deploy::build_images(workspace, "localhost")?;
         deploy::load(&running, &images)?;
@@ -185,12 +192,14 @@ fn set_up(workspace: &Path, args: &Args) -> Result<Target> {
             kubeconfig: running.kubeconfig(),
             tools_image: lab::TOOLS_IMAGE.to_owned(),
             kubectl: Some(running.paths.out.clone()),
+            plugin,
         });
     };
     let prefix = args
         .image_prefix
         .as_deref()
         .context("--kubeconfig needs --image-prefix")?;
+    let plugin = build(workspace)?;
     let images = deploy::build_images(workspace, prefix)?;
     let tools = image::tools(&workspace.join("target/images"), prefix)?;
     for image in [&images.operator, &images.mover, &tools] {
@@ -201,98 +210,101 @@ fn set_up(workspace: &Path, args: &Args) -> Result<Target> {
         kubeconfig: kubeconfig.clone(),
         tools_image: tools.reference,
         kubectl: None,
+        plugin,
     })
 }
 
-/// Chart values: part 2 needs quota enforcement.
+/// Builds the binaries, and returns the directory of the plugin.
+fn build(workspace: &Path) -> Result<PathBuf> {
+    let step = Step::start("building Holdfast");
+    let programs = deploy::build_binaries(workspace, &step, &BINARIES, &[])?;
+    step.done("built");
+    let directory = programs.first().and_then(|plugin| plugin.parent());
+    Ok(directory.context("cargo built no plugin")?.to_path_buf())
+}
+
+/// Chart values: step 6 needs quota enforcement.
 fn settings() -> [String; 1] {
     ["quota.enforcement=true".to_owned()]
 }
 
 async fn play(target: &Target, namespace: &str, args: &Args, prometheus: Option<&Prometheus>) -> Result<()> {
-    let progress = stage::Progress::default();
-    let callback = progress.clone();
-    let lab = Lab::open(&target.kubeconfig, &target.tools_image).await?;
-    let quota = tenant::play(lab.clone());
-    if args.act == Some(2) {
-        print_line(progress.during("filling a tenant's quota", quota).await?);
-        return Ok(());
+    let terminal = &Terminal {
+        lab: Lab::open(&target.kubeconfig, &target.tools_image).await?,
+        path: target.path()?,
+    };
+    let progress = Progress::default();
+    let rescue = Box::pin(back_up_and_rescue(
+        terminal, &progress, namespace, args, prometheus,
+    ));
+    if args.no_quota {
+        return rescue.await;
     }
-    let lab = lab.with_progress(Arc::new(move |text: &str| callback.note(text)));
-    progress
-        .during("cleaning up the previous run", remove_namespace(&lab, namespace))
-        .await?;
-    let objects = usize::try_from(args.objects)?;
-    let mut stage = Stage::new(lab, namespace, progress, target.kubectl.clone(), objects).await?;
-    prepare::scheduled_backups(&mut stage).await?;
-    let deletions = Box::pin(mass_deletions(stage, prometheus));
-    if args.act == Some(1) {
-        return deletions.await;
-    }
-    // Both parts mostly wait for the cluster.
-    let ((), report) = futures::try_join!(deletions, Box::pin(quota))?;
-    print_line(report);
+    let ((), quota) = futures::try_join!(rescue, Box::pin(tenant::reach_quota(terminal)))?;
+    print_line(quota);
     Ok(())
 }
 
-/// The seeding of step a, and steps b to f.
-async fn mass_deletions(mut stage: Stage, prometheus: Option<&Prometheus>) -> Result<()> {
-    let first = prepare::seed_schedule(&mut stage, "nightly", "Retain").await?;
-    waves::flap_kept(&mut stage, &first).await?;
-    print_line("\nc. Repeat with a schedule that opts in to deleting its snapshots.");
-    let second = prepare::seed_schedule(&mut stage, "hourly", "Delete").await?;
-    let deleted = Timestamp::now();
-    let wave = waves::flap_held(&mut stage, &second).await?;
-    if let Some(prometheus) = prometheus {
-        stage
-            .during("waiting for the alert", prometheus.await_held_alert(true))
-            .await?;
-    }
-    let approved = Timestamp::now();
-    release::acknowledge(&mut stage, &second, &wave).await?;
-    if let Some(prometheus) = prometheus {
-        prometheus.await_held_alert(false).await?;
-        prometheus.draw_wave(
-            deleted,
-            approved,
-            stage.watch.with_member_of(&second.uids()).len(),
-        )?;
-    }
-    release::delete_single(&mut stage).await?;
-    restore::restore_retained(&mut stage, &first).await?;
-    stage.close().await
+/// Steps 1 to 5.
+async fn back_up_and_rescue(
+    terminal: &Terminal,
+    progress: &Progress,
+    namespace: &str,
+    args: &Args,
+    prometheus: Option<&Prometheus>,
+) -> Result<()> {
+    let (lab, count) = (&terminal.lab, usize::try_from(args.objects)?);
+    let other = incident_namespace(namespace);
+    let protect = Box::pin(async {
+        remove_namespace(lab, namespace).await?;
+        print_line(application::protect(terminal, namespace, args.engine).await?);
+        anyhow::Ok(())
+    });
+    let prepare = Box::pin(async {
+        remove_namespace(lab, &other).await?;
+        Incident::prepare(lab, &other, count, progress.clone()).await
+    });
+    let ((), incident) = progress
+        .during("taking the demo's backups", async {
+            futures::try_join!(protect, prepare)
+        })
+        .await?;
+    let deletions = Box::pin(async {
+        incident.keep_backups().await?;
+        incident.hold_and_approve(terminal, prometheus).await
+    });
+    let accidents = Box::pin(async {
+        let undone = application::undo_deletion(terminal, namespace).await?;
+        let restored = application::restore_file(terminal, namespace).await?;
+        anyhow::Ok(format!("{undone}\n{restored}"))
+    });
+    let ((), text) = futures::try_join!(deletions, accidents)?;
+    print_line(text);
+    Ok(())
 }
 
-fn print_next_steps(args: &Args, target: &Target, namespace: &str) {
-    let kubectl = target.kubectl.as_ref().map_or_else(
-        || "kubectl".to_owned(),
-        |directory| directory.join("kubectl").display().to_string(),
-    );
+fn incident_namespace(namespace: &str) -> String {
+    format!("{namespace}-incident")
+}
+
+fn print_next_steps(args: &Args, target: &Target, namespace: &str) -> Result<()> {
+    let clean_up = if args.kubeconfig.is_some() {
+        format!(
+            "kubectl delete namespace {namespace} {}",
+            incident_namespace(namespace)
+        )
+    } else if args.name == DEFAULT_CLUSTER {
+        "cargo xtask cluster down".to_owned()
+    } else {
+        format!("cargo xtask cluster down --name {}", args.name)
+    };
     print_line(format!(
-        "\nNext steps:\n  export KUBECONFIG={}",
-        target.kubeconfig.display()
+        "
+To clean up later, run `{clean_up}`. To explore these backups in the web console, run:
+  export KUBECONFIG={} PATH={}:$PATH
+  kubectl holdfast ui",
+        target.kubeconfig.display(),
+        target.path()?.display()
     ));
-    // Part 2 deletes its own namespace.
-    let has_namespace = args.act != Some(2);
-    if has_namespace {
-        print_line(format!(
-            "  {kubectl} -n {namespace} get repositories,snapshotpolicies,snapshots
-  {kubectl} -n {namespace} describe repository vault
-  {kubectl} -n {namespace} get events --field-selector reason=SnapshotDeletionHeld"
-        ));
-    }
-    print_line(format!(
-        "  {kubectl} -n {} logs deployment/holdfast-operator",
-        deploy::NAMESPACE
-    ));
-    if args.kubeconfig.is_none() {
-        let named = if args.name == DEFAULT_CLUSTER {
-            String::new()
-        } else {
-            format!(" --name {}", args.name)
-        };
-        print_line(format!("  cargo xtask cluster down{named}"));
-    } else if has_namespace {
-        print_line(format!("  {kubectl} delete namespace {namespace}"));
-    }
+    Ok(())
 }
