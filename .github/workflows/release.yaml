@@ -1,3 +1,4 @@
+# Pushes the images and the chart, and drafts a release with the plugins for Linux and macOS and their krew manifest.
 # Set the repository variable IMAGE_PREFIX to REGISTRY/PATH. Unless the registry is GitHub's own, also set the
 # secrets REGISTRY_USER and REGISTRY_PASSWORD.
 name: Release
@@ -13,7 +14,7 @@ env:
   IMAGE_PREFIX: ${{ vars.IMAGE_PREFIX }}
 
 jobs:
-  build:
+  linux:
     strategy:
       matrix:
         # The plugin needs at least the glibc version of these hosts.
@@ -37,25 +38,52 @@ jobs:
           name: ${{ matrix.runner }}
           path: target/dist
 
+  # `cargo xtask` runs only on Linux, so this job packages the plugin in the same layout as `cargo xtask dist`.
+  macos:
+    runs-on: macos-14
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup default 1.95 && rustup target add x86_64-apple-darwin
+      - name: Build and package the plugin
+        run: |
+          mkdir dist plugin
+          cargo build --locked --release --package kubectl-holdfast --target aarch64-apple-darwin --target x86_64-apple-darwin
+          target/aarch64-apple-darwin/release/kubectl-holdfast completion > plugin/kubectl_complete-holdfast
+          chmod +x plugin/kubectl_complete-holdfast
+          cp LICENSE plugin/
+          for pair in aarch64:arm64 x86_64:amd64; do
+            cp "target/${pair%:*}-apple-darwin/release/kubectl-holdfast" plugin/
+            COPYFILE_DISABLE=1 tar -czf "dist/kubectl-holdfast-${GITHUB_REF_NAME#v}-darwin-${pair#*:}.tar.gz" \
+              -C plugin kubectl-holdfast kubectl_complete-holdfast LICENSE
+          done
+          cd dist
+          shasum -a 256 -- *.tar.gz > SHA256SUMS
+      - uses: actions/upload-artifact@v4
+        with:
+          name: macos
+          path: dist
+
   publish:
-    needs: build
+    needs: [linux, macos]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
       packages: write
+    env:
+      DOWNLOAD_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
     steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
       - uses: actions/download-artifact@v5
         with:
           path: builds
-      - name: Merge the builds
-        run: |
-          mkdir dist
-          for build in builds/*; do
-            (cd "$build" && sha256sum --check SHA256SUMS)
-            cp "$build"/*holdfast* dist/
-          done
-          cd dist && sha256sum -- *holdfast* > SHA256SUMS
-      - name: Push multi-architecture images
+      - run: rustup default 1.95
+      - name: Merge the builds and write the krew manifest
+        run: cargo xtask dist --merge builds --download-url "$DOWNLOAD_URL"
+      - name: Push multi-architecture images and the chart
         env:
           REGISTRY_USER: ${{ secrets.REGISTRY_USER || github.actor }}
           REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD || github.token }}
@@ -65,11 +93,20 @@ jobs:
           for name in holdfast-operator holdfast-mover; do
             image="$IMAGE_PREFIX/$name:$version"
             for arch in amd64 arm64; do
-              skopeo copy "docker-archive:dist/$name-$version-linux-$arch.tar" "docker://$image-$arch"
+              skopeo copy "docker-archive:target/dist/$name-$version-linux-$arch.tar" "docker://$image-$arch"
             done
             docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
           done
+          helm registry login "${IMAGE_PREFIX%%/*}" --username "$REGISTRY_USER" --password-stdin <<< "$REGISTRY_PASSWORD"
+          helm push "target/dist/holdfast-$version.tgz" "oci://$IMAGE_PREFIX/charts"
       - name: Draft the release
         env:
           GH_TOKEN: ${{ github.token }}
-        run: gh release create "$GITHUB_REF_NAME" dist/* --repo "$GITHUB_REPOSITORY" --draft --generate-notes
+        run: |
+          cat > notes.md <<NOTES
+          Install the operator and the kubectl plugin:
+
+              helm upgrade --install holdfast oci://$IMAGE_PREFIX/charts/holdfast --version ${GITHUB_REF_NAME#v} -n holdfast-system --create-namespace
+              kubectl krew install --manifest-url $DOWNLOAD_URL/holdfast.yaml
+          NOTES
+          gh release create "$GITHUB_REF_NAME" target/dist/* --repo "$GITHUB_REPOSITORY" --draft --notes-file notes.md --generate-notes

@@ -1,7 +1,8 @@
-//! `cargo xtask dist`: writes the release files for this host's platform to `target/dist`. Publishes nothing.
+//! `cargo xtask dist`: writes the release files to `target/dist`, by building them for this host's platform or by
+//! merging the builds of several platforms. Publishes nothing.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 
@@ -11,6 +12,9 @@ use crate::{cluster, deploy, paths};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const PLUGIN: &str = "kubectl-holdfast";
+/// krew requires the manifest to be named after the plugin.
+const KREW_MANIFEST: &str = "holdfast.yaml";
+const SUMS: &str = "SHA256SUMS";
 
 /// Arguments of `cargo xtask dist`.
 #[derive(Debug, clap::Args)]
@@ -18,9 +22,15 @@ pub struct Args {
     /// Registry and path where you will publish the images. The chart defaults to PREFIX/holdfast-*:VERSION.
     #[arg(long, value_name = "PREFIX")]
     image_prefix: Option<String>,
+    /// URL of the directory where you will publish the files. Adds a krew manifest for the plugin archives.
+    #[arg(long, value_name = "URL")]
+    download_url: Option<String>,
+    /// Build nothing, and merge the builds in the subdirectories of this directory. Each needs a SHA256SUMS file.
+    #[arg(long, value_name = "DIRECTORY", conflicts_with = "image_prefix")]
+    merge: Option<PathBuf>,
 }
 
-/// Builds the image archives, the chart, the plugin archive and `SHA256SUMS`.
+/// Writes the image archives, the chart, the plugin archives, the krew manifest and `SHA256SUMS`.
 pub fn run(args: &Args) -> Result<()> {
     let workspace = paths::workspace()?;
     let out = workspace.join("target/dist");
@@ -28,33 +38,105 @@ pub fn run(args: &Args) -> Result<()> {
         fs::remove_dir_all(&out)?;
     }
     fs::create_dir_all(&out)?;
+    match &args.merge {
+        Some(builds) => merge(builds, &out)?,
+        None => build(&workspace, args.image_prefix.as_deref(), &out)?,
+    }
+    if let Some(url) = &args.download_url {
+        fs::write(out.join(KREW_MANIFEST), krew_manifest(&checksums(&out)?, url)?)?;
+    }
+    let sums = checksums(&out)?;
+    fs::write(out.join(SUMS), &sums)?;
+    print!("{sums}");
+    print_line(format!("The release files are in {}.", out.display()));
+    Ok(())
+}
+
+fn build(workspace: &Path, prefix: Option<&str>, out: &Path) -> Result<()> {
     let architecture = match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         other => other,
     };
     let suffix = format!("{VERSION}-linux-{architecture}");
-    let prefix = args
-        .image_prefix
-        .as_deref()
-        .map(|prefix| prefix.trim_end_matches('/'));
-    package_chart(&workspace, prefix, &out)?;
+    let prefix = prefix.map(|prefix| prefix.trim_end_matches('/'));
+    package_chart(workspace, prefix, out)?;
     deploy::warn_without_kopia();
-    let images = deploy::build_images_as(&workspace, prefix.unwrap_or("localhost"), deploy::RELEASE)?;
+    let images = deploy::build_images_as(workspace, prefix.unwrap_or("localhost"), deploy::RELEASE)?;
     for (name, image) in [("operator", images.operator), ("mover", images.mover)] {
         fs::rename(image.archive, out.join(format!("holdfast-{name}-{suffix}.tar")))?;
     }
-    package_plugin(&workspace, &out.join(format!("{PLUGIN}-{suffix}.tar.gz")))?;
+    package_plugin(workspace, &out.join(format!("{PLUGIN}-{suffix}.tar.gz")))
+}
 
-    let mut files = fs::read_dir(&out)?
+/// Verifies each build, and copies its files to `out`. All builds have the same chart.
+fn merge(builds: &Path, out: &Path) -> Result<()> {
+    for build in fs::read_dir(builds)? {
+        let build = build?.path();
+        sh::run(
+            &format!("verify the checksums in {}", build.display()),
+            cmd("sha256sum", ["--check", SUMS]).current_dir(&build),
+        )?;
+        for file in fs::read_dir(&build)? {
+            let name = file?.file_name();
+            if name != SUMS && name != KREW_MANIFEST {
+                fs::copy(build.join(&name), out.join(&name))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The output of `sha256sum` for the files in `directory`.
+fn checksums(directory: &Path) -> Result<String> {
+    let mut files = fs::read_dir(directory)?
         .map(|entry| Ok(entry?.file_name()))
         .collect::<Result<Vec<_>>>()?;
     files.sort();
-    let sums = sh::run("compute the checksums", cmd("sha256sum", files).current_dir(&out))?;
-    fs::write(out.join("SHA256SUMS"), &sums)?;
-    print!("{sums}");
-    print_line(format!("The release files are in {}.", out.display()));
-    Ok(())
+    ensure!(!files.is_empty(), "{} has no release files", directory.display());
+    sh::run(
+        "compute the checksums",
+        cmd("sha256sum", files).current_dir(directory),
+    )
+}
+
+/// A krew manifest with one platform for each plugin archive in `sums`, which is the output of `sha256sum`.
+fn krew_manifest(sums: &str, download_url: &str) -> Result<String> {
+    let (url, prefix) = (download_url.trim_end_matches('/'), format!("{PLUGIN}-{VERSION}-"));
+    let platform = |line: &str| {
+        let (sum, file) = line.split_once("  ")?;
+        let (os, arch) = file
+            .strip_prefix(&prefix)?
+            .strip_suffix(".tar.gz")?
+            .split_once('-')?;
+        Some(format!(
+            "    - selector:
+        matchLabels: {{os: {os}, arch: {arch}}}
+      uri: {url}/{file}
+      sha256: \"{sum}\"
+      bin: {PLUGIN}
+"
+        ))
+    };
+    let platforms: String = sums.lines().filter_map(platform).collect();
+    ensure!(
+        !platforms.is_empty(),
+        "the release has no plugin archive of version {VERSION}"
+    );
+    Ok(format!(
+        "apiVersion: krew.googlecontainertools.github.com/v1alpha2
+kind: Plugin
+metadata:
+  name: holdfast
+spec:
+  version: v{VERSION}
+  shortDescription: Back up and restore PVCs with Holdfast
+  description: |
+    Protects PVCs, restores files and volumes, undeletes backups and shows
+    backup quota. The cluster must run the Holdfast operator.
+  platforms:
+{platforms}"
+    ))
 }
 
 /// Builds the release files and uses them as a user would: checks the sums, renders the chart and runs the plugin.
@@ -62,13 +144,15 @@ pub fn selftest(workspace: &Path) -> Result<()> {
     const PREFIX: &str = "registry.example/team";
     run(&Args {
         image_prefix: Some(PREFIX.to_owned()),
+        download_url: Some("https://downloads.example/holdfast".to_owned()),
+        merge: None,
     })?;
     let out = workspace.join("target/dist");
     let shell = |action: &str, script: &str| sh::run(action, cmd("sh", ["-ec", script]).current_dir(&out));
     let sums = shell("verify the checksums", "sha256sum --check SHA256SUMS")?;
     ensure!(
-        sums.lines().count() == 4,
-        "expected two images, the chart and the plugin: {sums}"
+        sums.lines().count() == 5,
+        "expected two images, the chart, the plugin and its krew manifest: {sums}"
     );
     let mut template = cmd(
         cluster::helm(workspace)?,
@@ -147,4 +231,38 @@ fn package_plugin(workspace: &Path, archive: &Path) -> Result<()> {
     )?;
     step.done("archived");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merged_builds_give_a_krew_platform_for_each_plugin() -> Result<()> {
+        let (builds, out) = (tempfile::tempdir()?, tempfile::tempdir()?);
+        for platform in ["darwin-arm64", "linux-amd64"] {
+            let build = builds.path().join(platform);
+            fs::create_dir(&build)?;
+            fs::write(build.join(format!("{PLUGIN}-{VERSION}-{platform}.tar.gz")), "abc")?;
+            fs::write(build.join("holdfast.tgz"), "chart")?;
+            fs::write(build.join(SUMS), checksums(&build)?)?;
+        }
+        merge(builds.path(), out.path())?;
+        let manifest = krew_manifest(&checksums(out.path())?, "https://downloads.example/")?;
+        let macos = format!(
+            "        matchLabels: {{os: darwin, arch: arm64}}
+      uri: https://downloads.example/{PLUGIN}-{VERSION}-darwin-arm64.tar.gz
+      sha256: \"ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad\"
+"
+        );
+        assert!(manifest.contains(&macos), "{manifest}");
+        assert_eq!(manifest.matches("- selector:").count(), 2, "{manifest}");
+
+        fs::write(builds.path().join("linux-amd64/holdfast.tgz"), "damaged")?;
+        assert!(
+            merge(builds.path(), out.path()).is_err(),
+            "a damaged build was merged"
+        );
+        Ok(())
+    }
 }
