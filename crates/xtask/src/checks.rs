@@ -1,9 +1,11 @@
-//! Consistency checks on the source tree: documentation links and crate dependencies.
+//! Consistency checks on the source tree: documentation links, documented commands and crate dependencies.
 
+mod commands;
 mod layers;
 mod links;
 mod purity;
 
+pub use self::commands::commands_are_unambiguous;
 pub use self::layers::layers_are_respected;
 pub use self::links::links_resolve;
 pub use self::purity::{api_has_no_client, core_is_pure, xtask_is_small};
@@ -18,5 +20,6 @@ mod tests {
         core_is_pure(&workspace).expect("core");
         api_has_no_client(&workspace).expect("api");
         links_resolve(&workspace).expect("links");
+        commands_are_unambiguous(&workspace).expect("commands");
     }
 }

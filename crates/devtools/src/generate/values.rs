@@ -26,19 +26,35 @@ pub fn readme(workspace: &Path) -> Result<Generated> {
         "{MARKDOWN_HEAD}# Holdfast Helm chart
 
 Installs the Holdfast operator and its CRDs. See the [installation guide](../../docs/install.md). Values that are not
-in this table are rejected. Values marked \"No effect\" are accepted for compatibility with Kopiur's chart.
+on this page are rejected.
 
 | Value | Default | Description |
 |---|---|---|
 "
     );
-    for row in rows {
+    let (ignored, effective): (Vec<Row>, Vec<Row>) = rows
+        .into_iter()
+        .partition(|row| row.description.starts_with("No effect"));
+    for row in effective {
         text.push_str(&format!(
             "| `{}` | {} | {} |\n",
             row.path,
             cell(&row.default),
             cell(&row.description)
         ));
+    }
+    text.push_str(
+        "
+## Kopiur's values without effect
+
+The chart accepts these values so that you can reuse the values file of Kopiur's chart.
+
+| Value | Note |
+|---|---|
+",
+    );
+    for row in ignored {
+        text.push_str(&format!("| `{}` | {} |\n", row.path, cell(&row.description)));
     }
     Ok(Generated {
         path: PathBuf::from(CHART).join("README.md"),

@@ -1,4 +1,4 @@
-//! Recognizes a mover pod whose node has stopped responding (`docs/movers.md#drained-and-lost-nodes`).
+//! Recognizes a mover pod whose node has stopped responding (`docs/reference/movers.md#drained-and-lost-nodes`).
 //!
 //! Only the kubelet can confirm that a pod has stopped, and the Job controller neither replaces the pod nor finishes
 //! the Job without that confirmation. The mover may still be running, if the node has only lost its connection.

@@ -20,12 +20,8 @@ const ROOTS: [&str; 8] = [
 
 /// Fails with a list of the broken relative links.
 pub fn links_resolve(workspace: &Path) -> Result<()> {
-    let mut files = Vec::new();
-    for root in ROOTS {
-        collect(&workspace.join(root), &mut files)?;
-    }
     let mut broken = Vec::new();
-    for file in files {
+    for file in files(workspace)? {
         let text = fs::read_to_string(&file)?;
         let (links, base) = if file.extension().is_some_and(|extension| extension == "md") {
             (relative_links(&text), file.clone())
@@ -44,6 +40,15 @@ pub fn links_resolve(workspace: &Path) -> Result<()> {
         bail!("broken links: {}; correct or remove them", broken.join(", "));
     }
     Ok(())
+}
+
+/// The Markdown and source files of the workspace.
+pub(super) fn files(workspace: &Path) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for root in ROOTS {
+        collect(&workspace.join(root), &mut files)?;
+    }
+    Ok(files)
 }
 
 /// Collects the Markdown and source files at or below `root`.

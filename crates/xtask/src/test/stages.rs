@@ -171,6 +171,7 @@ fn source(context: &Context) -> Result<Outcome> {
     outcome.check("holdfast-api", checks::api_has_no_client(&context.workspace));
     outcome.check("xtask", checks::xtask_is_small(&context.workspace));
     outcome.check("links", checks::links_resolve(&context.workspace));
+    outcome.check("commands", checks::commands_are_unambiguous(&context.workspace));
     Ok(outcome)
 }
 
