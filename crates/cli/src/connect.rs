@@ -87,6 +87,19 @@ impl Connection {
 }
 
 impl Args {
+    /// The flags that select the same cluster and user in another command.
+    pub fn flags(&self) -> Vec<String> {
+        let kubeconfig = self
+            .kubeconfig
+            .iter()
+            .map(|path| format!("--kubeconfig={}", path.display()));
+        kubeconfig
+            .chain(self.context.iter().map(|name| format!("--context={name}")))
+            .chain(self.impersonate.iter().map(|name| format!("--as={name}")))
+            .chain(self.as_group.iter().map(|name| format!("--as-group={name}")))
+            .collect()
+    }
+
     /// Reads the kubeconfig; nothing is sent yet.
     pub async fn connect(&self) -> Result<Connection> {
         let options = KubeConfigOptions {

@@ -35,6 +35,8 @@ mod style;
 mod submit;
 mod suspend;
 mod target;
+mod transcript;
+mod ui;
 mod undelete;
 mod why;
 
@@ -67,6 +69,8 @@ enum Command {
     Protect(protect::Args),
     /// Show repositories, policies, restore points, quota and PVCs without backups.
     Status(status::Args),
+    /// Serve a web console on this computer.
+    Ui(ui::Args),
     /// Back up now and wait for the result.
     Backup(backup::Args),
     /// List backups, oldest first.
@@ -140,6 +144,7 @@ async fn dispatch(cli: &Cli) -> Result<String> {
         Command::Init(args) => init::run(&connect().await?, args).await,
         Command::Protect(args) => protect::run(&connect().await?, args).await,
         Command::Status(args) => status::run(&connect().await?, args, style).await,
+        Command::Ui(args) => Box::pin(ui::run(&cli.connection, args)).await,
         Command::Backup(args) => backup::run(&connect().await?, args).await,
         Command::Snapshots(args) => snapshots::run(&connect().await?, args).await,
         Command::Ls(args) => browse::ls(&connect().await?, args).await,
@@ -166,6 +171,7 @@ async fn dispatch(cli: &Cli) -> Result<String> {
 
 /// Writes to standard output.
 fn print(text: &str) -> Result<()> {
+    transcript::record(text.trim_end().to_owned());
     match std::io::stdout().write_all(text.as_bytes()) {
         // A closed pipe, as with `head`, is not an error.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),

@@ -15,7 +15,7 @@ pub fn confirm(question: &str, yes: bool) -> Result<()> {
         return Ok(());
     }
     let stdin = std::io::stdin();
-    if !stdin.is_terminal() {
+    if !stdin.is_terminal() || crate::transcript::is_recording() {
         return Err(failure(
             Code::NotConfirmed,
             "cannot ask for confirmation without a terminal, so nothing was changed: review the \

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::connect::Connection;
 use crate::source::Selection;
 use crate::submit::{self, Flags};
+use crate::transcript::tell;
 use crate::{objects, prompt};
 
 const EXAMPLES: &str = "Examples:
@@ -118,10 +119,11 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         } else {
             args.path.join(", ")
         };
-        eprintln!(
+        tell!(
             "This restores {part} from {} into the existing PVC {}/{target}.\n  {effect} To leave the PVC \
              unchanged, use --to NEW-NAME.",
-            source.description, connection.namespace
+            source.description,
+            connection.namespace
         );
         let may_be_in_use = args.force || !args.path.is_empty() || args.flags.dry_run.is_some();
         check_unused(connection, target, may_be_in_use).await?;
@@ -254,6 +256,6 @@ async fn check_unused(connection: &Connection, pvc: &str, allowed: bool) -> Resu
         "{problem}, and replacing files under a running application can corrupt its data. Nothing was changed: use \
          `kubectl holdfast rollback`, which stops the workload, or restore into a new PVC with --to, or add --force"
     );
-    eprintln!("  {problem}. Stop the application first if it has these files open.");
+    tell!("  {problem}. Stop the application first if it has these files open.");
     Ok(())
 }

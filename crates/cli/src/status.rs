@@ -106,6 +106,11 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     Ok(sections.join("\n"))
 }
 
+/// The report as `status -o json` prints it.
+pub fn report(inventory: Inventory, now: Timestamp) -> serde_json::Value {
+    serde_json::json!(Report::new(inventory, now))
+}
+
 impl Report {
     fn new(inventory: Inventory, now: Timestamp) -> Self {
         // Replications are listed too.

@@ -91,7 +91,7 @@ impl Flags {
                     lines.push_str(&format!("{title} succeeded. {message}\n"));
                     let hooks = conditions::get(object.conditions(), conditions::HOOKS_SUCCEEDED);
                     if let Some(failed) = hooks.filter(|hooks| hooks.status == "False") {
-                        eprintln!("warning: {}", printable(&failed.message));
+                        crate::transcript::tell!("warning: {}", printable(&failed.message));
                     }
                 }
                 Some(false) => errors.push(format!(
@@ -333,6 +333,7 @@ pub async fn wait<K: Run>(
         if verbose && bar.is_hidden() && bar.message() != message {
             eprintln!("{title}: {message}");
         }
+        crate::transcript::record(format!("{title}: {message}"));
         bar.set_message(message);
         if !bar.is_hidden()
             && let Some((done, total)) = object.progress(connection).await

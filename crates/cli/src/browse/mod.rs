@@ -4,7 +4,7 @@
 
 pub mod client;
 mod download;
-mod render;
+pub mod render;
 pub mod session;
 #[cfg(all(test, unix))]
 mod tests;

@@ -147,6 +147,26 @@ pub fn versions(found: &[(Backup, File)], names: &Names, output: Output) -> Resu
     Ok(table(columns, rows))
 }
 
+/// The type of a change, the property before and after it, and the path.
+pub fn change_row(change: &Change) -> [String; 4] {
+    let (before, after) = (change.before.as_ref(), change.after.as_ref());
+    let (what, show) = match (before, after) {
+        (None, _) => ("added", size as Column),
+        (_, None) => ("removed", size as Column),
+        (Some(a), Some(b)) if a.kind != b.kind => ("type", kind_name as Column),
+        (Some(a), Some(b)) if a.kind == Kind::Directory || a.fingerprint == b.fingerprint => {
+            ("permissions", permissions as Column)
+        }
+        (Some(_), Some(_)) => ("modified", size as Column),
+    };
+    [
+        what.to_owned(),
+        cell(before.map(show)),
+        cell(after.map(show)),
+        format!("{}{}", path_of(change), after.or(before).map_or("", suffix)),
+    ]
+}
+
 /// The output of `diff`.
 pub fn changes(changes: &[Change], output: Output) -> Result<String> {
     if output.is_structured() {
@@ -155,24 +175,7 @@ pub fn changes(changes: &[Change], output: Output) -> Result<String> {
     if changes.is_empty() {
         return Ok(String::new());
     }
-    let rows = changes.iter().map(|change| {
-        let (before, after) = (change.before.as_ref(), change.after.as_ref());
-        let (what, show) = match (before, after) {
-            (None, _) => ("added", size as Column),
-            (_, None) => ("removed", size as Column),
-            (Some(a), Some(b)) if a.kind != b.kind => ("type", kind_name as Column),
-            (Some(a), Some(b)) if a.kind == Kind::Directory || a.fingerprint == b.fingerprint => {
-                ("permissions", permissions as Column)
-            }
-            (Some(_), Some(_)) => ("modified", size as Column),
-        };
-        [
-            what.to_owned(),
-            cell(before.map(show)),
-            cell(after.map(show)),
-            format!("{}{}", path_of(change), after.or(before).map_or("", suffix)),
-        ]
-    });
+    let rows = changes.iter().map(change_row);
     Ok(table(
         [
             ("CHANGE", true),

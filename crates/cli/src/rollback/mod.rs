@@ -25,6 +25,7 @@ use crate::connect::{Connection, scoped};
 use crate::restore::pods_using;
 use crate::source::{Selection, Source};
 use crate::submit::{self, Run};
+use crate::transcript::tell;
 use crate::{objects, prompt};
 pub use workload::Unfinished;
 use workload::Workload;
@@ -100,7 +101,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let workloads = workload::find(connection, &pvc).await?;
     let plan = match interrupted(connection, args, &source, &workloads, &pvc).await? {
         Some(plan) => {
-            eprintln!("Resuming an interrupted rollback.");
+            tell!("Resuming an interrupted rollback.");
             plan
         }
         None => {
@@ -224,7 +225,7 @@ async fn plan(
         spec["mover"]["privilegedMode"] = json!(true);
     }
     spec["target"] = json!({ "browse": {} });
-    eprintln!("Looking up {}.", source.description);
+    tell!("Looking up {}.", source.description);
     let lookup = manifest(connection, "Restore", &format!("{name}-check"), spec.clone());
     let found = submit::wait::<Restore>(
         connection,
@@ -255,14 +256,14 @@ async fn plan(
         .and_then(|status| status.resolved)
         .context("the Restore selected no backup")?;
     if resolved.owners.len() > 1 && !args.privileged {
-        eprintln!("warning: the files have several owners. To keep them, add --privileged.");
+        tell!("warning: the files have several owners. To keep them, add --privileged.");
     }
     if let Some(time) = resolved.larger_snapshot_time {
         ensure!(
             resolved.size_bytes != Some(0),
             "the newest backup is empty, but the backup of {time:.0} has data. Nothing was changed: add --at {time:.0}"
         );
-        eprintln!(
+        tell!(
             "warning: the backup of {time:.0} is more than ten times as large. To restore it, use --at {time:.0}."
         );
     }
@@ -341,16 +342,16 @@ async fn check_quota(connection: &Connection) -> Result<()> {
 
 fn confirm(connection: &Connection, workloads: &[Workload], plan: &Plan, yes: bool) -> Result<()> {
     let (pvc, time) = (&plan.pvc, plan.backup_time);
-    eprintln!(
+    tell!(
         "This returns PVC {}/{pvc} to the backup of {time:.0}. Files are OVERWRITTEN, and newer files are DELETED.",
         connection.namespace
     );
     for workload in workloads {
-        eprintln!("  All pods of {} are stopped meanwhile.", workload.title());
+        tell!("  All pods of {} are stopped meanwhile.", workload.title());
     }
     match plan.undone_by() {
-        Some(snapshot) => eprintln!("  Snapshot {snapshot} keeps the current files for a week."),
-        None => eprintln!("  There is no safety backup, so this cannot be undone."),
+        Some(snapshot) => tell!("  Snapshot {snapshot} keeps the current files for a week."),
+        None => tell!("  There is no safety backup, so this cannot be undone."),
     }
     prompt::confirm(&format!("Roll back PVC {pvc}?"), yes)
 }
@@ -383,7 +384,7 @@ impl Rollback<'_> {
         let (connection, plan) = (self.connection, &self.plan);
         if has_ended::<Restore>(connection, &plan.restore).await? != Some(true) {
             for workload in &self.workloads {
-                eprintln!("Stopping {}.", workload.title());
+                tell!("Stopping {}.", workload.title());
                 workload.stop(connection, plan, false).await?;
             }
             let failure = tokio::select! {
@@ -443,7 +444,7 @@ impl Rollback<'_> {
         let restore: Restore = self.finish(&self.plan.restore).await?;
         let message = submit::message(&restore);
         if restore.outcome() == Some(true) {
-            eprintln!("{message}");
+            tell!("{message}");
             return Ok(None);
         }
         // After any other failure, the volume may be partly restored.
@@ -534,7 +535,7 @@ impl Rollback<'_> {
 
     async fn start(&self) -> Result<()> {
         for workload in &self.workloads {
-            eprintln!("Starting {}.", workload.title());
+            tell!("Starting {}.", workload.title());
             workload.start(self.connection).await?;
         }
         Ok(())

@@ -1,0 +1,250 @@
+//! The console's pages that look inside backups: a directory, a file with its versions, and a comparison.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use holdfast_protocol::browse::{Backup, Change, File, Kind, Wanted};
+use serde_json::{Value, json};
+
+use super::Console;
+use super::data::Readable;
+use super::http::Params;
+use super::render::{PAGE_SIZE, Page, paged};
+use super::task::Task;
+use crate::browse::client::{Client, Sink, Versions, path_of};
+use crate::browse::render::{change_row, kind};
+use crate::browse::session::Sessions;
+use crate::source::Selection;
+use crate::transcript;
+
+/// How long a request waits before it shows the progress instead.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// How long a session may take to start.
+const START_LIMIT: Duration = Duration::from_secs(600);
+/// Maximum bytes of a file that is shown as text.
+const PREVIEW_LIMIT: u64 = 64 << 10;
+
+/// Returns the page, or the progress if it takes long. A later request for the same URL continues to wait.
+pub async fn load(console: &Rc<Console>, params: &Params) -> Result<Page> {
+    let key = format!("{} {:?}", params.page, params.values);
+    let existing = console.loading.borrow().get(&key).cloned();
+    let task = existing.unwrap_or_else(|| {
+        let (console, params, key) = (Rc::clone(console), params.clone(), key.clone());
+        Task::start(async move {
+            let page = build(&console, &params).await;
+            // The user may have left, and must not get this result much later.
+            tokio::task::spawn_local(async move {
+                tokio::time::sleep(PATIENCE * 5).await;
+                let mut loading = console.loading.borrow_mut();
+                if loading.get(&key).is_some_and(|task| task.result().is_some()) {
+                    loading.remove(&key);
+                }
+            });
+            page
+        })
+    });
+    console.loading.borrow_mut().insert(key.clone(), task.clone());
+    let Some(result) = task.wait(PATIENCE).await else {
+        return Ok(Page::new(
+            "waiting.html",
+            json!({ "message": task.lines().last() }),
+        ));
+    };
+    console.loading.borrow_mut().remove(&key);
+    result.map_err(anyhow::Error::msg)
+}
+
+/// A connection to the session of the request's backup.
+pub struct Opened {
+    pub client: Client,
+    pub backup: Backup,
+    /// The values that all three pages show.
+    heading: Value,
+}
+
+/// Starts or reuses the session for the field `source`.
+pub async fn open(console: &Console, params: &Params) -> Result<Opened> {
+    let connection = console.within(Some(params.namespace()?.context("choose a namespace first")?));
+    let name = params.object("source")?;
+    let source = Selection::named(name).resolve(&connection).await?;
+    let report = transcript::record;
+    let sessions = Sessions::new(&connection, &report)?;
+    let (client, backup) = tokio::time::timeout(START_LIMIT, Box::pin(sessions.open(&source)))
+        .await
+        .map_err(|_| anyhow!("timed out waiting for the session's pod"))??;
+    let backup = backup.with_context(|| format!("cannot find {} in the repository", source.description))?;
+    let policy = source
+        .policy
+        .as_ref()
+        .and_then(|policy| policy.metadata.name.as_ref());
+    let heading = json!({ "source": name, "started": backup.started, "pvc": source.pvc, "policy": policy, "path": params.path() });
+    Ok(Opened {
+        client,
+        backup,
+        heading,
+    })
+}
+
+async fn build(console: &Console, params: &Params) -> Result<Page> {
+    let Opened {
+        mut client,
+        backup,
+        heading,
+    } = open(console, params).await?;
+    let path = format!("/{}", params.path());
+    if params.page == "files" {
+        return Ok(directory(
+            heading,
+            client.list(&backup, &path, false).await?,
+            params,
+        ));
+    }
+    let mut known = console.data(params).await?.backups();
+    if params.page == "file" {
+        let versions = client.find(&path).await?;
+        let mut text = Preview(Vec::new());
+        let is_small = |(found, file): &(Backup, File)| {
+            *found == backup && file.kind == Kind::File && file.size <= PREVIEW_LIMIT
+        };
+        if versions.found.iter().any(is_small) {
+            client.read(&backup, &path, &mut text).await?;
+        }
+        return Ok(file(heading, &versions, &backup, &known, text.0, params));
+    }
+    let series = known
+        .iter()
+        .find(|one| one.id == backup.id)
+        .map(|one| one.series.clone());
+    known.retain(|one| Some(&one.series) == series.as_ref() && one.id != backup.id);
+    let newer = known.partition_point(|one| one.started > Some(backup.started));
+    let other = match params.get("other") {
+        Some(name) => known.iter().find(|one| one.source == name),
+        None => known.get(newer).or(known.last()),
+    };
+    let other = other.context("there is no other backup of the same PVC to compare with")?;
+    let wanted = Wanted {
+        id: Some(other.id.clone()),
+        ..Wanted::default()
+    };
+    let found = client
+        .select(wanted)
+        .await?
+        .context("the other backup is not in the repository")?;
+    let (from, to) = if found.started < backup.started {
+        (&found, &backup)
+    } else {
+        (&backup, &found)
+    };
+    let changes = client.diff(from, to, &path).await?;
+    let nearest = &known[newer.saturating_sub(PAGE_SIZE)..known.len().min(newer + PAGE_SIZE)];
+    Ok(diff(heading, &changes, [from, to], other, nearest, params))
+}
+
+/// Collects a small file.
+struct Preview(Vec<u8>);
+
+impl Sink for Preview {
+    fn begin(&mut self, file: &File) -> Result<()> {
+        ensure!(
+            self.0.is_empty() && file.size <= PREVIEW_LIMIT,
+            "the session sent another file than requested"
+        );
+        Ok(())
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<()> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+fn file_row(file: &File) -> Value {
+    json!({
+        "path": file.path, "name": file.path.rsplit('/').next(), "kind": kind(file), "size": file.size,
+        "modified": file.modified, "target": file.target, "exact": file.raw_path.is_none(),
+        "permissions": format!("{:04o} {}:{}", file.mode, file.uid, file.gid),
+    })
+}
+
+/// The entries of a directory, subdirectories first.
+pub fn directory(heading: Value, mut files: Vec<File>, params: &Params) -> Page {
+    let search = params.get("q").unwrap_or_default().to_lowercase();
+    files.retain(|file| {
+        file.path
+            .rsplit('/')
+            .next()
+            .unwrap_or_default()
+            .to_lowercase()
+            .contains(&search)
+    });
+    files.sort_by_key(|file| file.kind != Kind::Directory);
+    Page::new(
+        "files.html",
+        json!({ "backup": heading, "files": paged(&files, params, file_row) }),
+    )
+}
+
+/// The versions of a file, newest first, and its `contents` in `backup` if they are text.
+pub fn file(
+    heading: Value,
+    versions: &Versions,
+    backup: &Backup,
+    known: &[Readable],
+    contents: Vec<u8>,
+    params: &Params,
+) -> Page {
+    let names = BTreeMap::from_iter(known.iter().map(|one| (&one.id, &one.source)));
+    let runs = versions
+        .found
+        .chunk_by(|(_, a), (_, b)| a.kind == b.kind && a.fingerprint == b.fingerprint);
+    let rows = paged(&Vec::from_iter(runs.rev()), params, |run| {
+        let named = run
+            .iter()
+            .rfind(|(one, _)| names.contains_key(&one.id))
+            .or(run.last());
+        json!(named.map(|(one, file)| json!({
+            "source": names.get(&one.id), "started": one.started, "count": run.len(), "file": file_row(file),
+            "current": run.iter().any(|(one, _)| one == backup),
+        })))
+    });
+    let current = versions.found.iter().find(|(one, _)| one == backup);
+    let text = String::from_utf8(contents)
+        .ok()
+        .filter(|text| !text.contains('\0'));
+    Page::new(
+        "file.html",
+        json!({
+            "backup": heading, "versions": rows, "unreadable": versions.unreadable.len(),
+            "file": current.map(|(_, file)| file_row(file)), "text": text.map(|text| text.replace("\r\n", "\n")),
+        }),
+    )
+}
+
+/// The changes between two backups, of which `other` is one of the `choices`.
+pub fn diff(
+    heading: Value,
+    changes: &[Change],
+    [from, to]: [&Backup; 2],
+    other: &Readable,
+    choices: &[Readable],
+    params: &Params,
+) -> Page {
+    let rows = paged(changes, params, |change| {
+        // A removed file is only in the older backup.
+        let id = if change.after.is_some() { &to.id } else { &from.id };
+        let source = if *id == other.id {
+            Some(other.source.as_str())
+        } else {
+            params.get("source")
+        };
+        json!({ "cells": change_row(change), "path": path_of(change), "source": source })
+    });
+    Page::new(
+        "diff.html",
+        json!({
+            "backup": heading, "changes": rows, "older": from.started, "newer": to.started, "other": other.source, "choices": choices,
+        }),
+    )
+}
