@@ -24,7 +24,7 @@ podDisruptionBudget.minAvailable: the budget always allows one unavailable pod.
 rbac.browseRole: browsing backups needs no separate role.
 readinessProbe: the probes are fixed.
 secretProjection.enabled: use features.credentialProjection.enabled.
-ui: Holdfast has no web console; use kubectl holdfast, or kopia's web UI with features.kopiaUi.enabled.
+ui: the web console needs no server in the cluster; run kubectl holdfast ui.
 webhook.affinity: Holdfast has no separate webhook pod.
 webhook.certManager.enabled: use webhook.tls.mode.
 webhook.enabled: the CRDs validate backup resources.

@@ -41,7 +41,7 @@ use clap::Subcommand;
 
 pub use self::binaries::{DEFAULT_MINOR, MINORS, helm, nextest, storage_servers, weed};
 use self::node::Node;
-pub use self::packages::{e2fsprogs, etcd, prometheus, restic};
+pub use self::packages::{chromium, e2fsprogs, etcd, prometheus, restic};
 use self::processes::Namespaces;
 pub use self::processes::Process;
 pub use self::selftest::selftest;

@@ -105,6 +105,14 @@ pub fn sshd() -> Result<PathBuf> {
     Ok(sshd)
 }
 
+/// Installs Chromium and its WebDriver server, which test the web console.
+pub fn chromium() -> Result<()> {
+    if Path::new("/usr/bin/chromedriver").exists() {
+        return Ok(());
+    }
+    install(&["chromium", "chromium-driver", "fonts-inter"])
+}
+
 /// Returns the rclone binary, which tests use as a WebDAV server.
 pub fn rclone() -> Result<PathBuf> {
     binary("rclone", "usr/bin", "rclone")

@@ -294,6 +294,9 @@ fn e2e_serial(context: &Context) -> Result<Outcome> {
 }
 
 fn e2e_full(context: &Context) -> Result<Outcome> {
+    if cluster::preflight::is_root() && sh::available("apt-get") {
+        cluster::chromium()?;
+    }
     scenarios(context, "e2e-full", "Restic")
 }
 

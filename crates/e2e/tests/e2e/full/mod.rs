@@ -3,6 +3,7 @@
 mod backup_store;
 mod block;
 mod central;
+mod console;
 mod data;
 mod docs;
 mod lost_history;

@@ -1,0 +1,312 @@
+//! Uses `kubectl holdfast ui` in Chromium, through chromedriver.
+//!
+//! If `HOLDFAST_E2E_SCREENSHOTS` names a directory, each page is saved there in light and dark mode.
+
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use anyhow::{Context as _, Result, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use holdfast_e2e::deletions::is_held;
+use holdfast_e2e::scenario::{DATA_PVC, POLICY, Scenario};
+use holdfast_e2e::{Lab, eventually, pods};
+use kube::ResourceExt as _;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::{Child, Command};
+
+use crate::cli::{User, plugin};
+
+const DRIVER: &str = "/usr/bin/chromedriver";
+/// A file's name and contents that would add an element to a page that did not escape them.
+const HOSTILE: &str = "<img src=x id=injected>.html";
+/// WebDriver's codes of keys.
+const TAB: &str = "\u{e004}";
+const ENTER: &str = "\u{e007}";
+
+/// Starts a server, and returns the rest of the first line of its output that contains `marker`.
+async fn serve(command: &mut Command, marker: &str) -> Result<(Child, String)> {
+    let mut child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
+    let mut lines = BufReader::new(child.stdout.as_mut().context("no stdout")?).lines();
+    let rest = loop {
+        let line = lines
+            .next_line()
+            .await?
+            .with_context(|| format!("{command:?} ended"))?;
+        if let Some((_, rest)) = line.split_once(marker) {
+            break rest.to_owned();
+        }
+    };
+    Ok((child, rest))
+}
+
+async fn console(user: &User, namespace: &str) -> Result<(Child, String)> {
+    let mut command = Command::new(plugin()?);
+    command
+        .args(["ui", "-n", namespace])
+        .env("KUBECONFIG", &user.kubeconfig);
+    serve(&mut command, "Open ").await
+}
+
+/// A WebDriver session.
+struct Browser {
+    agent: ureq::Agent,
+    url: String,
+    _driver: Child,
+}
+
+impl Drop for Browser {
+    fn drop(&mut self) {
+        let _ = self.agent.delete(&self.url).call();
+    }
+}
+
+impl Browser {
+    async fn start(downloads: &Path) -> Result<Self> {
+        let (driver, port) = serve(Command::new(DRIVER).arg("--port=0"), "successfully on port ").await?;
+        let config = ureq::Agent::config_builder()
+            .http_status_as_error(false)
+            .proxy(None);
+        let mut this = Self {
+            agent: config.build().into(),
+            url: format!("http://127.0.0.1:{}/session", port.trim_end_matches('.')),
+            _driver: driver,
+        };
+        let options = json!({
+            "args": ["--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-proxy-server", "--window-size=1280,1100"],
+            "prefs": { "download.default_directory": downloads },
+        });
+        let wanted = json!({ "goog:chromeOptions": options, "goog:loggingPrefs": { "browser": "SEVERE" } });
+        let session = this.call("", Some(json!({ "capabilities": { "alwaysMatch": wanted } })))?;
+        this.url = format!(
+            "{}/{}",
+            this.url,
+            session["sessionId"].as_str().context("no session")?
+        );
+        Ok(this)
+    }
+
+    /// Sends a command: a POST with a body, and otherwise a GET.
+    fn call(&self, path: &str, body: Option<Value>) -> Result<Value> {
+        let url = format!("{}{path}", self.url);
+        let mut response = match body {
+            Some(body) => self.agent.post(&url).send(body.to_string())?,
+            None => self.agent.get(&url).call()?,
+        };
+        let text = response.body_mut().read_to_string()?;
+        ensure!(response.status().is_success(), "{path}: {text}");
+        Ok(serde_json::from_str::<Value>(&text)?["value"].take())
+    }
+
+    fn open(&self, url: &str) -> Result<()> {
+        self.call("/url", Some(json!({ "url": url }))).map(drop)
+    }
+
+    /// The URL path of the first element that an XPath matches.
+    fn find(&self, xpath: &str) -> Result<String> {
+        let found = self.call("/element", Some(json!({ "using": "xpath", "value": xpath })))?;
+        let id = found
+            .as_object()
+            .and_then(|fields| fields.values().next()?.as_str());
+        Ok(format!("/element/{}", id.context("no element")?))
+    }
+
+    fn text(&self, xpath: &str) -> Result<String> {
+        let text = self.call(&format!("{}/text", self.find(xpath)?), None)?;
+        Ok(text.as_str().unwrap_or_default().to_owned())
+    }
+
+    /// Focuses an element and types, which fails for an element that the keyboard cannot reach.
+    fn press(&self, xpath: &str, keys: &str) -> Result<()> {
+        self.call(
+            &format!("{}/value", self.find(xpath)?),
+            Some(json!({ "text": keys })),
+        )
+        .map(drop)
+    }
+
+    /// Activates the first link or button with this label, and waits for `expected`.
+    async fn choose(&self, label: &str, expected: &str) -> Result<()> {
+        self.press(&format!("(//a|//button)[normalize-space()='{label}']"), ENTER)?;
+        self.shows(expected).await
+    }
+
+    /// Starts an action and waits until it succeeds.
+    async fn act(&self, label: &str) -> Result<()> {
+        self.choose(label, "Activity\n").await?;
+        let state = eventually("the action to end", || async {
+            let state = self.text("//main/section//*[contains(@class,'badge')]")?;
+            ensure!(state != "Running", "{}", self.text("//main")?);
+            Ok(state)
+        })
+        .await?;
+        ensure!(state == "Succeeded", "{label}: {}", self.text("//main")?);
+        Ok(())
+    }
+
+    async fn shows(&self, expected: &str) -> Result<()> {
+        eventually(&format!("the page to show {expected:?}"), || async {
+            let text = self.text("//main")?;
+            ensure!(text.contains(expected), "{text}");
+            Ok(())
+        })
+        .await
+    }
+
+    /// Checks that the page has no injected element and follows the color scheme, and saves it if requested.
+    fn inspect(&self, name: &str) -> Result<()> {
+        ensure!(
+            self.find("//*[@id='injected']").is_err(),
+            "{name} has an injected element"
+        );
+        let mut backgrounds = Vec::new();
+        for scheme in ["dark", "light"] {
+            let params = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
+            self.call(
+                "/goog/cdp/execute",
+                Some(json!({ "cmd": "Emulation.setEmulatedMedia", "params": params })),
+            )?;
+            backgrounds.push(self.call(&format!("{}/css/background-color", self.find("//body")?), None)?);
+            if let Some(directory) = std::env::var_os("HOLDFAST_E2E_SCREENSHOTS").map(PathBuf::from) {
+                let image = self.call("/screenshot", None)?;
+                let image = BASE64_STANDARD.decode(image.as_str().unwrap_or_default())?;
+                std::fs::create_dir_all(&directory)?;
+                std::fs::write(directory.join(format!("{name}-{scheme}.png")), image)?;
+            }
+        }
+        ensure!(backgrounds[0] != backgrounds[1], "{name}: {backgrounds:?}");
+        // The log has violations of the content security policy, and assets that failed to load.
+        let log = self.call("/se/log", Some(json!({ "type": "browser" })))?;
+        ensure!(log == json!([]), "{name}: {log}");
+        Ok(())
+    }
+}
+
+/// Backs up twice, and finds, downloads and restores a file of the first backup.
+async fn rescue_a_file(browser: &Browser, scenario: &Scenario, home: &str, downloads: &Path) -> Result<()> {
+    let on_volume = |script| pods::run_on_pvc(&scenario.lab, &scenario.namespace, DATA_PVC, script);
+    let (create, remove) = (
+        format!("printf '{HOSTILE}' > '{HOSTILE}'"),
+        format!("rm '{HOSTILE}'"),
+    );
+    for script in [create.as_str(), remove.as_str()] {
+        on_volume(script).await?;
+        browser.open(home)?;
+        browser.choose(DATA_PVC, "Back up now").await?;
+        browser.act("Back up now").await?;
+    }
+    browser.inspect("activity")?;
+    browser.choose("Volumes", "Last 30 days").await?;
+    browser.inspect("overview")?;
+    browser.choose(DATA_PVC, "2 restore points").await?;
+    browser.inspect("history")?;
+    browser.choose("Browse files", "notes/").await?;
+    browser.inspect("files")?;
+    browser.choose("Compare", "removed").await?;
+    browser.inspect("diff")?;
+    browser.choose(HOSTILE, "1 version").await?;
+    ensure!(browser.text("//pre")? == HOSTILE, "{}", browser.text("//main")?);
+    browser.inspect("file")?;
+
+    browser.choose("Download", "1 version").await?;
+    eventually("the download", || async {
+        let path = std::fs::read_dir(downloads)?.next().context("no file")??.path();
+        ensure!(std::fs::read_to_string(&path)? == HOSTILE, "{path:?} differs");
+        Ok(())
+    })
+    .await?;
+    browser.inspect("file")?;
+
+    browser.choose("Restore", "Into a new PVC").await?;
+    browser.inspect("restore")?;
+    browser.press("//input[@type='checkbox']", " ")?;
+    browser.act("Restore in place").await?;
+    assert_eq!(on_volume("cat ./*.html").await?.trim(), HOSTILE);
+    Ok(())
+}
+
+/// Deletes both Snapshots and waits until they are held.
+async fn delete_all(scenario: &Scenario) -> Result<()> {
+    for snapshot in scenario.managed(2).await? {
+        scenario.delete(&snapshot.name_any()).await?;
+    }
+    eventually("both deletions to be held", || async {
+        let all = scenario.recorded().await?;
+        ensure!(all.len() == 2 && all.iter().all(is_held), "{all:?}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn tenant_rescues_files_and_backups_and_an_administrator_approves() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    if !Path::new(DRIVER).exists() {
+        println!("skipped: needs the Debian package chromium-driver");
+        return Ok(());
+    }
+    let scenario = Scenario::with_protection(&lab, "console", json!({ "threshold": 2 })).await?;
+    let admin = User::new(&scenario)?;
+    let tenant = admin.with_role(&scenario, "tenant", "edit").await?;
+    let (_tenant_console, home) = console(&tenant, &scenario.namespace).await?;
+    let downloads = tempfile::tempdir()?;
+    let browser = Browser::start(downloads.path()).await?;
+
+    browser.open(&home)?;
+    let tab = json!([{ "type": "keyDown", "value": TAB }, { "type": "keyUp", "value": TAB }]);
+    browser.call(
+        "/actions",
+        Some(json!({ "actions": [{ "type": "key", "id": "keys", "actions": tab }] })),
+    )?;
+    let focused = browser.call(
+        "/execute/sync",
+        Some(json!({ "script": "return document.activeElement.textContent", "args": [] })),
+    )?;
+    assert_eq!(focused, "Skip to content");
+    Box::pin(rescue_a_file(&browser, &scenario, &home, downloads.path())).await?;
+    browser.choose("Quota", "No backup limit").await?;
+    browser.inspect("quota")?;
+
+    scenario.delete(&scenario.managed(2).await?[0].name_any()).await?;
+    scenario.binned(1).await?;
+    browser
+        .choose("Deletions", &format!("{}/{POLICY}", scenario.namespace))
+        .await?;
+    browser.inspect("bin")?;
+    browser.act("Undelete").await?;
+    scenario.binned(0).await?;
+
+    delete_all(&scenario).await?;
+    browser.choose("Deletions", "No Snapshot remains").await?;
+    browser.inspect("held")?;
+    browser
+        .choose("Review the deletion…", "you lack the verb")
+        .await?;
+    browser.act("Undelete them instead").await?;
+    scenario.binned(0).await?;
+    eventually("the held Snapshots to be replaced", || async {
+        let all = scenario.recorded().await?;
+        ensure!(
+            all.iter().all(|one| one.metadata.deletion_timestamp.is_none()),
+            "{all:?}"
+        );
+        Ok(())
+    })
+    .await?;
+
+    delete_all(&scenario).await?;
+    let (_admin_console, home) = console(&admin, &scenario.namespace).await?;
+    browser.open(&home)?;
+    browser.choose("Review", "Would be lost").await?;
+    browser
+        .choose("Review the deletion…", "data of 2 backups")
+        .await?;
+    browser.inspect("approve")?;
+    browser.press("//input[@type='checkbox']", " ")?;
+    browser.act("Approve the deletion").await?;
+    scenario.left(&[]).await?;
+    assert_eq!(scenario.count().await?, 0);
+    scenario.end().await
+}
