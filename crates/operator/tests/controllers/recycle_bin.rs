@@ -7,6 +7,7 @@ use crate::sweep::setup::is_true;
 use axum::http::{Method, StatusCode};
 use holdfast_api::names;
 use holdfast_operator::cache::recycle_bin::{Inputs, Review};
+use holdfast_operator::cache::{Change, Kind};
 use holdfast_operator::controllers::deletion::gc::collect_garbage;
 use holdfast_runtime::clock::Clock;
 use jiff::{SignedDuration, Timestamp};
@@ -402,6 +403,59 @@ async fn clock_jump_pauses_expiry_for_a_day() {
     assert_eq!(bin.destroyed, [""; 0]);
     bin.pass(2).await;
     assert_eq!(bin.destroyed, ["s1"]);
+}
+
+#[tokio::test]
+async fn nothing_expires_for_a_day_after_the_repository_is_created_again() {
+    let mut bin = Bin::new(2, 10).await;
+    bin.delete(&["s1"]).await;
+    bin.pass(71).await;
+    let mut repository = bin.repository();
+    repository["metadata"] = json!({ "name": "nas", "namespace": "backup" });
+    repository["status"] = json!({ "phase": "Ready", "uniqueId": "id" });
+    bin.fixture.server.remove(&repository_path());
+    bin.fixture.server.put(&repository_path(), repository);
+    bin.pass(23).await;
+    assert_eq!(bin.destroyed, [""; 0]);
+    bin.pass(3).await;
+    assert_eq!(bin.destroyed, ["s1"]);
+}
+
+#[tokio::test]
+async fn routine_prunes_expire_while_other_entries_are_held() {
+    let mut bin = Bin::new(4, 3).await;
+    for name in ["s1", "s2", "s3"] {
+        bin.delete(&[name]).await;
+    }
+    (0..4).for_each(|n| bin.backup(&format!("new{n}"), 0));
+    bin.prune().await;
+    bin.pass(26).await;
+    assert_eq!(bin.destroyed, ["s0"]);
+    assert_eq!(bin.holds(), ["ThresholdExceeded"; 3]);
+    // Maintenance and replication wait only for this condition.
+    assert!(!is_true(&bin.repository(), "MassDeletionHeld"));
+}
+
+#[tokio::test]
+async fn snapshot_of_a_corrupt_entry_is_kept_and_found_by_a_scan() {
+    let mut bin = Bin::new(2, 10).await;
+    bin.delete(&["s1"]).await;
+    let metadata = serde_json::from_value(bin.entry("s1").1["metadata"].clone()).unwrap();
+    let corrupt = Change::Unreadable(Kind::DeletedSnapshot, metadata);
+    bin.fixture.ctx.cache.apply(corrupt, bin.now);
+    bin.pass(74).await;
+    assert_eq!(bin.destroyed, [""; 0]);
+    scan_after(
+        &bin.fixture,
+        &[listed("s0"), listed("s1")],
+        SignedDuration::from_hours(1),
+    )
+    .await;
+    let snapshots = bin
+        .fixture
+        .server
+        .under(&format!("{GROUP}/namespaces/backup/snapshots"));
+    assert_eq!(snapshots.len(), 2, "{snapshots:?}");
 }
 
 #[tokio::test]
