@@ -173,7 +173,9 @@ spec:
                     nullable: true
                     properties:
                       bytesNew:
-                        description: Bytes added to the repository, if the engine reports them.
+                        description: >-
+                          Stored bytes that the previous snapshot of the same source does not have, if
+                          the engine reports them.
                         format: int64
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
@@ -209,6 +211,9 @@ spec:
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
                         type: integer
+                      firstOfSource:
+                        description: The source had no earlier snapshot, so `bytesNew` covers all of the data.
+                        type: boolean
                       sizeBytes:
                         default: 0
                         description: Logical bytes of the source.

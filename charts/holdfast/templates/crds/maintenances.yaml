@@ -348,9 +348,9 @@ spec:
                   securityContext:
                     description: >-
                       Container security context, as in a Pod. Defaults to UID and GID 65532 without
-                      privileges; a restore prefers the application's user. Root and other elevated
-                      settings are allowed only for backups and restores, in namespaces that allow
-                      privileged movers.
+                      privileges; backups and restores prefer the application's user. Root and other
+                      elevated settings are allowed only for backups and restores, in namespaces that
+                      allow privileged movers.
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:
@@ -602,7 +602,9 @@ spec:
                     nullable: true
                     properties:
                       cron:
-                        description: Five-field cron expression. `H` is a stable value derived from the object's UID.
+                        description: >-
+                          Five-field cron expression, or a macro such as `@daily`. `H` is a stable value
+                          derived from the object's UID.
                         maxLength: 128
                         minLength: 1
                         type: string
@@ -620,8 +622,12 @@ spec:
                     x-kubernetes-validations:
                     - message: "spec.schedule.full.timezone is not supported by this release: set the schedule's timezone, which applies to both quick and full"
                       rule: "!has(self.timezone)"
-                    - message: "spec.schedule.full.cron needs five fields: minute hour day month weekday"
-                      rule: self.cron.matches('^\\S+( +\\S+){4}$')
+                    - message: >-
+                        spec.schedule.full.cron needs five fields (minute hour day month weekday) or a
+                        macro such as @daily
+                      rule: >-
+                        self.cron.matches('^(\\S+(
+                        +\\S+){4}|@(hourly|daily|midnight|weekly|monthly|yearly|annually))$')
                     - message: >-
                         spec.schedule.full.jitter must be a duration of at most 24h, such as 90s or
                         1h30m
@@ -631,7 +637,9 @@ spec:
                     nullable: true
                     properties:
                       cron:
-                        description: Five-field cron expression. `H` is a stable value derived from the object's UID.
+                        description: >-
+                          Five-field cron expression, or a macro such as `@daily`. `H` is a stable value
+                          derived from the object's UID.
                         maxLength: 128
                         minLength: 1
                         type: string
@@ -649,8 +657,12 @@ spec:
                     x-kubernetes-validations:
                     - message: "spec.schedule.quick.timezone is not supported by this release: set the schedule's timezone, which applies to both quick and full"
                       rule: "!has(self.timezone)"
-                    - message: "spec.schedule.quick.cron needs five fields: minute hour day month weekday"
-                      rule: self.cron.matches('^\\S+( +\\S+){4}$')
+                    - message: >-
+                        spec.schedule.quick.cron needs five fields (minute hour day month weekday) or a
+                        macro such as @daily
+                      rule: >-
+                        self.cron.matches('^(\\S+(
+                        +\\S+){4}|@(hourly|daily|midnight|weekly|monthly|yearly|annually))$')
                     - message: >-
                         spec.schedule.quick.jitter must be a duration of at most 24h, such as 90s or
                         1h30m

@@ -292,7 +292,7 @@ spec:
                         minLength: 1
                         type: string
                       endpoint:
-                        description: "`host` or `host:port`, without a scheme. Defaults to AWS S3."
+                        description: "`host`, `host:port` or a URL without a path. `http://` turns TLS off. Defaults to AWS S3."
                         maxLength: 512
                         minLength: 1
                         nullable: true
@@ -358,8 +358,10 @@ spec:
                     - bucket
                     type: object
                     x-kubernetes-validations:
-                    - message: spec.backend.s3.endpoint must be host or host:port, without a scheme or path
-                      rule: "!has(self.endpoint) || !self.endpoint.contains('/')"
+                    - message: >-
+                        spec.backend.s3.endpoint must be [http:// or https://]host[:port] without a
+                        path, and its scheme must agree with tls
+                      rule: "!has(self.endpoint) || (self.endpoint.matches('^(https?://)?[^/@]+/?$') && (!has(self.tls) || !self.endpoint.contains('://') || self.endpoint.startsWith('http://') == (has(self.tls.disableTls) && self.tls.disableTls)))"
                     - message: >-
                         spec.backend.s3.prefix must not start with '/' or contain an empty, '.' or '..'
                         segment
@@ -673,10 +675,10 @@ spec:
                       How long a deleted backup can be undeleted, such as `168h`. Routine prunes are
                       kept for at most 24h. 0 deletes data at once. Defaults to the Helm value
                       `deletions.recoveryWindow`, which defaults to `168h`.
+                    maxLength: 32
                     maximum: 0.0
                     minimum: 0.0
                     nullable: true
-                    pattern: ^(0|([0-9]{1,5}(h|m|s)){1,3})$
                     x-kubernetes-int-or-string: true
                   threshold:
                     description: >-
@@ -688,6 +690,11 @@ spec:
                     nullable: true
                     type: integer
                 type: object
+                x-kubernetes-validations:
+                - message: >-
+                    spec.deletionProtection.recoveryWindow must be 0 or a duration in h, m and s,
+                    such as 168h for 7 days
+                  rule: "!has(self.recoveryWindow) || self.recoveryWindow == 0 || self.recoveryWindow.matches('^(0|([0-9]{1,5}(h|m|s)){1,3})$')"
               encryption:
                 description: Encryption settings.
                 properties:
@@ -1273,7 +1280,7 @@ spec:
                         nullable: true
                         properties:
                           cron:
-                            description: Five-field cron expression.
+                            description: Five-field cron expression, or a macro such as `@daily`.
                             maxLength: 128
                             minLength: 1
                             type: string
@@ -1291,8 +1298,12 @@ spec:
                         x-kubernetes-validations:
                         - message: "spec.maintenance.schedule.full.timezone is not supported by this release: set the schedule's timezone, which applies to both quick and full"
                           rule: "!has(self.timezone)"
-                        - message: "spec.maintenance.schedule.full.cron needs five fields: minute hour day month weekday"
-                          rule: self.cron.matches('^\\S+( +\\S+){4}$')
+                        - message: >-
+                            spec.maintenance.schedule.full.cron needs five fields (minute hour day month
+                            weekday) or a macro such as @daily
+                          rule: >-
+                            self.cron.matches('^(\\S+(
+                            +\\S+){4}|@(hourly|daily|midnight|weekly|monthly|yearly|annually))$')
                         - message: >-
                             spec.maintenance.schedule.full.jitter must be a duration of at most 24h, such
                             as 90s or 1h30m
@@ -1302,7 +1313,9 @@ spec:
                         nullable: true
                         properties:
                           cron:
-                            description: Five-field cron expression. `H` is a stable value derived from the object's UID.
+                            description: >-
+                              Five-field cron expression, or a macro such as `@daily`. `H` is a stable value
+                              derived from the object's UID.
                             maxLength: 128
                             minLength: 1
                             type: string
@@ -1320,8 +1333,12 @@ spec:
                         x-kubernetes-validations:
                         - message: "spec.maintenance.schedule.quick.timezone is not supported by this release: set the schedule's timezone, which applies to both quick and full"
                           rule: "!has(self.timezone)"
-                        - message: "spec.maintenance.schedule.quick.cron needs five fields: minute hour day month weekday"
-                          rule: self.cron.matches('^\\S+( +\\S+){4}$')
+                        - message: >-
+                            spec.maintenance.schedule.quick.cron needs five fields (minute hour day month
+                            weekday) or a macro such as @daily
+                          rule: >-
+                            self.cron.matches('^(\\S+(
+                            +\\S+){4}|@(hourly|daily|midnight|weekly|monthly|yearly|annually))$')
                         - message: >-
                             spec.maintenance.schedule.quick.jitter must be a duration of at most 24h, such
                             as 90s or 1h30m
@@ -1618,9 +1635,9 @@ spec:
                   securityContext:
                     description: >-
                       Container security context, as in a Pod. Defaults to UID and GID 65532 without
-                      privileges; a restore prefers the application's user. Root and other elevated
-                      settings are allowed only for backups and restores, in namespaces that allow
-                      privileged movers.
+                      privileges; backups and restores prefer the application's user. Root and other
+                      elevated settings are allowed only for backups and restores, in namespaces that
+                      allow privileged movers.
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:

@@ -282,7 +282,7 @@ spec:
                         minLength: 1
                         type: string
                       endpoint:
-                        description: "`host` or `host:port`, without a scheme. Defaults to AWS S3."
+                        description: "`host`, `host:port` or a URL without a path. `http://` turns TLS off. Defaults to AWS S3."
                         maxLength: 512
                         minLength: 1
                         nullable: true
@@ -345,8 +345,10 @@ spec:
                     x-kubernetes-validations:
                     - message: "spec.destination.s3.pointInTime is not supported by this release: remove the field"
                       rule: "!has(self.pointInTime)"
-                    - message: spec.destination.s3.endpoint must be host or host:port, without a scheme or path
-                      rule: "!has(self.endpoint) || !self.endpoint.contains('/')"
+                    - message: >-
+                        spec.destination.s3.endpoint must be [http:// or https://]host[:port] without a
+                        path, and its scheme must agree with tls
+                      rule: "!has(self.endpoint) || (self.endpoint.matches('^(https?://)?[^/@]+/?$') && (!has(self.tls) || !self.endpoint.contains('://') || self.endpoint.startsWith('http://') == (has(self.tls.disableTls) && self.tls.disableTls)))"
                     - message: >-
                         spec.destination.s3.prefix must not start with '/' or contain an empty, '.' or
                         '..' segment
@@ -684,9 +686,9 @@ spec:
                   securityContext:
                     description: >-
                       Container security context, as in a Pod. Defaults to UID and GID 65532 without
-                      privileges; a restore prefers the application's user. Root and other elevated
-                      settings are allowed only for backups and restores, in namespaces that allow
-                      privileged movers.
+                      privileges; backups and restores prefer the application's user. Root and other
+                      elevated settings are allowed only for backups and restores, in namespaces that
+                      allow privileged movers.
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:
@@ -862,7 +864,9 @@ spec:
                 description: When to copy.
                 properties:
                   cron:
-                    description: Five-field cron expression. `H` is a stable value derived from the object's UID.
+                    description: >-
+                      Five-field cron expression, or a macro such as `@daily`. `H` is a stable value
+                      derived from the object's UID.
                     maxLength: 128
                     minLength: 1
                     type: string
@@ -880,8 +884,12 @@ spec:
                 - cron
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.schedule.cron needs five fields: minute hour day month weekday"
-                  rule: self.cron.matches('^\\S+( +\\S+){4}$')
+                - message: >-
+                    spec.schedule.cron needs five fields (minute hour day month weekday) or a macro
+                    such as @daily
+                  rule: >-
+                    self.cron.matches('^(\\S+(
+                    +\\S+){4}|@(hourly|daily|midnight|weekly|monthly|yearly|annually))$')
                 - message: spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m
                   rule: "!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))"
               sourceRef:

@@ -420,9 +420,9 @@ spec:
                   securityContext:
                     description: >-
                       Container security context, as in a Pod. Defaults to UID and GID 65532 without
-                      privileges; a restore prefers the application's user. Root and other elevated
-                      settings are allowed only for backups and restores, in namespaces that allow
-                      privileged movers.
+                      privileges; backups and restores prefer the application's user. Root and other
+                      elevated settings are allowed only for backups and restores, in namespaces that
+                      allow privileged movers.
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:
@@ -884,7 +884,12 @@ spec:
                     nullable: true
                     properties:
                       tokenHash:
-                        description: "SHA-256 of a secret token, in lowercase hexadecimal. Starts a session: a pod that serves the files by port-forward to clients that have the token. The operator deletes the Restore when the session is idle, or after an hour. If unset, the Restore only finds the snapshot and records it in `status.resolved`."
+                        description: >-
+                          SHA-256 of a secret token, in lowercase hexadecimal. If set, the operator
+                          starts a pod that serves the backup's files by port-forward to clients that have the
+                          token. The operator deletes the Restore when this session is idle, or after an
+                          hour. If unset, the Restore only finds the snapshot and records it in
+                          `status.resolved`.
                         maxLength: 64
                         minLength: 64
                         nullable: true
@@ -1100,7 +1105,13 @@ spec:
                 properties:
                   name:
                     default: ""
-                    description: Name of the Job, in this object's namespace.
+                    description: Name of the Job.
+                    type: string
+                  namespace:
+                    description: >-
+                      Namespace of the Job, if the repository uses central movers. Otherwise the Job
+                      is in this object's namespace.
+                    nullable: true
                     type: string
                 type: object
               nextAttemptAt:

@@ -35,6 +35,9 @@ spec:
     - jsonPath: .status.conditions[?(@.type=='Ready')].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=='SourcesReady')].status
+      name: Sources
+      type: string
     - jsonPath: .spec.suspend
       name: Suspended
       type: boolean
@@ -770,9 +773,9 @@ spec:
                   securityContext:
                     description: >-
                       Container security context, as in a Pod. Defaults to UID and GID 65532 without
-                      privileges; a restore prefers the application's user. Root and other elevated
-                      settings are allowed only for backups and restores, in namespaces that allow
-                      privileged movers.
+                      privileges; backups and restores prefer the application's user. Root and other
+                      elevated settings are allowed only for backups and restores, in namespaces that
+                      allow privileged movers.
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:
@@ -1302,7 +1305,9 @@ spec:
                         nullable: true
                         properties:
                           cron:
-                            description: Five-field cron expression. `H` is a stable value derived from the object's UID.
+                            description: >-
+                              Five-field cron expression, or a macro such as `@daily`. `H` is a stable value
+                              derived from the object's UID.
                             maxLength: 128
                             minLength: 1
                             type: string
@@ -1367,7 +1372,9 @@ spec:
                         nullable: true
                         properties:
                           cron:
-                            description: Five-field cron expression. `H` is a stable value derived from the object's UID.
+                            description: >-
+                              Five-field cron expression, or a macro such as `@daily`. `H` is a stable value
+                              derived from the object's UID.
                             maxLength: 128
                             minLength: 1
                             type: string

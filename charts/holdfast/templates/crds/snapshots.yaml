@@ -418,12 +418,20 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
+                  restartedPod:
+                    description: >-
+                      One of `pods` that restarted or stopped while the source was being read or
+                      copied.
+                    nullable: true
+                    type: string
                   volumeSnapshotTaken:
                     description: Whether the VolumeSnapshot was taken before the `afterSnapshot` hooks started.
                     type: boolean
                 type: object
               interrupted:
-                description: Retry state of a backup that could not reach the repository.
+                description: >-
+                  Retry state of a backup that could not reach the repository, or that needs
+                  another user.
                 nullable: true
                 properties:
                   attempts:
@@ -437,6 +445,32 @@ spec:
                     description: Earliest time of the next retry.
                     format: date-time
                     type: string
+                  user:
+                    description: User that the retries run as, because the first user lacked permissions.
+                    nullable: true
+                    properties:
+                      fsGroup:
+                        description: The pod's `fsGroup`.
+                        format: int64
+                        nullable: true
+                        type: integer
+                      gid:
+                        description: Group ID.
+                        format: int64
+                        nullable: true
+                        type: integer
+                      supplementalGroups:
+                        description: The pod's `supplementalGroups`.
+                        items:
+                          format: int64
+                          type: integer
+                        type: array
+                      uid:
+                        description: User ID.
+                        format: int64
+                        nullable: true
+                        type: integer
+                    type: object
                 required:
                 - attempts
                 - jobUid
@@ -448,7 +482,13 @@ spec:
                 properties:
                   name:
                     default: ""
-                    description: Name of the Job, in this object's namespace.
+                    description: Name of the Job.
+                    type: string
+                  namespace:
+                    description: >-
+                      Namespace of the Job, if the repository uses central movers. Otherwise the Job
+                      is in this object's namespace.
+                    nullable: true
                     type: string
                 type: object
               observedGeneration:
@@ -647,7 +687,9 @@ spec:
                 nullable: true
                 properties:
                   bytesNew:
-                    description: Bytes added to the repository, if the engine reports them.
+                    description: >-
+                      Stored bytes that the previous snapshot of the same source does not have, if
+                      the engine reports them.
                     format: int64
                     nullable: true
                     type: integer
@@ -673,6 +715,9 @@ spec:
                     description: Files unchanged since the previous snapshot.
                     format: int64
                     type: integer
+                  firstOfSource:
+                    description: The source had no earlier snapshot, so `bytesNew` covers all of the data.
+                    type: boolean
                   sizeBytes:
                     default: 0
                     description: Logical bytes of the source.

@@ -155,8 +155,8 @@ spec:
                     type: string
                   cron:
                     description: >-
-                      Five-field cron expression. `H` is a stable value derived from the schedule's
-                      UID.
+                      Five-field cron expression, or a macro such as `@daily`. `H` is a stable value
+                      derived from the schedule's UID.
                     maxLength: 128
                     minLength: 1
                     type: string
@@ -195,8 +195,12 @@ spec:
                 - cron
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.schedule.cron needs five fields: minute hour day month weekday"
-                  rule: self.cron.matches('^\\S+( +\\S+){4}$')
+                - message: >-
+                    spec.schedule.cron needs five fields (minute hour day month weekday) or a macro
+                    such as @daily
+                  rule: >-
+                    self.cron.matches('^(\\S+(
+                    +\\S+){4}|@(hourly|daily|midnight|weekly|monthly|yearly|annually))$')
                 - message: spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m
                   rule: "!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))"
             required:
