@@ -215,7 +215,11 @@ fn backup_applies_exclusions_and_tags() {
 #[test]
 fn retried_backup_creates_no_duplicates() {
     let fixture = Fixture::new();
-    let first = fixture.back_up(0..2);
+    let mut first = fixture.back_up(0..2);
+    // Only the attempt that takes a snapshot knows what it added.
+    for taken in &mut first {
+        (taken.bytes_new, taken.first_of_source) = (None, false);
+    }
     // The Job died after two of four items and is retried.
     fs::write(fixture.path("source/new"), "written meanwhile").unwrap();
     let second = fixture.back_up(0..4);

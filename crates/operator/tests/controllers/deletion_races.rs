@@ -261,7 +261,11 @@ async fn absent_snapshot_without_recorded_repository_is_not_reported_as_deleted(
     assert_eq!(a["status"]["deletion"]["outcome"], "NotInRepository");
     assert!(a["status"]["deletion"]["attempts"].as_u64().unwrap_or(0) == 0);
     let journal = &fixture.journals()[0].1;
-    assert!(!journal.to_string().contains("confirmedAt"), "{journal}");
+    assert_eq!(
+        crate::fixture::record(journal)["confirmed"],
+        json!([]),
+        "{journal}"
+    );
     // The Snapshot is orphaned with a warning, and the Job is not retried.
     fixture.reconcile().await;
     assert!(fixture.server.get(&snapshot_path("a")).is_none());
