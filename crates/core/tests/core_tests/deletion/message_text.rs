@@ -39,7 +39,7 @@ fn hold_message_has_count_threshold_and_commands() {
         "2027-01-15T08:00:00Z",
         KEYS.skip_snapshot_cleanup,
         &acknowledge_command(KEYS, &nas(), t(0)),
-        "snapshot/m0000",
+        "kopiasnap/m0000",
     ] {
         assert!(message.contains(part), "{part} is missing in: {message}");
     }
