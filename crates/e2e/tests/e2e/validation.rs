@@ -241,6 +241,7 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
                 Some(json!({ "periodicRefresh": true, "refreshInterval": "5s" })),
             ),
             (kind, "spec.catalog", Some(json!({ "refreshInterval": "5m" }))),
+            (kind, "spec.deletionProtection.recoveryWindow", Some(json!("7d"))),
             (kind, "spec.create", Some(json!({ "encryption": "ROT13" }))),
             (kind, "spec.create", Some(json!({ "splitter": "AXE" }))),
             (kind, "spec.create", Some(json!({ "hash": "MD5" }))),
@@ -682,7 +683,6 @@ async fn out_of_range_values_are_rejected() -> Result<()> {
     );
     for (good, path, value) in [
         (&repository, "spec.deletionProtection.threshold", json!(-1)),
-        (&repository, "spec.deletionProtection.recoveryWindow", json!("7d")),
         (&repository, "spec.deletionProtection.recoveryWindow", json!(7)),
         (&schedule, "spec.failedJobsHistoryLimit", json!(-1)),
         (&repository, "spec.engine", json!("Borg")),
