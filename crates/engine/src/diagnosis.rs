@@ -13,7 +13,8 @@ const KNOWN: &[(ErrorClass, &[&str], &str, &str)] = &[
     (
         NotInitialized,
         &["repository not initialized in the provided storage"],
-        "the storage contains no repository",
+        // kopia tells the two apart only when it creates a repository.
+        "the storage contains no repository, or the bucket does not exist",
         "Check spec.backend, or set spec.create.enabled to create a repository",
     ),
     (

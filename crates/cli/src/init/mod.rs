@@ -396,8 +396,8 @@ fn failure(repository: &Repository) -> String {
         );
     }
     format!(
-        "Repository {name} is not ready: {}\nFix that, and run init again.",
-        submit::message(repository)
+        "Repository {name} is not ready: {}.\nFix that, and run init again.",
+        submit::message(repository).trim_end_matches('.')
     )
 }
 

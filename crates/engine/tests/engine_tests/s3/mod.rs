@@ -323,7 +323,10 @@ fn misconfigured_storage_is_reported_with_its_cause() {
             (over_tls(server), "plain HTTP"),
             (over_tls(with_tls(server).0), "caBundleRef"),
         ] {
-            let error = engine.open(&Location::S3(location), &password()).err().unwrap();
+            let error = engine
+                .initialize(&Location::S3(location), &password())
+                .err()
+                .unwrap();
             assert!(
                 error.plain().is_some_and(|text| text.contains(cause)),
                 "{cause}: {error:?}"
