@@ -54,7 +54,7 @@ async fn tutorial_works_as_written() -> Result<()> {
     run(&lab, nightly).await.map(drop)
 }
 
-/// These examples need the user's bucket, so they must get as far as asking for its credentials.
+/// These examples need the user's bucket, so each Repository must get as far as asking for its credentials.
 #[tokio::test]
 async fn examples_outside_the_tutorial_are_accepted() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
@@ -71,6 +71,7 @@ async fn examples_outside_the_tutorial_are_accepted() -> Result<()> {
             r#"kubectl apply {files}
             for ns in $(kubectl get {files} -o name | sed -n 's,^namespace/,,p'); do
               kubectl -n $ns wait kopiasp --all --timeout=2m --for=condition=Ready
+              [ -n "$(kubectl -n $ns get kopiarepo -o name)" ] || continue
               kubectl -n $ns wait kopiarepo --all --timeout=2m \
                 --for=jsonpath='{{.status.conditions[?(@.type=="Ready")].reason}}'=MissingCredentialsSecret
               kubectl holdfast doctor -n $ns | grep 'kubectl create secret'
