@@ -360,7 +360,7 @@ fn two_nodes(context: &Context) -> Result<Outcome> {
         name: NAME.to_owned(),
         kubeconfig: None,
         image_prefix: None,
-        set: Vec::new(),
+        set: vec!["features.centralMovers.enabled=true".to_owned()],
     })?;
     let engine = if deploy::has_kopia() { "Kopia" } else { "Restic" };
     let power = format!(

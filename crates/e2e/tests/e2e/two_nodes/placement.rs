@@ -42,6 +42,38 @@ async fn node_local_volume_is_staged_and_populated_on_its_node() -> Result<()> {
     app.end().await
 }
 
+#[tokio::test]
+async fn central_movers_follow_a_node_local_volume() -> Result<()> {
+    let Some(lab) = lab().await? else {
+        return Ok(());
+    };
+    let app = App::start(&lab, "central", LOCAL).await?;
+    let (ns, central) = (&app.s.namespace, holdfast_api::names::OPERATOR_NAMESPACE);
+    let mut secret = objects::secret(central, ns, objects::PASSWORD);
+    secret["stringData"]["AWS_ACCESS_KEY_ID"] = json!(holdfast_e2e::testkit::KEYS.0);
+    secret["stringData"]["AWS_SECRET_ACCESS_KEY"] = json!(holdfast_e2e::testkit::KEYS.1);
+    lab.create(secret).await?;
+    let repository = objects::repository_in_bucket("", ns, &format!("s3.{ns}.svc:80"), "shared/", ns);
+    let mut repository = objects::shared(repository, json!({ "list": [ns] }));
+    repository["spec"]["execution"] = json!({ "mode": "Central" });
+    // A central pod does not copy the application's tolerations.
+    repository["spec"]["moverDefaults"] =
+        json!({ "tolerations": [{ "key": "dedicated", "operator": "Exists" }] });
+    lab.create(repository).await?;
+    let mut policy = objects::policy(ns, "shared", ns, APP, None);
+    policy["spec"]["repository"]["kind"] = json!("ClusterRepository");
+    policy["spec"]["copyMethod"] = json!("Snapshot");
+    lab.create(policy).await?;
+    app.s.back_up("one", "shared").await?;
+    lab.create(app.restore("one", json!({ "populator": {} }))).await?;
+    app.deploy(restores::populated_pvc(ns, "one", "one"), LOCAL)
+        .await?;
+    app.verify_restore("one", "one", SECOND).await?;
+    let delete = format!("delete -n {central} clusterrepository/{ns} secret/{ns}");
+    app.end().await?;
+    kubectl(&lab, &delete).await.map(drop)
+}
+
 /// The node of each persistent cache.
 async fn cache_nodes(app: &App) -> Result<Vec<String>> {
     let api = app.s.lab.api::<PersistentVolumeClaim>(&app.s.namespace);
