@@ -53,7 +53,12 @@ pub(super) fn exempt(facts: &Facts, decision: &mut Decision, now: Timestamp) -> 
         })
     };
     let mut groups: BTreeMap<String, Vec<&SnapshotView>> = BTreeMap::new();
-    for view in facts.snapshots.iter().filter(|view| counts(view)) {
+    // A safety backup also holds the excluded files, so its size is not comparable.
+    for view in facts
+        .snapshots
+        .iter()
+        .filter(|view| counts(view) && !view.is_safety_backup())
+    {
         groups
             .entry(group(view).unwrap_or_default())
             .or_default()

@@ -343,7 +343,7 @@ async fn check_quota(connection: &Connection) -> Result<()> {
 fn confirm(connection: &Connection, workloads: &[Workload], plan: &Plan, yes: bool) -> Result<()> {
     let (pvc, time) = (&plan.pvc, plan.backup_time);
     tell!(
-        "This returns PVC {}/{pvc} to the backup of {time:.0}. Files are OVERWRITTEN, and newer files are DELETED.",
+        "This returns PVC {}/{pvc} to the backup of {time:.0}. Files are OVERWRITTEN, and newer or excluded files are DELETED.",
         connection.namespace
     );
     for workload in workloads {

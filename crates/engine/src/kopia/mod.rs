@@ -361,7 +361,9 @@ impl Connection {
         fs::read_dir(&request.read_from).map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
         let read_from = std::path::absolute(&request.read_from)
             .map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
-        let omitted = source_scan::omissions(&read_from, files, &request.options)?;
+        let tag = holdfast_protocol::metadata::BackupMetadata::from_tags(&request.tags);
+        let is_safety = tag.is_some_and(|tag| tag.safety);
+        let omitted = source_scan::omissions(&read_from, files, &request.options, is_safety)?;
         let arguments = create_arguments(request, &read_from, omitted);
         let result = self.run_backup(&context, arguments, None)?;
         self.created_snapshot(&context, request, &result)

@@ -4,7 +4,7 @@
 //! Other omissions are summarized for the Snapshot's status. Read errors are left for kopia to report.
 
 use super::policy::Files;
-use crate::{BackupOptions, EngineError, ErrorClass, request};
+use crate::{BackupOptions, EngineError, ErrorClass, SYSTEM_DIRECTORIES, request};
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use rayon::prelude::*;
 use std::collections::BTreeMap;
@@ -26,11 +26,12 @@ const NAMES_LIMIT: usize = 5;
 ///
 /// # Errors
 /// [`ErrorClass::SourceUnreadable`] if an included entry has a name that kopia cannot store, or an ignore file
-/// links to a path outside `root`.
+/// links to a path outside `root`. [`ErrorClass::Failed`] if the backup `needs_all_files`, but kopia would exclude one.
 pub(super) fn omissions(
     root: &Path,
     policy: &Files,
     options: &BackupOptions,
+    needs_all_files: bool,
 ) -> Result<Option<String>, EngineError> {
     let scan = Scan {
         root,
@@ -72,6 +73,14 @@ pub(super) fn omissions(
     if !found.invalid.is_empty() {
         return Err(invalid_names(&found.invalid));
     }
+    if let Some(path) = found.excluded.as_ref().filter(|_| needs_all_files) {
+        return Err(EngineError::new(
+            ErrorClass::Failed,
+            "a safety backup must hold every file that the rollback can delete",
+            format!("a .kopiaignore file or the repository's own kopia policy excludes {path}"),
+            "No snapshot was saved. Remove that rule",
+        ));
+    }
     let parts: Vec<String> = found
         .omitted
         .iter()
@@ -90,6 +99,8 @@ struct Directory {
 struct Findings {
     /// The count and the first path of each kind of omission.
     omitted: BTreeMap<&'static str, (usize, String)>,
+    /// The first entry that a rule or the size limit excludes, other than a system directory.
+    excluded: Option<String>,
     /// The paths whose names kopia cannot store.
     invalid: Vec<String>,
     /// The ignore files that link out of the volume. kopia would follow them, possibly to the mover's credentials.
@@ -110,6 +121,7 @@ impl Findings {
         for (kind, (count, example)) in other.omitted {
             self.omitted.entry(kind).or_insert((0, example)).0 += count;
         }
+        self.excluded = self.excluded.take().or(other.excluded);
         self.invalid.extend(other.invalid);
         self.outside_links.extend(other.outside_links);
         self.subdirectories.extend(other.subdirectories);
@@ -163,6 +175,9 @@ impl Scan<'_> {
                 .find(|rule| !rule.is_none())
                 .is_some_and(|rule| rule.is_ignore())
             {
+                if !SYSTEM_DIRECTORIES.iter().any(|name| path == root.join(name)) {
+                    found.excluded.get_or_insert_with(|| display(root, &path));
+                }
                 continue;
             }
             let name = entry.file_name();
@@ -190,6 +205,7 @@ impl Scan<'_> {
             }
         } else if self.policy.max_file_size > 0 && metadata.len() > self.policy.max_file_size {
             found.note("files over the repository's size limit", self.root, path);
+            found.excluded.get_or_insert_with(|| display(self.root, path));
         } else if metadata.nlink() > 1 {
             found.note("hard links, stored as copies", self.root, path);
         }

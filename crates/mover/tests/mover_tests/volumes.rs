@@ -42,6 +42,7 @@ on_both_engines!(
     skip_existing_is_rejected_until_an_unfinished_restore_is_replaced,
     half_restored_volume_is_backed_up_only_if_the_restore_was_of_selected_paths,
     undeletable_extra_file_fails_restore,
+    safety_backup_holds_every_file_or_fails,
     unreadable_extra_directory_is_reported_before_deleting,
     failed_backup_names_the_user_that_has_the_permissions,
     rollback_succeeds_on_an_ordinary_volume,
@@ -174,6 +175,39 @@ fn failed_backup_names_the_user_that_has_the_permissions(fixture: &Fixture, _: &
     fs::remove_dir(fixture.path("source/other")).unwrap();
     let run = run_as(1000);
     assert_eq!((run.class(), run.taken().len()), (None, 1), "{}", run.message);
+}
+
+fn safety_backup_holds_every_file_or_fails(fixture: &Fixture, _: &TakenSnapshot) {
+    fixture.directory("source/lost+found", 0o700);
+    let mut item = fixture.item("safety");
+    item.options.ignore = Some(vec!["/lost+found".to_owned()]);
+    let tag = r#"{"schema":1,"safety":true}"#;
+    item.tags.insert("kopiur-meta".to_owned(), tag.to_owned());
+    let back_up = || {
+        fixture.run_as(
+            1000,
+            Operation::Backup {
+                items: vec![item.clone()],
+            },
+        )
+    };
+    fs::write(fixture.path("source/.kopiaignore"), "sub\n").unwrap();
+    if fixture.engine == EngineKind::Kopia {
+        let run = back_up();
+        assert!(
+            run.taken().is_empty() && run.message.contains("excludes"),
+            "{}",
+            run.message
+        );
+        fs::write(fixture.path("source/.kopiaignore"), "absent\n").unwrap();
+    }
+    let run = back_up();
+    assert_eq!(run.class(), None, "{}", run.message);
+    succeed(
+        fixture,
+        named(fixture, &run.taken()[0], "r", Existing::Replace, &[]),
+    );
+    assert!(fixture.path("target/sub/b").exists());
 }
 
 fn rollback_succeeds_on_an_ordinary_volume(fixture: &Fixture, _: &TakenSnapshot) {

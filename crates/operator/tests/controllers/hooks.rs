@@ -130,8 +130,11 @@ async fn application_resumes_as_soon_as_the_volume_snapshot_is_taken() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn safety_backup_runs_no_hooks_and_is_tagged() {
+async fn safety_backup_runs_no_hooks_excludes_nothing_and_is_tagged() {
     let test = Test::freezing("Direct");
+    test.fixture.server.edit(&policy_path(), |p| {
+        p["spec"]["files"] = json!({ "ignoreRules": ["/pgdata"], "ignoreCacheDirs": true })
+    });
     test.fixture.server.edit(&snapshot_path("a"), |s| {
         s["metadata"]["annotations"] = json!({ names::SAFETY_BACKUP: "true" })
     });
@@ -141,6 +144,10 @@ async fn safety_backup_runs_no_hooks_and_is_tagged() {
         .as_str()
         .unwrap();
     assert!(tag.contains(r#""safety":true"#), "{tag}");
+    assert_eq!(
+        work["operation"]["backup"]["items"][0]["options"],
+        json!({ "ignore": ["/lost+found", "/@eaDir", "/.snapshot", "/.zfs"], "ignoreCacheDirs": false })
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -287,7 +287,10 @@ async fn start(
         source,
         tags: spec.tags.clone().into_iter().chain([metadata.tag()]).collect(),
         description: spec.description.clone(),
-        options: backup_options(policy),
+        options: match metadata.safety {
+            true => without_exclusions(backup_options(policy)),
+            false => backup_options(policy),
+        },
         default_user: jobs::security::default_user(view, &inputs.mover, repository),
     }];
     let (owner, name) = (Owner::of(view), job_name(&view.key().name));
@@ -412,6 +415,18 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
     })
     .await?;
     Ok(Next::After(Duration::from_secs(20)))
+}
+
+/// A safety backup must hold everything that its rollback can delete, which is all but these directories.
+fn without_exclusions(options: BackupOptions) -> BackupOptions {
+    let never_deleted = ["/lost+found", "/@eaDir", "/.snapshot", "/.zfs"];
+    BackupOptions {
+        ignore: Some(never_deleted.map(str::to_owned).into()),
+        ignore_cache_dirs: Some(false),
+        ignore_file_errors: false,
+        ignore_dir_errors: false,
+        ..options
+    }
 }
 
 fn backup_options(policy: &SnapshotPolicySpec) -> BackupOptions {

@@ -53,11 +53,15 @@ async fn stateful_set_is_rolled_back_and_the_rollback_is_undone() -> Result<()> 
         "mkdir lost+found && chown 0:0 lost+found && chmod 700 lost+found",
     )
     .await?;
-    lab.create(default_policy(ns, "v0-wiki-0")).await?;
+    let mut policy = default_policy(ns, "v0-wiki-0");
+    policy["spec"]["files"] = json!({ "ignoreRules": ["/lost+found", "/excluded"] });
+    lab.create(policy).await?;
     s.back_up("one", "wiki").await?;
 
     let changed = wiki
-        .exec(&format!("rm -r keys && echo file > keys && {WRITE} && {LIST}"))
+        .exec(&format!(
+            "rm -r keys && echo file | tee keys > excluded && {WRITE} && {LIST}"
+        ))
         .await?;
     let tenant = User::new(s)?.with_role(s, "tenant", "edit").await?;
     let output = tenant
