@@ -1,5 +1,5 @@
 // A CSI driver for tests: a volume is a btrfs subvolume, a snapshot a read-only btrfs snapshot.
-// One node; the sizes of file systems are recorded and not enforced. All state is under -root.
+// The sizes of file systems are recorded and not enforced. All state is under -root.
 package main
 
 import (
