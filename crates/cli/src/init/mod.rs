@@ -166,6 +166,10 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             bail!("{}", failure(&repository));
         }
     }
+    let at_risk = conditions::get(repository.conditions(), conditions::STORAGE_AT_RISK);
+    if let Some(risk) = at_risk.filter(|risk| risk.status == "True") {
+        flags.say(&format!("Warning: {}\n", crate::output::printable(&risk.message)))?;
+    }
     flags.say(&summary(&repository))?;
     if flags.output.is_structured() {
         return flags.output.serialize(&repository);
