@@ -60,12 +60,12 @@ impl Remedy {
             }
             Self::WaitForExpiry => {
                 "retention pruned these snapshots; their size counts until they leave the recycle bin, \
-                 usually within a day"
+                 usually within a day, or until an approver runs `kubectl holdfast purge`"
             }
             Self::DeleteFromRepository => {
                 "snapshots that are retained or in the recycle bin (see `kubectl holdfast deletions`): an \
-                 approver can delete them now with `kubectl holdfast purge`, or an administrator can \
-                 exclude the data from the quota with `kubectl holdfast quota write-off`"
+                 approver can delete them now with `kubectl holdfast purge`; if their repository no \
+                 longer exists, an administrator can run `kubectl holdfast quota write-off`"
             }
             Self::ShortenRetention => {
                 "bucket directories with backup data and WAL that restores may need: shorten the driver's \

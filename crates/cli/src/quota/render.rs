@@ -151,8 +151,8 @@ fn details(namespace: &Namespace, all: &[Namespace], wide: bool, style: Style) -
         text.push_str(&format!(
             "\n{}\n",
             style.bad(
-                "The limit is reached. With the Helm value quota.enforcement=true, new Snapshots wait and \
-                 new BackupJobs are rejected. Restores still run."
+                "The limit is reached. With the Helm value quota.enforcement=true, new BackupJobs are \
+                 rejected, and new Snapshots wait unless retention makes room for them. Restores still run."
             )
         ));
     }
@@ -185,6 +185,13 @@ fn details(namespace: &Namespace, all: &[Namespace], wide: bool, style: Style) -
             "\nSnapshots are charged their stored size. Their logical size is {}.\n",
             bytes(namespace.parts.logical)
         ));
+        // Tenants cannot read the quota records, so they get no suggestions that would show this share.
+        if namespace.parts.retained > 0 && namespace.suggestions.is_empty() {
+            text.push_str(&format!(
+                "The recycle bin and other retained data use {} of the quota.\n",
+                bytes(namespace.parts.retained)
+            ));
+        }
     }
     if !namespace.consumers.is_empty() {
         let mut table = new_table(&["CONSUMER", "SIZE", "COUNT"]);
@@ -313,25 +320,25 @@ fn render_suggestion(suggestion: &Suggestion, style: Style) -> String {
         suggestion.instructions
     );
     match suggestion.remedy {
-        Remedy::DeleteBytes
-        | Remedy::DeleteBytesAndWriteOff
-        | Remedy::CheckDriver
-        | Remedy::DeleteFromRepository => text.push_str(&format!(
-            "    {}\n",
-            style.strong(&format!(
-                "kubectl holdfast quota write-off {}{}",
-                suggestion.names.join(" "),
-                if suggestion.artifacts > u64::try_from(suggestion.names.len()).unwrap_or(u64::MAX) {
-                    " ..."
-                } else {
-                    ""
-                }
+        Remedy::DeleteBytes | Remedy::DeleteBytesAndWriteOff | Remedy::CheckDriver => {
+            text.push_str(&format!(
+                "    {}\n",
+                style.strong(&format!(
+                    "kubectl holdfast quota write-off {}{}",
+                    suggestion.names.join(" "),
+                    if suggestion.artifacts > u64::try_from(suggestion.names.len()).unwrap_or(u64::MAX) {
+                        " ..."
+                    } else {
+                        ""
+                    }
+                ))
             ))
-        )),
+        }
         Remedy::WaitForDriver
         | Remedy::WaitForExpiry
         | Remedy::ShortenRetention
         | Remedy::DeleteSnapshots
+        | Remedy::DeleteFromRepository
         | Remedy::DeleteBackups
         | Remedy::DeleteBackupsAndBytes
         | Remedy::DeleteBackupsAndWriteOff => {}

@@ -50,7 +50,7 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
     let note = if replaces.is_empty() {
         ""
     } else {
-        " The usage shown is that expected after this backup and its prune."
+        " The usage shown allows for the snapshots that retention will prune after this backup."
     };
     let run = Run {
         snapshot: usage::fact(&ctx.cache, view),
@@ -95,9 +95,10 @@ fn advice(ctx: &Context, namespace: &str, repository: &RepositoryView) -> String
             |at| format!("the next expires at {at}"),
         );
         text = format!(
-            "The recycle bin's share is {} in {} deleted snapshots; {next}. ",
+            "The recycle bin's share is {} in {} deleted snapshot{}; {next}. ",
             holdfast_core::units::bytes(quota.charged(namespace, &locations)),
-            entries.len()
+            entries.len(),
+            if entries.len() == 1 { "" } else { "s" }
         );
     }
     if conditions::is_true(&repository.status.conditions, conditions::MASS_DELETION_HELD) {
