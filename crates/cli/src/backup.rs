@@ -10,6 +10,7 @@ use holdfast_api::{Snapshot, SnapshotPolicy, conditions, names};
 use holdfast_cache::retention::{counted, keep};
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::retain;
+use indicatif::ProgressDrawTarget;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
@@ -98,19 +99,33 @@ async fn wait(connection: &Connection, snapshot: Snapshot, deadline: Option<Inst
         let mut checks = 0;
         loop {
             tokio::time::sleep(BLOCKED_INTERVAL).await;
-            let cause = match api.get(&name).await {
-                Ok(current) => blocker(connection, &current).await,
-                Err(_) => None,
+            let (cause, progress) = match api.get(&name).await {
+                Ok(current) => (blocker(connection, &current).await, submit::message(&current)),
+                Err(_) => (None, String::new()),
             };
             checks = if cause.is_some() { checks + 1 } else { 0 };
             if let Some(cause) = cause.filter(|_| checks >= BLOCKED_CHECKS) {
-                return cause;
+                // A progress bar is erased, but the progress lines that replace it without a terminal remain.
+                let printed = ProgressDrawTarget::stderr()
+                    .is_hidden()
+                    .then_some(progress.as_str());
+                return blocked_message(&title, &printable(&cause), printed);
             }
         }
     };
     tokio::select! {
         finished = submit::wait(connection, snapshot, deadline, true) => finished,
-        cause = blocked => bail!("{title} cannot run: {}\nThe backup starts by itself once that is fixed.", printable(&cause)),
+        message = blocked => bail!("{message}"),
+    }
+}
+
+/// The error of a blocked backup. It does not repeat a cause that was `printed` as the last progress line.
+fn blocked_message(title: &str, cause: &str, printed: Option<&str>) -> String {
+    let next = "The backup starts by itself once that is fixed.";
+    if printed == Some(cause) {
+        format!("{title} cannot run for the reason above. {next}")
+    } else {
+        format!("{title} cannot run: {cause}\n{next}")
     }
 }
 
@@ -260,6 +275,14 @@ fn manifest(policy: &SnapshotPolicy, args: &Args) -> Result<Value> {
 mod tests {
     use super::*;
     use crate::forecast::tests::{cluster, now, snapshot};
+
+    #[test]
+    fn cause_of_a_blocked_backup_is_printed_once() {
+        for (printed, expected) in [(Some("No room."), false), (Some("Waiting."), true), (None, true)] {
+            let message = blocked_message("snapshot/x", "No room.", printed);
+            assert_eq!(message.contains("No room."), expected, "{message}");
+        }
+    }
 
     #[test]
     fn second_backup_of_a_day_displaces_the_first_unless_keep_latest_is_set() {

@@ -63,18 +63,21 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
         .iter()
         .filter(|limit| limit.used >= Some(limit.hard))
     {
-        // Retention can keep a policy running exactly at the limit. A Snapshot that has to wait reports that itself.
+        // Retention can keep a policy running at the limit, and the usage exceeds the limit between a backup and its
+        // prune. A Snapshot that has to wait reports the error itself.
         let has_policy = policies
             .iter()
             .any(|policy| policy.metadata.namespace.as_ref() == Some(&limit.namespace));
-        let may_run = has_policy && limit.used == Some(limit.hard);
-        let severity = if may_run || inventory.quota_enforced == Some(false) {
+        let severity = if has_policy || inventory.quota_enforced == Some(false) {
             Warning
         } else {
             Error
         };
         let object = format!("resourcequota/{} -n {}", limit.name, limit.namespace);
         let effect = match inventory.quota_enforced {
+            Some(true) | None if has_policy => {
+                "Backups still run if retention prunes an older backup in exchange."
+            }
             Some(true) => "The quota is enforced, so backups that add to the usage do not run.",
             Some(false) => "Backups still run, because the Helm value quota.enforcement is false.",
             None => "If the quota is enforced, backups that add to the usage do not run.",
@@ -508,6 +511,25 @@ mod tests {
             let found = all(&inventory, "ops", now());
             assert_eq!(found[0].severity, expected);
             assert!(found[0].message.contains(text), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn usage_above_the_limit_before_a_prune_is_a_warning() {
+        let mut inventory = Inventory::default();
+        inventory.insert("SnapshotPolicy", "app", 1, json!({ "sources": [] }), json!(null));
+        let spec = json!({ "hard": { "backups.cozystack.io/count": "3" } });
+        let status = json!({ "used": { "backups.cozystack.io/count": "4" } });
+        inventory.insert("ResourceQuota", "q", 1, spec, status);
+        for enforced in [Some(true), None] {
+            inventory.quota_enforced = enforced;
+            let found = all(&inventory, "ops", now());
+            let quota = found.iter().find(|one| one.reason == "QuotaExceeded").unwrap();
+            assert_eq!(quota.severity, Warning);
+            assert!(
+                quota.message.contains("4 of 3. Backups still run if"),
+                "{found:?}"
+            );
         }
     }
 

@@ -276,6 +276,14 @@ async fn binned_snapshots_stay_charged_and_routine_prunes_free_their_count() {
     assert_eq!(cluster.used().await, (300, 2));
     assert_eq!(cluster.request("b").await, "QuotaExceeded");
     let waiting = cluster.fixture.server.get(&snapshot_path("b")).unwrap();
+    let share = "The recycle bin's share is 1 deleted snapshot; the next expires at 20";
+    cluster
+        .fixture
+        .assert_cause(&waiting, "Ready", "QuotaExceeded", share);
+
+    cluster.limit(json!({ QUOTA_SIZE: "100" })).await;
+    assert_eq!(cluster.reconcile("b").await, "QuotaExceeded");
+    let waiting = cluster.fixture.server.get(&snapshot_path("b")).unwrap();
     let share = "The recycle bin's share is 200 B in 2 deleted snapshots; the next expires at 20";
     cluster
         .fixture

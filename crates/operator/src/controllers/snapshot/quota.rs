@@ -11,6 +11,7 @@ use crate::cache::{identity, keys, retention};
 use crate::context::Context;
 use crate::jobs::{StartError, blocked};
 use crate::repository::{scan, usage};
+use holdfast_api::bin::Cause;
 use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{RecordedSnapshot, Resolved, SnapshotPhase, Timing};
 use holdfast_api::{conditions, names};
@@ -68,7 +69,9 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
                 // The usage may be an estimate that a measurement lowers.
                 request_scan(ctx, &inputs.repository, created.0).await;
             }
-            let advice = advice(ctx, &namespace, &inputs.repository);
+            // The message names only the exceeded limits.
+            let size_exceeded = message.contains(names::QUOTA_SIZE);
+            let advice = advice(ctx, &namespace, &inputs.repository, size_exceeded);
             let message = format!(
                 "The backup is waiting: {message}.{note} {advice} For details: kubectl holdfast quota -n {namespace}"
             );
@@ -81,10 +84,12 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
     }
 }
 
-/// Says how much of the usage is in the recycle bin, and how to free quota.
-fn advice(ctx: &Context, namespace: &str, repository: &RepositoryView) -> String {
+/// Says how much of the exceeded limit is used by the recycle bin, and how to free quota.
+fn advice(ctx: &Context, namespace: &str, repository: &RepositoryView, size_exceeded: bool) -> String {
     let mut text = String::new();
-    let entries = ctx.cache.bin_entries_in(namespace);
+    let mut entries = ctx.cache.bin_entries_in(namespace);
+    // Routine prunes count only toward the size limit.
+    entries.retain(|entry| size_exceeded || entry.spec.cause != Cause::Routine);
     if let Some(quota) = ctx.quota.get().filter(|_| !entries.is_empty()) {
         let binned = entries.iter().map(|entry| &entry.spec.snapshot);
         let locations = Vec::from_iter(binned.map(|snapshot| location(&snapshot.unique_id, &snapshot.id)));
@@ -94,9 +99,16 @@ fn advice(ctx: &Context, namespace: &str, repository: &RepositoryView) -> String
             || "none expires without approval".to_owned(),
             |at| format!("the next expires at {at}"),
         );
+        let size = if size_exceeded {
+            format!(
+                "{} in ",
+                holdfast_core::units::bytes(quota.charged(namespace, &locations))
+            )
+        } else {
+            String::new()
+        };
         text = format!(
-            "The recycle bin's share is {} in {} deleted snapshot{}; {next}. ",
-            holdfast_core::units::bytes(quota.charged(namespace, &locations)),
+            "The recycle bin's share is {size}{} deleted snapshot{}; {next}. ",
             entries.len(),
             if entries.len() == 1 { "" } else { "s" }
         );
