@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
 use std::io::Read;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 /// kopia reads an entry with this suffix as a reference to repository data.
@@ -51,6 +51,7 @@ pub(super) fn omissions(
     let mut level = vec![Directory {
         path: root.to_owned(),
         rules: Vec::new(),
+        is_ignored: false,
     }];
     while !level.is_empty() {
         let scanned: Vec<Findings> = level
@@ -93,6 +94,18 @@ struct Directory {
     path: PathBuf,
     /// The ignore rules of its ancestors, outermost first.
     rules: Vec<Arc<Gitignore>>,
+    /// Whether the rules exclude it. Its ignore files are still checked, because kopia may read a rule differently.
+    is_ignored: bool,
+}
+
+impl Directory {
+    fn ignored(path: PathBuf) -> Self {
+        Self {
+            path,
+            rules: Vec::new(),
+            is_ignored: true,
+        }
+    }
 }
 
 #[derive(Default)]
@@ -143,9 +156,17 @@ impl Scan<'_> {
                 found.outside_links.push(display(root, &file));
                 return found;
             }
-            if file.is_file() {
+            if file.is_file() && !directory.is_ignored {
                 found.note("matches of ignore files", root, &file);
             }
+        }
+        if directory.is_ignored {
+            let entries = fs::read_dir(path).into_iter().flatten().flatten();
+            let directories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+            found
+                .subdirectories
+                .extend(directories.map(|entry| Directory::ignored(entry.path())));
+            return found;
         }
         self.attributes(path, &mut found);
         if self.policy.ignore_cache_dirs != Some(false) && is_cache(path) {
@@ -178,6 +199,9 @@ impl Scan<'_> {
                 if !SYSTEM_DIRECTORIES.iter().any(|name| path == root.join(name)) {
                     found.excluded.get_or_insert_with(|| display(root, &path));
                 }
+                if is_dir && !self.is_never_read(&path) {
+                    found.subdirectories.push(Directory::ignored(path));
+                }
                 continue;
             }
             let name = entry.file_name();
@@ -189,12 +213,31 @@ impl Scan<'_> {
             }
             if is_dir {
                 let rules = directory.rules.clone();
-                found.subdirectories.push(Directory { path, rules });
+                found.subdirectories.push(Directory {
+                    path,
+                    rules,
+                    is_ignored: false,
+                });
             } else if let Ok(metadata) = entry.metadata() {
                 self.file(&path, &metadata, &mut found);
             }
         }
         found
+    }
+
+    /// Whether a literal rule excludes this system directory, and no rule can include it again. Such a directory can
+    /// hold many copies of the volume.
+    fn is_never_read(&self, directory: &Path) -> bool {
+        let rules = &self.policy.ignore;
+        let is_listed =
+            |name: &&str| directory == self.root.join(name).as_path() && rules.contains(&format!("/{name}"));
+        let may_negate = |name: &String| {
+            let file = self.root.join(name);
+            file.is_file() && fs::read(&file).ok().is_none_or(|text| text.contains(&b'!'))
+        };
+        SYSTEM_DIRECTORIES.iter().any(is_listed)
+            && !rules.iter().any(|rule| rule.contains('!'))
+            && !self.policy.ignore_dot_files.iter().any(may_negate)
     }
 
     /// Inspects any entry other than a directory.
@@ -245,16 +288,33 @@ fn rules(directory: &Path, given: &[String], file_names: &[String]) -> Gitignore
         .map(String::as_str)
         .chain(texts.iter().flat_map(|text| text.lines()));
     let mut rules = GitignoreBuilder::new(directory);
-    // Dropping a rule only makes the scan stricter. kopia does not read `[^` as a negation.
+    // kopia does not read `[^` as a negation.
     for rule in lines.filter(|rule| !rule.contains("[^")) {
         let _ = rules.add_line(None, &request::escape_braces(rule));
     }
     rules.build().unwrap_or_else(|_| Gitignore::empty())
 }
 
+/// Whether the link leads to an entry of the volume without leaving it or passing another link. A path through `/proc`
+/// could resolve differently for kopia.
 fn is_within(root: &Path, link: &Path) -> bool {
-    let resolved = root.canonicalize().ok().zip(link.canonicalize().ok());
-    resolved.is_some_and(|(root, target)| target.starts_with(root))
+    let (Ok(target), Some(parent)) = (fs::read_link(link), link.parent()) else {
+        return false;
+    };
+    let joined = parent.join(target);
+    let Ok(relative) = joined.strip_prefix(root) else {
+        return false;
+    };
+    let mut path = root.to_owned();
+    relative.components().all(|part| match part {
+        Component::Normal(name) => {
+            path.push(name);
+            path.symlink_metadata().is_ok_and(|found| !found.is_symlink())
+        }
+        Component::ParentDir => path.as_path() != root && path.pop(),
+        Component::CurDir => true,
+        Component::RootDir | Component::Prefix(_) => false,
+    })
 }
 
 fn is_cache(directory: &Path) -> bool {
@@ -275,5 +335,49 @@ fn display(root: &Path, path: &Path) -> String {
         _ if text.is_empty() => "the root directory".to_owned(),
         0 => text,
         excess => format!("…{}", &text[excess..]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// Scans a volume whose root has the ignore file `rules`, and in which `link` points to `target`.
+    fn is_rejected(rules: &str, link: &str, target: &str) -> bool {
+        let volume = tempfile::tempdir().unwrap();
+        let (root, link) = (volume.path(), volume.path().join(link));
+        fs::create_dir_all(link.parent().unwrap()).unwrap();
+        fs::write(root.join(".kopiaignore"), rules).unwrap();
+        std::os::unix::fs::symlink("/proc/self/root", root.join("outside")).unwrap();
+        std::os::unix::fs::symlink(target.replace("ROOT", root.to_str().unwrap()), &link).unwrap();
+        let policy = Files {
+            ignore: vec!["/.zfs".to_owned()],
+            ignore_dot_files: vec![".kopiaignore".to_owned()],
+            ..Files::default()
+        };
+        omissions(root, &policy, &BackupOptions::default(), false).is_err()
+    }
+
+    /// kopia quotes a line of an ignore file that it cannot parse, so a link could reveal the password.
+    #[test]
+    fn ignore_file_cannot_link_out_of_the_volume() {
+        for (rules, link, target, expected) in [
+            ("", "d/.kopiaignore", "../.kopiaignore", false),
+            ("", "d/.kopiaignore", "ROOT/.kopiaignore", false),
+            ("", "d/.kopiaignore", "../..", true),
+            ("", "d/.kopiaignore", "/proc/self/rootROOT/.kopiaignore", true),
+            ("", "d/.kopiaignore", "../outsideROOT/.kopiaignore", true),
+            // Only kopia includes the directory again.
+            ("d\n![^d]", "d/e/.kopiaignore", "/proc/self/environ", true),
+            ("![^.]zfs", ".zfs/.kopiaignore", "/proc/self/environ", true),
+            ("d", ".zfs/.kopiaignore", "/proc/self/environ", false),
+        ] {
+            assert_eq!(
+                is_rejected(rules, link, target),
+                expected,
+                "{rules:?}, {link} -> {target}"
+            );
+        }
     }
 }
