@@ -293,7 +293,21 @@ pub async fn reclaim_staged_volumes(ctx: &Context) -> Result<(), Error> {
             continue;
         };
         stop_retaining_content(ctx, &content).await?;
-        let snapshot = find(&api(ctx, namespace, &volume_snapshots()), name).await?;
+        let snapshots = api(ctx, namespace, &volume_snapshots());
+        let snapshot = find(&snapshots, name).await?;
+        // `kubectl delete --cascade=orphan` leaves a VolumeSnapshot that no quota covers and the tenant may not delete.
+        let is_orphaned = |snapshot: &DynamicObject| {
+            snapshot.uid().as_deref() == Some(uid)
+                && snapshot.labels().get(names::MANAGED_BY_LABEL).map(String::as_str)
+                    == Some(names::MANAGED_BY)
+                && snapshot.owner_references().is_empty()
+                && snapshot.metadata.deletion_timestamp.is_none()
+        };
+        if snapshot.as_ref().is_some_and(is_orphaned) {
+            ctx.writer
+                .delete(&snapshots, name, uid, None, PropagationPolicy::Background)
+                .await?;
+        }
         if snapshot.is_none_or(|snapshot| snapshot.uid().as_deref() != Some(uid)) {
             let (name, uid) = (content.name_any(), content.uid().unwrap_or_default());
             ctx.writer

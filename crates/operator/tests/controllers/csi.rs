@@ -370,6 +370,20 @@ async fn only_orphaned_contents_of_a_copy_are_deleted() {
     assert_eq!(fixture.server.get(&format!("{CONTENTS}/snapcontent-1")), None);
 }
 
+#[tokio::test]
+async fn volume_snapshot_that_lost_its_owner_is_deleted() {
+    let owner = json!({ "apiVersion": "v1", "kind": "Snapshot", "name": "a", "uid": "u-a" });
+    for (owners, stays) in [(json!([owner]), true), (json!([]), false)] {
+        let fixture = csi(json!({}));
+        let labels = json!({ holdfast_api::names::MANAGED_BY_LABEL: holdfast_api::names::MANAGED_BY });
+        let metadata = json!({ "name": NAME, "uid": "4", "labels": labels, "ownerReferences": owners });
+        fixture.server.put(SNAPSHOT, json!({ "metadata": metadata }));
+        retained_content(&fixture, "snapcontent-4", NAME, "4");
+        reclaim_staged_volumes(&fixture.ctx).await.unwrap();
+        assert_eq!(fixture.server.get(SNAPSHOT).is_some(), stays, "{owners}");
+    }
+}
+
 /// Runs a backup in which write number `at` meets `fault`, with a new operator for each reconcile. Returns the number
 /// of writes.
 async fn back_up_with_fault(at: usize, fault: Handling, result: &str) -> usize {
