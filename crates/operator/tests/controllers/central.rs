@@ -476,6 +476,23 @@ async fn job_in_the_tenants_namespace_counts_for_nothing() {
 }
 
 #[tokio::test]
+async fn backup_whose_result_is_lost_requests_a_scan() {
+    for is_force_deleted in [true, false] {
+        let fixture = backup(json!({}));
+        let (path, _) = start(&fixture, names::OP_BACKUP).await;
+        let due = || fixture.server.get(SHARED).unwrap()["status"]["catalog"]["scanDue"].clone();
+        assert_eq!(due(), Value::Null);
+        if is_force_deleted {
+            fixture.server.remove(&snapshot_path("a"));
+        } else {
+            fixture.end(&path, "", false);
+        }
+        assert!(reconcile(&fixture).await);
+        assert!(due().is_object(), "force-deleted: {is_force_deleted}");
+    }
+}
+
+#[tokio::test]
 async fn pin_runs_centrally() {
     let fixture = backup(json!({}));
     fixture.server.edit(&snapshot_path("a"), |snapshot| {

@@ -137,6 +137,9 @@ pub async fn record(
         output
     };
     vanished::report(ctx, view, output, now).await?;
+    if output.outcome().is_err() {
+        Box::pin(super::central::scan_for_lost_result(ctx, job)).await;
+    }
     // Clean up first, because the Job is not reconciled again. A failure must not cost the result.
     let released = Box::pin(super::central::source::release(ctx, job)).await;
     match cleanup(ctx, view).await.and(released) {
