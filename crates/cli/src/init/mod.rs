@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use holdfast_api::backend::{Backend, BackendSecret};
+use holdfast_api::backend::{Backend, BackendSecret, Storage};
 use holdfast_api::repository::{Engine, RepositorySpec};
 use holdfast_api::{Repository, conditions, names};
 use holdfast_core::reasons::Reason;
@@ -216,10 +216,21 @@ fn manifest(args: &Args, namespace: &str, name: &str, old: Option<&Repository>) 
 fn address(spec: &RepositorySpec) -> String {
     let storage = spec.backend.storage();
     let location = storage.location().map(|at| at.to_string()).unwrap_or_default();
-    let details = storage
-        .address_details()
-        .map(|text| format!("{text}, "))
-        .unwrap_or_default();
+    let details = storage.address_details();
+    // Users copy the URL into `init --existing`, so the account and the user go where `init` expects them.
+    let (location, details) = if let Storage::Azure(at) = storage {
+        (
+            location.replacen("://", &format!("://{}/", at.storage_account), 1),
+            None,
+        )
+    } else if let Storage::Sftp(at) = storage {
+        (location.replacen("://", &format!("://{}@", at.username), 1), None)
+    } else if matches!(storage, Storage::WebDav(at) if at.url.starts_with("http://")) {
+        (location.replacen("://", "+http://", 1), None)
+    } else {
+        (location, details)
+    };
+    let details = details.map(|text| format!("{text}, ")).unwrap_or_default();
     format!("{location} ({details}{:?})", spec.engine)
 }
 
@@ -482,6 +493,19 @@ mod tests {
             existing.create.is_none() && existing.maintenance.is_none(),
             "{existing:?}"
         );
+    }
+
+    #[test]
+    fn printed_url_is_the_one_that_init_accepts() {
+        for url in [
+            "azure://account/container/shop/",
+            "sftp://backup@nas:2222/tank/shop",
+            "webdav://nas/shop",
+            "webdav+http://nas:8080/shop",
+        ] {
+            let spec = repository(&format!("init {url}")).spec;
+            assert_eq!(address(&spec), format!("{url} (Kopia)"));
+        }
     }
 
     #[test]
