@@ -11,6 +11,15 @@ use crate::demo::EngineName;
 use crate::drill::{self, Drill};
 use crate::{bench, chart, cluster, demo, deploy, docs, generate, image, paths, sh};
 
+/// The benchmark stages, with the strings that select their parts.
+const BENCHMARKS: [(&str, &[&str]); 5] = [
+    ("bench-load", &["wave", "drain/", "fleet/schedules"]),
+    ("bench-fleet", &["fleet/scale"]),
+    ("bench-quota", &["account/"]),
+    ("bench-restic", &["small-restic", "large-restic"]),
+    ("bench-kopia", &["small-kopia", "large-kopia"]),
+];
+
 /// Arguments of `devtools stage`. Those after `results` are the same as in `cargo xtask test`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -46,10 +55,12 @@ pub fn run(args: Args) -> Result<()> {
         "disaster" => disaster(),
         "migration" => migration(),
         "corpus" => corpus(),
-        "faults" => faults(),
         "soak" => soak(),
-        "bench" => bench(context),
-        _ => bail!("devtools has no stage {stage}"),
+        "bench-kopia" if !deploy::has_kopia() => Ok(Outcome::skip(stage, NO_KOPIA)),
+        _ => match BENCHMARKS.iter().find(|(name, _)| *name == stage) {
+            Some((_, parts)) => bench(context, parts),
+            None => bail!("devtools has no stage {stage}"),
+        },
     };
     let outcome = outcome.unwrap_or_else(|error| Outcome::of(stage, Err(error)));
     Ok(std::fs::write(
@@ -168,27 +179,18 @@ fn corpus() -> Result<Outcome> {
     Ok(run_drill("corpus", &Drill::Corpus { setups: Vec::new() }))
 }
 
-fn faults() -> Result<Outcome> {
-    let drill = Drill::Faults {
-        names: Vec::new(),
-        keep: false,
-    };
-    let Some(reason) = drill::upgrade_unavailable(&paths::workspace()?).filter(|_| deploy::has_kopia())
-    else {
-        return Ok(run_drill("faults", &drill));
-    };
-    let mut outcome = Outcome::skip("faults: upgrade", reason);
-    outcome.check("faults", drill::run(&drill));
-    Ok(outcome)
-}
-
+/// The soak includes everything that `cargo xtask drill faults` checks.
 fn soak() -> Result<Outcome> {
     let drill = Drill::Soak {
         seed: 1,
         minutes: drill::SOAK_MINUTES,
         keep: false,
     };
-    Ok(run_drill("soak", &drill))
+    let mut outcome = run_drill("soak", &drill);
+    if let Some(reason) = drill::upgrade_unavailable(&paths::workspace()?) {
+        outcome.0.extend(Outcome::skip("soak: upgrade", reason).0);
+    }
+    Ok(outcome)
 }
 
 fn run_drill(name: &str, drill: &Drill) -> Outcome {
@@ -199,12 +201,35 @@ fn run_drill(name: &str, drill: &Drill) -> Outcome {
     }
 }
 
-/// Runs the benchmarks. A documented miss of a goal is reported as skipped; a regression fails the stage.
-fn bench(context: &Context) -> Result<Outcome> {
-    let mut outcome = Outcome::of("bench", Ok(()));
-    for miss in bench::check_for_regressions(&bench::Args::unrecorded(&context.args.filter))? {
+/// Runs the benchmark parts that the name filter selects, or else `parts`. A documented miss of a goal is reported as
+/// skipped; a regression fails the stage.
+fn bench(context: &Context, parts: &[&str]) -> Result<Outcome> {
+    let mut filters = context.args.filter.clone();
+    if filters.is_empty() {
+        filters.extend(parts.iter().map(|&part| part.to_owned()));
+    }
+    let mut outcome = Outcome::of(&context.args.stage, Ok(()));
+    for miss in bench::check_for_regressions(&bench::Args::unrecorded(&filters))? {
         let reason = "goal missed, as explained in docs/benchmarks.md";
         outcome.0.extend(Outcome::skip(&miss, reason).0);
     }
     Ok(outcome)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_recorded_benchmark_is_in_one_stage() {
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../dev/bench-results.json");
+        let recorded: serde_json::Map<String, serde_json::Value> =
+            serde_json::from_slice(&std::fs::read(file).expect("the file")).expect("results");
+        for part in recorded.keys() {
+            let stages = BENCHMARKS
+                .iter()
+                .filter(|(_, filters)| filters.iter().any(|filter| part.contains(*filter)));
+            assert_eq!(stages.count(), 1, "{part}");
+        }
+    }
 }

@@ -3,11 +3,13 @@
 //!
 //! Each Kubernetes version gets its own control plane. A version that cannot start is a failure, not a skip.
 
+use std::sync::{Mutex, PoisonError};
+
 use anyhow::Result;
 
 use super::report::{Outcome, Status};
 use super::runner::Env;
-use super::{Args, Cleanup, Context};
+use super::{Args, Cleanup, Context, join};
 use crate::cluster;
 
 /// Test binary and module prefix. The suites run in this order, one at a time: `quota_keys` restarts the
@@ -18,6 +20,9 @@ const SUITES: [(&str, &str); 4] = [
     ("kubectl-holdfast::quota", ""),
     ("holdfast-operator::controllers", "conformance::"),
 ];
+
+/// The number of versions that are tested at the same time. The suites mostly wait.
+const CONCURRENT_VERSIONS: usize = 2;
 
 /// The Kubernetes minor versions to test.
 pub fn minors(args: &Args) -> Vec<&str> {
@@ -35,20 +40,31 @@ pub fn name(minor: &str) -> String {
 
 /// Runs the suites on every selected version.
 pub fn run(context: &Context) -> Result<Outcome> {
+    let set_up = &Mutex::new(());
     let mut results = Vec::new();
-    for minor in minors(context.args) {
-        let outcome = run_version(context, minor).unwrap_or_else(|error| Outcome::of("setup", Err(error)));
-        for mut test in outcome.0 {
-            if let Status::Failed(reason) = &mut test.status {
-                *reason = format!("on Kubernetes {minor}: {reason}");
+    for group in minors(context.args).chunks(CONCURRENT_VERSIONS) {
+        std::thread::scope(|scope| {
+            let threads: Vec<_> = group
+                .iter()
+                .map(|&minor| (minor, scope.spawn(move || run_version(context, minor, set_up))))
+                .collect();
+            for (minor, thread) in threads {
+                let outcome = join(thread).unwrap_or_else(|error| Outcome::of("setup", Err(error)));
+                for mut test in outcome.0 {
+                    if let Status::Failed(reason) = &mut test.status {
+                        *reason = format!("on Kubernetes {minor}: {reason}");
+                    }
+                    results.push(test);
+                }
             }
-            results.push(test);
-        }
+        });
     }
     Ok(Outcome(results))
 }
 
-fn run_version(context: &Context, minor: &str) -> Result<Outcome> {
+/// Holds `set_up` until the suites start, because the versions download tools into the same cache.
+fn run_version(context: &Context, minor: &str, set_up: &Mutex<()>) -> Result<Outcome> {
+    let setting_up = set_up.lock().unwrap_or_else(PoisonError::into_inner);
     let (runner, name) = (context.runner()?, name(minor));
     let cleanup = || Cleanup(&context.workspace, std::slice::from_ref(&name));
     // A killed run may have left a control plane behind.
@@ -67,7 +83,11 @@ fn run_version(context: &Context, minor: &str) -> Result<Outcome> {
     );
     let mut tools = vec![cluster::helm(&context.workspace)?];
     tools.extend(cluster::weed()?);
+    drop(setting_up);
+    // Tests name their directories after namespaces, which are unique only within a cluster.
+    let temporary = tempfile::tempdir()?;
     let env: Env = vec![
+        ("TMPDIR", temporary.path().into()),
         ("PATH", cluster::path_with(&tools)?),
         ("HOLDFAST_E2E_CONTROL_PLANE", running.kubeconfig().into()),
         ("HOLDFAST_E2E_PROGRAM", control.into()),

@@ -56,6 +56,17 @@ impl Runner {
 
     /// Runs the tests of a profile in `.config/nextest.toml`, each in its own process.
     pub fn nextest(&self, context: &Context, profile: &str, env: Env) -> Result<Outcome> {
+        self.nextest_matching(context, profile, "all()", env)
+    }
+
+    /// Like [`Self::nextest`], for the profile's tests that match a nextest filterset.
+    pub fn nextest_matching(
+        &self,
+        context: &Context,
+        profile: &str,
+        filterset: &str,
+        env: Env,
+    ) -> Result<Outcome> {
         let report = context
             .workspace
             .join(format!("target/nextest/{profile}/junit.xml"));
@@ -72,6 +83,8 @@ impl Runner {
                 "--color=never",
                 "--profile",
                 profile,
+                "--filterset",
+                filterset,
             ],
         );
         command

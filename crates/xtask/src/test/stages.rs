@@ -73,10 +73,12 @@ pub const STAGES: &[Stage] = &[
     stage(BUILD,            Tier::Quick,   Needs::Source,     Phase::First,        build),
     stage("generated",      Tier::Quick,   Needs::Source,     Phase::First,        |context| context.devtools("generated")),
     stage("unit",           Tier::Quick,   Needs::Binaries,   Phase::First,        unit),
+    stage("unit-kopia",     Tier::Full,    Needs::Binaries,   Phase::First,        unit_kopia),
     stage("chart",          Tier::Quick,   Needs::Source,     Phase::Background,   |context| context.devtools("chart")),
     stage("clippy",         Tier::Quick,   Needs::Source,     Phase::Background,   clippy),
     stage("publishing",     Tier::Default, Needs::Source,     Phase::Background,   |context| context.devtools("publishing")),
     stage("exhaustive",     Tier::Default, Needs::Binaries,   Phase::Background,   exhaustive),
+    stage("crash-sweep",    Tier::Full,    Needs::Binaries,   Phase::Background,   crash_sweep),
     stage("crates",         Tier::Full,    Needs::Source,     Phase::Background,   crates),
     stage("alerts",         Tier::Full,    Needs::Source,     Phase::Background,   |context| context.devtools("alerts")),
     stage(INSTALL,          Tier::Default, Needs::Cluster,    Phase::First,        install),
@@ -85,6 +87,8 @@ pub const STAGES: &[Stage] = &[
     stage("control-plane",  Tier::Default, Needs::OwnCluster, Phase::ControlPlane, control_planes::run),
     stage("e2e-kopia",      Tier::Default, Needs::Holdfast,   Phase::Exclusive,    e2e_kopia),
     stage("e2e-full",       Tier::Full,    Needs::Holdfast,   Phase::Exclusive,    e2e_full),
+    stage("e2e-full-kopia", Tier::Full,    Needs::Holdfast,   Phase::Exclusive,    e2e_full_kopia),
+    stage("deletion-race",  Tier::Full,    Needs::Holdfast,   Phase::Exclusive,    |context| kopia_scenarios(context, "deletion-race")),
     stage("demo",           Tier::Full,    Needs::Holdfast,   Phase::Exclusive,    |context| context.devtools("demo")),
     stage("demo-kopia",     Tier::Full,    Needs::Holdfast,   Phase::Exclusive,    |context| context.devtools("demo-kopia")),
     stage("backends",       Tier::Full,    Needs::Binaries,   Phase::Last,         backends),
@@ -95,13 +99,31 @@ pub const STAGES: &[Stage] = &[
     stage("disaster",       Tier::Full,    Needs::OwnCluster, Phase::Last,         |context| context.devtools("disaster")),
     stage("migration",      Tier::Full,    Needs::OwnCluster, Phase::Last,         |context| context.devtools("migration")),
     stage("corpus",         Tier::Full,    Needs::OwnCluster, Phase::Last,         |context| context.devtools("corpus")),
-    stage("faults",         Tier::Full,    Needs::OwnCluster, Phase::Last,         |context| context.devtools("faults")),
     stage("soak",           Tier::Full,    Needs::OwnCluster, Phase::Last,         |context| context.devtools("soak")),
-    stage("bench",          Tier::Full,    Needs::OwnCluster, Phase::Last,         |context| context.devtools("bench")),
+    stage("bench-load",     Tier::Full,    Needs::OwnCluster, Phase::Last,         |context| context.devtools("bench-load")),
+    stage("bench-fleet",    Tier::Full,    Needs::OwnCluster, Phase::Last,         |context| context.devtools("bench-fleet")),
+    stage("bench-quota",    Tier::Full,    Needs::OwnCluster, Phase::Last,         |context| context.devtools("bench-quota")),
+    stage("bench-restic",   Tier::Full,    Needs::OwnCluster, Phase::Last,         |context| context.devtools("bench-restic")),
+    stage("bench-kopia",    Tier::Full,    Needs::OwnCluster, Phase::Last,         |context| context.devtools("bench-kopia")),
 ];
 
 /// Why a stage that needs kopia is skipped.
 pub const NO_KOPIA: &str = "no kopia (KOPIA_BIN is not set)";
+
+/// The tests of `unit` that the full tier runs in `unit-kopia`, as a nextest filterset.
+const KOPIA_TESTS: &str =
+    "(binary(=engine_tests) | binary(=mover_tests)) & test(/kopia/) & not test(/^(backends|sweep)::/)";
+/// The tests of `exhaustive` that the full tier runs in `crash-sweep`.
+const CRASH_SWEEP: &str = "binary(=controllers) & test(/^sweep::/)";
+
+/// The crates that are never shipped, and are only built together with the whole workspace.
+const DEVELOPMENT_CRATES: [&str; 5] = [
+    "holdfast-devcluster",
+    "holdfast-devtools",
+    "holdfast-e2e",
+    "holdfast-testkit",
+    "xtask",
+];
 
 /// The operator's environment in the default tier. The full tier keeps the production defaults.
 const SHORT_TIMERS: [(&str, &str); 3] = [
@@ -175,7 +197,7 @@ fn source(context: &Context) -> Result<Outcome> {
     Ok(outcome)
 }
 
-/// Finds crates that compile only because another crate enables a feature, and runs the doctests.
+/// Finds shipped crates that compile only because another crate enables a feature, and runs the doctests.
 fn crates(context: &Context) -> Result<Outcome> {
     let metadata: serde_json::Value = serde_json::from_str(&runner::metadata(context)?)?;
     let mut outcome = Outcome::of(
@@ -187,6 +209,9 @@ fn crates(context: &Context) -> Result<Outcome> {
         .context("cargo metadata lists no crates")?
     {
         let name = package["name"].as_str().context("a crate has no name")?;
+        if DEVELOPMENT_CRATES.contains(&name) {
+            continue;
+        }
         outcome.check(
             name,
             runner::cargo(context, &format!("check-{name}"), &["check", "--package", name]),
@@ -209,7 +234,24 @@ fn build(context: &Context) -> Result<Outcome> {
     Ok(Outcome::of(BUILD, Ok(())))
 }
 
+/// A filterset that leaves `tests` to their own stage in the full tier. With a name filter, it leaves out nothing.
+fn without(context: &Context, tests: &str) -> String {
+    if context.args.full && context.args.filter.is_empty() {
+        format!("not ({tests})")
+    } else {
+        "all()".to_owned()
+    }
+}
+
 fn unit(context: &Context) -> Result<Outcome> {
+    unit_tests(context, "unit", &without(context, KOPIA_TESTS))
+}
+
+fn unit_kopia(context: &Context) -> Result<Outcome> {
+    unit_tests(context, "unit-kopia", KOPIA_TESTS)
+}
+
+fn unit_tests(context: &Context, profile: &str, filterset: &str) -> Result<Outcome> {
     let mut tools = Vec::new();
     if !context.args.quick && cluster::preflight::is_root() {
         tools.push(cluster::restic()?);
@@ -220,7 +262,9 @@ fn unit(context: &Context) -> Result<Outcome> {
         env.push(("HOLDFAST_DIFFERENTIAL_CASES", "20".into()));
         env.push(("HOLDFAST_SWEEP", "whole".into()));
     }
-    context.runner()?.nextest(context, "unit", env)
+    context
+        .runner()?
+        .nextest_matching(context, profile, filterset, env)
 }
 
 fn backends(context: &Context) -> Result<Outcome> {
@@ -232,10 +276,18 @@ fn backends(context: &Context) -> Result<Outcome> {
 }
 
 fn exhaustive(context: &Context) -> Result<Outcome> {
+    exhaustive_tests(context, "exhaustive", &without(context, CRASH_SWEEP))
+}
+
+fn crash_sweep(context: &Context) -> Result<Outcome> {
+    exhaustive_tests(context, "crash-sweep", CRASH_SWEEP)
+}
+
+fn exhaustive_tests(context: &Context, profile: &str, filterset: &str) -> Result<Outcome> {
     let env = context.args.full.then(|| ("HOLDFAST_SWEEP", "whole".into()));
     context
         .runner()?
-        .nextest(context, "exhaustive", Env::from_iter(env))
+        .nextest_matching(context, profile, filterset, Env::from_iter(env))
 }
 
 fn install(context: &Context) -> Result<Outcome> {
@@ -294,18 +346,38 @@ fn e2e_serial(context: &Context) -> Result<Outcome> {
 }
 
 fn e2e_full(context: &Context) -> Result<Outcome> {
-    if cluster::preflight::is_root() && sh::available("apt-get") {
-        cluster::chromium()?;
-    }
+    install_browser()?;
     scenarios(context, "e2e-full", "Restic")
 }
 
-fn e2e_kopia(context: &Context) -> Result<Outcome> {
-    if !deploy::has_kopia() {
-        return Ok(Outcome::skip("e2e-kopia", NO_KOPIA));
+fn e2e_full_kopia(context: &Context) -> Result<Outcome> {
+    install_browser()?;
+    kopia_scenarios(context, "e2e-full-kopia")
+}
+
+fn install_browser() -> Result<()> {
+    if cluster::preflight::is_root() && sh::available("apt-get") {
+        cluster::chromium()?;
     }
-    let all = context.args.full || !context.args.filter.is_empty();
-    scenarios(context, if all { "e2e-kopia-full" } else { "e2e-kopia" }, "Kopia")
+    Ok(())
+}
+
+fn e2e_kopia(context: &Context) -> Result<Outcome> {
+    let profile = if !context.args.filter.is_empty() {
+        "e2e-kopia-named"
+    } else if context.args.full {
+        "e2e-kopia-all"
+    } else {
+        "e2e-kopia"
+    };
+    kopia_scenarios(context, profile)
+}
+
+fn kopia_scenarios(context: &Context, profile: &str) -> Result<Outcome> {
+    if !deploy::has_kopia() {
+        return Ok(Outcome::skip(profile, NO_KOPIA));
+    }
+    scenarios(context, profile, "Kopia")
 }
 
 /// Runs a nextest profile against the test cluster.

@@ -23,6 +23,8 @@ pub(in crate::drill) fn run(context: &Context, seed: u64, minutes: u64, keep: bo
     let env = Environment::start(context, upgrade, keep)?;
     let mut run = Run::start(&env, upgrade)?;
     let (started, mut memory, mut descriptors) = (Instant::now(), Vec::new(), Vec::new());
+    // A soak of full length injects every fault, however slow the machine is.
+    let min_rounds = if minutes < MINUTES { 3 } else { repeatable().len() };
     for fault in sequence(seed) {
         run.round(fault);
         let (mebibytes, open) = sample(&env)?;
@@ -32,7 +34,7 @@ pub(in crate::drill) fn run(context: &Context, seed: u64, minutes: u64, keep: bo
         ));
         memory.push(mebibytes);
         descriptors.push(open);
-        if memory.len() >= 3 && started.elapsed() >= Duration::from_secs(60 * minutes) {
+        if memory.len() >= min_rounds && started.elapsed() >= Duration::from_secs(60 * minutes) {
             break;
         }
     }
@@ -44,11 +46,16 @@ pub(in crate::drill) fn run(context: &Context, seed: u64, minutes: u64, keep: bo
     run.finish()
 }
 
+fn repeatable() -> Vec<Fault> {
+    let mut faults = Fault::value_variants().to_vec();
+    faults.retain(|fault| *fault != Fault::Upgrade);
+    faults
+}
+
 /// Endless shuffles of the faults that can be repeated.
 fn sequence(seed: u64) -> impl Iterator<Item = Fault> {
     (0_u64..).flat_map(move |pass| {
-        let mut faults = Fault::value_variants().to_vec();
-        faults.retain(|fault| *fault != Fault::Upgrade);
+        let mut faults = repeatable();
         faults.sort_by_key(|fault| {
             BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, pass, *fault as u8))
         });

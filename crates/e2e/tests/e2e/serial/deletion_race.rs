@@ -2,10 +2,11 @@
 //! lost.
 //!
 //! Without exclusive access, kopia can report success and still keep the snapshots
-//! (`docs/design/deletion.md#repository-lock`). Runs one round on restic and two on kopia (ten in the full
-//! tier), or `HOLDFAST_E2E_RACE_ROUNDS`.
+//! (`docs/design/deletion.md#repository-lock`). Runs one round on restic and two on kopia, or
+//! `HOLDFAST_E2E_RACE_ROUNDS`. On kopia, the full tier runs five rounds in each of two repositories.
 
 use anyhow::{Context, Result, ensure};
+use futures::future::try_join_all;
 use holdfast_api::{Snapshot, conditions, names};
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::Watch;
@@ -35,7 +36,7 @@ fn rounds() -> Result<usize> {
         Ok(value) => value
             .parse()
             .with_context(|| format!("HOLDFAST_E2E_RACE_ROUNDS is {value:?}")),
-        Err(_) if objects::deletes_need_exclusive_access() => Ok(tier::size(2, 10)),
+        Err(_) if objects::deletes_need_exclusive_access() => Ok(tier::size(2, 5)),
         Err(_) => Ok(1),
     }
 }
@@ -45,13 +46,27 @@ async fn concurrent_backups_lose_no_deletion() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
-    let scenario = Scenario::with_repository(&lab, "race", Some(THRESHOLD)).await?;
+    // Seeding and counting keep only one core busy, so two repositories take little longer than one.
+    let repositories = if objects::deletes_need_exclusive_access() {
+        tier::size(1, 2)
+    } else {
+        1
+    };
+    try_join_all((0..repositories).map(|_| race(&lab))).await?;
+    Ok(())
+}
+
+/// Runs every round in a new repository.
+async fn race(lab: &Lab) -> Result<()> {
+    let scenario = Scenario::with_repository(lab, "race", Some(THRESHOLD)).await?;
     let watch = Watch::start(&lab.client, &scenario.namespace).await?;
     let movers = Movers::start(&lab.client, &scenario.namespace).await?;
     let rounds = rounds()?;
     let mut kept = BTreeSet::new();
     for n in 1..=rounds {
-        round(&scenario, &watch, &movers, n, &mut kept).await?;
+        round(&scenario, &watch, &movers, n, &mut kept)
+            .await
+            .with_context(|| format!("in namespace {}", scenario.namespace))?;
     }
     // No deleted snapshot reappeared.
     let reappeared = scenario.event_messages("DeletedSnapshotsReappeared").await?;
