@@ -38,6 +38,7 @@ pub mod strategies;
 pub mod unsupported;
 pub mod validate;
 pub mod verification;
+pub mod workload;
 
 pub use backups::{Backup, BackupClass, BackupJob, Plan, RestoreJob};
 pub use bin::DeletedSnapshot;

@@ -171,12 +171,20 @@ pub trait Run: Object + Serialize {
     }
 }
 
+/// Implements [`Run::conditions`]. The status types have the same field, but no common trait.
+macro_rules! conditions_from_status {
+    () => {
+        fn conditions(&self) -> &[Condition] {
+            self.status
+                .as_ref()
+                .map_or(&[], |status| status.conditions.as_slice())
+        }
+    };
+}
+pub(crate) use conditions_from_status;
+
 impl Run for Snapshot {
-    fn conditions(&self) -> &[Condition] {
-        self.status
-            .as_ref()
-            .map_or(&[], |status| status.conditions.as_slice())
-    }
+    conditions_from_status!();
 
     fn outcome(&self) -> Option<bool> {
         match self.status.as_ref()?.phase? {
@@ -239,11 +247,7 @@ impl Run for Snapshot {
 }
 
 impl Run for Restore {
-    fn conditions(&self) -> &[Condition] {
-        self.status
-            .as_ref()
-            .map_or(&[], |status| status.conditions.as_slice())
-    }
+    conditions_from_status!();
 
     fn outcome(&self) -> Option<bool> {
         match self.status.as_ref()?.phase? {

@@ -70,11 +70,7 @@ pub struct Args {
 }
 
 impl Run for Repository {
-    fn conditions(&self) -> &[Condition] {
-        self.status
-            .as_ref()
-            .map_or(&[], |status| status.conditions.as_slice())
-    }
+    submit::conditions_from_status!();
 
     fn outcome(&self) -> Option<bool> {
         let ready = conditions::get(self.conditions(), conditions::READY)?;

@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::policy::CopyMethod;
+use holdfast_api::workload::container_user;
 use holdfast_core::schedule::cron;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
@@ -73,21 +74,11 @@ pub fn is_used_by_root(pods: &[Pod], pvc: &str) -> bool {
             if !mounts.any(|mount| is_pvc(&mount.name) && mount.read_only != Some(true)) {
                 continue;
             }
-            let mut statuses = pod
-                .status
-                .iter()
-                .flat_map(|status| status.container_statuses.iter().flatten());
-            let status = statuses.find(|status| status.name == container.name);
-            let actual = status.and_then(|status| Some(status.user.as_ref()?.linux.as_ref()?.uid));
-            let own = container
-                .security_context
-                .as_ref()
-                .and_then(|own| own.run_as_user);
-            let shared = spec
-                .security_context
-                .as_ref()
-                .and_then(|shared| shared.run_as_user);
-            users.push(own.or(shared).or(actual).unwrap_or(0));
+            users.push(
+                container_user(spec, container, pod.status.as_ref())
+                    .uid
+                    .unwrap_or(0),
+            );
         }
     }
     users.iter().max() == Some(&0)

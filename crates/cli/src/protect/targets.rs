@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail, ensure};
+use holdfast_api::workload::is_from_claim_template;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec};
 use kube::ResourceExt as _;
@@ -43,11 +44,7 @@ impl Group {
         let (name, spec) = (set.name_any(), set.spec.unwrap_or_default());
         let mut group = Self::of_pod(&name, spec.template.spec);
         for template in spec.volume_claim_templates.unwrap_or_default() {
-            let prefix = format!("{}-{name}-", template.name_any());
-            let is_own = |pvc: &String| {
-                pvc.strip_prefix(&prefix)
-                    .is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
-            };
+            let is_own = |pvc: &String| is_from_claim_template(pvc, &template.name_any(), &name);
             group
                 .pvcs
                 .extend(all.iter().map(|pvc| pvc.name_any()).filter(is_own));

@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::names;
+use holdfast_api::workload::is_from_claim_template;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -99,10 +100,9 @@ pub async fn find(connection: &Connection, pvc: &str) -> Result<Vec<Workload>> {
             spec.unwrap_or_default(),
         );
         let templates = spec.volume_claim_templates.unwrap_or_default();
-        let is_from_template = templates.iter().any(|template| {
-            let ordinal = pvc.strip_prefix(&format!("{}-{name}-", template.name_any()));
-            ordinal.is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
-        });
+        let is_from_template = templates
+            .iter()
+            .any(|template| is_from_claim_template(pvc, &template.name_any(), &name));
         if is_from_template || mounts(&spec.template) {
             let when_scaled = spec
                 .persistent_volume_claim_retention_policy

@@ -4,6 +4,7 @@
 
 use holdfast_api::names;
 use holdfast_api::restore::RecordedUser;
+use holdfast_api::workload::{container_user, is_from_claim_template};
 use holdfast_runtime::read;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodTemplateSpec, Volume};
@@ -25,7 +26,7 @@ pub struct Workloads {
 #[derive(Debug, Clone)]
 struct Template {
     pod: Pod,
-    /// For each claim template of a StatefulSet, the volume's name and the PVCs' name without the ordinal.
+    /// For each claim template of a StatefulSet, the names of the template and of the StatefulSet.
     claims: Vec<(String, String)>,
 }
 
@@ -42,9 +43,8 @@ impl Template {
     /// The pod, with `pvc` as a volume if a claim template creates it.
     fn pod_for(&self, pvc: &str) -> Pod {
         let mut pod = self.pod.clone();
-        for (name, prefix) in &self.claims {
-            let ordinal = pvc.strip_prefix(prefix.as_str());
-            if ordinal.is_some_and(|ordinal| ordinal.parse::<u32>().is_ok()) {
+        for (name, stateful_set) in &self.claims {
+            if is_from_claim_template(pvc, name, stateful_set) {
                 let mut volume = super::pod::pvc(pvc, None);
                 volume.name.clone_from(name);
                 pod.spec
@@ -119,14 +119,17 @@ impl Workloads {
         for set in read::list(&self.stateful_sets, &all).await? {
             let (name, spec) = (set.name_any(), set.spec.unwrap_or_default());
             let claims = spec.volume_claim_templates.iter().flatten();
-            let claims = claims.map(|claim| (claim.name_any(), format!("{}-{name}-", claim.name_any())));
+            let claims = claims.map(|claim| (claim.name_any(), name.clone()));
             found.push(Template::new(spec.template, claims.collect()));
         }
         Ok(found)
     }
 
-    /// Like [`Self::user`], but also finds an application that is stopped.
-    pub(super) async fn usual_user(&self, pvc: &str) -> Result<Option<RecordedUser>, kube::Error> {
+    /// The user of the application that writes to `pvc`, also if the application is stopped.
+    ///
+    /// Only then are the Deployments and StatefulSets listed. The API cannot select them by PVC, and a watch would
+    /// hold every workload of the cluster in memory.
+    pub async fn usual_user(&self, pvc: &str) -> Result<Option<RecordedUser>, kube::Error> {
         match self.user(pvc).await? {
             Some(user) => Ok(Some(user)),
             None => Ok(writer(&self.planned_pods(pvc).await?, pvc)),
@@ -206,24 +209,9 @@ fn writer(pods: &[Pod], pvc: &str) -> Option<RecordedUser> {
     Some(user_of(best.pod, best.container)).filter(|user| *user != RecordedUser::default())
 }
 
-/// A user that only the image sets is visible in the container's status, if the runtime reports it.
 fn user_of(pod: &Pod, container: &Container) -> RecordedUser {
-    let shared = pod.spec.as_ref().and_then(|spec| spec.security_context.clone());
-    let (shared, own) = (shared.unwrap_or_default(), container.security_context.as_ref());
-    let mut statuses = pod
-        .status
-        .iter()
-        .flat_map(|status| status.container_statuses.iter().flatten());
-    let status = statuses.find(|status| status.name == container.name);
-    let actual = status.and_then(|status| status.user.as_ref()?.linux.as_ref());
-    let uid = own.and_then(|own| own.run_as_user).or(shared.run_as_user);
-    let gid = own.and_then(|own| own.run_as_group).or(shared.run_as_group);
-    RecordedUser {
-        uid: uid.or(actual.map(|user| user.uid)),
-        gid: gid.or(actual.map(|user| user.gid)),
-        fs_group: shared.fs_group,
-        supplemental_groups: shared.supplemental_groups.unwrap_or_default(),
-    }
+    let user = |spec| container_user(spec, container, pod.status.as_ref());
+    pod.spec.as_ref().map(user).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use crate::context::Error;
 use holdfast_api::backend::Location;
 use holdfast_api::mover::{InheritSecurityContext, MoverSpec};
 use holdfast_api::restore::RecordedUser;
+use holdfast_api::workload::container_user;
 use holdfast_api::{Restore, SnapshotPolicy};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser, GROUPS_LIMIT};
@@ -35,7 +36,8 @@ pub(super) fn retry_user(snapshot: &SnapshotView) -> Option<&RecordedUser> {
     snapshot.status.as_ref()?.interrupted.as_ref()?.user.as_ref()
 }
 
-/// The value of `BackupItem::default_user`: set if the Job may still ask for another user.
+/// Returns the default mover UID if the backup may be retried as another user after a permission error. Otherwise
+/// returns `None`.
 #[must_use]
 pub fn default_user(snapshot: &SnapshotView, spec: &MoverSpec, repository: &RepositoryView) -> Option<u32> {
     let may_change = is_automatic(spec, repository) && retry_user(snapshot).is_none();
@@ -44,24 +46,23 @@ pub fn default_user(snapshot: &SnapshotView, spec: &MoverSpec, repository: &Repo
 
 /// Adds the application's non-root user and groups to the result of [`backup_settings`], unless a user is configured
 /// (ADR 26). The primary group and the `fsGroup` stay, so no volume changes and other movers can use the new files.
-pub async fn as_application(
-    workloads: &Workloads,
+#[must_use]
+pub fn as_application(
+    application: Option<&RecordedUser>,
     snapshot: &SnapshotView,
-    pvc: &str,
     spec: &MoverSpec,
     repository: &RepositoryView,
-) -> Result<MoverSpec, Error> {
+) -> MoverSpec {
     let mut spec = spec.clone();
     if is_automatic(&spec, repository) {
-        let application = workloads.usual_user(pvc).await?;
-        let users = || retry_user(snapshot).into_iter().chain(&application);
+        let users = || retry_user(snapshot).into_iter().chain(application);
         let uid = users().find_map(|user| non_root(user.uid));
         if let Some(uid) = uid.filter(|uid| *uid != MOVER_UID) {
             spec.own.security_context.get_or_insert_default().run_as_user = Some(uid);
         }
         join_groups(&mut spec, repository, users().flat_map(groups_of));
     }
-    Ok(spec)
+    spec
 }
 
 /// Returns the policy's `spec.mover` with `inheritSecurityContextFrom` resolved. Blocks if no container matches and no
@@ -137,14 +138,14 @@ pub async fn restore_settings(workloads: &Workloads, restore: &Restore) -> Resul
 
 /// The content of the snapshot tag that records the PVC, its application's user and the user of a backup. `spec` is the
 /// result of [`as_application`].
-pub async fn metadata(
-    workloads: &Workloads,
+#[must_use]
+pub fn metadata(
+    application: Option<&RecordedUser>,
     snapshot: &SnapshotView,
     pvc: &str,
     spec: &MoverSpec,
     repository: &RepositoryView,
-) -> Result<BackupMetadata, Error> {
-    let application = workloads.usual_user(pvc).await?;
+) -> BackupMetadata {
     let settings = spec.over(&repository.mover_defaults());
     let uid = if spec.requests_privileges() {
         Some(0)
@@ -152,7 +153,7 @@ pub async fn metadata(
         settings.user()
     };
     // The Job may have kept the repository's primary group, which a restore must not give to the files.
-    let mut users = retry_user(snapshot).into_iter().chain(&application);
+    let mut users = retry_user(snapshot).into_iter().chain(application);
     let same = users.find(|user| non_root(user.uid).is_some() && user.uid == uid);
     let own_group = same.and_then(|user| non_root(user.gid).or(non_root(user.fs_group)).or(user.uid));
     let gid = spec.own.group().or(own_group).or(settings.group());
@@ -166,8 +167,8 @@ pub async fn metadata(
     };
     let inherited = spec.inherit_security_context_from.is_some();
     let mut metadata = BackupMetadata::new(pvc, user, inherited);
-    metadata.application = application.map(to_tag);
-    Ok(metadata)
+    metadata.application = application.cloned().map(to_tag);
+    metadata
 }
 
 fn to_tag(user: RecordedUser) -> BackupUser {
@@ -219,7 +220,7 @@ fn find_context(pods: &[Pod], from: &InheritSecurityContext, pvc: &str) -> Optio
     })
 }
 
-/// The pod's security context with the user and group of the named container, or else of the first.
+/// The user and groups that the manifest sets for the named container, or else for the first.
 fn context_of(pod: &Pod, name: Option<&String>) -> Option<PodSecurityContext> {
     let spec = pod.spec.as_ref()?;
     let mut containers = spec
@@ -227,11 +228,8 @@ fn context_of(pod: &Pod, name: Option<&String>) -> Option<PodSecurityContext> {
         .iter()
         .chain(spec.init_containers.iter().flatten());
     let container = containers.find(|container| name.is_none_or(|name| container.name == *name))?;
-    let container = container.security_context.clone().unwrap_or_default();
-    let mut context = spec.security_context.clone().unwrap_or_default();
-    context.run_as_user = container.run_as_user.or(context.run_as_user);
-    context.run_as_group = container.run_as_group.or(context.run_as_group);
-    Some(context)
+    // Without the status, an image that runs as root does not make the mover privileged.
+    Some(from_recorded(&container_user(spec, container, None)))
 }
 
 /// Copies only the user and groups. A workload's other privileges are not needed to read its files.

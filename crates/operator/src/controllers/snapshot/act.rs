@@ -277,8 +277,9 @@ async fn start(
         return Ok(Next::Settled);
     }
     let (workloads, pvc) = (&inputs.workloads, inputs.source.pvc());
-    let settings = jobs::security::as_application(workloads, view, pvc, &inputs.mover, repository).await?;
-    let mut metadata = jobs::security::metadata(workloads, view, pvc, &settings, repository).await?;
+    let application = workloads.usual_user(pvc).await.map_err(Error::from)?;
+    let settings = jobs::security::as_application(application.as_ref(), view, &inputs.mover, repository);
+    let mut metadata = jobs::security::metadata(application.as_ref(), view, pvc, &settings, repository);
     metadata.safety = view.is_safety_backup();
     metadata.volume = inputs.source.volume(ctx, &view.key().namespace).await?;
     let items = vec![BackupItem {
