@@ -98,6 +98,13 @@ impl Workloads {
         Ok(writer(self.pods().await?, pvc))
     }
 
+    /// The `fsGroup` of the application that writes to `pvc`, if its pod is running and has therefore mounted the volume.
+    pub(super) async fn mounted_fs_group(&self, pvc: &str) -> Result<Option<i64>, kube::Error> {
+        let mut all = consumers(self.pods().await?, pvc).into_iter();
+        let running = all.find(|found| !found.read_only && phase(found.pod) == "Running");
+        Ok(running.and_then(|found| user_of(found.pod, found.container).fs_group))
+    }
+
     /// The pods that the Deployments and StatefulSets would create, also those that are scaled to zero.
     pub(super) async fn planned_pods(&self, pvc: &str) -> Result<Vec<Pod>, kube::Error> {
         let templates = self

@@ -35,6 +35,8 @@ struct Inputs<'a> {
     defaults: MoverDefaults,
     /// The pod that uses the target PVC.
     consumer: Option<RecordedUser>,
+    /// The `fsGroup` with which a running pod has mounted the target PVC.
+    mounted_fs_group: Option<i64>,
 }
 
 #[derive(Debug)]
@@ -96,6 +98,7 @@ fn choose(inputs: &Inputs<'_>) -> Choice {
         own,
         defaults,
         consumer,
+        mounted_fs_group,
     } = inputs;
     let (found, privileged) = (findings(restore), own.requests_privileges());
     let resolved = restore
@@ -172,7 +175,10 @@ fn choose(inputs: &Inputs<'_>) -> Choice {
             supplemental_groups.push(group);
         }
     }
-    let withheld = application_fs_group.filter(|_| pod_fs_group.is_none() && !privileged);
+    // If the application has mounted the volume and its root still lacks the group, the storage ignores `fsGroup`, as
+    // hostPath and NFS volumes do. A Job with that `fsGroup` would change nothing.
+    let withheld = application_fs_group
+        .filter(|group| pod_fs_group.is_none() && !privileged && Some(*group) != *mounted_fs_group);
     let is_root = applications().next().is_some_and(|user| user.uid == Some(0));
     Choice {
         uid,
@@ -206,9 +212,12 @@ pub async fn apply(
         .status
         .as_ref()
         .and_then(|status| status.target.as_ref()?.pvc_ref.as_ref());
-    let consumer = match pvc {
-        Some(pvc) => workloads.user(&pvc.name).await?,
-        None => None,
+    let (consumer, mounted_fs_group) = match pvc {
+        Some(pvc) => (
+            workloads.user(&pvc.name).await?,
+            workloads.mounted_fs_group(&pvc.name).await?,
+        ),
+        None => (None, None),
     };
     let defaults = mover.repository.mover_defaults();
     let choice = choose(&Inputs {
@@ -216,6 +225,7 @@ pub async fn apply(
         own,
         defaults,
         consumer,
+        mounted_fs_group,
     });
     let pod = mover.settings.pod_security_context.get_or_insert_default();
     pod.fs_group = choice.fs_group;
@@ -310,6 +320,7 @@ mod tests {
             own: &restore.spec.mover.clone().unwrap_or_default(),
             defaults: defaults.unwrap_or_default(),
             consumer: serde_json::from_value(case["pod"].clone()).unwrap(),
+            mounted_fs_group: None,
         })
     }
 

@@ -65,8 +65,21 @@ async fn restore_into_a_used_pvc_applies_no_fs_group_to_any_volume() {
     let volume = |name: &str| volumes.iter().find(|volume| volume["name"] == name).unwrap();
     assert_eq!(volume("repository")["persistentVolumeClaim"]["readOnly"], true);
     assert_eq!(volume("secret")["secret"]["defaultMode"], 0o444);
-    let checks = &work(&job)["operation"]["restore"]["item"]["checks"];
-    assert_eq!(checks, &json!({ "repository": true, "emptyTargetGroup": 1002 }));
+}
+
+#[tokio::test]
+async fn empty_target_needs_the_fs_group_only_before_the_application_mounts_it() {
+    for (phase, group) in [("Pending", json!(1002)), ("Running", Value::Null)] {
+        let fixture = with_application();
+        fixture
+            .server
+            .edit(POD, |pod| pod["status"]["phase"] = json!(phase));
+        fixture.restore_of(json!({}));
+        let job = fixture.writing_job().await;
+        let checks = &work(&job)["operation"]["restore"]["item"]["checks"];
+        assert_eq!(checks["repository"], true, "{phase}: {checks}");
+        assert_eq!(checks["emptyTargetGroup"], group, "{phase}: {checks}");
+    }
 }
 
 #[tokio::test]

@@ -425,7 +425,8 @@ async fn change_user(
     report::write(ctx, facts, |status| {
         end_attempt(status);
         status.access = Some(findings);
-        let message = "The Job needs another user or other groups and is replaced. See status.access.";
+        let message =
+            "Checked the volumes' permissions. Starting the restore with a matching user and groups.";
         report::set_phase(status, facts, RestoreReason::Restoring, message, now);
     })
     .await?;
