@@ -100,6 +100,14 @@ spec:
               value: {{ .Values.image.mover | quote }}
             - name: HOLDFAST_MOVER_PULL_POLICY
               value: {{ .Values.image.pullPolicy | quote }}
+            {{- $pullSecrets := list }}
+            {{- range .Values.imagePullSecrets }}
+            {{- $pullSecrets = append $pullSecrets .name }}
+            {{- end }}
+            {{- with $pullSecrets }}
+            - name: HOLDFAST_MOVER_PULL_SECRETS
+              value: {{ join "," . | quote }}
+            {{- end }}
             - name: HOLDFAST_TRUSTED_LEASE_NAMESPACES
               value: {{ prepend .Values.trustedLeaseNamespaces .Release.Namespace | join "," | quote }}
             - name: HOLDFAST_DELETIONS_PAUSED

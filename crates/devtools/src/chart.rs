@@ -280,15 +280,17 @@ fn restricted(objects: &[Value]) -> Result<()> {
     Ok(())
 }
 
-/// The values that pause or limit deletions reach the operator's environment.
+/// The values that pause or limit deletions, and the pull Secrets, reach the operator's environment.
 fn values(chart: &Chart) -> Result<()> {
-    for (settings, paused, cap) in [
-        (&[][..], "false", "0"),
-        (
-            &["deletions.paused=true", "maxConcurrentDeleteJobs=3"][..],
-            "true",
-            "3",
-        ),
+    let changed = [
+        "deletions.paused=true",
+        "maxConcurrentDeleteJobs=3",
+        "imagePullSecrets[0].name=a",
+        "imagePullSecrets[1].name=b",
+    ];
+    for (settings, paused, cap, pull_secrets) in [
+        (&[][..], "false", "0", None),
+        (&changed[..], "true", "3", Some("a,b")),
     ] {
         let objects = chart.render(settings)?;
         let deployments = of_kind(&objects, "Deployment");
@@ -303,12 +305,13 @@ fn values(chart: &Chart) -> Result<()> {
                 .map(|v| v["value"].clone())
         };
         for (name, wanted) in [
-            ("HOLDFAST_DELETIONS_PAUSED", paused),
-            ("KOPIUR_MAX_CONCURRENT_DELETE_JOBS", cap),
+            ("HOLDFAST_DELETIONS_PAUSED", Some(paused)),
+            ("KOPIUR_MAX_CONCURRENT_DELETE_JOBS", Some(cap)),
+            ("HOLDFAST_MOVER_PULL_SECRETS", pull_secrets),
         ] {
             let given = given(name);
-            if given.as_ref().and_then(Value::as_str) != Some(wanted) {
-                bail!("with {settings:?} {name} is {given:?} instead of {wanted}");
+            if given.as_ref().and_then(Value::as_str) != wanted {
+                bail!("with {settings:?} {name} is {given:?} instead of {wanted:?}");
             }
         }
     }

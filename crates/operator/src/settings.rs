@@ -28,6 +28,9 @@ pub struct Settings {
     /// Pull policy of the mover's image.
     #[arg(long, env = "HOLDFAST_MOVER_PULL_POLICY", default_value = "IfNotPresent")]
     pub mover_pull_policy: String,
+    /// Names of the image pull Secrets of mover pods. The kubelet reads them from each pod's own namespace.
+    #[arg(long, env = "HOLDFAST_MOVER_PULL_SECRETS", value_delimiter = ',')]
+    pub mover_pull_secrets: Vec<String>,
     /// Maximum number of concurrent delete Jobs in the cluster. 0 means unlimited.
     #[arg(long, env = "KOPIUR_MAX_CONCURRENT_DELETE_JOBS", default_value_t = 0)]
     pub max_concurrent_delete_jobs: u32,

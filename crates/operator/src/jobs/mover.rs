@@ -72,6 +72,8 @@ pub struct Mover {
     pub overrides: Option<MoverSpec>,
     /// Container fields that come from the operator's settings.
     pub(super) container: Box<Container>,
+    /// Names of image pull Secrets in the pod's namespace. They are never copied, because tenants could read a copy.
+    pub(super) pull_secrets: Vec<String>,
 }
 
 /// Why a Job cannot be built.
@@ -113,6 +115,7 @@ impl Mover {
         mover.document.cluster.clone_from(&ctx.cluster);
         mover.container.image = Some(settings.mover_image.clone());
         mover.container.image_pull_policy = Some(settings.mover_pull_policy.clone());
+        mover.pull_secrets.clone_from(&settings.mover_pull_secrets);
         if settings.connect_delay_seconds > 0 {
             mover.container.env = Some(vec![EnvVar {
                 name: TEST_CONNECT_DELAY.into(),
@@ -160,6 +163,7 @@ impl Mover {
             startup_seconds: None,
             overrides: None,
             container: Box::default(),
+            pull_secrets: Vec::new(),
         }
     }
 

@@ -10,10 +10,10 @@ use holdfast_protocol::{
 };
 use k8s_openapi::DeepMerge;
 use k8s_openapi::api::core::v1::{
-    Capabilities, Container, DownwardAPIVolumeFile, DownwardAPIVolumeSource, KeyToPath, ObjectFieldSelector,
-    PersistentVolumeClaimVolumeSource, PodSecurityContext, PodSpec, ProjectedVolumeSource,
-    ResourceRequirements, SeccompProfile, SecretVolumeSource, SecurityContext, ServiceAccountTokenProjection,
-    Volume, VolumeMount, VolumeProjection,
+    Capabilities, Container, DownwardAPIVolumeFile, DownwardAPIVolumeSource, KeyToPath, LocalObjectReference,
+    ObjectFieldSelector, PersistentVolumeClaimVolumeSource, PodSecurityContext, PodSpec,
+    ProjectedVolumeSource, ResourceRequirements, SeccompProfile, SecretVolumeSource, SecurityContext,
+    ServiceAccountTokenProjection, Volume, VolumeMount, VolumeProjection,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -189,7 +189,10 @@ pub(super) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
     if mover.block {
         super::block::attach(&mut container, &mut pod_context);
     }
+    let pull_secrets = mover.pull_secrets.iter().cloned();
+    let pull_secrets = Vec::from_iter(pull_secrets.map(|name| LocalObjectReference { name }));
     Ok(PodSpec {
+        image_pull_secrets: Some(pull_secrets).filter(|secrets| !secrets.is_empty()),
         restart_policy: Some("Never".into()),
         service_account_name: Some(
             mover

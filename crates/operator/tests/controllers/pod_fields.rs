@@ -534,3 +534,12 @@ async fn selection_is_passed_to_mover() {
     let spec = work(&fixture.writing_job().await);
     assert_eq!(spec["operation"]["restore"]["item"]["paths"], json!(["a", "b/c"]));
 }
+
+#[tokio::test]
+async fn mover_pods_name_the_operators_pull_secrets() {
+    let mut fixture = Fixture::new(10);
+    fixture.ctx.settings.mover_pull_secrets = vec!["registry".to_owned()];
+    let job = fixture.backup_job(json!({}), json!({})).await;
+    let pod = &job["spec"]["template"]["spec"];
+    assert_eq!(pod["imagePullSecrets"], json!([{ "name": "registry" }]), "{pod}");
+}
