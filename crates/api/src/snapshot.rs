@@ -269,6 +269,8 @@ pub struct Resolved {
     pub identity: Option<Identity>,
     /// Description to record. See `status.snapshot.description` after completion.
     pub description: Option<String>,
+    /// User that the backup runs as because the first choice lacked permissions, in this backup or an earlier one.
+    pub fallback_user: Option<Box<crate::restore::RecordedUser>>,
 }
 
 /// The temporary copy of a backup's source.

@@ -5,13 +5,15 @@
 use super::mover::MOVER_UID;
 use super::restore_user::{self, groups_of, non_root};
 use super::{StartError, Workloads, application, blocked};
+use crate::cache::Cache;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::Error;
 use holdfast_api::backend::Location;
 use holdfast_api::mover::{InheritSecurityContext, MoverSpec};
 use holdfast_api::restore::RecordedUser;
+use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::workload::container_user;
-use holdfast_api::{Restore, SnapshotPolicy};
+use holdfast_api::{Restore, SnapshotPolicy, SnapshotPolicySpec};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser, GROUPS_LIMIT};
 use k8s_openapi::api::core::v1::{Pod, PodSecurityContext};
@@ -36,6 +38,62 @@ pub(super) fn retry_user(snapshot: &SnapshotView) -> Option<&RecordedUser> {
     snapshot.status.as_ref()?.interrupted.as_ref()?.user.as_ref()
 }
 
+/// The recorded result of [`choose_fallback_user`]. It is untrusted.
+fn fallback_user(snapshot: &SnapshotView) -> Option<&RecordedUser> {
+    snapshot
+        .status
+        .as_ref()?
+        .resolved
+        .as_ref()?
+        .fallback_user
+        .as_deref()
+}
+
+/// Returns the user that replaces the application's: the one that an earlier Job of this backup asked for, or else the
+/// one with which the previous backup of `pvc` to this repository succeeded.
+#[must_use]
+pub fn choose_fallback_user(
+    cache: &Cache,
+    snapshot: &SnapshotView,
+    pvc: &str,
+    policy: &SnapshotPolicySpec,
+    spec: &MoverSpec,
+    repository: &RepositoryView,
+) -> Option<Box<RecordedUser>> {
+    let owned = |user: Option<&RecordedUser>| user.cloned().map(Box::new);
+    if !is_automatic(spec, repository) {
+        return None;
+    }
+    if retry_user(snapshot).is_some() {
+        return owned(retry_user(snapshot));
+    }
+    // With an outdated user, such a backup would skip files instead of failing and changing its user.
+    if policy
+        .error_handling
+        .iter()
+        .any(|errors| errors.ignore_file_errors || errors.ignore_dir_errors)
+    {
+        return None;
+    }
+    // A changed choice would discard the copy of the source.
+    if snapshot.phase() == Some(SnapshotPhase::Running) {
+        return owned(fallback_user(snapshot));
+    }
+    let mut others = cache.snapshots_of_policy(&snapshot.policy()?);
+    others.retain(|other| {
+        matches!(
+            other.phase(),
+            Some(SnapshotPhase::Succeeded | SnapshotPhase::Failed)
+        ) && other.recorded_pvc() == Some(pvc)
+            && other.pinned_unique_id() == repository.unique_id()
+    });
+    let previous = others.into_iter().max_by_key(|other| {
+        let created = other.metadata.creation_timestamp.as_ref().map(|time| time.0);
+        (created, other.metadata.name.clone())
+    })?;
+    owned(fallback_user(&previous)).filter(|_| previous.phase() == Some(SnapshotPhase::Succeeded))
+}
+
 /// Returns the default mover UID if the backup may be retried as another user after a permission error. Otherwise
 /// returns `None`.
 #[must_use]
@@ -55,7 +113,7 @@ pub fn as_application(
 ) -> MoverSpec {
     let mut spec = spec.clone();
     if is_automatic(&spec, repository) {
-        let users = || retry_user(snapshot).into_iter().chain(application);
+        let users = || fallback_user(snapshot).into_iter().chain(application);
         let uid = users().find_map(|user| non_root(user.uid));
         if let Some(uid) = uid.filter(|uid| *uid != MOVER_UID) {
             spec.own.security_context.get_or_insert_default().run_as_user = Some(uid);
@@ -153,7 +211,7 @@ pub fn metadata(
         settings.user()
     };
     // The Job may have kept the repository's primary group, which a restore must not give to the files.
-    let mut users = retry_user(snapshot).into_iter().chain(application);
+    let mut users = fallback_user(snapshot).into_iter().chain(application);
     let same = users.find(|user| non_root(user.uid).is_some() && user.uid == uid);
     let own_group = same.and_then(|user| non_root(user.gid).or(non_root(user.fs_group)).or(user.uid));
     let gid = spec.own.group().or(own_group).or(settings.group());

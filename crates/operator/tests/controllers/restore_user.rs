@@ -1,7 +1,7 @@
 //! Tests that backup and restore Jobs run as the application's user and leave other files alone.
 
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
-use crate::pod_fields::{merge, restore_path, work};
+use crate::pod_fields::{merge, policy_path, restore_path, work};
 use holdfast_operator::jobs::release_pvcs;
 use serde_json::{Value, json};
 
@@ -376,6 +376,46 @@ async fn backup_that_lacks_permissions_changes_its_user_once() {
         let status = fail("SourceUnreadable").await;
         assert_eq!(status["phase"], "Failed", "{status}");
     }
+}
+
+#[tokio::test]
+async fn later_backups_start_with_the_fallback_user_until_one_fails() {
+    let fixture = with_application();
+    let start = async |name: &str, policy: Value| {
+        fixture.run(name);
+        fixture
+            .server
+            .edit(&policy_path(), |p| merge(&mut p["spec"], &policy));
+        fixture.runs(name).await;
+        let job = fixture.job_of(name);
+        job.unwrap_or_else(|| panic!("no Job: {:?}", fixture.server.get(&snapshot_path(name))))
+    };
+    let error = json!({ "class": "SourceUnreadable", "message": "permission denied." });
+    let fail = async |name: &str, result: Value| {
+        let outcome = json!({ "version": 1, "error": error, "result": result });
+        fixture.end(&format!("{JOBS}/{name}"), &outcome.to_string(), true);
+        for _ in 0..3 {
+            fixture.runs(name).await;
+        }
+    };
+    let needs = |uid: u32| json!({ "needsUser": { "uid": uid, "gid": 9 } });
+    start("a", json!({})).await;
+    fail("a", needs(8)).await;
+    fixture.complete_backup("a").await;
+    let job = start("b", json!({})).await;
+    assert_eq!(ids(&job), json!([8, null, 65532, [9, 1001, 1002, 7]]));
+    fixture.complete_backup("b").await;
+
+    assert_eq!(ids(&start("c", json!({})).await)[0], 8);
+    fail("c", needs(5)).await;
+    assert_eq!(ids(&fixture.job_of("c").expect("a second Job"))[0], 5);
+    fail("c", needs(6)).await;
+    assert_eq!(ids(&start("d", json!({})).await)[0], 1000, "after a failure");
+
+    fail("d", needs(8)).await;
+    fixture.complete_backup("d").await;
+    let skips_files = json!({ "errorHandling": { "ignoreFileErrors": true } });
+    assert_eq!(ids(&start("e", skips_files).await)[0], 1000);
 }
 
 #[tokio::test]

@@ -259,6 +259,14 @@ async fn start(
             source_path: source.path.clone(),
         }),
         description: spec.description.clone(),
+        fallback_user: jobs::security::choose_fallback_user(
+            &ctx.cache,
+            view,
+            inputs.source.pvc(),
+            policy,
+            &inputs.mover,
+            repository,
+        ),
     };
     let staged = inputs.source.staged(&Owner::of(view));
     let recorded = view.status.as_ref().map(|s| (s.resolved.as_ref(), &s.staged));

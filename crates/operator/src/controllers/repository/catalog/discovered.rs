@@ -115,9 +115,7 @@ pub fn listed_status(repository: &RepositoryView, listed: &ListedSnapshot) -> Sn
         resolved: Some(Resolved {
             repository: Some(keys::reference_to(&repository.key)),
             unique_id: repository.unique_id().map(str::to_owned),
-            sources: Vec::new(),
-            identity: None,
-            description: None,
+            ..Resolved::default()
         }),
         ..SnapshotStatusView::default()
     }
