@@ -1,6 +1,11 @@
 //! Recognizes common storage failures in the error text of kopia, rustic and their HTTP clients.
 
 use crate::ErrorClass::{self, CredentialsRefused, InvalidPassword, NotInitialized, Unreachable};
+use crate::backend::auth;
+
+/// The fix for a server that neither accepts nor refuses connections.
+pub(crate) const NO_ANSWER_ADVICE: &str = "Check that the server is running, that the host and port are correct, and \
+    that no NetworkPolicy or firewall blocks the Job's pod";
 
 /// The class, lowercase texts that identify the failure, its cause and its fix. The first match wins.
 const KNOWN: &[(ErrorClass, &[&str], &str, &str)] = &[
@@ -19,15 +24,27 @@ const KNOWN: &[(ErrorClass, &[&str], &str, &str)] = &[
     ),
     (
         CredentialsRefused,
-        &["invalidaccesskeyid", "access key id you provided does not exist"],
+        auth::UNKNOWN_ACCESS_KEY,
         "the server does not know the access key",
         "Check the Secret's AWS_ACCESS_KEY_ID, and that the endpoint is the server that issued it",
     ),
     (
         CredentialsRefused,
-        &["signaturedoesnotmatch", "signature we calculated does not match"],
+        auth::WRONG_SECRET_KEY,
         "the secret key does not belong to the access key",
         "Check the Secret's AWS_SECRET_ACCESS_KEY",
+    ),
+    (
+        CredentialsRefused,
+        auth::UNKNOWN_SSH_KEY,
+        "the SFTP server does not accept the key for this user",
+        "Check the username, and that the server authorizes the key in the Secret's KOPIA_SFTP_KEY_DATA",
+    ),
+    (
+        CredentialsRefused,
+        &["error reading webdav dir"],
+        "the WebDAV server rejected the username and password, or denied access",
+        "Check the Secret's KOPIA_WEBDAV_USERNAME and KOPIA_WEBDAV_PASSWORD, and that user's permissions",
     ),
     (
         Unreachable,
@@ -96,6 +113,12 @@ const KNOWN: &[(ErrorClass, &[&str], &str, &str)] = &[
     ),
     (
         Unreachable,
+        &["i/o timeout", "no route to host", "network is unreachable"],
+        "the server does not answer",
+        NO_ANSWER_ADVICE,
+    ),
+    (
+        Unreachable,
         &["no space left on device"],
         "no space is left on the volume",
         "Enlarge the repository's volume or, if that has space, the Job's cache",
@@ -104,12 +127,12 @@ const KNOWN: &[(ErrorClass, &[&str], &str, &str)] = &[
         Unreachable,
         &["permission denied"],
         "the Job's user may not read or write the repository's files",
-        "Make the files readable and writable for that user or its group (65532 by default), for example with \
-         chgrp -R and chmod -R g+rwX",
+        "Run chgrp -R and chmod -R g+rwX on the repository's directory. Whichever user a Job runs as, its group is \
+         65532 unless runAsGroup is set",
     ),
 ];
 
-/// The cause of a failure and its fix, if `text` reports a known one.
+/// Returns the cause and the fix if the error text matches a known failure of this class.
 pub(crate) fn of(class: ErrorClass, text: &str) -> Option<(&'static str, &'static str)> {
     let text = text.to_lowercase();
     KNOWN
@@ -145,5 +168,25 @@ mod tests {
         );
         assert_eq!(plain(ErrorClass::SourceUnreadable, denied), None);
         assert_eq!(plain(ErrorClass::Unreachable, "something new"), None);
+        for (class, text, fix) in [
+            (
+                ErrorClass::CredentialsRefused,
+                "error reading directory: error reading WebDAV dir: Authorize /: 401",
+                "KOPIA_WEBDAV_PASSWORD",
+            ),
+            (
+                ErrorClass::CredentialsRefused,
+                "<Code>InvalidAccessKeyId</Code>",
+                "AWS_ACCESS_KEY_ID",
+            ),
+            (
+                ErrorClass::Unreachable,
+                "dial tcp 192.0.2.1:22: i/o timeout",
+                "NetworkPolicy",
+            ),
+        ] {
+            let message = plain(class, text).unwrap_or_default();
+            assert!(message.contains(fix), "{text}: {message}");
+        }
     }
 }

@@ -2,19 +2,22 @@
 //!
 //! Such an error is [`crate::ErrorClass::CredentialsRefused`]. It never means that an object is absent.
 
-pub(crate) const ADVICE: &str = "Check the Secret with the backend's credentials, or the role of its workload identity: they must \
- be valid and allowed to list, read, write and delete objects";
+pub(crate) const ADVICE: &str =
+    "Check the backend's credentials: they must be valid and allowed to list, read, write and delete objects";
 
-/// Error codes and messages, lowercased because servers differ. For S3, the HTTP status is not enough: AWS returns
+// These errors have their own advice in `crate::diagnosis`.
+pub(crate) const UNKNOWN_ACCESS_KEY: &[&str] =
+    &["invalidaccesskeyid", "access key id you provided does not exist"];
+pub(crate) const WRONG_SECRET_KEY: &[&str] =
+    &["signaturedoesnotmatch", "signature we calculated does not match"];
+pub(crate) const UNKNOWN_SSH_KEY: &[&str] = &["ssh: unable to authenticate"];
+
+/// Other error codes and messages, lowercased because servers differ. For S3, the HTTP status is not enough: AWS returns
 /// 400 for some, and kopia only prints the message or the code.
-const AUTH_ERRORS: &[&str] = &[
+const OTHER_ERRORS: &[&str] = &[
     "accessdenied",
     "access denied",
     "is not authorized to perform",
-    "invalidaccesskeyid",
-    "access key id you provided does not exist",
-    "signaturedoesnotmatch",
-    "signature we calculated does not match",
     "expiredtoken",
     "token has expired",
     "invalidtoken",
@@ -40,7 +43,6 @@ const AUTH_ERRORS: &[&str] = &[
     "cannot fetch token: 401",
     "failed to parse private key",
     // SFTP. The Secret also has the host keys.
-    "ssh: unable to authenticate",
     "error parsing private key",
     "knownhosts",
 ];
@@ -56,7 +58,13 @@ pub(crate) fn is_auth_error(text: &str) -> bool {
     {
         return true;
     }
-    AUTH_ERRORS.iter().any(|&pattern| {
+    let known = [
+        UNKNOWN_ACCESS_KEY,
+        WRONG_SECRET_KEY,
+        UNKNOWN_SSH_KEY,
+        OTHER_ERRORS,
+    ];
+    known.into_iter().flatten().any(|&pattern| {
         text.match_indices(pattern).any(|(at, _)| {
             let (before, after) = (&text[..at], &text[at + pattern.len()..]);
             // A dot may end the sentence or start a file extension.

@@ -7,7 +7,9 @@
 use super::classify::{self, Phase};
 use super::command::{Access, Call};
 use super::{Connection, NOT_EMPTY};
+use crate::diagnosis::NO_ANSWER_ADVICE;
 use crate::{EngineError, ErrorClass};
+use std::fmt::Display;
 use std::time::Duration;
 
 /// The listing stops at the first blob. This is shorter than the deadline of a health probe.
@@ -26,7 +28,10 @@ impl Connection {
         let mut call = Call::new(context, Access::ReadOnly, self.location_arguments("create"));
         call.arguments.push("--password=".into());
         call.timeout = Some(TIMEOUT);
-        let result = self.session.run(&call)?;
+        let result = self
+            .session
+            .run(&call)
+            .map_err(|error| name_silent_server(error, context, &self.at))?;
         if result.stderr.contains(NOT_EMPTY) {
             return Ok(Some(false));
         }
@@ -52,5 +57,37 @@ impl Connection {
             return Err(EngineError::new(class, context, why, classify::advice(class)));
         }
         Ok(())
+    }
+}
+
+/// Rewords a timeout, the only [`ErrorClass::Unreachable`] error of running kopia. kopia reports an unknown host or a
+/// refused connection itself, but waits without output while packets are dropped.
+fn name_silent_server(error: EngineError, context: &str, at: &impl Display) -> EngineError {
+    if error.class() != ErrorClass::Unreachable {
+        return error;
+    }
+    let why = format!("{at} did not answer within {} s", TIMEOUT.as_secs());
+    EngineError::new(ErrorClass::Unreachable, context, why, NO_ANSWER_ADVICE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeout_names_the_server_and_the_likely_causes() {
+        let reworded = |class| {
+            let error = EngineError::new(class, "cannot connect", "kopia failed", "Retry");
+            name_silent_server(error, "cannot connect", &"sftp://nas:22").to_string()
+        };
+        let message = reworded(ErrorClass::Unreachable);
+        assert!(
+            message.contains("sftp://nas:22 did not answer") && message.contains("firewall"),
+            "{message}"
+        );
+        assert_eq!(
+            reworded(ErrorClass::Failed),
+            "cannot connect: kopia failed. Retry"
+        );
     }
 }
