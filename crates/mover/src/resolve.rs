@@ -27,34 +27,38 @@ pub(crate) fn resolve_in(
     wanted: &SnapshotQuery,
 ) -> Result<OperationResult, Failed> {
     let wants_newest = wanted.snapshot_id.is_none() && wanted.as_of.is_none() && wanted.offset == 0;
-    let to_result =
-        |found: Option<&SnapshotInfo>, of_identity: usize, paths: Vec<String>, others: Vec<String>| {
-            let metadata = found.and_then(|info| BackupMetadata::from_tags(&info.tags));
-            let found = found.map(|info| ResolvedSnapshot {
-                snapshot_id: info.id.clone(),
-                source: info.source.clone(),
-                start_time: info.start,
-                backup_user: metadata.as_ref().map(|tag| tag.user.clone().into()),
-                application_user: metadata
-                    .as_ref()
-                    .and_then(|tag| tag.application.clone().map(Box::new)),
-                volume: metadata.as_ref().and_then(|tag| tag.volume.clone().map(Box::new)),
-                size_bytes: info.sizes.map(|s| s.size_bytes),
-                owners: metadata.iter().flat_map(|tag| tag.owners.clone()).collect(),
-                larger_snapshot_time: larger_snapshot_time(listing, info).filter(|_| wants_newest),
-                other_cluster: info.cluster.clone().filter(|c| c != cluster),
-            });
-            match &found {
-                Some(found) => log(&format!("resolved to snapshot {}", found.snapshot_id)),
-                None => log("no snapshot matches"),
-            }
-            OperationResult::Restore(RestoreResult::Resolved {
-                found,
-                of_identity: of_identity as u64,
-                paths,
-                others,
-            })
-        };
+    let to_result = |found: Option<&SnapshotInfo>,
+                     of_identity: usize,
+                     oldest: Option<jiff::Timestamp>,
+                     paths: Vec<String>,
+                     others: Vec<String>| {
+        let metadata = found.and_then(|info| BackupMetadata::from_tags(&info.tags));
+        let found = found.map(|info| ResolvedSnapshot {
+            snapshot_id: info.id.clone(),
+            source: info.source.clone(),
+            start_time: info.start,
+            backup_user: metadata.as_ref().map(|tag| tag.user.clone().into()),
+            application_user: metadata
+                .as_ref()
+                .and_then(|tag| tag.application.clone().map(Box::new)),
+            volume: metadata.as_ref().and_then(|tag| tag.volume.clone().map(Box::new)),
+            size_bytes: info.sizes.map(|s| s.size_bytes),
+            owners: metadata.iter().flat_map(|tag| tag.owners.clone()).collect(),
+            larger_snapshot_time: larger_snapshot_time(listing, info).filter(|_| wants_newest),
+            other_cluster: info.cluster.clone().filter(|c| c != cluster),
+        });
+        match &found {
+            Some(found) => log(&format!("resolved to snapshot {}", found.snapshot_id)),
+            None => log("no snapshot matches"),
+        }
+        OperationResult::Restore(RestoreResult::Resolved {
+            found,
+            of_identity: of_identity as u64,
+            oldest,
+            paths,
+            others,
+        })
+    };
     let of_identity = |info: &&SnapshotInfo| {
         info.source.username == wanted.username
             && info.source.hostname == wanted.hostname
@@ -66,7 +70,7 @@ pub(crate) fn resolve_in(
         if found.is_none() {
             all_readable(listing)?;
         }
-        return Ok(to_result(found, all.len(), Vec::new(), Vec::new()));
+        return Ok(to_result(found, all.len(), None, Vec::new(), Vec::new()));
     }
     all_readable(listing)?;
     let is_binned =
@@ -90,22 +94,29 @@ pub(crate) fn resolve_in(
         cluster: cluster.to_owned(),
     };
     Ok(match choose(&candidates, &wanted) {
-        Choice::Found(found) => to_result(listing.find(&found.id), 1, Vec::new(), Vec::new()),
-        Choice::Nothing { of_identity: 0 } if !binned.is_empty() => {
+        Choice::Found(found) => to_result(listing.find(&found.id), 1, None, Vec::new(), Vec::new()),
+        Choice::Nothing { of_identity: 0, .. } if !binned.is_empty() => {
             log("all snapshots of the source are in the recycle bin");
             OperationResult::Restore(RestoreResult::OnlyBinned)
         }
-        Choice::Nothing { of_identity } => {
+        Choice::Nothing { of_identity, oldest } => {
             let names = scope.map(|scope| other_names(&candidates, &wanted, &scope));
             let truncate = |name: String| name.chars().take(EXAMPLE_LENGTH).collect();
             let names = names.into_iter().flatten().take(NAMES_LIMIT).map(truncate);
-            to_result(None, of_identity + failed.len(), Vec::new(), names.collect())
+            to_result(
+                None,
+                of_identity + failed.len(),
+                oldest,
+                Vec::new(),
+                names.collect(),
+            )
         }
         Choice::Ambiguous(paths) => {
             let count = paths.len();
             to_result(
                 None,
                 count,
+                None,
                 paths.into_iter().take(MAX_PATHS).collect(),
                 Vec::new(),
             )

@@ -474,6 +474,23 @@ mod tests {
     }
 
     #[test]
+    fn time_before_every_snapshot_yields_the_oldest() {
+        let listing = Listing {
+            snapshots: vec![info("b", "/a", 2), info("a", "/a", 1)],
+            unreadable: Vec::new(),
+        };
+        let query = serde_json::json!({ "username": "p", "hostname": "n" });
+        let mut wanted: SnapshotQuery = serde_json::from_value(query).expect("a query");
+        wanted.as_of = Some(jiff::Timestamp::MIN);
+        let Ok(OperationResult::Restore(RestoreResult::Resolved { oldest, .. })) =
+            resolve_in(&listing, "c", &wanted)
+        else {
+            panic!("no result");
+        };
+        assert_eq!(oldest, Some(listing.snapshots[1].start));
+    }
+
+    #[test]
     fn snapshot_of_a_failed_backup_is_skipped_but_counted() {
         let listing = Listing {
             snapshots: vec![info("a", "/a", 1), info("b", "/a", 2)],

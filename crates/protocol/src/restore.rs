@@ -167,6 +167,9 @@ pub enum RestoreResult {
         found: Option<ResolvedSnapshot>,
         /// Number of snapshots of the identity, regardless of time.
         of_identity: u64,
+        /// If no snapshot matches: the start of the oldest one that another time or offset would select.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        oldest: Option<Timestamp>,
         /// Up to ten candidate paths, if the query was ambiguous.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         paths: Vec<String>,
@@ -350,6 +353,7 @@ mod tests {
             result: OperationResult::Restore(RestoreResult::Resolved {
                 found: None,
                 of_identity: 0,
+                oldest: None,
                 paths: Vec::new(),
                 others: vec!["\u{1}".repeat(EXAMPLE_LENGTH); NAMES_LIMIT],
             }),

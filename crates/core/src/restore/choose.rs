@@ -48,6 +48,8 @@ pub enum Choice<'a> {
     Nothing {
         /// Number of snapshots of the identity, ignoring time and offset.
         of_identity: usize,
+        /// Start of the oldest snapshot that another time or offset would select.
+        oldest: Option<Timestamp>,
     },
     /// No path was given, and the identity has snapshots of these paths.
     Ambiguous(Vec<String>),
@@ -89,6 +91,7 @@ pub fn choose<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
     if paths.len() > 1 {
         return Choice::Ambiguous(paths.into_iter().map(str::to_owned).collect());
     }
+    let oldest = matching.iter().map(|c| c.start).min();
     matching.retain(|c| wanted.as_of.is_none_or(|as_of| c.start <= as_of));
     matching.sort_by(|a, b| (b.start, &b.id).cmp(&(a.start, &a.id)));
     let index = usize::try_from(wanted.offset).unwrap_or(usize::MAX);
@@ -96,6 +99,7 @@ pub fn choose<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
         Some(found) => Choice::Found(found),
         None => Choice::Nothing {
             of_identity: of_identity.len(),
+            oldest,
         },
     }
 }

@@ -255,7 +255,7 @@ proptest! {
                     all.iter().filter(counts).filter(|c| (c.start, &c.id) >= (found.start, &found.id));
                 prop_assert!(not_older.count() > wanted.offset as usize);
             }
-            Choice::Nothing { of_identity } => {
+            Choice::Nothing { of_identity, .. } => {
                 prop_assert!(all.iter().filter(counts).count() <= wanted.offset as usize);
                 prop_assert_eq!(of_identity, all.iter().filter(|c| fits(c)).count());
             }
@@ -273,7 +273,7 @@ proptest! {
         sorted.sort_by(|a, b| a.id.cmp(&b.id));
         let reported = |choice: Choice<'_>| match choice {
             Choice::Found(found) => (found.id.clone(), Some(found.start)),
-            Choice::Nothing { of_identity } => (format!("nothing of {of_identity}"), None),
+            Choice::Nothing { of_identity, .. } => (format!("nothing of {of_identity}"), None),
             Choice::Ambiguous(paths) => (paths.join(","), None),
         };
         prop_assert_eq!(reported(choose(&all, &wanted)), reported(choose(&sorted, &wanted)));

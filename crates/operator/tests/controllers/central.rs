@@ -193,6 +193,7 @@ fn result_of(job: &Value) -> String {
             }))
             .unwrap(),
             of_identity: 1,
+            oldest: None,
             paths: Vec::new(),
             others: Vec::new(),
         }),

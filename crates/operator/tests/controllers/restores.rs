@@ -204,6 +204,7 @@ async fn own_identity_is_restored_from_another_cluster_without_annotation() {
         result: OperationResult::Restore(RestoreResult::Resolved {
             found: Some(found),
             of_identity: 1,
+            oldest: None,
             paths: Vec::new(),
             others: Vec::new(),
         }),

@@ -277,6 +277,7 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
     let Some(RestoreResult::Resolved {
         found,
         of_identity,
+        oldest,
         paths,
         others,
     }) = result
@@ -305,8 +306,11 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
     }
     let (user, host) = (&query.wanted.username, &query.wanted.hostname);
     let path = query.wanted.path.as_deref().unwrap_or("any path");
-    let problem =
-        format!("The repository has {of_identity} snapshots of {user}@{host} {path}, and none matches");
+    // Without the fraction, the time would be before the snapshot as `asOf`.
+    let oldest = oldest.map_or_else(String::new, |time| format!(": the oldest started at {time}"));
+    let problem = format!(
+        "The repository has {of_identity} snapshots of {user}@{host} {path}, and none matches{oldest}"
+    );
     no_snapshot(facts, &problem, of_identity, &others, now)
 }
 

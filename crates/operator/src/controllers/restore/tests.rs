@@ -177,6 +177,7 @@ fn snapshot_is_recorded_before_data_is_written() {
                 other_cluster: None,
             }),
             of_identity: 1,
+            oldest: None,
             paths: Vec::new(),
             others: Vec::new(),
         }),
@@ -217,6 +218,7 @@ fn missing_snapshot_policy_applies_after_the_wait_timeout() {
     let nothing = OperationResult::Restore(RestoreResult::Resolved {
         found: None,
         of_identity: 0,
+        oldest: None,
         paths: Vec::new(),
         others: Vec::new(),
     });
@@ -252,12 +254,31 @@ fn missing_snapshot_policy_applies_after_the_wait_timeout() {
 }
 
 #[test]
+fn time_before_every_snapshot_names_the_oldest() {
+    let mut facts = facts(json!({}), json!({ "phase": "Resolving" }));
+    let nothing = RestoreResult::Resolved {
+        found: None,
+        of_identity: 3,
+        oldest: Some(at(-60)),
+        paths: Vec::new(),
+        others: Vec::new(),
+    };
+    facts.job = Some(ended(OperationResult::Restore(nothing), None));
+    let step = format!("{:?}", decide(&facts, at(0)));
+    assert!(
+        step.contains(&format!("the oldest started at {}", at(-60))),
+        "{step}"
+    );
+}
+
+#[test]
 fn existing_data_allows_an_empty_volume_only_by_annotation() {
     for (of_identity, others) in [(3, vec![]), (0, vec!["q@a".to_owned()])] {
         let mut facts = facts(json!({}), json!({ "phase": "Resolving" }));
         let nothing = RestoreResult::Resolved {
             found: None,
             of_identity,
+            oldest: None,
             paths: Vec::new(),
             others,
         };
@@ -337,6 +358,7 @@ fn snapshots_under_another_identity_prevent_an_empty_volume() {
         let nothing = OperationResult::Restore(RestoreResult::Resolved {
             found: None,
             of_identity: 0,
+            oldest: None,
             paths: Vec::new(),
             others: others.iter().map(|&name| name.to_owned()).collect(),
         });
