@@ -87,7 +87,7 @@ pub async fn first(connection: &Connection, policies: &[SnapshotPolicy], mut fla
     back_up(connection, policies, &args).await
 }
 
-/// Like [`submit::wait`], but gives up on a backup that cannot start until a user fixes something.
+/// Waits for the backup to finish. Returns an error if the backup stays blocked by a problem that a user must fix.
 async fn wait(connection: &Connection, snapshot: Snapshot, deadline: Option<Instant>) -> Result<Snapshot> {
     let (title, name, namespace) = (
         submit::title(&snapshot),

@@ -113,7 +113,7 @@ pub async fn launch(
         });
         task.wait(QUICK).await;
     }
-    Ok(Reply::see(url))
+    Ok(Reply::redirect(url))
 }
 
 /// The actions of this run, newest first.

@@ -19,8 +19,8 @@ use crate::browse::session::Sessions;
 use crate::source::Selection;
 use crate::transcript;
 
-/// How long a request waits before it shows the progress instead.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// How long a request waits for the browse pod before the console returns a progress page.
+const PROGRESS_DELAY: Duration = Duration::from_secs(3);
 /// How long a session may take to start.
 const START_LIMIT: Duration = Duration::from_secs(600);
 /// Maximum bytes of a file that is shown as text.
@@ -36,7 +36,7 @@ pub async fn load(console: &Rc<Console>, params: &Params) -> Result<Page> {
             let page = build(&console, &params).await;
             // The user may have left, and must not get this result much later.
             tokio::task::spawn_local(async move {
-                tokio::time::sleep(PATIENCE * 5).await;
+                tokio::time::sleep(PROGRESS_DELAY * 5).await;
                 let mut loading = console.loading.borrow_mut();
                 if loading.get(&key).is_some_and(|task| task.result().is_some()) {
                     loading.remove(&key);
@@ -46,7 +46,7 @@ pub async fn load(console: &Rc<Console>, params: &Params) -> Result<Page> {
         })
     });
     console.loading.borrow_mut().insert(key.clone(), task.clone());
-    let Some(result) = task.wait(PATIENCE).await else {
+    let Some(result) = task.wait(PROGRESS_DELAY).await else {
         return Ok(Page::new(
             "waiting.html",
             json!({ "message": task.lines().last() }),

@@ -44,8 +44,8 @@ impl Reply {
         Self::Other(Box::new((headers, text).into_response()))
     }
 
-    /// A redirect to a relative URL, so that reloading does not repeat an action.
-    pub fn see(url: String) -> Self {
+    /// Returns a 303 redirect, so that reloading the page does not submit the form again.
+    pub fn redirect(url: String) -> Self {
         Self::Other(Box::new(
             (StatusCode::SEE_OTHER, [(header::LOCATION, url)]).into_response(),
         ))

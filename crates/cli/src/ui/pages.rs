@@ -115,7 +115,8 @@ pub fn overview(data: &Data, params: &Params) -> Page {
     )
 }
 
-/// The backups of one PVC of a policy. Without a policy, the backups that belong to none.
+/// Renders the backups of one PVC of a policy. If the request names no policy, renders the backups that no policy
+/// manages.
 pub fn history(data: &Data, params: &Params) -> Result<Page> {
     params.get("ns").context("choose a namespace first")?;
     let name = params.get("policy");

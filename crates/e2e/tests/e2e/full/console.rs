@@ -1,4 +1,4 @@
-//! Uses `kubectl holdfast ui` in Chromium, through chromedriver.
+//! Tests the web console in Chromium, driven by chromedriver.
 //!
 //! If `HOLDFAST_E2E_SCREENSHOTS` names a directory, each page is saved there in light and dark mode.
 
