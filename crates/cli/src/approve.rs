@@ -297,10 +297,16 @@ mod tests {
         let shown = lines(&review.render(&key, &listing, Style::PLAIN));
         for line in [
             "a p db 1 2026-01-01 00:00Z 1.0 KiB 0 -",
-            "No Snapshot remains for 1 of 1 PVCs.",
             "a p data 1 2025-12-04 02:00Z 1.0 KiB 1 2026-01-01 00:00Z",
         ] {
             assert!(shown.iter().any(|one| one == line), "{line}: {shown:#?}");
+        }
+        for part in [
+            "No Snapshot remains for 1 of 1 PVCs.",
+            "retained backups",
+            "frees less than the logical size",
+        ] {
+            assert!(shown.join(" ").contains(part), "{part}: {shown:#?}");
         }
     }
 

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 use super::{Deletion, State, argument};
-use crate::output::{cell, table};
+use crate::output::{cell, table, wrap};
 use crate::snapshots::is_restore_point;
 use crate::style::{Style, ago, bytes};
 
@@ -59,7 +59,7 @@ pub fn list(all: &[Deletion], namespace: Option<&str>, each: bool, now: Timestam
         ("PVC", true),
         ("SNAPSHOTS", !each),
         ("TAKEN", true),
-        ("SIZE", true),
+        ("LOGICAL SIZE", true),
         ("CAUSE", true),
         ("STATE", true),
         (if each { "EXPIRES" } else { "NEXT EXPIRY" }, true),
@@ -151,7 +151,11 @@ pub fn loss(deleted: &[Deletion], snapshots: &[Snapshot]) -> Loss {
     Loss {
         rows: rows.collect(),
         warning: (emptied > 0)
-            .then(|| format!("No Snapshot remains for {emptied} of {} PVCs.", sources.len())),
+            .then(|| format!(
+                "No Snapshot remains for {emptied} of {} PVCs. This does not count other backups in the recycle bin, \
+                 or retained backups that the next repository scan will find.",
+                sources.len()
+            )),
     }
 }
 
@@ -164,15 +168,15 @@ pub fn review(deleted: &[Deletion], snapshots: &[Snapshot], style: Style) -> Str
         "PVC",
         "DELETED",
         "TAKEN",
-        "SIZE",
+        "LOGICAL SIZE",
         "REMAINING",
         "REMAINING TAKEN",
     ];
     let mut text = table(headings.map(|heading| (heading, true)), rows);
     if let Some(warning) = warning {
-        text.push_str(&format!("{}\n", style.bad(&warning)));
+        text.push_str(&format!("{}\n", style.bad(&wrap(&warning))));
     }
-    text
+    text + "Backups share stored data, so a deletion usually frees less than the logical size.\n"
 }
 
 fn size(group: &[&Deletion]) -> String {

@@ -66,7 +66,7 @@ fn deletions_are_listed_by_policy_with_dates_cause_and_expiry() {
     assert_eq!(
         lines(&text)[..5],
         [
-            "POLICY PVC SNAPSHOTS TAKEN SIZE CAUSE STATE NEXT EXPIRY",
+            "POLICY PVC SNAPSHOTS TAKEN LOGICAL SIZE CAUSE STATE NEXT EXPIRY",
             "p data 1 2025-12-04 02:00Z 1.0 KiB External ExpiryHeld needs approval",
             "p data 2 2025-12-01 02:00Z to 2025-12-02 02:00Z 2.0 KiB External Recoverable 2026-01-08 03:04Z (in 6 d)",
             "p data 1 2025-12-03 02:00Z 1.0 KiB Routine Recoverable 2026-01-08 03:04Z (in 6 d)",
