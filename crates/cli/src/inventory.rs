@@ -2,10 +2,12 @@
 //!
 //! A kind that the user may not list is named in a note, so that it never looks healthy or empty.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
+use holdfast_api::repository::AllowedNamespaces;
 use holdfast_api::{SnapshotPolicy, names};
+use holdfast_cache::views::allows;
 use holdfast_quota_core::amount;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota};
@@ -22,11 +24,21 @@ use crate::read::{DEPLOYMENT, enforces_quota};
 use crate::rollback::Unfinished;
 use crate::{failure, style};
 
+/// The fields in which an object refers to one repository.
+const REPOSITORY_REFS: [&str; 4] = [
+    "/spec/repository",
+    "/spec/sourceRef",
+    "/spec/snapshot/repository",
+    "/status/resolved/repository",
+];
+
 /// The objects in the selected namespaces.
 #[derive(Debug, Default)]
 pub struct Inventory {
-    /// Holdfast's objects.
+    /// Holdfast's objects. For one namespace, this has only the ClusterRepositories that its objects refer to.
     pub objects: Vec<(&'static Kind, DynamicObject)>,
+    /// The other ClusterRepositories that the namespace may use.
+    pub unused_repositories: Vec<DynamicObject>,
     /// Empty if a label selector hides some policies, because coverage is then unknown.
     pub pvcs: Vec<PersistentVolumeClaim>,
     /// The workloads that an unfinished rollback keeps stopped.
@@ -106,10 +118,16 @@ impl Inventory {
         }
         // Lists in a missing namespace are empty, which would look healthy. Tenants may be forbidden to check.
         let namespaces: Api<Namespace> = Api::all(connection.client.clone());
-        if let Some(name) = scope.namespace(connection)
-            && matches!(namespaces.get_opt(name).await, Ok(None))
-        {
-            bail!("there is no namespace {name}: choose another with -n, or use -A for all namespaces");
+        if let Some(name) = scope.namespace(connection) {
+            let found = namespaces.get_opt(name).await;
+            if matches!(found, Ok(None)) {
+                bail!("there is no namespace {name}: choose another with -n, or use -A for all namespaces");
+            }
+            // The operator's namespace runs the Jobs of every ClusterRepository.
+            if name != names::OPERATOR_NAMESPACE {
+                let found = found.ok().flatten();
+                this.set_aside_unused_repositories(name, found.as_ref().map(|found| found.labels()));
+            }
         }
         this.quotas = this.optional(connection, scope).await?;
         for found in this.optional::<Deployment>(connection, scope).await? {
@@ -152,6 +170,44 @@ impl Inventory {
         }
     }
 
+    /// Removes the ClusterRepositories that no object refers to from `objects`. `labels` are those of the namespace, if
+    /// the user may read it.
+    pub fn set_aside_unused_repositories(
+        &mut self,
+        namespace: &str,
+        labels: Option<&BTreeMap<String, String>>,
+    ) {
+        let mut used = BTreeSet::new();
+        for (_, object) in &self.objects {
+            let single = REPOSITORY_REFS
+                .iter()
+                .filter_map(|pointer| object.data.pointer(pointer));
+            let listed = object.data["spec"]["repositories"]
+                .as_array()
+                .into_iter()
+                .flatten();
+            let shared = single
+                .chain(listed)
+                .filter(|reference| reference["kind"] == "ClusterRepository");
+            used.extend(shared.filter_map(|reference| reference["name"].as_str().map(str::to_owned)));
+        }
+        let may_use = |object: &DynamicObject| {
+            let allowed: AllowedNamespaces =
+                serde_json::from_value(object.data["spec"]["allowedNamespaces"].clone()).unwrap_or_default();
+            match labels {
+                Some(labels) => allows(&allowed, namespace, labels),
+                None => allowed.selector.is_some() || allows(&allowed, namespace, &BTreeMap::new()),
+            }
+        };
+        for (kind, object) in std::mem::take(&mut self.objects) {
+            if kind.name != "ClusterRepository" || used.contains(&object.name_any()) {
+                self.objects.push((kind, object));
+            } else if may_use(&object) {
+                self.unused_repositories.push(object);
+            }
+        }
+    }
+
     fn drop_other_policies(&mut self) {
         let policies = self.typed::<SnapshotPolicy>();
         let selected: BTreeSet<_> = policies.iter().map(|p| (p.namespace(), p.name_any())).collect();
@@ -176,7 +232,8 @@ impl Inventory {
             let pvcs = policy.reported_pvcs().into_iter();
             covered.extend(pvcs.map(|pvc| (policy.namespace(), pvc.to_owned())));
         }
-        for (_, object) in &self.objects {
+        let objects = self.objects.iter().map(|(_, object)| object);
+        for object in objects.chain(&self.unused_repositories) {
             for field in ["backend", "destination"] {
                 let name = object.data["spec"][field]["filesystem"]["volume"]["pvc"]["name"].as_str();
                 covered.extend(name.map(|name| (object.namespace(), name.to_owned())));
@@ -234,6 +291,35 @@ pub mod tests {
 
     pub fn condition(kind: &str, status: &str, reason: &str, message: &str) -> Value {
         json!({ "type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": "2026-03-20T00:00:00Z" })
+    }
+
+    #[test]
+    fn namespace_has_only_the_cluster_repositories_that_it_uses() {
+        let mut inventory = Inventory::default();
+        for (name, namespace) in [
+            ("by-policy", "shop"),
+            ("by-bin", "other"),
+            ("offered", "shop"),
+            ("foreign", "other"),
+        ] {
+            let spec = json!({ "allowedNamespaces": { "list": [namespace] } });
+            inventory.insert("ClusterRepository", name, 1, spec, json!({}));
+        }
+        let shared = |name: &str| json!({ "kind": "ClusterRepository", "name": name });
+        let policy = json!({ "repositories": [shared("by-policy"), { "name": "offered" }] });
+        inventory.insert("SnapshotPolicy", "app", 1, policy, json!({}));
+        let entry = json!({ "snapshot": { "repository": shared("by-bin") } });
+        inventory.insert("DeletedSnapshot", "old", 1, entry, json!({}));
+        inventory.set_aside_unused_repositories("shop", None);
+        let kept = Vec::from_iter(inventory.objects.iter().map(|(_, object)| object.name_any()));
+        assert_eq!(kept, ["by-policy", "by-bin", "app", "old"]);
+        let unused = Vec::from_iter(
+            inventory
+                .unused_repositories
+                .iter()
+                .map(|object| object.name_any()),
+        );
+        assert_eq!(unused, ["offered"]);
     }
 
     impl Inventory {

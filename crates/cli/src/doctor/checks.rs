@@ -125,7 +125,7 @@ fn unprotected(inventory: &Inventory) -> Vec<Finding> {
             kind.name == "ClusterRepository"
                 || (kind.name == "Repository" && object.metadata.namespace.as_deref() == Some(namespace))
         });
-        if !has_repository {
+        if !has_repository && inventory.unused_repositories.is_empty() {
             finding = finding.command(format!(
                 "kubectl holdfast init URL -n {namespace}  # such as s3://BUCKET/PREFIX"
             ));

@@ -167,6 +167,10 @@ async fn check_cluster(connection: &connect::Args, args: &Args) -> Result<(Vec<F
         &args.operator_namespace,
         Timestamp::now(),
     ));
+    if !inventory.unused_repositories.is_empty() {
+        let note = "Not checked: ClusterRepositories that this namespace does not use. Add -A to check them.";
+        inventory.notes.push(note.to_owned());
+    }
     inventory.notes.push(format!(
         "Checked the backup objects {}.",
         args.scope

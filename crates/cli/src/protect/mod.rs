@@ -376,7 +376,12 @@ impl Facts {
         let namespace = &self.namespace;
         let of_kind = |kind: &str| {
             let all = self.inventory.objects.iter().filter(|(own, _)| own.name == kind);
-            Vec::from_iter(all.map(|(_, object)| object))
+            let unused = self
+                .inventory
+                .unused_repositories
+                .iter()
+                .filter(|_| kind == "ClusterRepository");
+            Vec::from_iter(all.map(|(_, object)| object).chain(unused))
         };
         let (kind, name) = match argument {
             Some(text) => {

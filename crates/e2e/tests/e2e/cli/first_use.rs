@@ -52,11 +52,7 @@ async fn two_commands_protect_an_application() -> Result<()> {
 
     kubectl("rollout status deployment/wiki --timeout=5m").await?;
     kubectl("exec deployment/wiki -- sh -c 'umask 077 && echo private > /volumes/pages/home'").await?;
-    // An administrator would also see the problems of other scenarios' ClusterRepositories.
-    let viewer = user.with_role(&scenario, "viewer", "view").await?;
-    viewer
-        .expect("doctor", 0, "kubectl holdfast protect pages")
-        .await?;
+    user.expect("doctor", 0, "kubectl holdfast protect pages").await?;
     user.expect(
         "protect --all --schedule @yearly --dry-run=server -o yaml",
         0,
