@@ -24,13 +24,28 @@ const PERIODS: [(&str, &str); 6] = [
 
 /// `Snapshot` if the operator will find a VolumeSnapshotClass for every PVC, and else `Direct`, with an explanation.
 /// `classes` is `None` if the user may not list them.
+///
+/// # Errors
+/// If the choice depends on classes that the user may not list.
 pub fn copy_method(
     pvcs: &[&PersistentVolumeClaim],
     classes: Option<&[DynamicObject]>,
-) -> (CopyMethod, String) {
-    let direct = |why: String| (CopyMethod::Direct, format!("the live volume, because {why}"));
+) -> Result<(CopyMethod, String)> {
+    let direct = |why: String| Ok((CopyMethod::Direct, format!("the live volume, because {why}")));
+    // The name of a CSI driver has no slash, unlike that of most other provisioners.
+    let may_be_csi = |pvc: &&PersistentVolumeClaim| {
+        pvc.annotations()
+            .get(PROVISIONER)
+            .is_some_and(|name| !name.contains('/'))
+    };
+    ensure!(
+        classes.is_some() || !pvcs.iter().all(may_be_csi),
+        "cannot choose how to read the volume, because you may not list VolumeSnapshotClasses. Add `--copy-method \
+         snapshot` for point-in-time backups. If the storage has no snapshots, add `--copy-method direct`, with which \
+         files that change during a backup can be inconsistent"
+    );
     let Some(classes) = classes else {
-        return direct("you may not list VolumeSnapshotClasses (see --copy-method)".to_owned());
+        return direct("not every PVC was provisioned by a CSI driver".to_owned());
     };
     for pvc in pvcs {
         let driver = pvc.annotations().get(PROVISIONER).map_or("", String::as_str);
@@ -53,7 +68,7 @@ pub fn copy_method(
             ));
         }
     }
-    (CopyMethod::Snapshot, "a point-in-time VolumeSnapshot".to_owned())
+    Ok((CopyMethod::Snapshot, "a point-in-time VolumeSnapshot".to_owned()))
 }
 
 /// Whether containers mount the PVC and none of them is known to run as a user other than root.
@@ -134,12 +149,18 @@ mod tests {
             (vec![class("csi", ""), class("csi", "true")], CopyMethod::Snapshot),
         ] {
             assert_eq!(
-                copy_method(&[&pvc], Some(classes.as_slice())).0,
+                copy_method(&[&pvc], Some(classes.as_slice())).unwrap().0,
                 expected,
                 "{classes:?}"
             );
         }
-        assert_eq!(copy_method(&[&pvc], None).0, CopyMethod::Direct);
+        let error = copy_method(&[&pvc], None).unwrap_err().to_string();
+        assert!(error.contains("--copy-method snapshot"), "{error}");
+        let without_driver = PersistentVolumeClaim::default();
+        assert_eq!(
+            copy_method(&[&without_driver], None).unwrap().0,
+            CopyMethod::Direct
+        );
     }
 
     #[test]

@@ -17,6 +17,7 @@ use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
 use crate::connect::{self, Connection, RequestInfo};
+use crate::doctor::checks;
 use crate::inventory::Inventory;
 use crate::kinds::Kind;
 use crate::objects::{self, Scope};
@@ -67,6 +68,17 @@ pub struct Args {
     yes: bool,
     #[command(flatten)]
     flags: Flags,
+}
+
+impl Args {
+    /// The value of `--copy-method`, and what a backup then reads.
+    fn copy_method(&self) -> Option<(CopyMethod, &'static str)> {
+        Some(match self.copy_method.as_deref()?.to_lowercase().as_str() {
+            "snapshot" => (CopyMethod::Snapshot, "a point-in-time VolumeSnapshot"),
+            "clone" => (CopyMethod::Clone, "a clone of the volume"),
+            _ => (CopyMethod::Direct, "the live volume"),
+        })
+    }
 }
 
 /// What the choices depend on.
@@ -217,18 +229,20 @@ impl Facts {
         let (namespace, policies) = (&self.namespace, self.inventory.typed::<SnapshotPolicy>());
         let (mut plans, mut notes, mut open) = (Vec::new(), Vec::new(), self.unprotected());
         for mut group in groups {
-            let mut pvcs = Vec::new();
+            let (mut pvcs, mut protected) = (Vec::new(), Vec::new());
             for name in &group.pvcs {
                 let found = self.inventory.pvcs.iter().find(|pvc| pvc.name_any() == *name);
                 let pvc = found.with_context(|| {
                     format!("there is no PVC {name} in namespace {namespace}: list them with `kubectl get pvc -n {namespace}`")
                 })?;
                 let is_bound = pvc.spec.as_ref().is_some_and(|spec| spec.volume_name.is_some());
-                if let Some(policy) = policies
-                    .iter()
-                    .find(|policy| policy.reported_pvcs().contains(&name.as_str()))
-                {
-                    let policy = policy.name_any();
+                let covering = Vec::from_iter(
+                    policies
+                        .iter()
+                        .filter(|policy| policy.reported_pvcs().contains(&name.as_str())),
+                );
+                if let Some(policy) = covering.first().map(|policy| policy.name_any()) {
+                    protected.push((name.clone(), covering));
                     notes.push(format!(
                         "Policy {policy} already backs up PVC {name}. To change it: kubectl edit kopiasp/{policy} -n {namespace}"
                     ));
@@ -248,12 +262,106 @@ impl Facts {
                     ));
                 }
             }
-            if !pvcs.is_empty() {
+            if pvcs.is_empty() {
+                for (pvc, covering) in &protected {
+                    self.ensure_flags_hold(args, pvc, covering)?;
+                }
+            } else {
                 group.name = args.flags.name.clone().unwrap_or(group.name);
                 plans.push(self.plan_group(args, &group, &pvcs)?);
             }
         }
         Ok((plans, notes))
+    }
+
+    /// Fails unless one of the `policies` of a protected PVC already does what the flags ask for.
+    fn ensure_flags_hold(&self, args: &Args, pvc: &str, policies: &[&SnapshotPolicy]) -> Result<()> {
+        let mut problems = Vec::new();
+        for policy in policies {
+            let Some(problem) = self.difference(args, policy)? else {
+                return Ok(());
+            };
+            problems.push(format!(
+                "policy {} already backs up PVC {pvc}, but {problem}",
+                policy.name_any()
+            ));
+        }
+        bail!("nothing was changed: {}", problems.join("\n"))
+    }
+
+    /// Describes the first setting in which the policy differs from the flags, with the command that changes it.
+    fn difference(&self, args: &Args, policy: &SnapshotPolicy) -> Result<Option<String>> {
+        let (name, namespace) = (policy.name_any(), &self.namespace);
+        let patch = |spec: Value| {
+            let patch = json!({ "spec": spec });
+            format!("kubectl patch kopiasp/{name} -n {namespace} --type=merge -p '{patch}'")
+        };
+        let spec = json!(policy.spec);
+        if let Some(argument) = &args.repository {
+            let (wanted, _) = self.repository(Some(argument.as_str()))?;
+            let mut all = Vec::from_iter(policy.spec.repository_refs().map(|own| json!(own)));
+            let is_wanted = |own: &Value| {
+                own["name"] == wanted["name"]
+                    && wanted["kind"] == own["kind"].as_str().unwrap_or("Repository")
+            };
+            if !all.iter().any(is_wanted) {
+                all.push(wanted);
+                let fix = if policy.spec.hooks.is_some() {
+                    format!(
+                        "A policy with hooks has one repository. Create a copy of it:\n    kubectl get kopiasp/{name} -n {namespace} -o yaml"
+                    )
+                } else {
+                    let command = patch(json!({ "repository": null, "repositories": all }));
+                    format!("To back up there too:\n    {command}")
+                };
+                return Ok(Some(format!("not to {argument}. {fix}")));
+            }
+        }
+        let mut wanted = Vec::new();
+        if let Some((method, _)) = args.copy_method() {
+            wanted.push(("copyMethod", json!(method)));
+        }
+        if !args.keep.is_empty() {
+            wanted.push(("retention", choose::retention(&args.keep, &args.schedule)?.0));
+        }
+        if args.privileged {
+            wanted.push(("mover", json!({ "privilegedMode": true })));
+        }
+        for (field, value) in wanted {
+            let holds = match value.as_object() {
+                Some(fields) => fields.iter().all(|(key, value)| spec[field][key] == *value),
+                None => spec[field] == value,
+            };
+            if !holds {
+                let command = patch(json!({ field: value }));
+                return Ok(Some(format!(
+                    "with another spec.{field}. To change it:\n    {command}"
+                )));
+            }
+        }
+        let mut schedules = self.inventory.typed::<SnapshotSchedule>();
+        schedules.retain(|schedule| checks::schedules(schedule, policy));
+        let is_requested = |schedule: &SnapshotSchedule| {
+            let times = json!(schedule.spec.schedule);
+            (args.schedule == NIGHTLY || times["cron"] == args.schedule.as_str())
+                && args
+                    .timezone
+                    .as_deref()
+                    .is_none_or(|zone| times["timezone"] == zone)
+        };
+        if (args.schedule == NIGHTLY && args.timezone.is_none()) || schedules.iter().any(is_requested) {
+            return Ok(None);
+        }
+        Ok(Some(match schedules.first() {
+            Some(schedule) => format!(
+                "on another schedule. To change it:\n    kubectl edit snapshotschedules.{}/{} -n {namespace}",
+                names::GROUP,
+                schedule.name_any()
+            ),
+            None => format!(
+                "has no schedule. This prints a command that creates one:\n    kubectl holdfast doctor -n {namespace}"
+            ),
+        }))
     }
 
     fn plan_group(&self, args: &Args, group: &Group, pvcs: &[&PersistentVolumeClaim]) -> Result<Plan> {
@@ -269,11 +377,9 @@ impl Facts {
 
         cron::parse(&args.schedule, "").context("--schedule is invalid")?;
         let (retention, keeps) = choose::retention(&args.keep, &args.schedule)?;
-        let (method, reads) = match args.copy_method.as_deref().map(str::to_lowercase).as_deref() {
-            None => choose::copy_method(pvcs, self.classes.as_deref()),
-            Some("snapshot") => (CopyMethod::Snapshot, "a point-in-time VolumeSnapshot".to_owned()),
-            Some("clone") => (CopyMethod::Clone, "a clone of the volume".to_owned()),
-            Some(_) => (CopyMethod::Direct, "the live volume".to_owned()),
+        let (method, reads) = match args.copy_method() {
+            Some((method, reads)) => (method, reads.to_owned()),
+            None => choose::copy_method(pvcs, self.classes.as_deref())?,
         };
         let (reference, repository) = self.repository(args.repository.as_deref())?;
         let mut spec = json!({
@@ -500,6 +606,44 @@ mod tests {
             notes[0].starts_with("Policy old already backs up PVC db-0"),
             "{notes:?}"
         );
+    }
+
+    #[test]
+    fn flags_that_the_existing_policy_does_not_meet_are_an_error() {
+        let mut facts = facts();
+        let (plans, _) = plan(
+            &facts,
+            "protect photos --schedule @daily",
+            Group::of_pvc("photos"),
+        )
+        .unwrap();
+        for (kind, object) in [
+            ("SnapshotPolicy", &plans[0].policy),
+            ("SnapshotSchedule", &plans[0].schedule),
+        ] {
+            facts
+                .inventory
+                .insert(kind, "photos", 1, object["spec"].clone(), json!({}));
+        }
+        let again = |flags: &str| {
+            plan(
+                &facts,
+                &format!("protect photos {flags}"),
+                Group::of_pvc("photos"),
+            )
+        };
+        let same = "--repository backups --schedule @daily --keep daily=14 --copy-method direct";
+        assert!(again(same).unwrap().0.is_empty());
+        for (flags, text) in [
+            ("--repository other", r#""name":"other""#),
+            ("--repository clusterrepository/backups", "To back up there too"),
+            ("--keep daily=30", r#"{"retention":{"keepDaily":30}}"#),
+            ("--copy-method snapshot", r#"{"copyMethod":"Snapshot"}"#),
+            ("--schedule @hourly", "on another schedule"),
+        ] {
+            let error = again(flags).err().expect(flags).to_string();
+            assert!(error.contains(text), "{flags}: {error}");
+        }
     }
 
     #[test]
