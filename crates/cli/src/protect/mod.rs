@@ -300,10 +300,7 @@ impl Facts {
         if let Some(argument) = &args.repository {
             let (wanted, _) = self.repository(Some(argument.as_str()))?;
             let mut all = Vec::from_iter(policy.spec.repository_refs().map(|own| json!(own)));
-            let is_wanted = |own: &Value| {
-                own["name"] == wanted["name"]
-                    && wanted["kind"] == own["kind"].as_str().unwrap_or("Repository")
-            };
+            let is_wanted = |own: &Value| own["name"] == wanted["name"] && own["kind"] == wanted["kind"];
             if !all.iter().any(is_wanted) {
                 all.push(wanted);
                 let fix = if policy.spec.hooks.is_some() {

@@ -105,7 +105,10 @@ fn classifies_recorded_auth_errors() {
             "{}",
             rejection.case
         );
-        assert!(error.to_string().contains("Check the Secret"), "{error}");
+        assert!(
+            error.to_string().contains("Check the backend's credentials"),
+            "{error}"
+        );
     }
 }
 

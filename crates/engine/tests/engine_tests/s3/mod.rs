@@ -251,10 +251,7 @@ fn wrong_credentials_are_classified() {
                 class(engine.initialize(&at, &password())),
             ] {
                 assert_eq!(class, ErrorClass::CredentialsRefused, "{at}: {text}");
-                assert!(
-                    text.contains("Check the Secret with the backend's credentials"),
-                    "{text}"
-                );
+                assert!(text.contains("Check the backend's credentials"), "{text}");
                 assert!(!text.contains("another secret"), "{text}");
             }
         }
