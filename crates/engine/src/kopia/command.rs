@@ -445,8 +445,9 @@ impl Session {
         Err(classify::failed(call.context, Phase::Working, &output))
     }
 
-    /// Skips very short secrets: replacing them would garble the error message.
-    fn redact(&self, text: &str) -> String {
+    /// Removes the secrets from text that is shown to users. Apply it to text from stdout only after parsing, because a
+    /// password can equal a JSON key. Skips very short secrets: replacing them would garble the error message.
+    pub(super) fn redact(&self, text: &str) -> String {
         self.storage
             .secrets
             .iter()

@@ -385,7 +385,7 @@ impl Connection {
                 // kopia saved the partial snapshot as complete.
                 self.delete(&[id])?;
             }
-            return Err(source_unreadable(context, read_errors));
+            return Err(source_unreadable(context, self.session.redact(&read_errors)));
         }
         if !result.success {
             return Err(classify::failed(context, Phase::BackingUp, result));

@@ -184,7 +184,7 @@ impl Connection {
         if errors.is_empty() && !result.success {
             return Err(classify::failed(CONTEXT, Phase::Working, &result));
         }
-        Ok(errors)
+        Ok(errors.iter().map(|error| self.session.redact(error)).collect())
     }
 
     /// The first missing data or `corrupt` object under `root`.
