@@ -25,8 +25,9 @@ const NAMES_LIMIT: usize = 5;
 /// Summarizes the omissions under the effective `policy` that `options` did not request, if there are any.
 ///
 /// # Errors
-/// [`ErrorClass::SourceUnreadable`] if an included entry has a name that kopia cannot store, or an ignore file
-/// links to a path outside `root`. [`ErrorClass::Failed`] if the backup `needs_all_files`, but kopia would exclude one.
+/// [`ErrorClass::SourceUnreadable`] if an included entry has a name that kopia cannot store, any entry is a placeholder,
+/// or an ignore file links to a path outside `root`.
+/// [`ErrorClass::Failed`] if the backup `needs_all_files`, but kopia would exclude one.
 pub(super) fn omissions(
     root: &Path,
     policy: &Files,
@@ -94,7 +95,8 @@ struct Directory {
     path: PathBuf,
     /// The ignore rules of its ancestors, outermost first.
     rules: Vec<Arc<Gitignore>>,
-    /// Whether the rules exclude it. Its ignore files are still checked, because kopia may read a rule differently.
+    /// Whether the rules exclude it. It is still checked for placeholders and ignore files, because kopia may read a
+    /// rule differently.
     is_ignored: bool,
 }
 
@@ -161,11 +163,13 @@ impl Scan<'_> {
             }
         }
         if directory.is_ignored {
-            let entries = fs::read_dir(path).into_iter().flatten().flatten();
-            let directories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-            found
-                .subdirectories
-                .extend(directories.map(|entry| Directory::ignored(entry.path())));
+            for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+                if is_placeholder(&entry) {
+                    found.invalid.push(display(root, &entry.path()));
+                } else if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                    found.subdirectories.push(Directory::ignored(entry.path()));
+                }
+            }
             return found;
         }
         self.attributes(path, &mut found);
@@ -182,16 +186,15 @@ impl Scan<'_> {
         }
         for entry in fs::read_dir(path).into_iter().flatten().flatten() {
             let (path, is_dir) = (entry.path(), entry.file_type().is_ok_and(|kind| kind.is_dir()));
-            // kopia removes the suffix of a placeholder before it applies the rules.
-            let trimmed = path
-                .to_str()
-                .and_then(|path| path.strip_suffix(PLACEHOLDER_SUFFIX));
-            let seen = trimmed.map_or(path.as_path(), Path::new);
+            if is_placeholder(&entry) {
+                found.invalid.push(display(root, &path));
+                continue;
+            }
             let mut matches = directory
                 .rules
                 .iter()
                 .rev()
-                .map(|rules| rules.matched(seen, is_dir));
+                .map(|rules| rules.matched(&path, is_dir));
             if matches
                 .find(|rule| !rule.is_none())
                 .is_some_and(|rule| rule.is_ignore())
@@ -204,11 +207,7 @@ impl Scan<'_> {
                 }
                 continue;
             }
-            let name = entry.file_name();
-            if name
-                .to_str()
-                .is_none_or(|name| name.ends_with(PLACEHOLDER_SUFFIX))
-            {
+            if entry.file_name().to_str().is_none() {
                 found.invalid.push(display(root, &path));
             }
             if is_dir {
@@ -263,6 +262,11 @@ impl Scan<'_> {
     }
 }
 
+fn is_placeholder(entry: &fs::DirEntry) -> bool {
+    let name = entry.file_name();
+    name.as_encoded_bytes().ends_with(PLACEHOLDER_SUFFIX.as_bytes())
+}
+
 fn invalid_names(paths: &[String]) -> EngineError {
     EngineError::new(
         ErrorClass::SourceUnreadable,
@@ -271,8 +275,8 @@ fn invalid_names(paths: &[String]) -> EngineError {
             paths.len()
         ),
         paths[..paths.len().min(NAMES_LIMIT)].join(", "),
-        "No snapshot was saved. Rename the files, exclude them with spec.files.ignoreRules, or use a \
-         Restic repository",
+        "No snapshot was saved. Rename the files or use a Restic repository. Names that are not UTF-8 can also be \
+         excluded with spec.files.ignoreRules",
     )
 }
 
@@ -357,6 +361,17 @@ mod tests {
             ..Files::default()
         };
         omissions(root, &policy, &BackupOptions::default(), false).is_err()
+    }
+
+    #[test]
+    fn placeholder_is_rejected_although_a_rule_excludes_it() {
+        for (rules, path, expected) in [
+            ("d\n![^x]", "d/e/f.kopia-entry", true),
+            ("f*\n![^x]", "f.kopia-entry", true),
+            ("d", "d/e/f", false),
+        ] {
+            assert_eq!(is_rejected(rules, path, "target"), expected, "{rules:?}, {path}");
+        }
     }
 
     /// kopia quotes a line of an ignore file that it cannot parse, so a link could reveal the password.

@@ -378,7 +378,7 @@ fn non_utf8_names_are_preserved_or_fail_backup(mut setup: Setup) {
         options.ignore = Some(vec!["*.txt".to_owned(), "*.kopia-entry".to_owned()]);
         let error = setup.back_up(options.clone()).unwrap_err();
         assert!(error.to_string().contains("cafe.kopia-entry"), "{error}");
-        options.ignore = Some(vec!["/caf*".to_owned()]);
+        std::fs::remove_file(source.join("cafe.kopia-entry")).unwrap();
         // kopia would read the link's target, such as the password, as ignore rules.
         let ignore_file = source.join(".kopiaignore");
         std::os::unix::fs::symlink("/proc/self/environ", &ignore_file).unwrap();
