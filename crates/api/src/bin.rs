@@ -126,6 +126,8 @@ pub struct BinnedSnapshot {
     /// The backup was taken before a rollback, of data that the user wanted to discard.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub safety_backup: bool,
+    /// The pod that restarted between the hooks, so that the backup may be inconsistent.
+    pub restarted_pod: Option<String>,
     /// The Snapshot had the `undelete` annotation, so this entry never expires.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub undelete: bool,

@@ -306,6 +306,12 @@ impl SnapshotView {
         self.annotation(names::SAFETY_BACKUP).is_some()
     }
 
+    /// The pod that restarted between the hooks, so that the backup may be inconsistent.
+    #[must_use]
+    pub fn restarted_pod(&self) -> Option<&str> {
+        self.status.as_ref()?.hooks.as_ref()?.restarted_pod.as_deref()
+    }
+
     /// Whether the backup skipped unreadable files.
     #[must_use]
     pub fn is_partial(&self) -> bool {

@@ -76,8 +76,11 @@ pub(crate) fn resolve_in(
     let is_binned =
         |info: &&SnapshotInfo| of_identity(info) && wanted.binned.iter().any(|id| id == short_id(&info.id));
     let (binned, stored): (Vec<_>, Vec<_>) = listing.snapshots.iter().partition(is_binned);
-    let has_failed =
-        |info: &&SnapshotInfo| of_identity(info) && wanted.failed.iter().any(|id| id == short_id(&info.id));
+    let has_failed = |info: &&SnapshotInfo| {
+        of_identity(info)
+            && (wanted.failed.iter().any(|id| id == short_id(&info.id))
+                || BackupMetadata::from_tags(&info.tags).is_some_and(|tag| tag.inconsistent))
+    };
     let (failed, stored): (Vec<_>, Vec<_>) = stored.into_iter().partition(has_failed);
     let candidates: Vec<Candidate> = stored.into_iter().filter_map(candidate).collect();
     let scope = wanted.others.as_ref().map(|others| SearchScope {

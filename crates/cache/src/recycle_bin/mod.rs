@@ -102,6 +102,7 @@ pub fn entry(
         pinned_by_operator: status.pin.as_ref().is_some_and(|pin| pin.set_by_operator),
         partial: view.is_partial(),
         safety_backup: view.is_safety_backup(),
+        restarted_pod: view.restarted_pod().map(str::to_owned),
         undelete: view.annotation(names::UNDELETE).is_some(),
     };
     Some(DeletedSnapshot {

@@ -6,6 +6,7 @@ use crate::naming::job_name;
 use crate::views::{SnapshotSpecView, SnapshotStatusView, SnapshotView};
 use crate::{Cache, retention};
 use holdfast_api::conditions::{self, Kstatus, Reason};
+use holdfast_api::hooks::HooksStatus;
 use holdfast_api::shared::{DeletionPolicy, Origin};
 use holdfast_api::snapshot::{DisplayValues, PinStatus, SnapshotPhase, SnapshotSpec};
 use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, diff, names};
@@ -76,6 +77,15 @@ fn status(entry: &DeletedSnapshot, has_policy: bool, now: Timestamp) -> Snapshot
     } else {
         (Some(SnapshotPhase::Discovered), Some(Origin::Discovered))
     };
+    if snapshot.restarted_pod.is_some() {
+        status.hooks = Some(Box::new(HooksStatus {
+            restarted_pod: snapshot.restarted_pod.clone(),
+            ..HooksStatus::default()
+        }));
+        if has_policy {
+            status.phase = Some(SnapshotPhase::Failed);
+        }
+    }
     status.pinned = snapshot.pinned.then_some(true);
     status.pin = snapshot.pinned_by_operator.then(|| PinStatus {
         set_by_operator: true,
@@ -103,7 +113,12 @@ fn status(entry: &DeletedSnapshot, has_policy: bool, now: Timestamp) -> Snapshot
 pub fn undeleted(entry: &DeletedSnapshot, has_policy: bool, pruned_again: bool, now: Timestamp) -> Undeleted {
     let snapshot = &entry.spec.snapshot;
     let policy = policy_ref(snapshot).filter(|_| has_policy);
+    let has_failed = has_policy && snapshot.restarted_pod.is_some();
     let message = match (&policy, pruned_again) {
+        _ if has_failed => {
+            "The snapshot was undeleted. It may be inconsistent, because a pod restarted between its hooks, so only \
+             a Restore that names this Snapshot uses it."
+        }
         (None, _) => {
             "The snapshot was undeleted. It is discovered, because its SnapshotPolicy no longer exists."
         }
@@ -115,11 +130,16 @@ pub fn undeleted(entry: &DeletedSnapshot, has_policy: bool, pruned_again: bool, 
     };
     let mut status = status(entry, policy.is_some(), now);
     let ready = Kstatus {
-        ready: true,
+        ready: !has_failed,
         reconciling: false,
-        stalled: false,
+        stalled: has_failed,
     };
-    ready.set(&mut status.conditions, Reason::Undeleted, message, None, now);
+    let reason = if has_failed {
+        Reason::SnapshotFailed
+    } else {
+        Reason::Undeleted
+    };
+    ready.set(&mut status.conditions, reason, message, None, now);
     let origin = status.origin.unwrap_or(Origin::Discovered);
     let mut labels = vec![(names::ORIGIN_LABEL, origin.as_str().to_owned())];
     labels.extend(

@@ -170,6 +170,19 @@ fn safety_backup_may_be_half_restored_and_is_never_the_newest_snapshot() {
 }
 
 #[test]
+fn backup_tagged_as_inconsistent_is_never_the_newest_snapshot() {
+    let fixture = Fixture::new();
+    let regular = fixture.back_up(0..1).remove(0);
+    let mut metadata = holdfast_protocol::metadata::BackupMetadata::new("data", Default::default(), false);
+    metadata.inconsistent = true;
+    let mut item = fixture.item("restarted");
+    item.tags.extend([metadata.tag()]);
+    let run = fixture.run(Operation::Backup { items: vec![item] });
+    assert_eq!(run.taken().len(), 1, "{}", run.message);
+    assert_eq!(fixture.found(0).unwrap().snapshot_id, regular.snapshot_id);
+}
+
+#[test]
 fn backup_records_the_most_common_owners() {
     if !is_root() {
         return;

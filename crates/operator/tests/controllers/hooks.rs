@@ -217,6 +217,35 @@ async fn volume_snapshot_is_taken_again_after_a_restart_between_the_hooks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn volume_snapshot_that_is_read_despite_a_restart_is_tagged_as_inconsistent() {
+    let test = Test::freezing("Snapshot");
+    assert_eq!(test.settle().await, "freeze");
+    let server = &test.fixture.server;
+    server.edit(&format!("{PODS}/db"), |pod| {
+        pod["metadata"]["uid"] = json!("replacement")
+    });
+    // The last attempt. The earlier ones would only repeat the test above.
+    server.edit(&snapshot_path("a"), |s| {
+        s["status"]["hooks"]["preAttempts"] = json!(3)
+    });
+    server.edit(
+        SNAPSHOT,
+        |s| {
+            s["status"] =
+                json!({ "creationTime": "2026-01-01T00:00:00Z", "readyToUse": true, "restoreSize": "1Gi" })
+        },
+    );
+    assert_eq!(test.settle().await, "freeze thaw");
+    let job = test
+        .fixture
+        .job_of("a")
+        .unwrap_or_else(|| panic!("no Job: {}", test.snapshot()));
+    let tags = crate::pod_fields::work(&job)["operation"]["backup"]["items"][0]["tags"].take();
+    let tag = tags["kopiur-meta"].as_str().unwrap();
+    assert!(tag.contains(r#""inconsistent":true"#), "{tag}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn after_hooks_run_when_the_job_fails_or_snapshot_and_policy_are_deleted() {
     for deleted in [false, true] {
         let test = Test::freezing("Direct");

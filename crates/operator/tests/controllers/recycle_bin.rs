@@ -606,6 +606,22 @@ async fn safety_backup_replaces_no_last_snapshot_and_is_undeleted_as_one() {
 }
 
 #[tokio::test]
+async fn backup_whose_application_restarted_is_undeleted_as_failed() {
+    let mut bin = Bin::new(1, 10).await;
+    bin.backup("restarted", 0);
+    bin.fixture.server.edit(&snapshot_path("restarted"), |s| {
+        s["status"]["phase"] = json!("Failed");
+        s["status"]["hooks"] = json!({ "restartedPod": "db" });
+    });
+    bin.delete(&["restarted"]).await;
+    bin.request("restarted", names::UNDELETE).await;
+    let status = bin.snapshot("restarted")["status"].take();
+    assert_eq!(status["phase"], "Failed", "{status}");
+    assert_eq!(status["hooks"]["restartedPod"], "db", "{status}");
+    assert_eq!(status["snapshot"]["kopiaSnapshotID"], "id-restarted", "{status}");
+}
+
+#[tokio::test]
 async fn rejected_entry_is_stored_in_the_operators_namespace() {
     let mut bin = Bin::new(2, 10).await;
     bin.fixture.server.on_write(|write, _| {

@@ -289,6 +289,7 @@ async fn start(
     let settings = jobs::security::as_application(application.as_ref(), view, &inputs.mover, repository);
     let mut metadata = jobs::security::metadata(application.as_ref(), view, pvc, &settings, repository);
     metadata.safety = view.is_safety_backup();
+    metadata.inconsistent = view.restarted_pod().is_some();
     metadata.volume = inputs.source.volume(ctx, &view.key().namespace).await?;
     let items = vec![BackupItem {
         uid: view.uid().to_owned(),

@@ -150,8 +150,7 @@ pub async fn record(
     let mut outcome = parse_result(view.uid(), output);
     let retry = interrupted(view, job, &outcome, output, now);
     let stored = outcome.as_ref().ok().cloned();
-    let hooks = view.status.as_ref().and_then(|status| status.hooks.as_ref());
-    if let Some(pod) = hooks.and_then(|hooks| hooks.restarted_pod.as_ref())
+    if let Some(pod) = view.restarted_pod()
         && stored.is_some()
     {
         outcome = Err(Failure {
