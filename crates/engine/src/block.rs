@@ -18,6 +18,9 @@ pub const IMAGE: &str = "disk.img";
 pub const ACCESS_ADVICE: &str = "The node gives neither the Job's user nor group 6 (disk) access to the device. \
     Enable device_ownership_from_security_context in the container runtime, or set spec.mover.privilegedMode";
 
+/// The first bytes of a device while a restore writes to it. The image's own first bytes are written last.
+const UNFINISHED: &[u8] = b"Holdfast: a restore onto this volume is unfinished.\n";
+
 /// Bytes that are compared and written at once.
 pub(crate) const CHUNK: usize = 1 << 20;
 /// Bytes written between flushes. Unflushed pages count against the container's memory limit.
@@ -28,6 +31,15 @@ const FLUSH_BYTES: usize = 64 << 20;
 pub fn is_device(path: &Path) -> bool {
     path.metadata()
         .is_ok_and(|found| found.is_file() || found.file_type().is_block_device())
+}
+
+/// Whether `path` is a device that a restore has changed but not finished. A backup reports read errors itself.
+#[must_use]
+pub fn is_partly_restored(path: &Path) -> bool {
+    let mut start = [0; UNFINISHED.len()];
+    is_device(path)
+        && Device::open(path, OFlags::RDONLY).is_ok_and(|mut device| device.read_exact(&mut start).is_ok())
+        && start == UNFINISHED
 }
 
 /// An open block volume. Reading it yields exactly [`Device::size`] bytes or fails.
@@ -153,18 +165,10 @@ impl<'a> Image<'a> {
     ///
     /// # Errors
     /// [`ErrorClass::TargetUnwritable`] if the device fails. See [`ProgressCounter::has_started_writing`] for whether
-    /// it may be partly written.
+    /// it may be partly written, which [`is_partly_restored`] then also reports.
     pub fn restore(&self, device: &Device, meter: &ProgressCounter) -> Result<(), EngineError> {
         meter.add_total(self.size());
-        let mut writer = Writer {
-            device,
-            meter,
-            pending: Vec::with_capacity(CHUNK),
-            existing: vec![0; CHUNK],
-            offset: 0,
-            unflushed: 0,
-            error: None,
-        };
+        let mut writer = Writer::new(device, meter);
         let copied = self.reader.contents(&[&self.entry], &mut writer);
         let unwritable = |cause: io::Error| {
             let advice = "Check the volume and the free space of its storage pool";
@@ -184,7 +188,7 @@ impl<'a> Image<'a> {
             let (found, size) = (writer.offset, self.size());
             return Err(damaged(&format!("its image has {found} bytes instead of {size}")));
         }
-        Ok(())
+        writer.unmark().map_err(unwritable)
     }
 }
 
@@ -202,17 +206,44 @@ struct Writer<'a> {
     existing: Vec<u8>,
     offset: u64,
     unflushed: usize,
+    /// The bytes of the image that belong in the place of [`UNFINISHED`].
+    head: Vec<u8>,
+    is_marked: bool,
     /// The device's error, which a [`Reader`] would report as its own.
     error: Option<io::Error>,
 }
 
-impl Writer<'_> {
+impl<'a> Writer<'a> {
+    fn new(device: &'a Device, meter: &'a ProgressCounter) -> Self {
+        Self {
+            device,
+            meter,
+            pending: Vec::with_capacity(CHUNK),
+            existing: vec![0; CHUNK],
+            offset: 0,
+            unflushed: 0,
+            head: Vec::new(),
+            is_marked: false,
+            error: None,
+        }
+    }
+
     fn write_pending(&mut self) -> io::Result<()> {
         let (file, length) = (&self.device.file, self.pending.len());
         file.read_exact_at(&mut self.existing[..length], self.offset)?;
+        let mut skipped = 0;
+        if self.offset == 0 {
+            skipped = length.min(UNFINISHED.len());
+            self.head = self.pending[..skipped].to_vec();
+        }
         if self.existing[..length] != self.pending[..] {
-            self.meter.start_writing();
-            file.write_all_at(&self.pending, self.offset)?;
+            if !self.is_marked {
+                self.meter.start_writing();
+                file.write_all_at(&UNFINISHED[..self.head.len()], 0)?;
+                file.sync_data()?;
+                self.is_marked = true;
+            }
+            file.write_all_at(&self.pending[skipped..], self.offset + skipped as u64)?;
             self.unflushed += length;
         }
         if self.unflushed >= FLUSH_BYTES {
@@ -222,6 +253,15 @@ impl Writer<'_> {
         self.offset += length as u64;
         self.meter.add(length as u64);
         self.pending.clear();
+        Ok(())
+    }
+
+    /// Completes the restore. All other bytes must have been flushed.
+    fn unmark(&self) -> io::Result<()> {
+        if self.is_marked {
+            self.device.file.write_all_at(&self.head, 0)?;
+            self.device.file.sync_all()?;
+        }
         Ok(())
     }
 }
@@ -242,5 +282,32 @@ impl Write for Writer<'_> {
     fn flush(&mut self) -> io::Result<()> {
         self.write_pending()?;
         self.device.file.sync_all()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn device_is_marked_from_the_first_change_until_the_restore_completes() {
+        let image = [vec![1; CHUNK], vec![2; CHUNK], vec![3; 512]].concat();
+        for equal_chunks in 0..2 {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let (path, meter) = (file.path(), ProgressCounter::default());
+            std::fs::write(path, &image[..equal_chunks * CHUNK]).unwrap();
+            file.as_file().set_len(image.len() as u64).unwrap();
+            let device = Device::target(path).unwrap();
+            let mut writer = Writer::new(&device, &meter);
+            writer.write_all(&image[..CHUNK]).unwrap();
+            assert_eq!(is_partly_restored(path), equal_chunks == 0);
+            writer.write_all(&image[CHUNK..]).unwrap();
+            writer.flush().unwrap();
+            assert!(is_partly_restored(path), "{equal_chunks}");
+            writer.unmark().unwrap();
+            let is_identical = std::fs::read(path).unwrap() == image;
+            assert!(is_identical && !is_partly_restored(path), "{equal_chunks}");
+        }
     }
 }

@@ -1,7 +1,6 @@
 //! Restores the snapshot of a block volume onto a device.
 //!
-//! Every check precedes the first write. A device has no room for a marker, so a target counts as empty only if all of
-//! its bytes are zero.
+//! Every check precedes the first write. A target counts as empty only if all of its bytes are zero.
 
 use crate::restore::{incomplete, rejected};
 use crate::run::{Failed, log};

@@ -61,6 +61,11 @@ fn read_json(path: &Path) -> Option<Value> {
 /// Fails if a restore of the whole volume at `root` is unfinished, because its backup would look like a good one. An
 /// unfinished restore of selected paths does not stop the backups of the other files.
 pub(crate) fn check_source(root: &Path) -> Result<(), Failed> {
+    if holdfast_engine::block::is_partly_restored(root) {
+        let message = "a restore onto the source block volume is unfinished, so the volume is unusable. No snapshot \
+            was saved. Restore again with spec.options.overwriteFiles";
+        return Err(failure(FailureClass::OperationFailed, message.to_owned()).into());
+    }
     // The engine reports an unreadable source.
     let entries = fs::read_dir(root).into_iter().flatten().flatten();
     let names = Vec::from_iter(

@@ -198,6 +198,31 @@ fn unsuitable_target_is_rejected_before_writing(engine: EngineKind) {
     assert_eq!(fs::read_dir(fixture.path("directory")).unwrap().count(), 0);
 }
 
+fn partly_restored_volume_is_not_backed_up_until_a_restore_completes(engine: EngineKind) {
+    let fixture = Fixture::with(engine);
+    let (disk, original) = (fixture.path("disk"), noise(2 * BLOCK));
+    fs::write(&disk, &original).unwrap();
+    let image = fixture.image_of("image");
+    let mut marked = original.clone();
+    let marker = b"Holdfast: a restore onto this volume is unfinished.\n";
+    marked[..marker.len()].copy_from_slice(marker);
+    fs::write(&disk, marked).unwrap();
+    let run = fixture.back_up_device("partial", &disk);
+    assert_eq!(
+        run.class(),
+        Some(FailureClass::OperationFailed),
+        "{}",
+        run.message
+    );
+    assert!(run.message.contains("is unfinished"), "{}", run.message);
+
+    let item = fixture.restore_onto(&image, "disk", Existing::Replace);
+    let run = fixture.run(Operation::Restore { item });
+    let is_identical = fs::read(&disk).unwrap() == original;
+    assert!(is_identical, "{}", run.message);
+    fixture.image_of("complete");
+}
+
 macro_rules! on_both_engines {
     ($($name:ident),*) => {
         mod restic {
@@ -220,6 +245,7 @@ macro_rules! on_both_engines {
 
 on_both_engines!(
     ext4_is_restored_exactly_and_small_changes_stay_small,
+    partly_restored_volume_is_not_backed_up_until_a_restore_completes,
     short_read_leaves_no_snapshot,
     unsuitable_target_is_rejected_before_writing
 );
