@@ -524,6 +524,49 @@ async fn tenant_at_its_limit_waits_but_delays_no_other_tenant() {
 }
 
 #[tokio::test]
+async fn new_pvc_gets_its_volume_after_the_repository_has_left_central_mode() {
+    for reconciles in 0..2 {
+        let fixture = restoring(new_pvc());
+        let (server, target) = (&fixture.server, format!("{PVCS}/copy"));
+        for _ in 0..ROUNDS {
+            if server.get(&target).is_none() {
+                run(&fixture, 1).await;
+            }
+        }
+        // The first reconcile records the PVC.
+        run(&fixture, reconciles).await;
+        server.edit(SHARED, |r| {
+            r["spec"].as_object_mut().unwrap().remove("execution");
+        });
+        for (path, object) in server.under("/api/v1/namespaces/holdfast-system") {
+            server.put(
+                &path.replace("holdfast-system", "backup"),
+                json!({ "metadata": { "name": object["metadata"]["name"] }, "data": object["data"] }),
+            );
+        }
+        for _ in 0..6 {
+            assert!(reconcile(&fixture).await);
+        }
+        let status = || server.get(&restore_path()).unwrap()["status"].take();
+        let prime = status()["target"]["pvcPrime"].take();
+        let found = server.under(JOBS).pop();
+        let (path, job) = found.unwrap_or_else(|| panic!("no Job: {}", status()));
+        assert!(pvcs_of(&job).contains(&text(&prime)), "{}: {job}", status());
+        let uid = server.get(&format!("{PVCS}/{}", text(&prime))).unwrap()["metadata"]["uid"].take();
+        put(
+            &fixture,
+            VOLUMES,
+            "restored",
+            json!({ "spec": { "claimRef": { "uid": uid } } }),
+        );
+        fixture.end(&path, &result_of(&job), true);
+        run(&fixture, 8).await;
+        assert_eq!(status()["phase"], "Completed", "{}", status());
+        assert_eq!(server.get(&target).unwrap()["spec"]["volumeName"], "restored");
+    }
+}
+
+#[tokio::test]
 async fn volume_is_handed_only_to_the_pvc_that_was_charged_for_it() {
     let fixture = restoring(json!({ "populator": {} }));
     let (_, job) = start(&fixture, names::OP_RESTORE).await;

@@ -7,6 +7,7 @@ use super::decide::Step;
 use super::observe::{Facts, Populate, Target};
 use super::pvcs::{self, Pvc};
 use super::report;
+use crate::cache::keys::ObjectKey;
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::central;
@@ -16,12 +17,15 @@ use holdfast_runtime::queue::Next;
 
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
-/// Sets `facts.central`, and reads the prime PVC from that namespace.
+/// Sets `facts.central`, and reads the prime PVC from the Job's namespace. A PVC that was created for central movers
+/// binds only to a volume that is handed over, so it is still populated after the repository has left that mode.
 pub async fn observe(ctx: &Context, facts: &mut Facts) -> Result<(), Error> {
     facts.central = namespace(ctx, facts);
-    let Some(namespace) = facts.central.clone() else {
+    if facts.central.is_none() && facts.populates() {
         return Ok(());
-    };
+    }
+    let own = || ObjectKey::of(&*facts.view).namespace;
+    let namespace = facts.central.clone().unwrap_or_else(own);
     if let Target::New(pvc) = &facts.target
         && facts.populating_uid().is_some()
     {

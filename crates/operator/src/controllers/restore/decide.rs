@@ -500,10 +500,10 @@ fn start_restore(facts: &Facts, resolved: &ResolvedRestore, view: Arc<Repository
         let message = format!("spec.options.{field} requires a Kopia repository: remove the field.");
         return Step::Fail(RestoreReason::InvalidSpec, message);
     }
-    match facts.central {
-        Some(_) => Step::StartRestore(view, facts.prime()),
-        None => Step::StartRestore(view, job::target(&facts.view)),
+    if facts.central.is_some() || facts.rebinds() {
+        return Step::StartRestore(view, facts.prime());
     }
+    Step::StartRestore(view, job::target(&facts.view))
 }
 
 fn rejected(cause: Rejection, message: String, resolved: &ResolvedRestore) -> Step {
@@ -545,7 +545,9 @@ fn target_missing(facts: &Facts) -> Option<Step> {
                 pvc.name
             ),
         )),
-        Target::New(Some(pvc)) if facts.central.is_some() => Some(Step::RecordPvc(Box::new(pvc.clone()))),
+        Target::New(Some(pvc)) if facts.central.is_some() || pvc.has_data_source() => {
+            Some(Step::RecordPvc(Box::new(pvc.clone())))
+        }
         Target::Existing(None) => Some(Step::Wait(
             RestoreReason::TargetNotFound,
             "The PVC in spec.target.pvcRef does not exist. Create it.".into(),

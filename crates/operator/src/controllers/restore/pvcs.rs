@@ -39,6 +39,12 @@ impl Pvc {
     pub fn is_blocked(&self) -> bool {
         self.waits_for_consumer || self.lacks_source
     }
+
+    /// Whether the PVC has `spec.dataSourceRef`, so that provisioners leave it to a populator.
+    #[must_use]
+    pub fn has_data_source(&self) -> bool {
+        self.object.spec.iter().any(|spec| spec.data_source_ref.is_some())
+    }
 }
 
 impl From<PersistentVolumeClaim> for Pvc {
