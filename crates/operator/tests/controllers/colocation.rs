@@ -323,6 +323,22 @@ async fn backup_on_a_lost_node_fails_once_its_pod_is_evicted() {
 }
 
 #[tokio::test]
+async fn backup_whose_node_is_lost_before_its_pod_starts_releases_its_slot() {
+    let fixture = Fixture::new(10);
+    fixture.backup_job(json!({}), json!({})).await;
+    let creating = json!({ "name": "mover", "state": { "waiting": { "reason": "ContainerCreating" } } });
+    let status = json!({ "phase": "Pending", "containerStatuses": [creating] });
+    let pod = start_pod(&fixture, "a", Some("lost"), status);
+    for path in [pod, format!("{JOBS}/a")] {
+        fixture.server.set_created(&path, ago(310));
+    }
+    fixture.reconcile_snapshot("a").await;
+    let status = fixture.server.get(&snapshot_path("a")).unwrap()["status"].take();
+    assert_eq!(status["failure"]["class"], "PodNotStarted", "{status}");
+    assert_eq!(fixture.job_of("a"), None);
+}
+
+#[tokio::test]
 async fn restore_on_a_lost_node_reports_it_and_starts_no_second_writer() {
     let fixture = Fixture::new(10);
     fixture.restore_of(json!({}));

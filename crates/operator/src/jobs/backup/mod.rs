@@ -187,7 +187,12 @@ pub async fn record(
             return Ok(());
         }
     }
-    set_job_ttl(ctx, job).await?;
+    if matches!(output, Output::Missing(super::NoResult::StartupTimeout(..))) {
+        // The Job has no log to keep. If its pod is on a lost node, it would never finish or release its slot.
+        super::delete(ctx, job, PropagationPolicy::Background).await?;
+    } else {
+        set_job_ttl(ctx, job).await?;
+    }
     publish_result(ctx, view, &outcome).await;
     Ok(())
 }
