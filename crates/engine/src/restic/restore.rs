@@ -414,35 +414,13 @@ fn remove_conflicts(
     to: &Path,
     has_contents: impl Fn(&Node, &Path) -> bool,
 ) -> Result<(), EngineError> {
-    for_each_conflict(nodes.clone(), to, |_, _| true, |_| Ok(()))?;
-    for_each_conflict(nodes, to, has_contents, |path| fs::remove_file(path))
-}
-
-fn for_each_conflict(
-    nodes: impl Iterator<Item = Entry>,
-    to: &Path,
-    has_contents: impl Fn(&Node, &Path) -> bool,
-    remove: impl Fn(&Path) -> io::Result<()>,
-) -> Result<(), EngineError> {
+    prepare_directories(nodes.clone(), to)?;
     for entry in nodes {
         let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
         let path = to.join(path);
-        let Some(found) = existing(&path)? else {
+        let Some(found) = existing(&path)?.filter(|found| !found.is_dir()) else {
             continue;
         };
-        if node.is_dir() && found.is_dir() {
-            // An earlier restore may have made the directory read-only.
-            if found.mode() & 0o700 != 0o700 {
-                let _ = fs::set_permissions(&path, fs::Permissions::from_mode(found.mode() | 0o700));
-            }
-            continue;
-        }
-        if found.is_dir() {
-            return Err(conflict(
-                &path,
-                "is a directory in the target but not in the snapshot",
-            ));
-        }
         // An unchanged file needs no write, so it keeps an owner that the mover could not set again.
         let is_unchanged = || {
             found.len() == node.meta.size
@@ -456,7 +434,29 @@ fn for_each_conflict(
             && found.mode() & 0o200 != 0
             && (fs::OpenOptions::new().write(true).open(&path).is_ok() || is_unchanged());
         if !can_overwrite {
-            remove(&path).map_err(|cause| EngineError::target(&path, cause))?;
+            fs::remove_file(&path).map_err(|cause| EngineError::target(&path, cause))?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes the existing directories writable. Fails if the snapshot has another kind of entry in the place of one.
+fn prepare_directories(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<(), EngineError> {
+    for entry in nodes {
+        let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
+        let path = to.join(path);
+        let Some(found) = existing(&path)?.filter(fs::Metadata::is_dir) else {
+            continue;
+        };
+        if !node.is_dir() {
+            return Err(conflict(
+                &path,
+                "is a directory in the target but not in the snapshot",
+            ));
+        }
+        // An earlier restore may have made the directory read-only.
+        if found.mode() & 0o700 != 0o700 {
+            let _ = fs::set_permissions(&path, fs::Permissions::from_mode(found.mode() | 0o700));
         }
     }
     Ok(())

@@ -33,11 +33,10 @@ pub async fn colocate(
     mover: &mut Mover,
     pvc: &str,
 ) -> Result<(), kube::Error> {
-    if !is_enabled(mover) {
-        return Ok(());
-    }
-    let pvcs: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &mover.owner.key.namespace);
-    if !read::find(&pvcs, pvc).await?.is_some_and(is_single_node) {
+    if !find_if_enabled(client, mover, pvc)
+        .await?
+        .is_some_and(is_single_node)
+    {
         return Ok(());
     }
     let holder = holder(workloads, pvc).await?;
@@ -50,30 +49,49 @@ pub async fn colocate(
     Ok(())
 }
 
-/// Restricts the mover to the nodes that can access the volume of `pvc`. The mover's node determines where a copy is
-/// provisioned, and node-local or zonal storage can provision it only beside the original.
-pub async fn follow_volume(
+/// Calls [`follow_volume`] with the volume that `pvc` is bound to, if any.
+pub async fn follow_pvc(
     client: &Client,
     workloads: &Workloads,
     mover: &mut Mover,
     pvc: &str,
 ) -> Result<(), kube::Error> {
-    if !is_enabled(mover) {
-        return Ok(());
+    let claim = find_if_enabled(client, mover, pvc).await?;
+    if let Some(name) = claim.and_then(|claim| claim.spec?.volume_name)
+        && let Some(volume) = read::find(&Api::<PersistentVolume>::all(client.clone()), &name).await?
+    {
+        follow_volume(workloads, mover, pvc, &volume).await?;
     }
-    let pvcs: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &mover.owner.key.namespace);
-    let Some(name) = read::find(&pvcs, pvc)
-        .await?
-        .and_then(|pvc| pvc.spec?.volume_name)
-    else {
-        return Ok(());
-    };
-    let volume = read::find(&Api::<PersistentVolume>::all(client.clone()), &name).await?;
-    let Some(nodes) = volume.and_then(|volume| volume.spec?.node_affinity?.required) else {
+    Ok(())
+}
+
+/// Restricts the mover to the nodes that can access `volume`, which `pvc` is bound to. The mover's node determines where
+/// a copy is provisioned, and node-local or zonal storage can provision it only beside the original.
+pub async fn follow_volume(
+    workloads: &Workloads,
+    mover: &mut Mover,
+    pvc: &str,
+    volume: &PersistentVolume,
+) -> Result<(), kube::Error> {
+    let spec = volume.spec.as_ref().filter(|_| is_enabled(mover));
+    let Some(nodes) = spec.and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref()) else {
         return Ok(());
     };
     require(&mut mover.settings, &json!(nodes.node_selector_terms));
     inherit_tolerations(workloads, mover, pvc).await
+}
+
+/// Reads the PVC, unless colocation is disabled.
+async fn find_if_enabled(
+    client: &Client,
+    mover: &Mover,
+    pvc: &str,
+) -> Result<Option<PersistentVolumeClaim>, kube::Error> {
+    if !is_enabled(mover) {
+        return Ok(None);
+    }
+    let pvcs: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &mover.owner.key.namespace);
+    read::find(&pvcs, pvc).await
 }
 
 fn is_enabled(mover: &Mover) -> bool {

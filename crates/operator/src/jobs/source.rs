@@ -141,7 +141,7 @@ impl Source {
             }
             Self::Copy(copy) => {
                 copy.stage(ctx, &mover.owner).await?;
-                colocation::follow_volume(&ctx.client, workloads, mover, &copy.pvc).await?;
+                colocation::follow_pvc(&ctx.client, workloads, mover, &copy.pvc).await?;
                 // The pod also waits for the PVC to be provisioned.
                 let extra = copy.timeout().map_or(i64::MAX, |timeout| timeout.as_secs());
                 let seconds = mover.startup_seconds.unwrap_or(DEFAULT_STARTUP_SECONDS);

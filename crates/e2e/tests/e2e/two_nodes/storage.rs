@@ -11,7 +11,7 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// More than a mover needs to connect, and less than the test data.
+/// The bytes transferred before the server stalls: enough for a mover to connect, but less than the test data.
 const BYTES_BEFORE_STALL: usize = 1 << 20;
 
 /// The number of bytes that may still pass. `None` is unlimited.

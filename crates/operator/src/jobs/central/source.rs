@@ -68,7 +68,7 @@ pub(in crate::jobs) async fn prepare(
     let volume = check(ctx, &owner.key.namespace, source.pvc()).await?;
     let mut claim = copy.claim_spec(ctx, &owner).await?;
     let content = verified_content(ctx, mover, &volume).await?;
-    colocation::follow_volume(&ctx.client, workloads, mover, source.pvc()).await?;
+    colocation::follow_volume(workloads, mover, source.pvc(), &volume).await?;
     // A Job that replaces another gets new objects, because a VolumeSnapshotContent binds only once.
     let unique = hex_digest_of([owner.uid.clone(), ctx.clock.now().to_string()], 12);
     let name = format!("{}{unique}", names::CENTRAL_STAGE_PREFIX);
