@@ -37,7 +37,8 @@ pub fn pruned_again(
     now: Timestamp,
 ) -> BTreeSet<String> {
     let mut all = retention::counted(&cache.snapshots_of_policy(&ObjectKey::of(policy)), now);
-    for entry in entries {
+    // Retention ignores a failed backup.
+    for entry in entries.iter().filter(|e| e.spec.snapshot.restarted_pod.is_none()) {
         let view = SnapshotView {
             metadata: ObjectMeta {
                 namespace: Some(entry.spec.snapshot.namespace.clone()),
