@@ -538,12 +538,11 @@ async fn new_pvc_gets_its_volume_after_the_repository_has_left_central_mode() {
         server.edit(SHARED, |r| {
             r["spec"].as_object_mut().unwrap().remove("execution");
         });
-        for (path, object) in server.under("/api/v1/namespaces/holdfast-system") {
-            server.put(
-                &path.replace("holdfast-system", "backup"),
-                json!({ "metadata": { "name": object["metadata"]["name"] }, "data": object["data"] }),
-            );
-        }
+        let secret = server
+            .get("/api/v1/namespaces/holdfast-system/secrets/key")
+            .unwrap();
+        let copy = json!({ "metadata": { "name": "key" }, "data": secret["data"] });
+        server.put("/api/v1/namespaces/backup/secrets/key", copy);
         for _ in 0..6 {
             assert!(reconcile(&fixture).await);
         }
