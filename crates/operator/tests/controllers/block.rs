@@ -106,6 +106,19 @@ async fn new_pvc_is_a_block_volume_that_fits_the_image() {
         assert_eq!(spec["volumeMode"], "Block", "{spec}");
         assert_eq!(spec["resources"]["requests"]["storage"], size, "{spec}");
         assert_eq!(restore_target(&fixture), (json!("new"), json!("replace")));
+        let result = holdfast_protocol::restore::RestoreResult::Restored {
+            snapshot_id: "s".into(),
+            files: 1,
+            bytes: 1 << 30,
+            not_set: None,
+        };
+        let outcome = json!({ "version": 1, "uniqueId": "id", "result": { "restore": result } });
+        fixture.end(&format!("{JOBS}/{RESTORE_JOB}"), &outcome.to_string(), true);
+        for _ in 0..2 {
+            fixture.reconcile_restore().await;
+        }
+        let status = fixture.server.get(&restore_path()).unwrap()["status"].to_string();
+        assert!(status.contains("Restored the block volume"), "{status}");
     }
 }
 

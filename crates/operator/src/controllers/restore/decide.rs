@@ -713,10 +713,10 @@ pub(super) fn done_message(facts: &Facts) -> String {
          log."
             .to_owned(),
     };
-    let files = if progress.files_restored == 1 {
-        "file"
-    } else {
-        "files"
+    let restored = match progress.files_restored {
+        _ if facts.targets_block_volume() => "the block volume".to_owned(),
+        1 => "1 file".to_owned(),
+        count => format!("{count} files"),
     };
     let larger = status.resolved.and_then(|resolved| resolved.larger_snapshot_time);
     let shrank = larger.map_or_else(String::new, |time| {
@@ -724,8 +724,7 @@ pub(super) fn done_message(facts: &Facts) -> String {
     });
     let fallback = restore_user::fallbacks(&facts.view);
     format!(
-        "Restored {} {files} ({}).{shrank}{caveat}{fallback}",
-        progress.files_restored,
+        "Restored {restored} ({}).{shrank}{caveat}{fallback}",
         holdfast_core::units::bytes(progress.bytes_restored)
     )
 }

@@ -50,7 +50,7 @@ pub async fn written(ctx: &Context, facts: &Facts, written: &Written, now: Times
                 report::set_phase(status, facts, RestoreReason::MetadataNotRestored, cause, now);
             }
             None => {
-                let message = "All files are restored. Waiting for the volume to be bound.";
+                let message = "The data is restored. Waiting for the volume to be bound.";
                 report::set_phase(status, facts, RestoreReason::WaitingForVolume, message, now);
             }
         }
