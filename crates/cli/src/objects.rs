@@ -2,13 +2,16 @@
 
 use std::fmt::Debug;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Result, bail};
 use kube::Resource;
-use kube::api::ListParams;
+use kube::api::{ListParams, ObjectMeta};
 use kube::core::NamespaceResourceScope;
 use serde::de::DeserializeOwned;
 
 use crate::connect::{Connection, RequestInfo, list_matching, scoped};
+
+/// The most names that an error offers instead of a missing one.
+const MAX_ALTERNATIVES: u32 = 8;
 
 /// A namespaced kind with a Rust type.
 pub trait Object:
@@ -90,14 +93,66 @@ pub async fn find<K: Object>(connection: &Connection, name: &str) -> Result<Opti
 
 /// Like [`find`], but a missing object is an error.
 pub async fn get<K: Object>(connection: &Connection, name: &str) -> Result<K> {
-    find(connection, name).await?.with_context(|| {
-        format!(
-            "there is no {} {name} in namespace {}: list them with `kubectl get {} -A`",
+    match find(connection, name).await? {
+        Some(object) => Ok(object),
+        None => bail!(
+            "there is no {} {name} in namespace {}: {}",
             K::kind(&()),
             connection.namespace,
-            format!("{}.{}", K::plural(&()), K::group(&())).trim_end_matches('.')
-        )
-    })
+            alternatives::<K>(connection, name).await
+        ),
+    }
+}
+
+/// Advice for a name that does not exist, which is usually a typo or a forgotten `-n`. Failed requests are ignored.
+pub async fn alternatives<K: Object>(connection: &Connection, name: &str) -> String {
+    let named = first::<K>(
+        connection,
+        None,
+        ListParams::default().fields(&format!("metadata.name={name}")),
+    )
+    .await;
+    let named = named
+        .into_iter()
+        .filter(|meta| meta.name.as_deref() == Some(name));
+    let own = first::<K>(
+        connection,
+        Some(connection.namespace.as_str()),
+        ListParams::default(),
+    )
+    .await;
+    advise(
+        &Vec::from_iter(own.into_iter().filter_map(|meta| meta.name)),
+        &Vec::from_iter(named.filter_map(|meta| meta.namespace)),
+        format!("{}.{}", K::plural(&()), K::group(&())).trim_end_matches('.'),
+        &connection.namespace,
+    )
+}
+
+/// The metadata of the first few matching objects, or none if they cannot be listed.
+async fn first<K: Object>(
+    connection: &Connection,
+    namespace: Option<&str>,
+    params: ListParams,
+) -> Vec<ObjectMeta> {
+    let (api, params) = (
+        scoped::<K>(connection, namespace),
+        params.limit(MAX_ALTERNATIVES + 1),
+    );
+    match api.list(&params).await {
+        Ok(list) => Vec::from_iter(list.items.iter().map(|object| object.meta().clone())),
+        Err(_) => Vec::new(),
+    }
+}
+
+/// `names` exist in the namespace, and the missing name exists in the namespaces `elsewhere`.
+fn advise(names: &[String], elsewhere: &[String], resource: &str, namespace: &str) -> String {
+    match (names, elsewhere) {
+        (_, [other]) => format!("namespace {other} has one, so add -n {other}"),
+        ([], _) => format!("list those of all namespaces with `kubectl get {resource} -A`"),
+        _ if names.len() <= MAX_ALTERNATIVES as usize => format!("the namespace has {}", names.join(", ")),
+        _ => format!("list them with `kubectl get {resource} -n {namespace}`"),
+    }
 }
 
 /// Converts the error of an API request into a message with a suggested fix.
@@ -109,4 +164,17 @@ pub fn failed(verb: &str, plural: &str, namespace: Option<&str>, error: kube::Er
         namespace,
     }
     .failed(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn typo_and_forgotten_namespace_get_different_advice() {
+        let (wiki, shop) = (["wiki".to_owned()], ["shop".to_owned()]);
+        assert_eq!(advise(&wiki, &[], "pods", "shop"), "the namespace has wiki");
+        assert!(advise(&[], &shop, "pods", "default").ends_with("add -n shop"));
+        assert!(advise(&[], &[], "pods", "default").ends_with("`kubectl get pods -A`"));
+    }
 }

@@ -74,12 +74,13 @@ impl Selection {
              namespace {namespace}"
         );
         let Some(snapshot) = objects::find::<Snapshot>(connection, name).await? else {
-            let entry = deletions::find_entry(connection, name).await?.with_context(|| {
-                format!(
-                    "there is no SnapshotPolicy, Snapshot or DeletedSnapshot {name} in namespace {namespace}: list \
-                     backups with `kubectl holdfast snapshots -A`"
-                )
-            })?;
+            let Some(entry) = deletions::find_entry(connection, name).await? else {
+                bail!(
+                    "there is no SnapshotPolicy, Snapshot or DeletedSnapshot {name} in namespace {namespace}. If you \
+                     mean a policy, {}. To list backups, run `kubectl holdfast snapshots`",
+                    objects::alternatives::<SnapshotPolicy>(connection, name).await
+                );
+            };
             let policy = match &entry.spec.snapshot.policy {
                 Some(name) => objects::find(connection, name).await?,
                 None => None,

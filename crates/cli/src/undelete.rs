@@ -137,9 +137,10 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         report.render()
     } else {
         format!(
-            "{}Other deleted snapshots that stay deleted: {left}. List them with `kubectl holdfast deletions`, and \
+            "{}Other deleted snapshots that stay deleted: {left}. List them with `kubectl holdfast deletions {}`, and \
              undelete them by policy or, for routine prunes, by name.\n",
-            report.render()
+            report.render(),
+            namespace.map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"))
         )
     };
     if report.failed.is_empty() {
@@ -210,7 +211,7 @@ fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<
     }
     ensure!(
         !found.is_empty(),
-        "{name} has no held or recoverable deletion: list them with `kubectl holdfast deletions -o wide`"
+        "{name} has no held or recoverable deletion in namespace {namespace}: list them with `kubectl holdfast deletions -o wide`"
     );
     if found.len() > 1 {
         let names = Vec::from_iter(

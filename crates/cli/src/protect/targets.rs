@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec};
 use kube::ResourceExt as _;
 
 use crate::connect::Connection;
-use crate::objects::get;
+use crate::objects::{find, get};
 
 /// The PVCs for one policy.
 #[derive(Debug)]
@@ -64,6 +64,19 @@ pub async fn resolve(
     argument: &str,
     all: &[PersistentVolumeClaim],
 ) -> Result<Group> {
+    if !argument.contains('/') && all.iter().all(|pvc| pvc.name_any() != argument) {
+        let deployment = find::<Deployment>(connection, argument)
+            .await
+            .is_ok_and(|found| found.is_some());
+        let set = find::<StatefulSet>(connection, argument)
+            .await
+            .is_ok_and(|found| found.is_some());
+        ensure!(
+            !deployment && !set,
+            "there is no PVC {argument}: to protect the workload of that name, write {}/{argument}",
+            if deployment { "deployment" } else { "statefulset" }
+        );
+    }
     let (kind, name) = argument.split_once('/').unwrap_or(("pvc", argument));
     let group = match kind.to_lowercase().trim_end_matches(".apps") {
         "pvc" | "persistentvolumeclaim" | "persistentvolumeclaims" => Group::of_pvc(name),
