@@ -402,8 +402,15 @@ impl Rollback<'_> {
             }
         }
         self.start().await?;
+        let starting = String::from_iter(self.workloads.iter().map(|workload| {
+            format!(
+                "To wait until the application is ready: kubectl rollout status {} -n {}\n",
+                workload.title(),
+                connection.namespace
+            )
+        }));
         Ok(format!(
-            "PVC {} was rolled back to the backup of {:.0}.\n{}",
+            "PVC {} was rolled back to the backup of {:.0}.\n{starting}{}",
             plan.pvc,
             plan.backup_time,
             self.undo()

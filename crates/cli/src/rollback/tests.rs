@@ -333,7 +333,9 @@ async fn undo_of_a_failed_rollback_offers_no_further_undo() {
     let (output, log) = test.run(&format!("rollback {safety}")).await;
     assert_eq!(log, "lookup, scale 0, restore, scale 2", "{output}");
     assert!(
-        output.contains("was rolled back") && !output.contains("To undo"),
+        output.contains("was rolled back")
+            && output.contains("kubectl rollout status")
+            && !output.contains("To undo"),
         "{output}"
     );
 }
