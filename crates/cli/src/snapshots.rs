@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use holdfast_api::snapshot::{DisplayValues, SnapshotPhase};
-use holdfast_api::{Snapshot, conditions, names};
+use holdfast_api::{DeletedSnapshot, Snapshot, conditions, names};
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 
@@ -38,6 +38,19 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
     if all.is_empty() {
         eprintln!("No matching Snapshots {}.", args.scope.describe_empty(connection));
+        let binned = args
+            .scope
+            .list::<DeletedSnapshot>(connection)
+            .await
+            .unwrap_or_default();
+        if !binned.is_empty() {
+            let namespace = args.scope.namespace(connection);
+            eprintln!(
+                "The recycle bin has {} deleted backups. To list them and get them back: kubectl holdfast deletions {}",
+                binned.len(),
+                namespace.map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"))
+            );
+        }
         return Ok(String::new());
     }
     let wide = args.output == Output::Wide;

@@ -16,7 +16,7 @@ use crate::connect::Connection;
 use crate::doctor::{Finding, checks};
 use crate::inventory::{Inventory, Limit, conditions_of};
 use crate::objects::Scope;
-use crate::output::{Output, cell, table};
+use crate::output::{self, Output, cell, table};
 use crate::snapshots;
 use crate::style::{Style, ago, bytes};
 
@@ -245,12 +245,19 @@ impl Report {
                 shown.join(", ")
             ));
         }
-        lines.extend(
-            self.problems
-                .iter()
-                .take(limit)
-                .map(|finding| finding.headline(style)),
-        );
+        for finding in self.problems.iter().take(limit) {
+            lines.push(finding.headline(style));
+            let first_sentence = finding.message.split_inclusive(". ").next();
+            lines.extend(
+                first_sentence.map(|text| output::wrap(&format!("  {}", output::printable(text.trim_end())))),
+            );
+        }
+        if self.repositories.iter().any(|row| row.deletions_held) {
+            lines.push(format!(
+                "Backups were deleted, but their data still exists. To undelete them, start with: kubectl holdfast \
+                 deletions {scope}"
+            ));
+        }
         lines.push(match self.problems.as_slice() {
             [] => style.good("No problems found."),
             found => format!(
@@ -414,6 +421,13 @@ mod tests {
         let report = Report::new(inventory, now());
         assert_eq!(report.uncovered_pvcs, ["shop/forgotten"]);
         assert_eq!(report.repositories[0].state, "MassDeletionHeld");
+        let summary = report.summary("-n shop", usize::MAX, Style::PLAIN);
+        for part in [
+            "\n  No policy backs up PVC forgotten.\n",
+            "kubectl holdfast deletions -n shop",
+        ] {
+            assert!(summary.contains(part), "{part}: {summary}");
+        }
         let rows: Vec<String> = report
             .policies
             .iter()

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::Snapshot;
+use holdfast_api::bin::Cause;
 use jiff::Timestamp;
 use serde::Serialize;
 
@@ -64,7 +65,38 @@ pub fn list(all: &[Deletion], namespace: Option<&str>, each: bool, now: Timestam
         ("STATE", true),
         (if each { "EXPIRES" } else { "NEXT EXPIRY" }, true),
     ];
-    table(columns, rows) + &commands(all, namespace, style)
+    table(columns, rows) + &legend(all) + &commands(all, namespace, style)
+}
+
+/// Explains the causes and states in the table that are not self-explanatory.
+fn legend(all: &[Deletion]) -> String {
+    let has_state = |state: State| all.iter().any(|one| one.state == state);
+    let has_cause = |cause: Cause| all.iter().any(|one| one.cause == cause.as_str());
+    let terms = [
+        (
+            has_cause(Cause::External),
+            "External: a user or another controller deleted the Snapshot.",
+        ),
+        (
+            has_cause(Cause::Routine),
+            "Routine: retention pruned the Snapshot.",
+        ),
+        (
+            has_cause(Cause::Flood),
+            "Flood: many new backups displaced much of the PVC's history.",
+        ),
+        (
+            has_state(State::Held),
+            "Held: so many Snapshots were deleted at once that an approver must confirm it.",
+        ),
+        (
+            has_state(State::ExpiryHeld),
+            "ExpiryHeld: the backup stays in the recycle bin until an approver confirms the deletion, because it is \
+             the last of its PVC or too many days would have no backup.",
+        ),
+    ];
+    let used = terms.into_iter().filter(|(is_used, _)| *is_used);
+    String::from_iter(used.map(|(_, text)| wrap(text) + "\n"))
 }
 
 fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
@@ -76,10 +108,7 @@ fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
             namespace.unwrap_or("NAMESPACE")
         ))
     );
-    if all
-        .iter()
-        .any(|one| one.cause == holdfast_api::bin::Cause::RetentionChange.as_str())
-    {
+    if all.iter().any(|one| one.cause == Cause::RetentionChange.as_str()) {
         text.push_str("Correct the policy's retention first. Otherwise its snapshots come back pinned.\n");
     }
     let held = all.iter().filter(|one| one.state.is_held());

@@ -79,6 +79,10 @@ fn deletions_are_listed_by_policy_with_dates_cause_and_expiry() {
         1,
         "{text}"
     );
+    assert!(
+        text.contains("\nExternal: a user") && !text.contains("Flood"),
+        "{text}"
+    );
     let each = render::list(&listing().deletions(), None, true, now(), Style::PLAIN);
     assert!(
         lines(&each)[1].starts_with("a one-0a1b2c3d p data 2025-12-01"),
