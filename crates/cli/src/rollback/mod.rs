@@ -238,7 +238,7 @@ async fn plan(
     let found = found?;
     ensure!(
         found.outcome() == Some(true),
-        "cannot read the backup, so nothing was changed: {}",
+        "cannot look up the backup, so nothing was changed: {}",
         submit::message(&found)
     );
     let job = found.status.as_ref().and_then(|status| status.job.as_ref());

@@ -306,11 +306,13 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
     }
     let (user, host) = (&query.wanted.username, &query.wanted.hostname);
     let path = query.wanted.path.as_deref().unwrap_or("any path");
-    // Without the fraction, the time would be before the snapshot as `asOf`.
-    let oldest = oldest.map_or_else(String::new, |time| format!(": the oldest started at {time}"));
-    let problem = format!(
-        "The repository has {of_identity} snapshots of {user}@{host} {path}, and none matches{oldest}"
-    );
+    let problem = match oldest {
+        // The time keeps its fraction, so that it selects the snapshot as `asOf`.
+        Some(time) => format!("No snapshot of {path} is that old: the oldest started at {time}"),
+        None => {
+            format!("The repository has {of_identity} snapshots of {user}@{host} {path}, and none matches")
+        }
+    };
     no_snapshot(facts, &problem, of_identity, &others, now)
 }
 
