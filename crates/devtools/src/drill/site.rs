@@ -193,10 +193,9 @@ impl<'a> Site<'a> {
 
     fn save_state(&self) -> Result<()> {
         let mut state = self.kubectl("default", &["get", "pods,pvc,events", "-A"])?;
-        state += &self.kubectl(
-            "default",
-            &["get", &format!("{KINDS},kopiasnap,kopiamaint"), "-A", "-o=yaml"],
-        )?;
+        // A drill that fails early has no CRDs or operator yet.
+        let kinds = format!("{KINDS},kopiasnap,kopiamaint");
+        state.extend(self.kubectl("default", &["get", &kinds, "-A", "-o=yaml"]));
         for namespace in [deploy::NAMESPACE, super::migration::KOPIUR_NAMESPACE] {
             state.extend(self.kubectl(namespace, &["logs", "deployment/holdfast-operator"]));
         }
