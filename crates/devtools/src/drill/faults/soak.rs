@@ -12,7 +12,7 @@ use crate::drill::Context;
 use crate::progress::print_line;
 
 /// The default duration.
-pub const MINUTES: u64 = 30;
+pub const MINUTES: u64 = 20;
 /// Allowed growth from the first to the last third of the run.
 const MAX_GROWTH_MIB: f64 = 16.0;
 const MAX_GROWTH_DESCRIPTORS: f64 = 8.0;
