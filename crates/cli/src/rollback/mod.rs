@@ -34,6 +34,8 @@ const EXAMPLES: &str = "Examples:
   kubectl holdfast rollback wiki --at 2d           # to the last backup that is two days old
   kubectl holdfast rollback snapshot/wiki-x7k2p    # to one backup, such as the safety backup of a rollback";
 
+/// Ends the name of a safety backup.
+const SAFETY_SUFFIX: &str = "-safety";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Arguments of `rollback`.
@@ -117,15 +119,41 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             plan
         }
     };
-    confirm(connection, &workloads, &plan, args.yes)?;
-    Rollback {
+    let excluded = excluded_rules(&source);
+    confirm(connection, &workloads, &plan, excluded.as_deref(), args.yes)?;
+    let text = Rollback {
         connection,
         workloads,
         plan,
         deadline,
     }
     .run()
-    .await
+    .await?;
+    Ok(match excluded {
+        Some(rules) => {
+            format!("warning: the policy excludes {rules} from backups, so those files were deleted.\n{text}")
+        }
+        None => text,
+    })
+}
+
+/// The policy's own ignore rules. A rollback deletes the files that they match, because the backup lacks them.
+fn excluded_rules(source: &Source) -> Option<String> {
+    let snapshot = source.spec["source"]["snapshotRef"]["name"].as_str();
+    // A safety backup excludes nothing.
+    if snapshot.is_some_and(|name| name.ends_with(SAFETY_SUFFIX)) {
+        return None;
+    }
+    let mut rules = source
+        .policy
+        .as_ref()?
+        .spec
+        .files
+        .as_ref()?
+        .ignore_rules
+        .clone()?;
+    rules.retain(|rule| rule != "/lost+found");
+    (!rules.is_empty()).then(|| crate::output::printable(&rules.join(", ")))
 }
 
 /// The plan of an unfinished rollback, if none of the workloads that it stopped has been started since.
@@ -303,7 +331,7 @@ fn safety_backup(connection: &Connection, source: &Source, pvc: &str, name: &str
     if let [first, _, ..] = &Vec::from_iter(policy.spec.repository_refs())[..] {
         spec["repository"] = json!(first);
     }
-    let mut snapshot = manifest(connection, "Snapshot", &format!("{name}-safety"), spec);
+    let mut snapshot = manifest(connection, "Snapshot", &format!("{name}{SAFETY_SUFFIX}"), spec);
     snapshot["metadata"]["annotations"] = json!({ names::SAFETY_BACKUP: "true" });
     Ok(snapshot)
 }
@@ -340,12 +368,24 @@ async fn check_quota(connection: &Connection) -> Result<()> {
     Ok(())
 }
 
-fn confirm(connection: &Connection, workloads: &[Workload], plan: &Plan, yes: bool) -> Result<()> {
+fn confirm(
+    connection: &Connection,
+    workloads: &[Workload],
+    plan: &Plan,
+    excluded: Option<&str>,
+    yes: bool,
+) -> Result<()> {
     let (pvc, time) = (&plan.pvc, plan.backup_time);
     tell!(
         "This returns PVC {}/{pvc} to the backup of {time:.0}. Files are OVERWRITTEN, and newer or excluded files are DELETED.",
         connection.namespace
     );
+    if let Some(rules) = excluded {
+        tell!(
+            "  The policy excludes {rules} from backups, so those files are DELETED and NOT RESTORED. If the application \
+             needs them, use `kubectl holdfast restore` instead."
+        );
+    }
     for workload in workloads {
         tell!("  All pods of {} are stopped meanwhile.", workload.title());
     }

@@ -229,6 +229,20 @@ async fn restores_the_resolved_snapshot_while_the_workload_is_stopped() {
 }
 
 #[tokio::test]
+async fn excluded_files_that_a_rollback_deletes_are_named() {
+    let test = Test::new(|cluster| {
+        cluster.objects.get_mut("snapshotpolicies/wiki").unwrap()["spec"]["files"] =
+            json!({ "ignoreRules": ["/pgdata", "/lost+found"] });
+    });
+    test.expect(
+        "rollback wiki",
+        "excludes /pgdata from backups",
+        "lookup, scale 0, backup, restore, scale 2",
+    )
+    .await;
+}
+
+#[tokio::test]
 async fn nothing_is_stopped_if_a_check_fails() {
     let missing = Test::new(|cluster| cluster.failure = Some(("lookup", "none matches")));
     missing.expect("rollback wiki", "none matches", "lookup").await;
