@@ -2,7 +2,7 @@
 //!
 //! Writing to an existing PVC always needs confirmation. If the PVC appears after the check, the Restore fails.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{Repository, Restore, SnapshotPolicy, names};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec};
@@ -172,6 +172,13 @@ async fn same_repository(connection: &Connection, name: &str, to: &str) -> Resul
     let wanted = id(&objects::get::<Repository>(connection, name).await?);
     let all = objects::list::<Repository>(connection, Some(to), None).await?;
     let found = all.iter().find(|other| wanted.is_some() && id(other) == wanted);
+    if let (None, Some(pending)) = (found, all.iter().find(|other| id(other).is_none())) {
+        let pending = pending.name_any();
+        bail!(
+            "Repository {pending} in namespace {to} has not connected yet, so nothing was created. Wait for it, and try \
+             again:\n    kubectl wait kopiarepo/{pending} -n {to} --for=condition=Ready --timeout=5m"
+        );
+    }
     found.map(|other| other.name_any()).with_context(|| {
         format!(
             "Repository {name} serves only its own namespace, and {to} has no Repository that is connected to the \

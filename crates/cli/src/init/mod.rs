@@ -135,6 +135,13 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         submit::create::<Repository>(connection, &manifest, true).await?;
     }
     if flags.dry_run.is_some() {
+        if password.is_none() {
+            flags.say(&format!(
+                "Secret {} already holds the password, and is left out. Keep its manifest: if a GitOps tool prunes \
+                 the Secret, the backups cannot be read.",
+                reference.name
+            ))?;
+        }
         let mut all = Vec::from_iter(password.into_iter().chain(keys));
         if flags.output.is_structured() && !all.is_empty() {
             flags.say(
@@ -406,8 +413,13 @@ fn failure(repository: &Repository) -> String {
             "there is no repository at {at}. Check the URL and --engine. A new repository needs an empty location and no --existing."
         );
     }
+    let fix = if reason == Some(Reason::CredentialsRefused) {
+        "Correct the environment variables from which init fills the Secret, or the Secret of --credentials-secret"
+    } else {
+        "Fix that"
+    };
     format!(
-        "Repository {name} is not ready: {}.\nFix that, and run init again.",
+        "Repository {name} at {at} is not ready: {}.\n{fix}, and run init again.",
         submit::message(repository).trim_end_matches('.')
     )
 }
@@ -424,7 +436,9 @@ fn summary(repository: &Repository) -> String {
         .as_ref()
         .and_then(|status| status.storage_stats.as_ref());
     let next = match stats.and_then(|stats| stats.snapshot_count).unwrap_or(0) {
-        0 => format!("To back up a PVC:\n    kubectl holdfast protect PVC -n {namespace}"),
+        0 => format!(
+            "To back up a PVC, or the PVCs of a workload:\n    kubectl holdfast protect PVC -n {namespace}\n    kubectl holdfast protect deployment/NAME -n {namespace}"
+        ),
         count => format!(
             "The repository has {count} backups. To list them:\n    kubectl holdfast snapshots -n {namespace}"
         ),

@@ -136,6 +136,14 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         for plan in &plans {
             flags.say(&plan.summary)?;
         }
+        flags.say(&format!(
+            "Applying the manifests takes no backup before the schedule's first run. To back up at once:\n    \
+             kubectl holdfast backup {} -n {namespace}",
+            match plans.as_slice() {
+                [only] => only.policy["metadata"]["name"].as_str().unwrap_or_default(),
+                _ => "POLICY",
+            }
+        ))?;
         let manifests = plans.into_iter().flat_map(|plan| [plan.policy, plan.schedule]);
         return flags.preview_all(&Vec::from_iter(manifests));
     }
@@ -471,6 +479,10 @@ impl Facts {
         if sources.len() < pvcs.len() {
             sources.push(json!({ "pvcSelector": { "labelSelector": { "matchLabels": group.labels } } }));
         }
+        // `kubectl apply` compares the list as a whole, so it would see the server's default as a change every time.
+        for source in &mut sources {
+            source["readOnly"] = json!(true);
+        }
         sources
     }
 
@@ -506,8 +518,8 @@ impl Facts {
                 match all.as_slice() {
                     [only] => (kind, only.clone()),
                     [] => bail!(
-                        "namespace {namespace} has no repository. Use --repository clusterrepository/NAME, or create \
-                         one:\n    kubectl holdfast init s3://BUCKET/PREFIX -n {namespace}"
+                        "namespace {namespace} has no repository. Add --repository NAME for one that you will apply later \
+                         (init names it backups), or --repository clusterrepository/NAME, or create one:\n    kubectl holdfast init s3://BUCKET/PREFIX -n {namespace}"
                     ),
                     _ => bail!(
                         "there are several repositories: add --repository {}/NAME with one of {}",
@@ -570,7 +582,7 @@ mod tests {
             plans[0].policy["spec"],
             json!({
                 "repository": { "kind": "Repository", "name": "backups" },
-                "sources": [{ "pvc": { "name": "photos" } }],
+                "sources": [{ "pvc": { "name": "photos" }, "readOnly": true }],
                 "copyMethod": "Direct",
                 "retention": { "keepLatest": 3, "keepDaily": 14, "keepWeekly": 8, "keepMonthly": 6 },
             })
@@ -587,7 +599,7 @@ mod tests {
         };
         let mut facts = facts();
         let (plans, _) = plan(&facts, "protect sts/db", set()).unwrap();
-        let selector = json!([{ "pvcSelector": { "labelSelector": { "matchLabels": { "app": "db" } } } }]);
+        let selector = json!([{ "pvcSelector": { "labelSelector": { "matchLabels": { "app": "db" } } }, "readOnly": true }]);
         assert_eq!(plans[0].policy["spec"]["sources"], selector);
 
         let spec = json!({ "repository": { "name": "backups" }, "sources": [{ "pvc": { "name": "db-0" } }] });
@@ -597,7 +609,7 @@ mod tests {
         let (plans, notes) = plan(&facts, "protect sts/db", set()).unwrap();
         assert_eq!(
             plans[0].policy["spec"]["sources"],
-            json!([{ "pvc": { "name": "db-1" } }])
+            json!([{ "pvc": { "name": "db-1" }, "readOnly": true }])
         );
         assert!(
             notes[0].starts_with("Policy old already backs up PVC db-0"),
