@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 use holdfast_api::repository::AllowedNamespaces;
-use holdfast_api::{SnapshotPolicy, names};
+use holdfast_api::{SnapshotPolicy, conditions, names};
 use holdfast_cache::views::allows;
 use holdfast_quota_core::amount;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
-use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 use kube::api::{Api, DynamicObject, ListParams};
@@ -43,12 +43,24 @@ pub struct Inventory {
     pub pvcs: Vec<PersistentVolumeClaim>,
     /// The workloads that an unfinished rollback keeps stopped.
     pub rollbacks: Vec<Unfinished>,
+    /// The password Secrets that [`Self::read_passwords`] found missing.
+    pub missing_passwords: Vec<MissingPassword>,
     /// All ResourceQuotas.
     pub quotas: Vec<ResourceQuota>,
     /// The Helm value `quota.enforcement`; `None` unless the operator's Deployment was read.
     pub quota_enforced: Option<bool>,
     /// Messages about objects that could not be read.
     pub notes: Vec<String>,
+}
+
+/// A ready repository whose password Secret does not exist.
+#[derive(Debug)]
+pub struct MissingPassword {
+    /// The repository as kubectl arguments.
+    pub repository: String,
+    pub namespace: String,
+    pub secret: String,
+    pub key: String,
 }
 
 /// One backup limit of a ResourceQuota, in bytes or as a count.
@@ -157,6 +169,33 @@ impl Inventory {
         let deployment = api.get_opt(DEPLOYMENT).await?;
         self.quota_enforced = deployment.as_ref().map(enforces_quota);
         Ok(deployment)
+    }
+
+    /// Looks for deleted password Secrets, which the operator notices only at its next probe or Job. Reads no Secret
+    /// data, and skips the Secrets that the user may not get.
+    pub async fn read_passwords(&mut self, connection: &Connection) {
+        for (kind, object) in &self.objects {
+            let reference = &object.data["spec"]["encryption"]["passwordSecretRef"];
+            let namespace = object
+                .metadata
+                .namespace
+                .as_deref()
+                .or(reference["namespace"].as_str());
+            let (Some(secret), Some(namespace)) = (reference["name"].as_str(), namespace) else {
+                continue;
+            };
+            let api = scoped::<Secret>(connection, Some(namespace));
+            if conditions::is_true(&conditions_of(object), conditions::READY)
+                && matches!(api.get_metadata_opt(secret).await, Ok(None))
+            {
+                self.missing_passwords.push(MissingPassword {
+                    repository: kind.argument(object),
+                    namespace: namespace.to_owned(),
+                    secret: secret.to_owned(),
+                    key: reference["key"].as_str().unwrap_or("KOPIA_PASSWORD").to_owned(),
+                });
+            }
+        }
     }
 
     async fn optional<K: Object>(&mut self, connection: &Connection, scope: &Scope) -> Result<Vec<K>> {

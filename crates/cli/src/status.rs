@@ -82,6 +82,7 @@ struct PolicyRow {
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
     let now = Timestamp::now();
     let mut inventory = Inventory::read(connection, &args.scope).await?;
+    inventory.read_passwords(connection).await;
     // Tenants may not read the Deployment, and `doctor` reports other failures.
     let _ = inventory
         .read_operator(connection, names::OPERATOR_NAMESPACE)

@@ -16,7 +16,7 @@ use serde_json::{from_value, json};
 use super::Finding;
 use super::Severity::{self, Error, Warning};
 use super::fixes::{self, Fixes};
-use crate::inventory::{Inventory, conditions_of};
+use crate::inventory::{Inventory, MissingPassword, conditions_of};
 use crate::kinds::{Kind, kubectl_argument};
 use crate::read::{DEPLOYMENT, is_paused};
 use crate::snapshots;
@@ -98,10 +98,33 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
         let finding = Finding::new(Error, &stopped.workload, reason, &reason.message());
         findings.insert(0, finding.command(stopped.command.clone()));
     }
+    findings.extend(inventory.missing_passwords.iter().map(missing_password));
     findings.extend(unmanaged(inventory));
     findings.extend(unprotected(inventory));
     findings.sort_by_key(|finding| finding.severity);
     findings
+}
+
+fn missing_password(missing: &MissingPassword) -> Finding {
+    let message = format!(
+        "Secret {}/{} does not exist, so no backup can be taken or restored. Create it again with the original \
+         password: no other password opens the repository.",
+        missing.namespace, missing.secret
+    );
+    // The command is pasted into a shell. A key can have underscores.
+    let is_plain = fixes::word(&missing.key.replace('_', "-")).is_some();
+    let key = if is_plain { missing.key.as_str() } else { "KEY" };
+    Finding::new(
+        Error,
+        &missing.repository,
+        Reason::MissingCredentialsSecret,
+        &message,
+    )
+    .command(format!(
+        "kubectl create secret generic {} -n {} --from-file={key}=FILE  # FILE has the original password",
+        fixes::word(&missing.secret).unwrap_or("NAME"),
+        fixes::word(&missing.namespace).unwrap_or("NAMESPACE"),
+    ))
 }
 
 /// One finding for each namespace with PVCs that no policy backs up.

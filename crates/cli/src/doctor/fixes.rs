@@ -60,6 +60,7 @@ impl<'a> Fixes<'a> {
             kind: &kind.name,
             object,
             this: &finding.object,
+            message: &finding.message,
             namespace: object
                 .metadata
                 .namespace
@@ -140,6 +141,7 @@ struct Problem<'a> {
     object: &'a DynamicObject,
     /// The object as kubectl arguments.
     this: &'a str,
+    message: &'a str,
     /// The object's namespace, or the operator's for a cluster-scoped object.
     namespace: &'a str,
 }
@@ -336,6 +338,11 @@ impl Problem<'_> {
                 ))
             })
             .collect();
+        let is_named =
+            |(name, namespace): &(&str, &str)| self.message.contains(&format!("Secret {namespace}/{name} "));
+        if secrets.iter().any(is_named) {
+            secrets.retain(is_named);
+        }
         if secrets.is_empty() {
             secrets.insert(("NAME", self.namespace));
         }
@@ -485,6 +492,27 @@ mod tests {
         let (kind, object) = &inventory.objects[0];
         let finding = Finding::new(Severity::Error, &kind.argument(object), reason, message);
         Fixes::new(&inventory, "ops").add(finding, Some(reason), kind, object)
+    }
+
+    #[test]
+    fn only_the_secret_in_the_message_is_created() {
+        let spec = json!({
+            "encryption": { "passwordSecretRef": { "name": "first" } },
+            "backend": { "s3": { "auth": { "secretRef": { "name": "second" } } } },
+        });
+        let message = "Secret shop/second does not exist.";
+        let found = finding(
+            "Repository",
+            Reason::MissingCredentialsSecret,
+            message,
+            spec,
+            json!({}),
+        )
+        .commands;
+        assert!(
+            found.len() == 1 && found[0].contains("generic second "),
+            "{found:?}"
+        );
     }
 
     fn commands(kind: &str, reason: Reason, spec: Value) -> Vec<String> {

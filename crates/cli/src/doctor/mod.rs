@@ -148,6 +148,7 @@ pub async fn run(connection: &connect::Args, args: &Args, style: Style) -> Resul
 async fn check_cluster(connection: &connect::Args, args: &Args) -> Result<(Vec<Finding>, Vec<String>)> {
     let connection = connection.connect().await?;
     let mut inventory = Inventory::read(&connection, &args.scope).await?;
+    inventory.read_passwords(&connection).await;
     let namespace = Some(args.operator_namespace.as_str());
     let mut findings = Vec::new();
     match inventory

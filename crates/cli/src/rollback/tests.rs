@@ -243,6 +243,30 @@ async fn excluded_files_that_a_rollback_deletes_are_named() {
 }
 
 #[tokio::test]
+async fn deleted_password_secret_of_a_ready_repository_is_an_error() {
+    use crate::inventory::tests::{condition, now};
+
+    let test = Test::new(|cluster| {
+        cluster.objects.insert(
+            "secrets/kept".to_owned(),
+            json!({ "metadata": { "name": "kept" } }),
+        );
+    });
+    let mut inventory = crate::inventory::Inventory::default();
+    for name in ["kept", "gone"] {
+        let spec = json!({ "encryption": { "passwordSecretRef": { "name": name } } });
+        let status = json!({ "conditions": [condition("Ready", "True", "Connected", "")] });
+        inventory.insert("Repository", name, 1, spec, status);
+    }
+    inventory.read_passwords(&test.1).await;
+    let mut findings = crate::doctor::checks::all(&inventory, "ops", now());
+    findings.retain(|finding| finding.reason == "MissingCredentialsSecret");
+    assert_eq!(findings.len(), 1, "{findings:?}");
+    let command = "kubectl create secret generic gone -n shop --from-file=KOPIA_PASSWORD=FILE";
+    assert!(findings[0].commands[0].starts_with(command), "{findings:?}");
+}
+
+#[tokio::test]
 async fn nothing_is_stopped_if_a_check_fails() {
     let missing = Test::new(|cluster| cluster.failure = Some(("lookup", "none matches")));
     missing.expect("rollback wiki", "none matches", "lookup").await;
