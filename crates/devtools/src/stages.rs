@@ -183,7 +183,7 @@ fn corpus() -> Result<Outcome> {
 fn soak() -> Result<Outcome> {
     let drill = Drill::Soak {
         seed: 1,
-        minutes: drill::SOAK_MINUTES,
+        minutes: drill::SOAK_STAGE_MINUTES,
         keep: false,
     };
     let mut outcome = run_drill("soak", &drill);

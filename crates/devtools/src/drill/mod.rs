@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 
-pub use self::faults::soak::MINUTES as SOAK_MINUTES;
+pub use self::faults::soak::STAGE_MINUTES as SOAK_STAGE_MINUTES;
 pub use self::faults::upgrade_unavailable;
 use crate::progress::{Step, print_line};
 use crate::{deploy, paths};
@@ -53,7 +53,7 @@ pub enum Drill {
         #[arg(long, default_value_t = 1)]
         seed: u64,
         /// How long to inject faults. At least three are injected.
-        #[arg(long, default_value_t = SOAK_MINUTES)]
+        #[arg(long, default_value_t = faults::soak::MINUTES)]
         minutes: u64,
         /// Leave the cluster running, for inspection or for the next run.
         #[arg(long)]

@@ -12,7 +12,9 @@ use crate::drill::Context;
 use crate::progress::print_line;
 
 /// The default duration.
-pub const MINUTES: u64 = 20;
+pub const MINUTES: u64 = 30;
+/// The duration in the `soak` stage, which must end within 30 minutes including its set-up and final checks.
+pub const STAGE_MINUTES: u64 = 15;
 /// Allowed growth from the first to the last third of the run.
 const MAX_GROWTH_MIB: f64 = 16.0;
 const MAX_GROWTH_DESCRIPTORS: f64 = 8.0;
@@ -23,8 +25,12 @@ pub(in crate::drill) fn run(context: &Context, seed: u64, minutes: u64, keep: bo
     let env = Environment::start(context, upgrade, keep)?;
     let mut run = Run::start(&env, upgrade)?;
     let (started, mut memory, mut descriptors) = (Instant::now(), Vec::new(), Vec::new());
-    // A soak of full length injects every fault, however slow the machine is.
-    let min_rounds = if minutes < MINUTES { 3 } else { repeatable().len() };
+    // The stage injects every fault, however slow the machine is.
+    let min_rounds = if minutes < STAGE_MINUTES {
+        3
+    } else {
+        repeatable().len()
+    };
     for fault in sequence(seed) {
         run.round(fault);
         let (mebibytes, open) = sample(&env)?;
