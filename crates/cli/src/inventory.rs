@@ -133,7 +133,7 @@ impl Inventory {
         if let Some(name) = scope.namespace(connection) {
             let found = namespaces.get_opt(name).await;
             if matches!(found, Ok(None)) {
-                bail!("there is no namespace {name}: choose another with -n, or use -A for all namespaces");
+                bail!("there is no namespace {name}: to list the namespaces, run `kubectl get namespaces`");
             }
             // The operator's namespace runs the Jobs of every ClusterRepository.
             if name != names::OPERATOR_NAMESPACE {

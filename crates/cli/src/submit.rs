@@ -136,6 +136,7 @@ impl Flags {
 
     /// Prints a paragraph at once. It goes to stderr if stdout is for JSON or YAML.
     pub fn say(&self, text: &str) -> Result<()> {
+        crate::transcript::record(text.trim_end().to_owned());
         let text = output::wrap(text);
         if self.output.is_structured() {
             eprintln!("{text}");

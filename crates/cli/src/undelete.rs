@@ -184,7 +184,7 @@ async fn read<'a>(connection: &'a Connection, args: &Args) -> Result<(Option<&'a
 }
 
 /// Routine prunes would all come back pinned, so they are undeleted only by name.
-fn is_unusual(one: &Deletion) -> bool {
+pub fn is_unusual(one: &Deletion) -> bool {
     one.state != State::Deleting && (!one.is_routine() || one.state.is_held())
 }
 
@@ -298,12 +298,14 @@ impl Report {
             self.undeleted.len(),
             self.undeleted.len() + self.failed.len()
         ));
-        let pinned = self.undeleted.iter().filter(|one| one.newly_pinned).count();
-        if pinned > 0 {
+        let pinned = Vec::from_iter(self.undeleted.iter().filter(|one| one.newly_pinned));
+        if let Some(first) = pinned.first() {
             lines.push(format!(
-                "{pinned} came back pinned, because retention would prune them again. If the policy's retention is \
+                "{} came back pinned, because retention would prune them again. If the policy's retention is \
                  wrong, correct it and then unpin each: kubectl patch kopiasnap/NAME --type=merge -p \
-                 '{{\"spec\":{{\"pin\":false}}}}'"
+                 '{{\"spec\":{{\"pin\":false}}}}' -n {}",
+                pinned.len(),
+                first.namespace
             ));
         }
         lines.join("\n") + "\n"

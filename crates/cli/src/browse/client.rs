@@ -71,17 +71,29 @@ impl Client {
 
     /// The entries of a directory, or a single other entry, sorted by path.
     pub async fn list(&mut self, backup: &Backup, path: &str, recursive: bool) -> Result<Vec<File>> {
+        self.list_matching(backup, path, recursive, |_| true).await
+    }
+
+    /// Like [`Self::list`], but holds only the matching entries in memory.
+    pub async fn list_matching(
+        &mut self,
+        backup: &Backup,
+        path: &str,
+        recursive: bool,
+        matches: impl Fn(&File) -> bool,
+    ) -> Result<Vec<File>> {
         let (backup, path) = (backup.id.clone(), path.to_owned());
+        self.request(&Request::List {
+            backup,
+            path,
+            recursive,
+        })
+        .await?;
         let mut files = Vec::new();
-        for response in self
-            .collect(Request::List {
-                backup,
-                path,
-                recursive,
-            })
-            .await?
-        {
-            if let Response::File(file) = response {
+        while let Some(response) = self.next_response().await? {
+            if let Response::File(file) = response
+                && matches(&file)
+            {
                 files.push(file);
             }
         }

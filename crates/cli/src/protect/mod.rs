@@ -102,6 +102,15 @@ struct Plan {
     summary: String,
 }
 
+/// The default schedule in words, and any other as it is written.
+pub fn describe_schedule(cron: &str) -> &str {
+    if cron == NIGHTLY {
+        "daily between 02:00 and 03:00"
+    } else {
+        cron
+    }
+}
+
 /// Runs `protect`.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let (flags, namespace) = (&args.flags, &connection.namespace);
@@ -434,11 +443,7 @@ impl Facts {
             .timezone
             .as_deref()
             .or(repository["scheduleDefaults"]["timezone"].as_str());
-        let when = if args.schedule == NIGHTLY {
-            "daily between 02:00 and 03:00"
-        } else {
-            args.schedule.as_str()
-        };
+        let when = describe_schedule(&args.schedule);
         let manifest = |kind: &str, spec: Value| {
             let metadata = json!({ "name": name, "namespace": namespace });
             json!({ "apiVersion": names::API_VERSION, "kind": kind, "metadata": metadata, "spec": spec })

@@ -91,6 +91,12 @@ fn manifest(connection: &Connection, kind: &str, name: &str, spec: Value) -> Val
     json!({ "apiVersion": names::API_VERSION, "kind": kind, "metadata": metadata, "spec": spec })
 }
 
+/// The workloads that a rollback of `pvc` would stop, as `kind/name`.
+pub async fn workloads_of(connection: &Connection, pvc: &str) -> Result<Vec<String>> {
+    let workloads = workload::find(connection, pvc).await?;
+    Ok(workloads.iter().map(Workload::title).collect())
+}
+
 /// Runs `rollback`.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let deadline = args.timeout.and_then(submit::deadline);

@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
 use serde_json::json;
 
 use super::Console;
@@ -16,16 +17,22 @@ use super::task::Task;
 use crate::connect::Connection;
 use crate::source::Selection;
 use crate::style::Style;
-use crate::{Cli, Command, backup, objects, quota, restore, rollback, undelete};
+use crate::{Cli, Command, backup, objects, protect, quota, restore, rollback, undelete};
 
 /// How long a request waits for its action, so that a quick one needs no second request.
 const QUICK: Duration = Duration::from_millis(500);
+/// How long a reload of the Activity page waits for a running action. The browser keeps the previous page, and the
+/// keyboard's focus, meanwhile.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A command that the user started in the console.
 pub struct Action {
     /// The arguments after `kubectl holdfast`, without the namespace.
     words: Vec<String>,
     namespace: Option<String>,
+    /// The policy and the PVC of the page that the user returns to.
+    policy: Option<String>,
+    pvc: Option<String>,
     started: Timestamp,
     task: Task<String>,
 }
@@ -36,6 +43,8 @@ pub async fn run(connection: &Connection, words: &[String]) -> Result<String> {
     let command = Cli::try_parse_from(line)?.command;
     if let Command::Backup(args) = &command {
         Box::pin(backup::run(connection, args)).await
+    } else if let Command::Protect(args) = &command {
+        Box::pin(protect::run(connection, args)).await
     } else if let Command::Restore(args) = &command {
         Box::pin(restore::run(connection, args)).await
     } else if let Command::Rollback(args) = &command {
@@ -52,9 +61,15 @@ pub async fn run(connection: &Connection, words: &[String]) -> Result<String> {
 /// Starts the action that a form requests.
 pub async fn start(console: &Console, params: &Params) -> Result<Reply> {
     let connection = console.within(params.namespace()?);
-    let mut words = vec![params.page.clone(), params.object("source")?.to_owned()];
+    let mut words = vec![params.page.clone()];
+    if params.page == "undelete" && params.get("all").is_some() {
+        words.push("--all".to_owned());
+        words.extend(params.namespace()?.is_none().then(|| "-A".to_owned()));
+    } else {
+        words.push(params.object("source")?.to_owned());
+    }
     match params.page.as_str() {
-        "backup" | "undelete" => {}
+        "backup" | "protect" | "undelete" => {}
         "rollback" => {
             params.confirmed()?;
             words.push("--yes".to_owned());
@@ -68,12 +83,12 @@ pub async fn start(console: &Console, params: &Params) -> Result<Reply> {
                 words.push("--yes".to_owned());
             } else {
                 let name = params.object("to")?;
+                ensure!(!name.contains('/'), "the name of a PVC cannot contain a slash");
                 ensure!(
-                    !name.contains('/')
-                        && objects::find::<PersistentVolumeClaim>(&connection, name)
-                            .await?
-                            .is_none(),
-                    "{name} cannot be a new PVC in this namespace: go back and choose an unused name"
+                    objects::find::<PersistentVolumeClaim>(&connection, name)
+                        .await?
+                        .is_none(),
+                    "PVC {name} already exists: go back and choose an unused name"
                 );
                 words.push(format!("--to={name}"));
             }
@@ -108,6 +123,8 @@ pub async fn launch(
         console.actions.borrow_mut().push(Action {
             words,
             namespace,
+            policy: params.get("policy").map(str::to_owned),
+            pvc: params.get("pvc").map(str::to_owned),
             started: Timestamp::now(),
             task: task.clone(),
         });
@@ -117,7 +134,16 @@ pub async fn launch(
 }
 
 /// The actions of this run, newest first.
-pub fn activity(console: &Console, params: &Params) -> Page {
+pub async fn activity(console: &Console, params: &Params) -> Page {
+    let unfinished = console
+        .actions
+        .borrow()
+        .iter()
+        .map(|action| action.task.clone())
+        .rfind(|task| task.result().is_none());
+    if let Some(task) = unfinished.filter(|_| params.get("update") == Some("wait")) {
+        task.wait(UPDATE_INTERVAL).await;
+    }
     // The actions change the objects.
     console.cache.take();
     let actions = console.actions.borrow();
@@ -128,7 +154,11 @@ pub fn activity(console: &Console, params: &Params) -> Page {
             Some(Ok(output)) => ("Succeeded", output),
             Some(Err(error)) => ("Failed", error),
         };
+        let undo = output
+            .rsplit_once("kubectl holdfast rollback snapshot/")
+            .filter(|_| action.words[0] == "rollback");
         json!({
+            "policy": action.policy, "pvc": action.pvc, "undo": undo.and_then(|(_, rest)| rest.split_whitespace().next()),
             "words": action.words, "namespace": action.namespace, "started": action.started,
             "state": state, "output": output, "lines": action.task.lines(),
         })
@@ -149,9 +179,19 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
         .into_iter()
         .find(|one| one.source == name)
         .and_then(|one| one.started);
+    // These only inform the user. The commands check again, and report what they cannot read.
+    let (mut pods, mut workloads) = (Vec::new(), Vec::new());
+    if let Some(pvc) = &source.pvc {
+        pods = restore::pods_using(&connection, pvc).await.unwrap_or_default();
+        workloads = rollback::workloads_of(&connection, pvc).await.unwrap_or_default();
+    }
+    let pod = pods
+        .iter()
+        .find(|pod| pod.spec.iter().any(|spec| spec.node_name.is_some()));
     Ok(Page::new(
         "restore.html",
         json!({
+            "pod": pod.map(|pod| pod.name_any()), "workloads": workloads,
             "source": name, "path": params.path(), "pvc": source.pvc, "started": started,
             "policy": source.policy.and_then(|policy| policy.metadata.name),
         }),

@@ -20,7 +20,9 @@ const VERBS: [&str; 2] = ["acknowledge", "patch"];
 /// What deleting `group` takes from each PVC, in at most `limit` rows.
 pub fn loss(group: &[Deletion], listing: &Listing, limit: usize) -> Value {
     let loss = render::loss(group, &listing.snapshots);
+    let expiries = BTreeSet::from_iter(group.iter().filter_map(|one| one.expires_at));
     json!({
+        "first_expiry": expiries.first(), "last_expiry": expiries.last(),
         "count": group.len(), "warning": loss.warning, "more": loss.rows.len().saturating_sub(limit),
         "rows": Vec::from_iter(loss.rows.iter().take(limit)),
     })

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use anyhow::Result;
-use holdfast_api::{SnapshotPolicy, SnapshotSchedule, names};
+use holdfast_api::{Restore, SnapshotPolicy, SnapshotSchedule, names};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 use serde_json::Value;
@@ -31,6 +31,9 @@ pub struct Data {
     pub listing: Listing,
     pub policies: Vec<SnapshotPolicy>,
     pub schedules: Vec<SnapshotSchedule>,
+    pub restores: Vec<Restore>,
+    /// The bucket and prefix of each repository that has them, by `kind/namespace/name`.
+    pub locations: BTreeMap<String, String>,
     /// The requested size of each PVC, by `namespace/name`.
     pub capacities: BTreeMap<String, String>,
 }
@@ -83,7 +86,23 @@ impl Data {
                 .get("storage")?;
             Some((format!("{}/{}", pvc.namespace()?, pvc.name_any()), size.0.clone()))
         });
+        let locations = inventory.objects.iter().filter_map(|(kind, object)| {
+            let backend = object.data["spec"]["backend"].as_object()?.values().next()?;
+            let (bucket, prefix) = (
+                backend["bucket"].as_str()?,
+                backend["prefix"].as_str().unwrap_or_default(),
+            );
+            let key = format!(
+                "{}/{}/{}",
+                kind.name,
+                object.namespace().unwrap_or_default(),
+                object.name_any()
+            );
+            Some((key, format!("{bucket}/{prefix}")))
+        });
         Self {
+            locations: locations.collect(),
+            restores: inventory.typed(),
             namespace: namespace.map(str::to_owned),
             listing,
             capacities: capacities.collect(),

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use holdfast_protocol::browse::{Backup, Change, File, Kind, Wanted};
+use jiff::Timestamp;
 use serde_json::{Value, json};
+use similar::TextDiff;
 
 use super::Console;
 use super::data::Readable;
@@ -25,6 +27,8 @@ const PROGRESS_DELAY: Duration = Duration::from_secs(3);
 const START_LIMIT: Duration = Duration::from_secs(600);
 /// Maximum bytes of a file that is shown as text.
 const PREVIEW_LIMIT: u64 = 64 << 10;
+/// After this time, the comparison of two texts settles for a longer list of changes.
+const DIFF_LIMIT: Duration = Duration::from_secs(1);
 
 /// Returns the page, or the progress if it takes long. A later request for the same URL continues to wait.
 pub async fn load(console: &Rc<Console>, params: &Params) -> Result<Page> {
@@ -95,23 +99,41 @@ async fn build(console: &Console, params: &Params) -> Result<Page> {
     } = open(console, params).await?;
     let path = format!("/{}", params.path());
     if params.page == "files" {
-        return Ok(directory(
-            heading,
-            client.list(&backup, &path, false).await?,
-            params,
-        ));
+        let search = params.get("q").map(str::to_lowercase);
+        let matches = |file: &File| {
+            search.as_deref().is_none_or(|search| {
+                let name = file.path.rsplit('/').next().filter(|_| !search.contains('/'));
+                name.unwrap_or(&file.path)
+                    .to_lowercase()
+                    .contains(search.trim_matches('/'))
+            })
+        };
+        let files = client
+            .list_matching(&backup, &path, search.is_some(), matches)
+            .await?;
+        return Ok(directory(heading, files, params));
     }
     let mut known = console.data(params).await?.backups();
     if params.page == "file" {
         let versions = client.find(&path).await?;
-        let mut text = Preview(Vec::new());
-        let is_small = |(found, file): &(Backup, File)| {
-            *found == backup && file.kind == Kind::File && file.size <= PREVIEW_LIMIT
-        };
-        if versions.found.iter().any(is_small) {
-            client.read(&backup, &path, &mut text).await?;
-        }
-        return Ok(file(heading, &versions, &backup, &known, text.0, params));
+        let current = versions.found.iter().find(|(one, _)| *one == backup);
+        let contents = preview(&mut client, current, &path).await?;
+        // The version in the backup that the Changes page compared with, or else the previous version.
+        let other = known
+            .iter()
+            .find(|one| params.get("other") == Some(one.source.as_str()));
+        let earlier = versions.found.iter().rfind(|(one, file)| {
+            contents.is_some()
+                && one.started < backup.started
+                && other.is_none_or(|other| other.id == one.id)
+                && current.is_some_and(|(_, current)| current.fingerprint != file.fingerprint)
+        });
+        // A damaged older backup must not hide the selected one.
+        let old = preview(&mut client, earlier, &path).await.unwrap_or_default();
+        let earlier = earlier.map(|(one, _)| one.started).zip(old);
+        return Ok(file(
+            heading, &versions, &backup, &known, contents, earlier, params,
+        ));
     }
     let series = known
         .iter()
@@ -160,6 +182,26 @@ impl Sink for Preview {
     }
 }
 
+/// The contents of one version, if it is a small regular file.
+async fn preview(
+    client: &mut Client,
+    version: Option<&(Backup, File)>,
+    path: &str,
+) -> Result<Option<Vec<u8>>> {
+    let Some((backup, _)) = version.filter(|(_, file)| file.kind == Kind::File && file.size <= PREVIEW_LIMIT)
+    else {
+        return Ok(None);
+    };
+    let mut contents = Preview(Vec::new());
+    client.read(backup, path, &mut contents).await?;
+    Ok(Some(contents.0))
+}
+
+fn as_text(contents: Vec<u8>) -> Option<String> {
+    let text = String::from_utf8(contents).ok()?;
+    (!text.contains('\0')).then(|| text.replace("\r\n", "\n"))
+}
+
 fn file_row(file: &File) -> Value {
     json!({
         "path": file.path, "name": file.path.rsplit('/').next(), "kind": kind(file), "size": file.size,
@@ -168,17 +210,8 @@ fn file_row(file: &File) -> Value {
     })
 }
 
-/// The entries of a directory, subdirectories first.
+/// The entries of a directory or the results of a search, directories first.
 pub fn directory(heading: Value, mut files: Vec<File>, params: &Params) -> Page {
-    let search = params.get("q").unwrap_or_default().to_lowercase();
-    files.retain(|file| {
-        file.path
-            .rsplit('/')
-            .next()
-            .unwrap_or_default()
-            .to_lowercase()
-            .contains(&search)
-    });
     files.sort_by_key(|file| file.kind != Kind::Directory);
     Page::new(
         "files.html",
@@ -186,13 +219,15 @@ pub fn directory(heading: Value, mut files: Vec<File>, params: &Params) -> Page 
     )
 }
 
-/// The versions of a file, newest first, and its `contents` in `backup` if they are text.
+/// The versions of a file, newest first, and its `contents` in `backup` if they are text. `earlier` has the time
+/// and the contents of the version to compare them with.
 pub fn file(
     heading: Value,
     versions: &Versions,
     backup: &Backup,
     known: &[Readable],
-    contents: Vec<u8>,
+    contents: Option<Vec<u8>>,
+    earlier: Option<(Timestamp, Vec<u8>)>,
     params: &Params,
 ) -> Page {
     let names = BTreeMap::from_iter(known.iter().map(|one| (&one.id, &one.source)));
@@ -210,14 +245,20 @@ pub fn file(
         })))
     });
     let current = versions.found.iter().find(|(one, _)| one == backup);
-    let text = String::from_utf8(contents)
-        .ok()
-        .filter(|text| !text.contains('\0'));
+    let text = contents.and_then(as_text);
+    let changes = earlier.zip(text.as_deref()).and_then(|((since, old), new)| {
+        let old = as_text(old)?;
+        let diff = TextDiff::configure()
+            .timeout(DIFF_LIMIT)
+            .diff_lines(old.as_str(), new);
+        let unified = diff.unified_diff().missing_newline_hint(false).to_string();
+        Some(json!({ "since": since, "lines": Vec::from_iter(unified.lines()) }))
+    });
     Page::new(
         "file.html",
         json!({
             "backup": heading, "versions": rows, "unreadable": versions.unreadable.len(),
-            "file": current.map(|(_, file)| file_row(file)), "text": text.map(|text| text.replace("\r\n", "\n")),
+            "file": current.map(|(_, file)| file_row(file)), "text": text, "changes": changes,
         }),
     )
 }
@@ -234,12 +275,11 @@ pub fn diff(
     let rows = paged(changes, params, |change| {
         // A removed file is only in the older backup.
         let id = if change.after.is_some() { &to.id } else { &from.id };
-        let source = if *id == other.id {
-            Some(other.source.as_str())
-        } else {
-            params.get("source")
-        };
-        json!({ "cells": change_row(change), "path": path_of(change), "source": source })
+        let mut sources = [params.get("source"), Some(other.source.as_str())];
+        if *id == other.id {
+            sources.reverse();
+        }
+        json!({ "cells": change_row(change), "path": path_of(change), "source": sources[0], "other": sources[1] })
     });
     Page::new(
         "diff.html",

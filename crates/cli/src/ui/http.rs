@@ -26,6 +26,8 @@ pub struct Params {
     pub values: BTreeMap<String, String>,
     /// The user reloaded the page.
     pub reload: bool,
+    /// The console's page that led to the request, as the part of its URL after the token.
+    pub back: Option<String>,
 }
 
 /// The answer to an admitted request.
@@ -138,7 +140,11 @@ pub async fn admit(request: Request, token: &str) -> Result<Params, &'static str
         .map_err(|_| MALFORMED)?;
     let Query(mut values) = Query::<BTreeMap<String, String>>::try_from_uri(&all).map_err(|_| MALFORMED)?;
     values.retain(|_, value| !value.is_empty());
+    let back = text("referer").and_then(|url| url.strip_prefix(&format!("http://{host}/{token}/")));
+    // A page that reloads itself is its own referrer.
+    let back = back.filter(|back| head.method == Method::POST || *back != format!("{page}?{query}"));
     Ok(Params {
+        back: back.map(str::to_owned),
         method: head.method.clone(),
         page: page.to_owned(),
         values,

@@ -168,7 +168,10 @@ impl Console {
                 };
                 (
                     status,
-                    Page::new("error.html", json!({ "error": format!("{error:#}") })),
+                    Page::new(
+                        "error.html",
+                        json!({ "error": format!("{error:#}"), "back": params.back }),
+                    ),
                 )
             }
         };
@@ -193,7 +196,7 @@ impl Console {
             (false, "files" | "file" | "diff") => files::load(self, params).await?,
             (false, "download") => return download::respond(self, params).await,
             (false, "restore") => actions::restore_form(self, params).await?,
-            (false, "activity") => actions::activity(self, params),
+            (false, "activity") => actions::activity(self, params).await,
             (false, "approve") => approval::review(self, params).await?,
             (true, "approve") => return approval::approve(self, params).await,
             (true, _) => return actions::start(self, params).await,

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result};
-use holdfast_api::Snapshot;
 use holdfast_api::snapshot::SnapshotPhase;
-use jiff::Timestamp;
+use holdfast_api::{Snapshot, names};
+use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
@@ -15,13 +15,19 @@ use super::render::{PAGE_SIZE, Page, paged};
 use super::{Console, actions, approval, plot};
 use crate::deletions::{Deletion, State};
 use crate::doctor::checks;
-use crate::{snapshots, submit};
+use crate::submit::Run as _;
+use crate::{protect, snapshots, submit, undelete};
 
 /// Maximum problems on a page.
 const PROBLEMS: usize = 20;
 
 fn text<'a>(value: &'a Value, field: &str) -> &'a str {
     value[field].as_str().unwrap_or_default()
+}
+
+/// Whether `undelete` would bring the backup back when it is given a policy or `--all`.
+fn can_undelete(one: &Deletion) -> bool {
+    undelete::is_unusual(one) && one.state != State::Undeleting
 }
 
 /// The findings of `doctor`, each with the namespace and the policy that it concerns.
@@ -50,7 +56,9 @@ fn problems(data: &Data) -> Vec<Value> {
             "snapshot" => policies.get(&(namespace, Some(name))).copied().flatten(),
             _ => None,
         };
-        json!({ "finding": finding, "kind": kind, "name": name, "namespace": namespace, "policy": policy })
+        let message = text(finding, "message");
+        let (title, rest) = message.split_once(". ").unwrap_or((message, ""));
+        json!({ "finding": finding, "title": title.trim_end_matches('.'), "rest": rest, "kind": kind, "name": name, "namespace": namespace, "policy": policy })
     });
     described.collect()
 }
@@ -95,6 +103,17 @@ pub fn overview(data: &Data, params: &Params) -> Page {
         })
     });
     let deletions = data.listing.deletions();
+    let held = deletions.iter().filter(|one| one.state.is_held()).count();
+    // The banner about held deletions leads to a page that explains them.
+    problems.retain(|problem| held == 0 || !text(&problem["finding"], "reason").ends_with("Held"));
+    let repositories = data.list("repositories").iter().take(PAGE_SIZE).map(|row| {
+        let key = ["kind", "namespace", "name"]
+            .map(|field| text(row, field))
+            .join("/");
+        let mut row = row.clone();
+        row["location"] = json!(data.locations.get(&key));
+        row
+    });
     let unmanaged = data
         .listing
         .snapshots
@@ -106,9 +125,9 @@ pub fn overview(data: &Data, params: &Params) -> Page {
         json!({
             "volumes": volumes, "counts": counts, "read_at": data.read_at, "notes": data.status["notes"],
             "problems": Vec::from_iter(problems.iter().take(PROBLEMS)), "problem_count": problems.len(),
-            "repositories": Vec::from_iter(data.list("repositories").iter().take(PAGE_SIZE)),
+            "repositories": Vec::from_iter(repositories),
             "repository_count": data.list("repositories").len(),
-            "held": deletions.iter().filter(|one| one.state.is_held()).count(),
+            "held": held, "deleted": deletions.iter().filter(|one| can_undelete(one)).count(),
             "binned": deletions.iter().filter(|one| one.kind == "DeletedSnapshot").count(),
             "unmanaged": Vec::from_iter(unmanaged.iter().take(PAGE_SIZE)),
         }),
@@ -148,6 +167,23 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
             .schedules
             .iter()
             .filter(|schedule| checks::schedules(schedule, policy));
+        let schedules = schedules.map(|schedule| {
+            let next = schedule
+                .status
+                .as_ref()
+                .and_then(|status| status.next_schedule.as_ref());
+            let zone = schedule
+                .spec
+                .schedule
+                .timezone
+                .as_deref()
+                .or(next.and_then(|slot| slot.timezone.as_deref()));
+            format!(
+                "{} ({})",
+                protect::describe_schedule(&schedule.spec.schedule.cron),
+                zone.unwrap_or("UTC")
+            )
+        });
         let counts = policy
             .spec
             .retention
@@ -166,14 +202,32 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
             .find(|row| row["name"].as_str() == name && row["pvc"].as_str() == pvc);
         json!({
             "repositories": Vec::from_iter(policy.spec.repository_refs().map(|one| &one.name)),
-            "schedules": Vec::from_iter(schedules.map(|schedule| &schedule.spec.schedule.cron)),
+            "schedules": Vec::from_iter(schedules),
             "keep": Vec::from_iter(keep),
             "state": row.map(|row| &row["state"]), "next": row.map(|row| &row["next"]),
         })
     });
+    let mut deleted = data.listing.deletions();
+    deleted.retain(|one| name.is_some() && one.policy.as_deref() == name && can_undelete(one));
+    let restores = data.restores.iter().filter(|restore| {
+        let target = restore.spec.target.pvc_ref.as_ref();
+        restore.outcome() == Some(true) && target.is_some_and(|target| Some(target.name.as_str()) == pvc)
+    });
+    let restores = restores.filter_map(|restore| {
+        let backup = restore.status.as_ref()?.resolved.as_ref()?.start_time?;
+        Some((
+            restore.creation_timestamp()?.0,
+            backup,
+            restore.spec.selection.is_some(),
+        ))
+    });
+    let restored = restores
+        .max()
+        .map(|(at, backup, partial)| json!({ "at": at, "backup": backup, "partial": partial }));
     Ok(Page::new(
         "history.html",
         json!({
+            "deleted": deleted.len(), "restored": restored,
             "policy": name, "details": details, "pvc": pvc, "pvcs": pvcs, "read_at": data.read_at,
             "problems": Vec::from_iter(problems.iter().take(PROBLEMS)),
             "size": chart(size), "duration": chart(duration), "restore_points": good.len(),
@@ -197,8 +251,15 @@ fn backup_row(snapshot: &Snapshot) -> Value {
         .and_then(|status| status.phase)
         .unwrap_or(SnapshotPhase::Pending);
     let usable = snapshots::is_restore_point(snapshot);
-    let state = if snapshot.metadata.deletion_timestamp.is_some() {
-        format!("{:?}", Deletion::of_snapshot(snapshot).state).replace("Pending", "Deleting")
+    let (deletion, is_deleted) = (
+        Deletion::of_snapshot(snapshot),
+        snapshot.metadata.deletion_timestamp.is_some(),
+    );
+    let kept_until = snapshots::started(snapshot)
+        .filter(|_| snapshot.annotations().contains_key(names::SAFETY_BACKUP))
+        .and_then(|started| started.checked_add(SignedDuration::from_hours(7 * 24)).ok());
+    let state = if is_deleted {
+        format!("{:?}", deletion.state).replace("Pending", "Deleting")
     } else if !usable && status.is_some_and(|status| status.snapshot.is_some()) {
         "Vanished".to_owned()
     } else {
@@ -206,7 +267,8 @@ fn backup_row(snapshot: &Snapshot) -> Value {
     };
     json!({
         "name": snapshot.name_any(), "started": snapshots::started(snapshot), "state": state, "usable": usable,
-        "size": size(snapshot), "duration": duration(snapshot), "pinned": Deletion::of_snapshot(snapshot).pinned,
+        "size": size(snapshot), "duration": duration(snapshot), "pinned": deletion.pinned,
+        "cause": is_deleted.then_some(&deletion.cause), "kept_until": kept_until,
         "added": status.and_then(|status| status.stats.as_ref()?.bytes_new),
         "note": if usable { snapshot.spec.description.clone() } else { Some(submit::message(snapshot)) },
     })
@@ -220,11 +282,8 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
     for one in &all {
         if let Some(key) = one.repository.as_ref().filter(|_| one.state.is_held()) {
             held.entry(key).or_default().push(one.clone());
-        } else if let Some(policy) = one
-            .policy
-            .as_ref()
-            .filter(|_| one.state == State::Recoverable && !one.is_routine())
-        {
+        }
+        if let Some(policy) = one.policy.as_ref().filter(|_| can_undelete(one)) {
             *policies.entry((&one.namespace, policy)).or_default() += 1;
         }
     }
@@ -232,6 +291,7 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
         json!({
             "object": format!("{}/{}", key.kind().to_lowercase(), key.name()), "name": key.name(),
             "namespace": key.namespace().or(data.namespace.as_deref()),
+            "reasons": BTreeSet::from_iter(group.iter().map(|one| one.state)),
             "loss": approval::loss(group, &data.listing, PROBLEMS),
         })
     });
@@ -249,6 +309,8 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
         "deletions.html",
         json!({
             "holds": Vec::from_iter(holds), "hold_count": held.len(), "groups": Vec::from_iter(groups),
+            "undeletable": all.iter().filter(|one| can_undelete(one)).count(), "group_count": policies.len(),
+            "routine": all.iter().filter(|one| one.is_routine() && one.state == State::Recoverable).count(),
             "deleted": rows, "read_at": data.read_at,
         }),
     )

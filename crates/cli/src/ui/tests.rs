@@ -108,6 +108,13 @@ impl Browser {
                 json!({ "hard": { names::QUOTA_SIZE: "1Gi", names::QUOTA_COUNT: "9" } }),
             ),
         ];
+        objects.push(json!(snapshot("safety", |s| {
+            s["metadata"]["annotations"][names::SAFETY_BACKUP] = json!("true");
+            s["spec"]["pin"] = json!(true);
+            s["status"]["snapshot"]["identity"]["sourcePath"] = json!("/pvc/data");
+        })));
+        let pod = json!({ "nodeName": "n", "containers": [], "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "data" } }] });
+        objects.push(object("Pod", "app-0", pod));
         objects.extend(listing().snapshots.iter().map(|one| json!(one)));
         objects.extend(listing().entries.iter().map(|one| json!(one)));
         let api = Arc::new(Mutex::new(Api {
@@ -243,6 +250,9 @@ async fn every_page_renders_for_an_administrator_and_a_tenant() {
             ("", "kubectl holdfast protect forgotten -n a --context=test"),
             ("?q=nothing", "matches the filter"),
             ("history?ns=a&policy=p", "kubectl holdfast backup p -n a"),
+            ("history?ns=a&policy=p&pvc=data", "until at least 2026-01-08"),
+            ("history?ns=a&policy=p&pvc=data", "Undelete 4"),
+            ("restore?ns=a&source=snapshot/live", "Pod app-0 is using the PVC"),
             ("history?ns=a", "There is no backup"),
             (
                 "restore?ns=a&source=snapshot/live",
@@ -252,7 +262,12 @@ async fn every_page_renders_for_an_administrator_and_a_tenant() {
                 "restore?ns=a&source=deletedsnapshot/one-0a1b2c3d&path=a%20b/c",
                 "&#x27;--path=a b/c&#x27;",
             ),
-            ("deletions", "No Snapshot remains for 1 of 2 PVCs."),
+            ("deletions", "would have no restore point left"),
+            ("deletions", "Undelete all 4"),
+            (
+                "approve?ns=a&source=repository/main",
+                "from the recycle bin on 2026-01-08 03:04",
+            ),
             ("approve?ns=a&source=repository/main", approval),
             ("quota", "of 1.0 GiB"),
             ("quota?ns=a", "of 9"),
@@ -313,7 +328,10 @@ async fn actions_run_the_command_and_overwrite_nothing_without_confirmation() {
     assert!(browser.writes().is_empty());
     assert_eq!(
         browser
-            .post("restore?ns=a&source=snapshot/live&path=-x", "to=copy")
+            .post(
+                "restore?ns=a&source=snapshot/live&path=-x&policy=p&pvc=data",
+                "to=copy"
+            )
             .await,
         303
     );
@@ -328,8 +346,39 @@ async fn actions_run_the_command_and_overwrite_nothing_without_confirmation() {
     for part in [
         "kubectl holdfast restore snapshot/live --path=-x --to=copy -n a",
         "may not create restores",
+        "Back to data",
     ] {
         assert!(text.contains(part), "{text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_action_undeletes_held_and_binned_backups_but_no_routine_prunes() {
+    let browser = Browser::new(false).await;
+    assert_eq!(browser.post("undelete?ns=a&all=yes", "").await, 303);
+    let writes = browser.writes();
+    let mut patched = Vec::from_iter(writes.iter().filter_map(|(path, _)| path.rsplit('/').next()));
+    patched.sort_unstable();
+    let text = browser.get("activity").await;
+    assert_eq!(
+        patched,
+        ["held", "last-0a1b2c3d", "one-0a1b2c3d", "two-0a1b2c3d"],
+        "{text}"
+    );
+    assert!(text.contains("kubectl holdfast undelete --all -n a"), "{text}");
+}
+
+#[tokio::test]
+async fn error_links_back_only_to_a_page_of_the_console() {
+    let browser = Browser::new(false).await;
+    for (host, expected) in [
+        (HOST, "href=\"./quota?ns=a\">Go back"),
+        ("evil.example", "Go to Volumes"),
+    ] {
+        let referer = format!("http://{host}/{}/quota?ns=a", browser.console.token);
+        let headers = [("host", HOST), ("referer", referer.as_str())];
+        let (status, _, text) = browser.send("GET", "/TOKEN/missing", &headers, "").await;
+        assert!(status == 400 && text.contains(expected), "{text}");
     }
 }
 
@@ -355,6 +404,7 @@ async fn hostile_names_and_contents_are_escaped() {
         page: String::new(),
         values: BTreeMap::new(),
         reload: false,
+        back: None,
     };
     let versions = Versions {
         found: vec![(backup.clone(), file.clone())],
@@ -372,18 +422,27 @@ async fn hostile_names_and_contents_are_escaped() {
             &versions,
             &backup,
             &known,
-            HOSTILE.into(),
+            Some(HOSTILE.into()),
+            Some((backup.started, b"old\n".to_vec())),
             &params,
         ),
         files::diff(heading, &changes, [&backup, &backup], &known[0], &known, &params),
         Page::new("waiting.html", json!({ "message": HOSTILE })),
-        Page::new("error.html", json!({ "error": HOSTILE })),
+        Page::new(
+            "error.html",
+            json!({ "error": format!("`{HOSTILE}` {HOSTILE}"), "back": HOSTILE }),
+        ),
     ] {
-        let shared = json!({ "ns": "a", "cluster_wide": true, "page": "", "query": { "path": HOSTILE }, "has_actions": true });
+        let shared = json!({ "ns": "a", "cluster_wide": true, "page": "", "query": { "path": HOSTILE, "q": HOSTILE }, "has_actions": true });
         let (status, _, text) = read(render::respond(&templates, StatusCode::OK, page, shared)).await;
         assert!(status == 200 && text.contains("&lt;script&gt;"), "{text}");
         assert!(
             !text.contains("<script") && !text.contains('\u{202e}') && !text.contains("&amp;lt;"),
+            "{text}"
+        );
+        assert_eq!(
+            text.contains("<title>Versions"),
+            text.contains("\"removed\">-old<"),
             "{text}"
         );
     }
@@ -447,7 +506,7 @@ async fn pages_stay_small_with_ten_thousand_snapshots() {
         browser.api.lock().unwrap().objects.push(object);
     }
     for (page, expected) in [
-        ("?ns=a", "5002 deletions held"),
+        ("?ns=a", "keeps 5002 of them"),
         ("history?ns=a&policy=p&pvc=data", "Page 1 of 201"),
         ("history?ns=a&policy=p&pvc=data&p=999", "Page 201 of 201"),
         ("deletions?ns=a&p=2", "Page 2 of 101"),

@@ -196,12 +196,22 @@ async fn rescue_a_file(browser: &Browser, scenario: &Scenario, home: &str, downl
         browser.act("Back up now").await?;
     }
     browser.inspect("activity")?;
+    browser
+        .choose(&format!("Back to {DATA_PVC}"), "2 restore points")
+        .await?;
     browser.choose("Volumes", "Last 30 days").await?;
     browser.inspect("overview")?;
     browser.choose(DATA_PVC, "2 restore points").await?;
     browser.inspect("history")?;
     browser.choose("Browse files", "notes/").await?;
     browser.inspect("files")?;
+    browser.press("//input[@type='search']", &format!("absent{ENTER}"))?;
+    browser.shows("No name in this backup matches").await?;
+    browser
+        .choose("Look for /absent in all backups", "No backup has this path")
+        .await?;
+    browser.choose(DATA_PVC, "2 restore points").await?;
+    browser.choose("Browse files", "notes/").await?;
     browser.choose("Compare", "removed").await?;
     browser.inspect("diff")?;
     browser.choose(HOSTILE, "1 version").await?;
@@ -279,12 +289,15 @@ async fn tenant_rescues_files_and_backups_and_an_administrator_approves() -> Res
     scenario.binned(0).await?;
 
     delete_all(&scenario).await?;
-    browser.choose("Deletions", "No Snapshot remains").await?;
+    browser.choose("Deletions", "no restore point left").await?;
     browser.inspect("held")?;
     browser
         .choose("Review the deletion…", "you lack the verb")
         .await?;
-    browser.act("Undelete them instead").await?;
+    browser
+        .choose("Go back to undelete them", "2 deleted backups")
+        .await?;
+    browser.act("Undelete all 2").await?;
     scenario.binned(0).await?;
     eventually("the held Snapshots to be replaced", || async {
         let all = scenario.recorded().await?;
