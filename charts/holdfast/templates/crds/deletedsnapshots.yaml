@@ -165,6 +165,12 @@ spec:
                     required:
                     - name
                     type: object
+                  restartedPod:
+                    description: >-
+                      The pod that restarted between the hooks, so that the backup may be
+                      inconsistent.
+                    nullable: true
+                    type: string
                   safetyBackup:
                     description: The backup was taken before a rollback, of data that the user wanted to discard.
                     type: boolean

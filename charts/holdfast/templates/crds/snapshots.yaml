@@ -573,6 +573,34 @@ spec:
                     description: Description to record. See `status.snapshot.description` after completion.
                     nullable: true
                     type: string
+                  fallbackUser:
+                    description: >-
+                      User that the backup runs as because the first choice lacked permissions, in
+                      this backup or an earlier one.
+                    nullable: true
+                    properties:
+                      fsGroup:
+                        description: The pod's `fsGroup`.
+                        format: int64
+                        nullable: true
+                        type: integer
+                      gid:
+                        description: Group ID.
+                        format: int64
+                        nullable: true
+                        type: integer
+                      supplementalGroups:
+                        description: The pod's `supplementalGroups`.
+                        items:
+                          format: int64
+                          type: integer
+                        type: array
+                      uid:
+                        description: User ID.
+                        format: int64
+                        nullable: true
+                        type: integer
+                    type: object
                   identity:
                     description: Identity to record. See `status.snapshot.identity` after completion.
                     nullable: true
