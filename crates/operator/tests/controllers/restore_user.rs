@@ -381,6 +381,10 @@ async fn backup_that_lacks_permissions_changes_its_user_once() {
 #[tokio::test]
 async fn later_backups_start_with_the_fallback_user_until_one_fails() {
     let fixture = with_application();
+    // Only Kopia can skip unreadable files.
+    fixture
+        .server
+        .edit(&repository_path(), |r| r["spec"]["engine"] = json!("Kopia"));
     let start = async |name: &str, policy: Value| {
         fixture.run(name);
         fixture
