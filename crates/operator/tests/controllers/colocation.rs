@@ -334,7 +334,7 @@ async fn backup_whose_node_is_lost_before_its_pod_starts_releases_its_slot() {
     }
     fixture.reconcile_snapshot("a").await;
     let status = fixture.server.get(&snapshot_path("a")).unwrap()["status"].take();
-    assert_eq!(status["failure"]["class"], "PodNotStarted", "{status}");
+    assert_eq!(status["failure"]["kopiaErrorClass"], "PodNotStarted", "{status}");
     assert_eq!(fixture.job_of("a"), None);
 }
 

@@ -241,6 +241,9 @@ async fn stuck_retry_is_diagnosed_bounded_and_replaced() {
         fixture
             .server
             .edit(failed, |pod| pod["status"]["phase"] = json!("Failed"));
+        fixture
+            .server
+            .edit(&job, |job| job["status"]["failed"] = json!(1));
         if rejected {
             reject_pods(&fixture, &job, age);
         } else {

@@ -187,7 +187,7 @@ pub async fn record(
             return Ok(());
         }
     }
-    if matches!(output, Output::Missing(super::NoResult::StartupTimeout(..))) {
+    if job.is_pod_pending() && matches!(output, Output::Missing(super::NoResult::StartupTimeout(..))) {
         // The Job has no log to keep. If its pod is on a lost node, it would never finish or release its slot.
         super::delete(ctx, job, PropagationPolicy::Background).await?;
     } else {
