@@ -266,13 +266,14 @@ pub fn partly_unreadable_source_saves_no_snapshot(engine: &dyn Engine) {
         fs::rename(&deepest, deepest.with_file_name("d".repeat(250))).unwrap();
         deepest.pop();
     }
+    let result = repository.back_up(&[fixture.request("one")], &mut |_, _| panic!("taken"));
+    assert_eq!(class(result), ErrorClass::SourceUnreadable);
     // kopia's report on stdout quotes the path, which stands in for any text that contains the password.
     let top = fixture.source().join(PASSWORD);
     fs::rename(fixture.source().join("d".repeat(250)), &top).unwrap();
     let result = repository.back_up(&[fixture.request("one")], &mut |_, _| panic!("taken"));
-    let message = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
+    let message = result.unwrap_err().to_string();
     assert!(!message.contains(&format!("first {PASSWORD}")), "{message}");
-    assert_eq!(class(result), ErrorClass::SourceUnreadable);
     assert!(repository.list().unwrap().snapshots.is_empty());
     fs::remove_dir_all(top).unwrap();
     back_up(&fixture, repository.as_mut(), &["one"]);
