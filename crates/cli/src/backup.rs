@@ -106,9 +106,10 @@ async fn wait(connection: &Connection, snapshot: Snapshot, deadline: Option<Inst
             checks = if cause.is_some() { checks + 1 } else { 0 };
             if let Some(cause) = cause.filter(|_| checks >= BLOCKED_CHECKS) {
                 // A progress bar is erased, but the progress lines that replace it without a terminal remain.
-                let printed = ProgressDrawTarget::stderr()
-                    .is_hidden()
-                    .then_some(progress.as_str());
+                // The console shows the error above the progress lines.
+                let is_printed =
+                    ProgressDrawTarget::stderr().is_hidden() && !crate::transcript::is_recording();
+                let printed = is_printed.then_some(progress.as_str());
                 return blocked_message(&title, &printable(&cause), printed);
             }
         }

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
+use futures::StreamExt as _;
 use holdfast_api::repository::AllowedNamespaces;
 use holdfast_api::{SnapshotPolicy, conditions, names};
 use holdfast_cache::views::allows;
@@ -22,7 +23,10 @@ use crate::kinds::{KINDS, Kind};
 use crate::objects::{self, Object, Scope};
 use crate::read::{DEPLOYMENT, enforces_quota};
 use crate::rollback::Unfinished;
-use crate::{failure, style};
+use crate::{doctor, failure, style};
+
+/// Maximum concurrent requests for password Secrets.
+const CONCURRENT_GETS: usize = 16;
 
 /// The fields in which an object refers to one repository.
 const REPOSITORY_REFS: [&str; 4] = [
@@ -174,6 +178,7 @@ impl Inventory {
     /// Looks for deleted password Secrets, which the operator notices only at its next probe or Job. Reads no Secret
     /// data, and skips the Secrets that the user may not get.
     pub async fn read_passwords(&mut self, connection: &Connection) {
+        let mut requests = Vec::new();
         for (kind, object) in &self.objects {
             let reference = &object.data["spec"]["encryption"]["passwordSecretRef"];
             let namespace = object
@@ -181,20 +186,29 @@ impl Inventory {
                 .namespace
                 .as_deref()
                 .or(reference["namespace"].as_str());
-            let (Some(secret), Some(namespace)) = (reference["name"].as_str(), namespace) else {
+            // A tenant writes the name, and it becomes part of a request's path.
+            let secret = reference["name"].as_str().and_then(doctor::word);
+            let (Some(secret), Some(namespace)) = (secret, namespace) else {
                 continue;
             };
-            let api = scoped::<Secret>(connection, Some(namespace));
-            if conditions::is_true(&conditions_of(object), conditions::READY)
-                && matches!(api.get_metadata_opt(secret).await, Ok(None))
-            {
-                self.missing_passwords.push(MissingPassword {
-                    repository: kind.argument(object),
-                    namespace: namespace.to_owned(),
-                    secret: secret.to_owned(),
-                    key: reference["key"].as_str().unwrap_or("KOPIA_PASSWORD").to_owned(),
-                });
+            if !conditions::is_true(&conditions_of(object), conditions::READY) {
+                continue;
             }
+            let api = scoped::<Secret>(connection, Some(namespace));
+            let password = MissingPassword {
+                repository: kind.argument(object),
+                namespace: namespace.to_owned(),
+                secret: secret.to_owned(),
+                key: reference["key"].as_str().unwrap_or("KOPIA_PASSWORD").to_owned(),
+            };
+            requests.push(async move {
+                let is_missing = matches!(api.get_metadata_opt(&password.secret).await, Ok(None));
+                is_missing.then_some(password)
+            });
+        }
+        let mut responses = futures::stream::iter(requests).buffered(CONCURRENT_GETS);
+        while let Some(missing) = responses.next().await {
+            self.missing_passwords.extend(missing);
         }
     }
 

@@ -14,8 +14,16 @@ pub fn confirm(question: &str, yes: bool) -> Result<()> {
     if yes {
         return Ok(());
     }
+    if crate::transcript::is_recording() {
+        return Err(failure(
+            Code::NotConfirmed,
+            "the console cannot ask for this confirmation, so nothing was changed: review the steps below, then run \
+             the command in a terminal"
+                .to_owned(),
+        ));
+    }
     let stdin = std::io::stdin();
-    if !stdin.is_terminal() || crate::transcript::is_recording() {
+    if !stdin.is_terminal() {
         return Err(failure(
             Code::NotConfirmed,
             "cannot ask for confirmation without a terminal, so nothing was changed: review the \

@@ -111,13 +111,16 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             args.size.is_none() && args.storage_class.is_none(),
             "--size and --storage-class apply to a new PVC, but {target} exists: choose another name with --to"
         );
-        let (option, effect) = args.write_mode();
+        let block = is_block(&pvc);
+        let (option, effect) = args.write_mode(block);
         spec["target"] = json!({ "pvcRef": { "name": target } });
         spec["options"] = json!({ option: true });
-        let part = if args.path.is_empty() {
-            "all files".to_owned()
-        } else {
+        let part = if !args.path.is_empty() {
             args.path.join(", ")
+        } else if block {
+            "the disk image".to_owned()
+        } else {
+            "all files".to_owned()
         };
         tell!(
             "This restores {part} from {} into the existing PVC {}/{target}.\n  {effect} To leave the PVC \
@@ -151,7 +154,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let mut text = args.flags.report(&[restore])?;
     if let Some(taken) = taken.filter(|_| !args.flags.output.is_structured()) {
         text.push_str(&format!(
-            "The files in PVC {target} were restored from the backup of {taken:.0}.\n"
+            "The data in PVC {target} was restored from the backup of {taken:.0}.\n"
         ));
     }
     Ok(text)
@@ -189,8 +192,8 @@ async fn same_repository(connection: &Connection, name: &str, to: &str) -> Resul
 
 impl Args {
     /// The field of `spec.options` for an existing PVC, and its effect.
-    fn write_mode(&self) -> (&'static str, &'static str) {
-        if self.delete_extra {
+    fn write_mode(&self, block: bool) -> (&'static str, &'static str) {
+        let (option, effect) = if self.delete_extra {
             (
                 "enableFileDeletion",
                 "Existing files are OVERWRITTEN, and files that are not in the backup are DELETED.",
@@ -202,8 +205,17 @@ impl Args {
                 "overwriteFiles",
                 "Existing files with the same names are OVERWRITTEN.",
             )
+        };
+        if block && !self.skip_existing {
+            return (option, "The whole block volume is OVERWRITTEN.");
         }
+        (option, effect)
     }
+}
+
+/// Whether the PVC has `volumeMode: Block`.
+pub fn is_block(pvc: &PersistentVolumeClaim) -> bool {
+    pvc.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block")
 }
 
 async fn new_pvc(connection: &Connection, args: &Args, name: &str, original: Option<&str>) -> Result<Value> {

@@ -25,11 +25,30 @@ pub struct Args {
     output: Output,
 }
 
+/// Points to the recycle bin if it has backups of `policy`, or any backups if `policy` is `None`.
+fn bin_hint(binned: &[DeletedSnapshot], policy: Option<&str>, namespace: Option<&str>) -> Option<String> {
+    let count = binned
+        .iter()
+        .filter(|entry| policy.is_none() || entry.spec.snapshot.policy.as_deref() == policy)
+        .count();
+    (count > 0).then(|| {
+        format!(
+            "The recycle bin has {count} deleted backup{}. To list and undelete backups, start with: kubectl holdfast \
+             deletions {}",
+            if count == 1 { "" } else { "s" },
+            namespace.map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"))
+        )
+    })
+}
+
 /// Runs `snapshots`.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let mut all: Vec<Snapshot> = args.scope.list(connection).await?;
-    if let Some(name) = &args.policy {
-        let name = Target::policy(name, &connection.namespace)?;
+    let wanted = match &args.policy {
+        Some(name) => Some(Target::policy(name, &connection.namespace)?),
+        None => None,
+    };
+    if let Some(name) = &wanted {
         all.retain(|snapshot| policy(snapshot) == Some(name.as_str()));
     }
     all.sort_by_cached_key(|snapshot| (snapshot.namespace(), started(snapshot)));
@@ -43,13 +62,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             .list::<DeletedSnapshot>(connection)
             .await
             .unwrap_or_default();
-        if !binned.is_empty() {
-            let namespace = args.scope.namespace(connection);
-            eprintln!(
-                "The recycle bin has {} deleted backups. To list them and get them back: kubectl holdfast deletions {}",
-                binned.len(),
-                namespace.map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"))
-            );
+        if let Some(hint) = bin_hint(&binned, wanted.as_deref(), args.scope.namespace(connection)) {
+            eprintln!("{hint}");
         }
         return Ok(String::new());
     }
@@ -179,6 +193,15 @@ mod tests {
     use super::*;
     use crate::forecast::tests::snapshot;
     use serde_json::json;
+
+    #[test]
+    fn empty_list_points_to_the_deleted_backups_of_the_policy() {
+        let binned = crate::deletions::tests::listing().entries;
+        let hint = bin_hint(&binned, Some("p"), Some("a")).unwrap();
+        assert!(hint.ends_with("kubectl holdfast deletions -n a"), "{hint}");
+        assert!(bin_hint(&binned, None, None).unwrap().ends_with(" -A"));
+        assert_eq!(bin_hint(&binned, Some("other"), Some("a")), None);
+    }
 
     #[test]
     fn status_shows_every_pin_that_retention_honors() {

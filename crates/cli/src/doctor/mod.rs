@@ -18,6 +18,7 @@ use crate::inventory::Inventory;
 use crate::objects::{self, Scope};
 use crate::output::{Output, printable};
 use crate::style::Style;
+pub use fixes::word;
 
 const EXAMPLES: &str = "Exits with 6 if there are errors; warnings alone do not fail. The label selector applies to SnapshotPolicies.
 In the suggested commands, replace uppercase placeholders such as FILE. Commands that delete data are marked DELETES DATA.

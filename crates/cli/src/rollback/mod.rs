@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::connect::{Connection, scoped};
-use crate::restore::pods_using;
+use crate::restore::{is_block, pods_using};
 use crate::source::{Selection, Source};
 use crate::submit::{self, Run};
 use crate::transcript::tell;
@@ -36,6 +36,8 @@ const EXAMPLES: &str = "Examples:
 
 /// Ends the name of a safety backup.
 const SAFETY_SUFFIX: &str = "-safety";
+/// Precedes the name of the safety backup in the output.
+const UNDO_PREFIX: &str = "To undo the rollback within a week: kubectl holdfast rollback snapshot/";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Arguments of `rollback`.
@@ -97,6 +99,11 @@ pub async fn workloads_of(connection: &Connection, pvc: &str) -> Result<Vec<Stri
     Ok(workloads.iter().map(Workload::title).collect())
 }
 
+/// The Snapshot that undoes a rollback, given the output or the error of [`run`].
+pub fn undo_snapshot(output: &str) -> Option<&str> {
+    output.rsplit_once(UNDO_PREFIX)?.1.split_whitespace().next()
+}
+
 /// Runs `rollback`.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let deadline = args.timeout.and_then(submit::deadline);
@@ -105,7 +112,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         .pvc
         .clone()
         .context("the Snapshot does not record its PVC: use `restore --to PVC`")?;
-    objects::get::<PersistentVolumeClaim>(connection, &pvc).await?;
+    let block = is_block(&objects::get::<PersistentVolumeClaim>(connection, &pvc).await?);
     let workloads = workload::find(connection, &pvc).await?;
     let plan = match interrupted(connection, args, &source, &workloads, &pvc).await? {
         Some(plan) => {
@@ -125,8 +132,15 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             plan
         }
     };
-    let excluded = excluded_rules(&source);
-    confirm(connection, &workloads, &plan, excluded.as_deref(), args.yes)?;
+    let excluded = excluded_rules(&source).filter(|_| !block);
+    confirm(
+        connection,
+        &workloads,
+        &plan,
+        block,
+        excluded.as_deref(),
+        args.yes,
+    )?;
     let text = Rollback {
         connection,
         workloads,
@@ -378,12 +392,18 @@ fn confirm(
     connection: &Connection,
     workloads: &[Workload],
     plan: &Plan,
+    block: bool,
     excluded: Option<&str>,
     yes: bool,
 ) -> Result<()> {
     let (pvc, time) = (&plan.pvc, plan.backup_time);
+    let effect = if block {
+        "The whole block volume is OVERWRITTEN."
+    } else {
+        "Files are OVERWRITTEN, and newer or excluded files are DELETED."
+    };
     tell!(
-        "This returns PVC {}/{pvc} to the backup of {time:.0}. Files are OVERWRITTEN, and newer or excluded files are DELETED.",
+        "This returns PVC {}/{pvc} to the backup of {time:.0}. {effect}",
         connection.namespace
     );
     if let Some(rules) = excluded {
@@ -396,7 +416,7 @@ fn confirm(
         tell!("  All pods of {} are stopped meanwhile.", workload.title());
     }
     match plan.undone_by() {
-        Some(snapshot) => tell!("  Snapshot {snapshot} keeps the current files for a week."),
+        Some(snapshot) => tell!("  Snapshot {snapshot} keeps the current data for a week."),
         None => tell!("  There is no safety backup, so this cannot be undone."),
     }
     prompt::confirm(&format!("Roll back PVC {pvc}?"), yes)
@@ -596,10 +616,7 @@ impl Rollback<'_> {
 
     fn undo(&self) -> String {
         self.plan.undone_by().map_or_else(String::new, |snapshot| {
-            format!(
-                "To undo the rollback within a week: kubectl holdfast rollback snapshot/{snapshot} -n {}\n",
-                self.connection.namespace
-            )
+            format!("{UNDO_PREFIX}{snapshot} -n {}\n", self.connection.namespace)
         })
     }
 }

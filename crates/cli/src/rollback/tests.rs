@@ -229,6 +229,33 @@ async fn restores_the_resolved_snapshot_while_the_workload_is_stopped() {
 }
 
 #[tokio::test]
+async fn output_names_the_snapshot_that_undoes_the_rollback() {
+    let test = Test::new(|_| {});
+    let (output, _) = test.run("rollback wiki").await;
+    let safety = test.cluster().only("snapshots/")["metadata"]["name"].clone();
+    assert_eq!(super::undo_snapshot(&output), safety.as_str(), "{output}");
+}
+
+#[tokio::test]
+async fn confirmation_says_that_a_whole_block_volume_is_overwritten() {
+    for line in ["rollback wiki", "restore wiki --force"] {
+        let test = Test::new(|cluster| {
+            cluster.objects.get_mut("persistentvolumeclaims/data").unwrap()["spec"] =
+                json!({ "volumeMode": "Block" });
+        });
+        let transcript = crate::transcript::Transcript::default();
+        let (output, _) = crate::transcript::recording(transcript.clone(), Box::pin(test.run(line))).await;
+        let told = transcript.borrow().join("\n");
+        assert!(
+            told.contains("block volume is OVERWRITTEN")
+                && !told.contains("all files")
+                && !told.contains("Files"),
+            "{told}\n{output}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn excluded_files_that_a_rollback_deletes_are_named() {
     let test = Test::new(|cluster| {
         cluster.objects.get_mut("snapshotpolicies/wiki").unwrap()["spec"]["files"] =
@@ -453,6 +480,12 @@ async fn restore_into_another_namespace_is_created_there_and_names_the_source() 
         test.cluster().objects.insert("test/repositories".into(), list);
     };
     let line = "restore wiki --to test/copy --dry-run -o json";
+    let mut pending = repository("theirs", "");
+    pending["status"] = json!({});
+    let list = json!({ "metadata": {}, "items": [pending] });
+    test.cluster().objects.insert("test/repositories".into(), list);
+    test.expect(line, "kubectl wait kopiarepo/theirs -n test", "")
+        .await;
     in_target("b");
     test.expect(line, "mode: ReadOnly", "").await;
     in_target("a");

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser as _;
+use holdfast_api::names;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -17,7 +18,7 @@ use super::task::Task;
 use crate::connect::Connection;
 use crate::source::Selection;
 use crate::style::Style;
-use crate::{Cli, Command, backup, objects, protect, quota, restore, rollback, undelete};
+use crate::{Cli, Command, backup, failure, objects, protect, quota, restore, rollback, undelete};
 
 /// How long a request waits for its action, so that a quick one needs no second request.
 const QUICK: Duration = Duration::from_millis(500);
@@ -149,22 +150,34 @@ pub async fn activity(console: &Console, params: &Params) -> Page {
     let actions = console.actions.borrow();
     let newest_first = Vec::from_iter(actions.iter().rev());
     let rows = paged(&newest_first, params, |action| {
-        let (state, output) = match action.task.result() {
-            None => ("Running", String::new()),
-            Some(Ok(output)) => ("Succeeded", output),
-            Some(Err(error)) => ("Failed", error),
+        let (lines, result) = (action.task.lines(), action.task.result());
+        let needs_quota = match &result {
+            None => lines.last().is_some_and(|line| exceeds_backup_quota(line)),
+            Some(Ok(_)) => false,
+            Some(Err(error)) => exceeds_backup_quota(error),
         };
-        let undo = output
-            .rsplit_once("kubectl holdfast rollback snapshot/")
-            .filter(|_| action.words[0] == "rollback");
+        let (state, output) = match (result, &action.namespace) {
+            (None, _) => ("Running", String::new()),
+            (Some(Ok(output)), _) => ("Succeeded", output),
+            (Some(Err(error)), None) => ("Failed", error),
+            (Some(Err(error)), Some(namespace)) => ("Failed", failure::with_namespace(&error, namespace)),
+        };
+        let undo = rollback::undo_snapshot(&output).filter(|_| action.words[0] == "rollback");
         json!({
-            "policy": action.policy, "pvc": action.pvc, "undo": undo.and_then(|(_, rest)| rest.split_whitespace().next()),
+            "policy": action.policy, "pvc": action.pvc, "undo": undo, "needs_quota": needs_quota,
             "words": action.words, "namespace": action.namespace, "started": action.started,
-            "state": state, "output": output, "lines": action.task.lines(),
+            "state": state, "output": output, "lines": lines,
         })
     });
     let running = actions.iter().any(|action| action.task.result().is_none());
     Page::new("activity.html", json!({ "actions": rows, "running": running }))
+}
+
+/// Whether a message reports an exceeded backup limit. Kubernetes' quota errors list the limits as `KEY=VALUE`.
+pub fn exceeds_backup_quota(message: &str) -> bool {
+    [names::QUOTA_SIZE, names::QUOTA_COUNT]
+        .iter()
+        .any(|key| message.contains(&format!("{key}=")))
 }
 
 /// The choices for restoring a backup or one of its paths.

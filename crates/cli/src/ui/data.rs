@@ -55,6 +55,7 @@ impl Console {
             selector: None,
         };
         let mut inventory = Inventory::read(&connection, &scope).await?;
+        inventory.read_passwords(&connection).await;
         // Tenants may not read the Deployment.
         let _ = inventory
             .read_operator(&connection, names::OPERATOR_NAMESPACE)

@@ -166,12 +166,13 @@ impl Console {
                 } else {
                     StatusCode::BAD_REQUEST
                 };
+                let mut message = format!("{error:#}");
+                if let Ok(Some(namespace)) = params.namespace() {
+                    message = failure::with_namespace(&message, namespace);
+                }
                 (
                     status,
-                    Page::new(
-                        "error.html",
-                        json!({ "error": format!("{error:#}"), "back": params.back }),
-                    ),
+                    Page::new("error.html", json!({ "error": message, "back": params.back })),
                 )
             }
         };

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result};
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{Snapshot, names};
+use holdfast_api::{Snapshot, conditions, names};
+use holdfast_core::reasons::Reason;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
@@ -28,6 +29,16 @@ fn text<'a>(value: &'a Value, field: &str) -> &'a str {
 /// Whether `undelete` would bring the backup back when it is given a policy or `--all`.
 fn can_undelete(one: &Deletion) -> bool {
     undelete::is_unusual(one) && one.state != State::Undeleting
+}
+
+/// Whether a finding reports deletions that wait for approval. Such a finding's reason is the type of its condition.
+fn is_deletion_hold(reason: &str) -> bool {
+    [
+        conditions::MASS_DELETION_HELD.name,
+        conditions::EXPIRY_HELD.name,
+        conditions::DELETION_HELD.name,
+    ]
+    .contains(&reason)
 }
 
 /// The findings of `doctor`, each with the namespace and the policy that it concerns.
@@ -58,7 +69,8 @@ fn problems(data: &Data) -> Vec<Value> {
         };
         let message = text(finding, "message");
         let (title, rest) = message.split_once(". ").unwrap_or((message, ""));
-        json!({ "finding": finding, "title": title.trim_end_matches('.'), "rest": rest, "kind": kind, "name": name, "namespace": namespace, "policy": policy })
+        let needs_quota = text(finding, "reason") == Reason::QuotaExceeded.as_str();
+        json!({ "needs_quota": needs_quota, "finding": finding, "title": title.trim_end_matches('.'), "rest": rest, "kind": kind, "name": name, "namespace": namespace, "policy": policy })
     });
     described.collect()
 }
@@ -105,7 +117,7 @@ pub fn overview(data: &Data, params: &Params) -> Page {
     let deletions = data.listing.deletions();
     let held = deletions.iter().filter(|one| one.state.is_held()).count();
     // The banner about held deletions leads to a page that explains them.
-    problems.retain(|problem| held == 0 || !text(&problem["finding"], "reason").ends_with("Held"));
+    problems.retain(|problem| held == 0 || !is_deletion_hold(text(&problem["finding"], "reason")));
     let repositories = data.list("repositories").iter().take(PAGE_SIZE).map(|row| {
         let key = ["kind", "namespace", "name"]
             .map(|field| text(row, field))
@@ -258,6 +270,8 @@ fn backup_row(snapshot: &Snapshot) -> Value {
     let kept_until = snapshots::started(snapshot)
         .filter(|_| snapshot.annotations().contains_key(names::SAFETY_BACKUP))
         .and_then(|started| started.checked_add(SignedDuration::from_hours(7 * 24)).ok());
+    let needs_quota = conditions::get(snapshot.conditions(), conditions::READY)
+        .is_some_and(|ready| ready.reason == Reason::QuotaExceeded);
     let state = if is_deleted {
         format!("{:?}", deletion.state).replace("Pending", "Deleting")
     } else if !usable && status.is_some_and(|status| status.snapshot.is_some()) {
@@ -268,7 +282,7 @@ fn backup_row(snapshot: &Snapshot) -> Value {
     json!({
         "name": snapshot.name_any(), "started": snapshots::started(snapshot), "state": state, "usable": usable,
         "size": size(snapshot), "duration": duration(snapshot), "pinned": deletion.pinned,
-        "cause": is_deleted.then_some(&deletion.cause), "kept_until": kept_until,
+        "cause": is_deleted.then_some(&deletion.cause), "kept_until": kept_until, "needs_quota": needs_quota,
         "added": status.and_then(|status| status.stats.as_ref()?.bytes_new),
         "note": if usable { snapshot.spec.description.clone() } else { Some(submit::message(snapshot)) },
     })

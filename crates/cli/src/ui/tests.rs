@@ -14,6 +14,7 @@ use super::*;
 use crate::browse::client::{Client, Versions};
 use crate::deletions::tests::{listing, of_pvc};
 use crate::forecast::tests::{cluster, snapshot};
+use crate::inventory::tests::condition;
 
 const HOST: &str = "127.0.0.1:8080";
 const HOSTILE: &str = "\"><script>alert(1)<\u{202e}'$(reboot)&x=#.html";
@@ -366,6 +367,38 @@ async fn one_action_undeletes_held_and_binned_backups_but_no_routine_prunes() {
         "{text}"
     );
     assert!(text.contains("kubectl holdfast undelete --all -n a"), "{text}");
+}
+
+#[tokio::test]
+async fn only_a_backup_limit_links_to_the_quota_page() {
+    for (reason, key, expected) in [
+        ("QuotaExceeded", names::QUOTA_COUNT, true),
+        ("ApiRequestRejected", "pods", false),
+    ] {
+        let browser = Browser::new(false).await;
+        let message = format!("exceeded quota: cap, requested: {key}=1");
+        let waiting = snapshot("waiting", |s| {
+            s["status"] =
+                json!({ "phase": "Pending", "conditions": [condition("Ready", "False", reason, &message)] });
+        });
+        browser.api.lock().unwrap().objects.push(json!(waiting));
+        let text = browser.get("history?ns=a&policy=p&pvc=data").await;
+        assert_eq!(text.contains("reached its backup quota"), expected, "{text}");
+        assert_eq!(actions::exceeds_backup_quota(&message), expected, "{message}");
+    }
+}
+
+#[tokio::test]
+async fn overview_shows_a_deleted_password_and_holds_that_are_not_deletions() {
+    let browser = Browser::new(false).await;
+    for (index, status, reason) in [(0_usize, "True", "Connected"), (1, "False", "IdentityChangeHeld")] {
+        let value = json!({ "conditions": [condition("Ready", status, reason, "m")] });
+        browser.api.lock().unwrap().objects[index]["status"] = value;
+    }
+    let text = browser.get("?ns=a").await;
+    for part in ["Secret a/x does not exist", "IdentityChangeHeld · "] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
 }
 
 #[tokio::test]

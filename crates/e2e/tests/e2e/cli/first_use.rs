@@ -47,6 +47,14 @@ async fn two_commands_protect_an_application() -> Result<()> {
     let password = kubectl(show).await?;
     user.expect(&init, 0, "is ready").await?;
     assert_eq!(kubectl(show).await?, password, "after running init again");
+    let manifests = user
+        .expect(
+            &format!("{init} --dry-run -o yaml"),
+            0,
+            "already holds the password",
+        )
+        .await?;
+    assert!(!manifests.contains("kind: Secret"), "{manifests}");
     user.expect("init pvc://vault/other", 1, "nothing was changed")
         .await?;
 
