@@ -189,9 +189,14 @@ async fn backup_runs_as_the_user_that_has_the_permissions() -> Result<()> {
     assert_eq!(writers().await?, "65532\n");
     restore(&s, "locked", json!({}), "cannot read the repository").await?;
 
+    // The next backup starts with the user that succeeded, and changes it for a file that only the application can read.
     sh(&s, VAULT_PVC, "chmod -R g+rwX ./*").await?;
+    s.back_up("same-user", POLICY).await?;
+    assert_eq!(writers().await?, "65532\n");
+    pods::run_as(lab, 1000, ns, DATA_PVC, PRIVATE).await?;
     s.back_up("two", POLICY).await?;
     assert_eq!(writers().await?, "1000 65532\n");
+    pods::run_as(lab, 1000, ns, DATA_PVC, "rm -r keys").await?;
 
     // An application can start as one user and write as another.
     pods::run_as(lab, 999, ns, DATA_PVC, PRIVATE).await?;
@@ -199,7 +204,7 @@ async fn backup_runs_as_the_user_that_has_the_permissions() -> Result<()> {
     assert_eq!(writers().await?, "999 1000 65532\n");
     s.delete("two").await?;
     s.gone("two").await?;
-    assert_eq!(s.count().await?, 2);
+    assert_eq!(s.count().await?, 3);
     s.end().await
 }
 
