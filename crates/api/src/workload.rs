@@ -1,7 +1,7 @@
 //! Kubernetes' rules for workloads that both the operator and the plugin apply.
 
 use crate::restore::RecordedUser;
-use k8s_openapi::api::core::v1::{Container, PodSpec, PodStatus};
+use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaim, PodSpec, PodStatus};
 
 /// Returns the user and groups of a container of `pod`. The container's security context overrides the pod's.
 ///
@@ -22,6 +22,12 @@ pub fn container_user(pod: &PodSpec, container: &Container, status: Option<&PodS
         fs_group: shared.fs_group,
         supplemental_groups: shared.supplemental_groups.unwrap_or_default(),
     }
+}
+
+/// Whether the PVC has `volumeMode: Block`.
+#[must_use]
+pub fn is_block(pvc: &PersistentVolumeClaim) -> bool {
+    pvc.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block")
 }
 
 /// Whether a StatefulSet creates `pvc` from its claim template `template`. Such a PVC is named

@@ -4,6 +4,7 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
+use holdfast_api::workload::is_block;
 use holdfast_api::{Repository, Restore, SnapshotPolicy, names};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec};
 use kube::ResourceExt as _;
@@ -211,11 +212,6 @@ impl Args {
         }
         (option, effect)
     }
-}
-
-/// Whether the PVC has `volumeMode: Block`.
-pub fn is_block(pvc: &PersistentVolumeClaim) -> bool {
-    pvc.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block")
 }
 
 async fn new_pvc(connection: &Connection, args: &Args, name: &str, original: Option<&str>) -> Result<Value> {

@@ -11,6 +11,7 @@ mod workload;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use holdfast_api::workload::is_block;
 use holdfast_api::{Restore, Snapshot, conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::amount;
@@ -22,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::connect::{Connection, scoped};
-use crate::restore::{is_block, pods_using};
+use crate::restore::pods_using;
 use crate::source::{Selection, Source};
 use crate::submit::{self, Run};
 use crate::transcript::tell;

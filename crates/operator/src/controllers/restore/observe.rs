@@ -10,6 +10,7 @@ use crate::jobs::{self, Blocked, MoverJob, Owner, StartError, blocked, privilege
 use crate::repository::access;
 use holdfast_api::Restore;
 use holdfast_api::restore::{ResolvedRestore, RestorePhase, RestoreTarget};
+use holdfast_api::workload::is_block;
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
@@ -123,7 +124,7 @@ impl Facts {
             Target::Populate(populate) => self.populating_uid().and_then(|uid| populate.find(uid)),
             Target::Unread => None,
         };
-        pvc.and_then(|pvc| pvc.object.spec.as_ref()?.volume_mode.as_deref()) == Some("Block")
+        pvc.is_some_and(|pvc| is_block(&pvc.object))
     }
 
     /// UID of the PVC being populated.

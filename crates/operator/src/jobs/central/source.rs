@@ -11,6 +11,7 @@ use crate::jobs::owner::controller_reference;
 use crate::jobs::{Mover, Source, StartError, Workloads, blocked, colocation, managed_metadata, staging};
 use holdfast_api::names;
 use holdfast_api::policy::CopyMethod;
+use holdfast_api::workload::is_block;
 use holdfast_core::hash::hex_digest_of;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::read::find;
@@ -30,14 +31,13 @@ pub async fn check(ctx: &Context, namespace: &str, pvc: &str) -> Result<Persiste
     let claim = find(&ctx.api::<PersistentVolumeClaim>(namespace), pvc)
         .await?
         .unwrap_or_default();
-    let spec = claim.spec.unwrap_or_default();
-    if spec.volume_mode.as_deref() == Some("Block") {
+    if is_block(&claim) {
         let message = format!(
             "PVC {pvc} is a block volume, which central movers cannot back up. Use a Repository in this namespace."
         );
         return Err(blocked(Reason::StagingFailed, message));
     }
-    let volume = match spec.volume_name {
+    let volume = match claim.spec.and_then(|spec| spec.volume_name) {
         Some(name) => find(&Api::<PersistentVolume>::all(ctx.client.clone()), &name).await?,
         None => None,
     };
