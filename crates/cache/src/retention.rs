@@ -20,10 +20,13 @@ use holdfast_api::{SnapshotPolicy, conditions, names};
 use holdfast_core::identity::InForce;
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::{self, Completed, Keep, KeepReason, Retained, ended, justify, pruned_by};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// How long retention keeps the safety backup that a rollback takes first: one week.
+pub const SAFETY_BACKUP_RETENTION: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// Facts about one policy.
 #[derive(Debug, Clone)]
@@ -307,10 +310,10 @@ fn plan_prunes(facts: &Facts, active: &[&Arc<SnapshotView>], decision: &mut Deci
     decision.postponed = decision.prune.len() < decision.retained.prune.len();
 }
 
-/// Retention keeps the backup that a rollback takes first for a week.
+/// Whether the Snapshot is a safety backup that ended less than [`SAFETY_BACKUP_RETENTION`] ago.
 pub(crate) fn is_recent_safety_backup(view: &SnapshotView, now: Timestamp) -> bool {
-    let week = jiff::SignedDuration::from_hours(7 * 24);
-    view.is_safety_backup() && ended_at(view, now).is_some_and(|at| now.duration_since(at) < week)
+    view.is_safety_backup()
+        && ended_at(view, now).is_some_and(|at| now.duration_since(at) < SAFETY_BACKUP_RETENTION)
 }
 
 /// Tells routine prunes from those that follow a change (`docs/design/bin.md#causes`).

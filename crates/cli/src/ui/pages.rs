@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, Result};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Snapshot, conditions, names};
+use holdfast_cache::retention::SAFETY_BACKUP_RETENTION;
 use holdfast_core::reasons::Reason;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
@@ -269,7 +270,7 @@ fn backup_row(snapshot: &Snapshot) -> Value {
     );
     let kept_until = snapshots::started(snapshot)
         .filter(|_| snapshot.annotations().contains_key(names::SAFETY_BACKUP))
-        .and_then(|started| started.checked_add(SignedDuration::from_hours(7 * 24)).ok());
+        .and_then(|started| started.checked_add(SAFETY_BACKUP_RETENTION).ok());
     let needs_quota = conditions::get(snapshot.conditions(), conditions::READY)
         .is_some_and(|ready| ready.reason == Reason::QuotaExceeded);
     let state = if is_deleted {
