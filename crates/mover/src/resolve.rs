@@ -27,13 +27,9 @@ pub(crate) fn resolve_in(
     wanted: &SnapshotQuery,
 ) -> Result<OperationResult, Failed> {
     let wants_newest = wanted.snapshot_id.is_none() && wanted.as_of.is_none() && wanted.offset == 0;
-    let to_result = |found: Option<&SnapshotInfo>,
-                     of_identity: usize,
-                     oldest: Option<jiff::Timestamp>,
-                     paths: Vec<String>,
-                     others: Vec<String>| {
-        let metadata = found.and_then(|info| BackupMetadata::from_tags(&info.tags));
-        let found = found.map(|info| ResolvedSnapshot {
+    let describe = |info: &SnapshotInfo| {
+        let metadata = BackupMetadata::from_tags(&info.tags);
+        ResolvedSnapshot {
             snapshot_id: info.id.clone(),
             source: info.source.clone(),
             start_time: info.start,
@@ -46,18 +42,7 @@ pub(crate) fn resolve_in(
             owners: metadata.iter().flat_map(|tag| tag.owners.clone()).collect(),
             larger_snapshot_time: larger_snapshot_time(listing, info).filter(|_| wants_newest),
             other_cluster: info.cluster.clone().filter(|c| c != cluster),
-        });
-        match &found {
-            Some(found) => log(&format!("resolved to snapshot {}", found.snapshot_id)),
-            None => log("no snapshot matches"),
         }
-        OperationResult::Restore(RestoreResult::Resolved {
-            found,
-            of_identity: of_identity as u64,
-            oldest,
-            paths,
-            others,
-        })
     };
     let of_identity = |info: &&SnapshotInfo| {
         info.source.username == wanted.username
@@ -70,7 +55,13 @@ pub(crate) fn resolve_in(
         if found.is_none() {
             all_readable(listing)?;
         }
-        return Ok(to_result(found, all.len(), None, Vec::new(), Vec::new()));
+        return Ok(report(RestoreResult::Resolved {
+            found: found.map(describe),
+            of_identity: all.len() as u64,
+            oldest: None,
+            paths: Vec::new(),
+            others: Vec::new(),
+        }));
     }
     all_readable(listing)?;
     let is_binned =
@@ -96,35 +87,50 @@ pub(crate) fn resolve_in(
         as_of: wanted.as_of,
         cluster: cluster.to_owned(),
     };
-    Ok(match choose(&candidates, &wanted) {
-        Choice::Found(found) => to_result(listing.find(&found.id), 1, None, Vec::new(), Vec::new()),
-        Choice::Nothing { of_identity: 0, .. } if !binned.is_empty() => {
-            log("all snapshots of the source are in the recycle bin");
-            OperationResult::Restore(RestoreResult::OnlyBinned)
-        }
+    Ok(report(match choose(&candidates, &wanted) {
+        Choice::Found(found) => RestoreResult::Resolved {
+            found: listing.find(&found.id).map(describe),
+            of_identity: 1,
+            oldest: None,
+            paths: Vec::new(),
+            others: Vec::new(),
+        },
+        Choice::Nothing { of_identity: 0, .. } if !binned.is_empty() => RestoreResult::OnlyBinned,
         Choice::Nothing { of_identity, oldest } => {
             let names = scope.map(|scope| other_names(&candidates, &wanted, &scope));
             let truncate = |name: String| name.chars().take(EXAMPLE_LENGTH).collect();
             let names = names.into_iter().flatten().take(NAMES_LIMIT).map(truncate);
-            to_result(
-                None,
-                of_identity + failed.len(),
+            RestoreResult::Resolved {
+                found: None,
+                of_identity: (of_identity + failed.len()) as u64,
                 oldest,
-                Vec::new(),
-                names.collect(),
-            )
+                paths: Vec::new(),
+                others: names.collect(),
+            }
         }
-        Choice::Ambiguous(paths) => {
-            let count = paths.len();
-            to_result(
-                None,
-                count,
-                None,
-                paths.into_iter().take(MAX_PATHS).collect(),
-                Vec::new(),
-            )
-        }
-    })
+        Choice::Ambiguous(paths) => RestoreResult::Resolved {
+            found: None,
+            of_identity: paths.len() as u64,
+            oldest: None,
+            paths: paths.into_iter().take(MAX_PATHS).collect(),
+            others: Vec::new(),
+        },
+    }))
+}
+
+/// Logs the result of a query and wraps it for the operator.
+fn report(result: RestoreResult) -> OperationResult {
+    if let RestoreResult::Resolved {
+        found: Some(found), ..
+    } = &result
+    {
+        log(&format!("resolved to snapshot {}", found.snapshot_id));
+    } else if matches!(result, RestoreResult::OnlyBinned) {
+        log("all snapshots of the source are in the recycle bin");
+    } else {
+        log("no snapshot matches");
+    }
+    OperationResult::Restore(result)
 }
 
 fn larger_snapshot_time(listing: &Listing, found: &SnapshotInfo) -> Option<jiff::Timestamp> {
