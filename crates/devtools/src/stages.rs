@@ -11,7 +11,7 @@ use crate::demo::EngineName;
 use crate::drill::{self, Drill};
 use crate::{bench, chart, cluster, demo, deploy, docs, generate, image, paths, sh};
 
-/// The benchmark stages, with the strings that select their parts.
+/// Each benchmark stage, with the name filters that select its benchmarks.
 const BENCHMARKS: [(&str, &[&str]); 5] = [
     ("bench-load", &["wave", "drain/", "fleet/schedules"]),
     ("bench-fleet", &["fleet/scale"]),

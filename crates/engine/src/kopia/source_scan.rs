@@ -27,7 +27,8 @@ const NAMES_LIMIT: usize = 5;
 /// # Errors
 /// [`ErrorClass::SourceUnreadable`] if an included entry has a name that kopia cannot store, any entry is a placeholder,
 /// or an ignore file links to a path outside `root`.
-/// [`ErrorClass::Failed`] if the backup `needs_all_files`, but kopia would exclude one.
+/// [`ErrorClass::Failed`] if the backup must contain every file (`needs_all_files`), but kopia's policy would
+/// exclude one.
 pub(super) fn omissions(
     root: &Path,
     policy: &Files,
@@ -95,8 +96,8 @@ struct Directory {
     path: PathBuf,
     /// The ignore rules of its ancestors, outermost first.
     rules: Vec<Arc<Gitignore>>,
-    /// Whether the rules exclude it. It is still checked for placeholders and ignore files, because kopia may read a
-    /// rule differently.
+    /// Whether the ignore rules exclude this directory. The scan still checks it for `.kopia-entry` and ignore files,
+    /// because kopia may interpret a rule differently.
     is_ignored: bool,
 }
 

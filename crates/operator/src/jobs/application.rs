@@ -134,8 +134,8 @@ impl Workloads {
 
     /// The user of the application that writes to `pvc`, also if the application is stopped.
     ///
-    /// Only then are the Deployments and StatefulSets listed. The API cannot select them by PVC, and a watch would
-    /// hold every workload of the cluster in memory.
+    /// Lists the namespace's Deployments and StatefulSets only if no pod gives the user. The API cannot select them by
+    /// PVC, and a watch would hold every workload of the cluster in memory.
     pub async fn usual_user(&self, pvc: &str) -> Result<Option<RecordedUser>, kube::Error> {
         match self.user(pvc).await? {
             Some(user) => Ok(Some(user)),

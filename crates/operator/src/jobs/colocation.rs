@@ -65,8 +65,8 @@ pub async fn follow_pvc(
     Ok(())
 }
 
-/// Restricts the mover to the nodes that can access `volume`, which `pvc` is bound to. The mover's node determines where
-/// a copy is provisioned, and node-local or zonal storage can provision it only beside the original.
+/// Adds the node affinity of the PersistentVolume to the mover pod, so that node-local or zonal storage can provision
+/// the copy.
 pub async fn follow_volume(
     workloads: &Workloads,
     mover: &mut Mover,
