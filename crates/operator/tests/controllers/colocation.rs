@@ -4,6 +4,9 @@ use crate::cluster_repository::SHARED;
 use crate::csi::{advance, csi};
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use crate::projection::{policy_path, projection_fixture};
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::controllers::reconcile_snapshot;
+use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -336,6 +339,42 @@ async fn backup_whose_node_is_lost_before_its_pod_starts_releases_its_slot() {
     let status = fixture.server.get(&snapshot_path("a")).unwrap()["status"].take();
     assert_eq!(status["failure"]["kopiaErrorClass"], "PodNotStarted", "{status}");
     assert_eq!(fixture.job_of("a"), None);
+}
+
+#[tokio::test]
+async fn stopped_retry_releases_its_slot_once_its_pod_outlasts_the_grace_period() {
+    for (grace_ended, is_lost) in [(-10, false), (60, true)] {
+        let fixture = Fixture::new(10);
+        fixture.backup_job(json!({}), json!({})).await;
+        let creating = json!({ "name": "mover", "state": { "waiting": { "reason": "ContainerCreating" } } });
+        let status = json!({ "phase": "Pending", "containerStatuses": [creating] });
+        let pod = start_pod(&fixture, "a", Some("lost"), status);
+        let job = format!("{JOBS}/a");
+        fixture
+            .server
+            .edit(&job, |job| job["status"]["failed"] = json!(1));
+        for path in [&pod, &job] {
+            fixture.server.set_created(path, ago(310));
+        }
+        for _ in 0..2 {
+            fixture.reconcile_snapshot("a").await;
+        }
+        let stopped = fixture.job_of("a").expect("the Job stays for its logs");
+        assert_eq!(stopped["spec"]["activeDeadlineSeconds"], 1);
+
+        // The Job controller deletes the pod.
+        fixture.server.edit(&pod, |pod| {
+            pod["metadata"]["finalizers"] = json!(["batch.kubernetes.io/job-tracking"]);
+            pod["metadata"]["deletionTimestamp"] = json!(ago(grace_ended));
+        });
+        fixture.server.edit(&job, |job| {
+            job["status"] = json!({ "failed": 1, "terminating": 1 })
+        });
+        let key = ObjectKey::new("backup", "a");
+        let next = reconcile_snapshot(&fixture.ctx, &key).await.unwrap();
+        assert_eq!(matches!(next, Next::After(_)), !is_lost, "{grace_ended}");
+        assert_eq!(fixture.job_of("a").is_none(), is_lost, "{grace_ended}");
+    }
 }
 
 #[tokio::test]

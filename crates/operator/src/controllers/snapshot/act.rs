@@ -87,7 +87,10 @@ pub async fn apply(
         }
         Step::Done {
             status_restored: false,
-        } => return backup::expire_job(ctx, view).await.map(|()| None),
+        } => {
+            backup::expire_job(ctx, view).await?;
+            return Box::pin(backup::delete_abandoned_job(ctx, view)).await;
+        }
         Step::Done {
             status_restored: true,
         } => {

@@ -20,8 +20,13 @@ use holdfast_core::units;
 use holdfast_core::{backoff, health};
 use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
 use holdfast_runtime::condition_set::{ConditionSet, State};
+use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
 use kube::api::PropagationPolicy;
+use std::time::Duration;
+
+/// How often the terminating pod of a stopped Job is checked. No event marks the end of its grace period.
+const STOP_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Failure classes that are caused by the repository and therefore retried.
 const RETRYABLE: [Reason; 2] = [Reason::BackendUnreachable, Reason::CredentialsRefused];
@@ -87,6 +92,37 @@ pub async fn expire_job(ctx: &Context, view: &SnapshotView) -> Result<(), Error>
         }
     }
     Ok(())
+}
+
+/// Deletes the stopped Job of a failed backup if its pod is on a lost node, because the Job would never finish or
+/// release its slot. Returns when to check again while a pod is terminating.
+///
+/// A pod that never started shows that its node is lost only by outlasting its grace period. Any other Job stays for
+/// the logs of its earlier attempts.
+pub async fn delete_abandoned_job(ctx: &Context, view: &SnapshotView) -> Result<Option<Next>, Error> {
+    if view.phase() != Some(SnapshotPhase::Failed) {
+        return Ok(None);
+    }
+    let jobs = Owner::of(view).jobs(ctx);
+    let Some(job) = jobs.into_iter().find(|job| is_stopping(job)) else {
+        return Ok(None);
+    };
+    let observed = super::observe(ctx, job).await?;
+    if observed.is_finished() && matches!(observed.output, Output::Missing(super::NoResult::NodeLost(_))) {
+        super::delete(ctx, &observed.job, PropagationPolicy::Background).await?;
+        return Ok(None);
+    }
+    Ok(Some(Next::After(STOP_POLL_INTERVAL)))
+}
+
+/// Whether the result of a backup Job is recorded, but a terminating pod keeps the Job from finishing.
+fn is_stopping(job: &JobView) -> bool {
+    job.label(names::OP_LABEL) == Some(names::OP_BACKUP)
+        && job.spec.ttl_seconds_after_finished.is_some()
+        && job.spec.suspend != Some(true)
+        && job.metadata.deletion_timestamp.is_none()
+        && !job.is_terminal()
+        && job.status.iter().any(|status| status.terminating > 0)
 }
 
 /// Sets the TTL of a backup Job whose result is recorded.
