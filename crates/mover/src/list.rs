@@ -8,6 +8,7 @@ use crate::run::{Failed, failure, log};
 use crate::settings::Settings;
 use holdfast_engine::{Repository, SnapshotInfo};
 use holdfast_protocol::chunks::{self, ListedSnapshot};
+use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::work::ResultsEndpoint;
 use std::time::Duration;
@@ -83,5 +84,6 @@ fn row(stored_bytes: Option<u64>, snapshot: SnapshotInfo) -> ListedSnapshot {
         pinned: snapshot.pinned,
         pin_is_ours: snapshot.pin_is_ours,
         partial: snapshot.sizes.is_some_and(|s| s.files_failed > 0),
+        inconsistent: BackupMetadata::from_tags(&snapshot.tags).is_some_and(|tag| tag.inconsistent),
     }
 }

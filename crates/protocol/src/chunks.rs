@@ -44,6 +44,9 @@ pub struct ListedSnapshot {
     /// Whether unreadable entries were omitted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partial: bool,
+    /// Whether the backup is tagged because its application restarted between the hooks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub inconsistent: bool,
 }
 
 /// Path of one chunk on the operator's HTTPS port.
@@ -187,6 +190,7 @@ mod tests {
                 pinned: false,
                 pin_is_ours: false,
                 partial: false,
+                inconsistent: false,
             })
             .collect()
     }

@@ -31,6 +31,7 @@ fn listing(count: usize) -> Vec<ListedSnapshot> {
             pinned: false,
             pin_is_ours: false,
             partial: false,
+            inconsistent: false,
         })
         .collect()
 }

@@ -32,6 +32,7 @@ pub fn listed(name: &str) -> ListedSnapshot {
         pinned: false,
         pin_is_ours: false,
         partial: false,
+        inconsistent: false,
     }
 }
 

@@ -314,6 +314,7 @@ mod tests {
             pinned: false,
             pin_is_ours: false,
             partial: false,
+            inconsistent: false,
         }
     }
 

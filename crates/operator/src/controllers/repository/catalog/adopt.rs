@@ -203,6 +203,8 @@ fn merge_reports(next: &mut PolicyReport, report: &mut PolicyReport) -> bool {
 
 /// Leaves out the untagged snapshots of a source that another cluster also backs up. They may be that cluster's history
 /// from before its migration to Holdfast.
+///
+/// Also leaves out inconsistent snapshots, which would displace good ones in retention.
 fn candidates<'a>(inputs: &Inputs<'_>, mut of_source: Vec<&'a ListedSnapshot>) -> Vec<&'a ListedSnapshot> {
     if of_source
         .iter()
@@ -210,6 +212,7 @@ fn candidates<'a>(inputs: &Inputs<'_>, mut of_source: Vec<&'a ListedSnapshot>) -
     {
         of_source.retain(|listed| listed.cluster.is_some());
     }
+    of_source.retain(|listed| !listed.inconsistent);
     of_source
 }
 

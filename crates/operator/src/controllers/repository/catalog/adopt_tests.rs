@@ -97,6 +97,7 @@ fn listed(id: &str, days: i64) -> ListedSnapshot {
         pinned: false,
         pin_is_ours: false,
         partial: false,
+        inconsistent: false,
     }
 }
 
@@ -525,6 +526,15 @@ fn partial_snapshot_does_not_displace_a_complete_one() {
     let keeps_one = adopter(|p| p["spec"]["retention"] = json!({ "keepLatest": 1 }));
     let listing = [newest, listed("whole", 3), listed("older", 4)];
     assert_eq!(adopts(&listing, vec![keeps_one]), ["lacks-files", "whole"]);
+}
+
+#[test]
+fn inconsistent_snapshot_is_not_adopted_and_displaces_no_other() {
+    let mut newest = listed("restarted", 2);
+    newest.inconsistent = true;
+    let keeps_one = adopter(|p| p["spec"]["retention"] = json!({ "keepLatest": 1 }));
+    let listing = [newest, listed("good", 3), listed("older", 4)];
+    assert_eq!(adopts(&listing, vec![keeps_one]), ["good"]);
 }
 
 #[test]
