@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::mover::InheritSecurityContext;
-use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy};
+use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, names};
 use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
@@ -44,6 +44,8 @@ pub struct Source {
     pub id: Option<String>,
     /// The backup in words.
     pub description: String,
+    /// Whether the backup was named and is the safety backup of a rollback.
+    pub is_safety_backup: bool,
 }
 
 impl Selection {
@@ -102,6 +104,7 @@ impl Selection {
                 .as_ref()
                 .and_then(|status| Some(status.snapshot.as_ref()?.kopia_snapshot_id.clone())),
             description: format!("Snapshot {}", snapshot.name_any()),
+            is_safety_backup: snapshot.annotations().contains_key(names::SAFETY_BACKUP),
             policy,
         })
     }
@@ -149,6 +152,7 @@ impl Selection {
             pvc: Some(pvc.to_owned()),
             id: None,
             description,
+            is_safety_backup: false,
             policy: Some(policy.clone()),
         })
     }
@@ -167,6 +171,7 @@ fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> Source 
         policy: policy.cloned(),
         id: Some(binned.id.clone()),
         description: format!("the deleted Snapshot {}", binned.name),
+        is_safety_backup: binned.safety_backup,
     }
 }
 

@@ -35,8 +35,6 @@ const EXAMPLES: &str = "Examples:
   kubectl holdfast rollback wiki --at 2d           # to the last backup that is two days old
   kubectl holdfast rollback snapshot/wiki-x7k2p    # to one backup, such as the safety backup of a rollback";
 
-/// Ends the name of a safety backup.
-const SAFETY_SUFFIX: &str = "-safety";
 /// Precedes the name of the safety backup in the output.
 const UNDO_PREFIX: &str = "To undo the rollback within a week: kubectl holdfast rollback snapshot/";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -158,11 +156,11 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     })
 }
 
-/// The policy's own ignore rules. A rollback deletes the files that they match, because the backup lacks them.
+/// Returns the policy's `ignoreRules`, comma-separated. A rollback deletes the matching files, because the backup does
+/// not contain them.
 fn excluded_rules(source: &Source) -> Option<String> {
-    let snapshot = source.spec["source"]["snapshotRef"]["name"].as_str();
     // A safety backup excludes nothing.
-    if snapshot.is_some_and(|name| name.ends_with(SAFETY_SUFFIX)) {
+    if source.is_safety_backup {
         return None;
     }
     let mut rules = source
@@ -352,7 +350,7 @@ fn safety_backup(connection: &Connection, source: &Source, pvc: &str, name: &str
     if let [first, _, ..] = &Vec::from_iter(policy.spec.repository_refs())[..] {
         spec["repository"] = json!(first);
     }
-    let mut snapshot = manifest(connection, "Snapshot", &format!("{name}{SAFETY_SUFFIX}"), spec);
+    let mut snapshot = manifest(connection, "Snapshot", &format!("{name}-safety"), spec);
     snapshot["metadata"]["annotations"] = json!({ names::SAFETY_BACKUP: "true" });
     Ok(snapshot)
 }

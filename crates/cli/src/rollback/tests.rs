@@ -270,6 +270,28 @@ async fn excluded_files_that_a_rollback_deletes_are_named() {
 }
 
 #[tokio::test]
+async fn safety_backup_is_recognized_by_its_annotation() {
+    for (name, annotations, warns) in [
+        ("renamed", json!({ names::SAFETY_BACKUP: "true" }), false),
+        ("food-safety", json!({}), true),
+    ] {
+        let test = Test::new(|cluster| {
+            cluster.objects.get_mut("snapshotpolicies/wiki").unwrap()["spec"]["files"] =
+                json!({ "ignoreRules": ["/cache"] });
+            let snapshot = json!({
+                "metadata": { "name": name, "annotations": annotations },
+                "spec": { "policyRef": { "name": "wiki" } },
+                "status": { "resolved": { "sources": [{ "pvc": "data", "sourcePath": "/pvc/data" }] } },
+            });
+            cluster.objects.insert(format!("snapshots/{name}"), snapshot);
+        });
+        let (output, _) = test.run(&format!("rollback snapshot/{name}")).await;
+        assert!(output.contains("was rolled back"), "{output}");
+        assert_eq!(output.contains("excludes /cache"), warns, "{output}");
+    }
+}
+
+#[tokio::test]
 async fn deleted_password_secret_of_a_ready_repository_is_an_error() {
     use crate::inventory::tests::{condition, now};
 
