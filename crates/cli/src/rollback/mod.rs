@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::connect::{Connection, scoped};
+use crate::failure::{self, Code};
 use crate::restore::pods_using;
 use crate::source::{Selection, Source};
 use crate::submit::{self, Run};
@@ -113,12 +114,27 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         .context("the Snapshot does not record its PVC: use `restore --to PVC`")?;
     let block = is_block(&objects::get::<PersistentVolumeClaim>(connection, &pvc).await?);
     let workloads = workload::find(connection, &pvc).await?;
+    let excluded = excluded_rules(&source).filter(|_| !block);
     let plan = match interrupted(connection, args, &source, &workloads, &pvc).await? {
         Some(plan) => {
             tell!("Resuming an interrupted rollback.");
             plan
         }
         None => {
+            if let Some(rules) = &excluded
+                && args.yes
+                && may_write_dump(&source)
+            {
+                return Err(failure::failure(
+                    Code::NotConfirmed,
+                    format!(
+                        "the policy runs a hook before each backup and excludes {rules}, so the backup may contain \
+                         only a database dump. A rollback would delete the excluded files, so nothing was changed. \
+                         To load a dump, read it with `kubectl holdfast cat`. If the application does not need the \
+                         excluded files, run the command in a terminal without --yes"
+                    ),
+                ));
+            }
             check_pods(connection, &workloads, &pvc).await?;
             let mut plan = plan(connection, args, &source, &pvc, deadline).await?;
             // After a failed rollback, only its safety backup has the original files.
@@ -131,7 +147,6 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             plan
         }
     };
-    let excluded = excluded_rules(&source).filter(|_| !block);
     confirm(
         connection,
         &workloads,
@@ -173,6 +188,15 @@ fn excluded_rules(source: &Source) -> Option<String> {
         .clone()?;
     rules.retain(|rule| rule != "/lost+found");
     (!rules.is_empty()).then(|| crate::output::printable(&rules.join(", ")))
+}
+
+/// Whether the policy's hooks may write a dump. Hooks that pause an application have a counterpart that resumes it.
+fn may_write_dump(source: &Source) -> bool {
+    let hooks = source
+        .policy
+        .as_ref()
+        .and_then(|policy| policy.spec.hooks.as_ref());
+    hooks.is_some_and(|hooks| !hooks.before_snapshot.is_empty() && hooks.after_snapshot.is_empty())
 }
 
 /// The plan of an unfinished rollback, if none of the workloads that it stopped has been started since.

@@ -270,6 +270,28 @@ async fn excluded_files_that_a_rollback_deletes_are_named() {
 }
 
 #[tokio::test]
+async fn yes_does_not_confirm_a_rollback_to_a_dump() {
+    let hook = json!([{ "workloadExec": { "podSelector": {}, "command": ["true"] } }]);
+    let (dump, pause) = (
+        json!({ "beforeSnapshot": hook }),
+        json!({ "beforeSnapshot": hook, "afterSnapshot": hook }),
+    );
+    let all = "lookup, scale 0, backup, restore, scale 2";
+    for (hooks, rule, text, changes) in [
+        (&dump, "/pgdata", "only a database dump", ""),
+        (&dump, "/lost+found", "was rolled back", all),
+        (&pause, "/cache", "was rolled back", all),
+    ] {
+        let test = Test::new(|cluster| {
+            let spec = &mut cluster.objects.get_mut("snapshotpolicies/wiki").unwrap()["spec"];
+            spec["files"] = json!({ "ignoreRules": [rule] });
+            spec["hooks"] = hooks.clone();
+        });
+        test.expect("rollback wiki", text, changes).await;
+    }
+}
+
+#[tokio::test]
 async fn safety_backup_is_recognized_by_its_annotation() {
     for (name, annotations, warns) in [
         ("renamed", json!({ names::SAFETY_BACKUP: "true" }), false),
