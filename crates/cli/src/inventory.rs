@@ -199,7 +199,10 @@ impl Inventory {
                 repository: kind.argument(object),
                 namespace: namespace.to_owned(),
                 secret: secret.to_owned(),
-                key: reference["key"].as_str().unwrap_or("KOPIA_PASSWORD").to_owned(),
+                key: reference["key"]
+                    .as_str()
+                    .unwrap_or(names::PASSWORD_KEY)
+                    .to_owned(),
             };
             requests.push(async move {
                 let is_missing = matches!(api.get_metadata_opt(&password.secret).await, Ok(None));

@@ -107,9 +107,10 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     Ok(sections.join("\n"))
 }
 
-/// The report as `status -o json` prints it.
-pub fn report(inventory: Inventory, now: Timestamp) -> serde_json::Value {
-    serde_json::json!(Report::new(inventory, now))
+/// The report as `status -o json` prints it, and its findings.
+pub fn report(inventory: Inventory, now: Timestamp) -> (serde_json::Value, Vec<Finding>) {
+    let report = Report::new(inventory, now);
+    (serde_json::json!(report), report.problems)
 }
 
 impl Report {
@@ -248,10 +249,10 @@ impl Report {
         }
         for finding in self.problems.iter().take(limit) {
             lines.push(finding.headline(style));
-            let first_sentence = finding.message.split_inclusive(". ").next();
-            lines.extend(
-                first_sentence.map(|text| output::wrap(&format!("  {}", output::printable(text.trim_end())))),
-            );
+            let (first, _) = finding.split_message();
+            if !first.is_empty() {
+                lines.push(output::wrap(&format!("  {}", output::printable(first))));
+            }
         }
         if self.repositories.iter().any(|row| row.deletions_held) {
             lines.push(format!(

@@ -85,6 +85,13 @@ impl Finding {
         self
     }
 
+    /// Splits the message into its first sentence, with the period, and the rest.
+    pub fn split_message(&self) -> (&str, &str) {
+        let end = self.message.find(". ").map_or(self.message.len(), |at| at + 1);
+        let (first, rest) = self.message.split_at(end);
+        (first.trim_end(), rest.trim_start())
+    }
+
     /// The severity, object and reason on one line.
     pub fn headline(&self, style: Style) -> String {
         let label = match self.severity {

@@ -215,13 +215,13 @@ fn manifest(args: &Args, namespace: &str, name: &str, old: Option<&Repository>) 
     Ok(json!({ "apiVersion": names::API_VERSION, "kind": "Repository", "metadata": metadata, "spec": spec }))
 }
 
-/// The engine and the address, for messages and comparisons.
-fn address(spec: &RepositorySpec) -> String {
-    let storage = spec.backend.storage();
+/// Returns the URL that `init` accepts for the storage, and the endpoint or path that the URL leaves out. The URL is
+/// empty if the backend is invalid.
+pub fn storage_url(storage: Storage<'_>) -> (String, Option<&str>) {
     let location = storage.location().map(|at| at.to_string()).unwrap_or_default();
     let details = storage.address_details();
     // Users copy the URL into `init --existing`, so the account and the user go where `init` expects them.
-    let (location, details) = if let Storage::Azure(at) = storage {
+    if let Storage::Azure(at) = storage {
         (
             location.replacen("://", &format!("://{}/", at.storage_account), 1),
             None,
@@ -232,7 +232,12 @@ fn address(spec: &RepositorySpec) -> String {
         (location.replacen("://", "+http://", 1), None)
     } else {
         (location, details)
-    };
+    }
+}
+
+/// The engine and the address, for messages and comparisons.
+fn address(spec: &RepositorySpec) -> String {
+    let (location, details) = storage_url(spec.backend.storage());
     let details = details.map(|text| format!("{text}, ")).unwrap_or_default();
     format!("{location} ({details}{:?})", spec.engine)
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use anyhow::Result;
+use holdfast_api::backend::Backend;
 use holdfast_api::{Restore, SnapshotPolicy, SnapshotSchedule, names};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
@@ -12,9 +13,10 @@ use serde_json::Value;
 use super::Console;
 use super::http::Params;
 use crate::deletions::Listing;
+use crate::doctor::Finding;
 use crate::inventory::Inventory;
 use crate::objects::Scope;
-use crate::{snapshots, status};
+use crate::{init, snapshots, status};
 
 /// A scope with more objects than this is reused for [`MAX_AGE`], so that paging does not list it again.
 const LARGE: usize = 1_000;
@@ -27,12 +29,14 @@ pub struct Data {
     pub read_at: Timestamp,
     /// The output of `status -o json`.
     pub status: Value,
+    /// The problems that `status` reports.
+    pub findings: Vec<Finding>,
     /// The Snapshots are sorted newest first.
     pub listing: Listing,
     pub policies: Vec<SnapshotPolicy>,
     pub schedules: Vec<SnapshotSchedule>,
     pub restores: Vec<Restore>,
-    /// The bucket and prefix of each repository that has them, by `kind/namespace/name`.
+    /// The URL of each repository, by `kind/namespace/name`.
     pub locations: BTreeMap<String, String>,
     /// The requested size of each PVC, by `namespace/name`.
     pub capacities: BTreeMap<String, String>,
@@ -88,28 +92,29 @@ impl Data {
             Some((format!("{}/{}", pvc.namespace()?, pvc.name_any()), size.0.clone()))
         });
         let locations = inventory.objects.iter().filter_map(|(kind, object)| {
-            let backend = object.data["spec"]["backend"].as_object()?.values().next()?;
-            let (bucket, prefix) = (
-                backend["bucket"].as_str()?,
-                backend["prefix"].as_str().unwrap_or_default(),
-            );
+            let backend: Backend = serde_json::from_value(object.data["spec"]["backend"].clone()).ok()?;
+            let (url, _) = init::storage_url(backend.storage());
             let key = format!(
                 "{}/{}/{}",
                 kind.name,
                 object.namespace().unwrap_or_default(),
                 object.name_any()
             );
-            Some((key, format!("{bucket}/{prefix}")))
+            Some((key, url))
         });
+        let (locations, capacities) = (locations.collect(), capacities.collect());
+        let (policies, schedules, restores) = (inventory.typed(), inventory.typed(), inventory.typed());
+        let (status, findings) = status::report(inventory, Timestamp::now());
         Self {
-            locations: locations.collect(),
-            restores: inventory.typed(),
+            locations,
+            restores,
             namespace: namespace.map(str::to_owned),
             listing,
-            capacities: capacities.collect(),
-            policies: inventory.typed(),
-            schedules: inventory.typed(),
-            status: status::report(inventory, Timestamp::now()),
+            capacities,
+            policies,
+            schedules,
+            status,
+            findings,
             read_at: Timestamp::now(),
         }
     }

@@ -219,8 +219,8 @@ pub fn directory(heading: Value, mut files: Vec<File>, params: &Params) -> Page 
     )
 }
 
-/// The versions of a file, newest first, and its `contents` in `backup` if they are text. `earlier` has the time
-/// and the contents of the version to compare them with.
+/// Renders the versions of a file, newest first. `contents` is the file in `backup`. `earlier` is the start time and
+/// contents of an older version; if both are text, the page shows a line diff.
 pub fn file(
     heading: Value,
     versions: &Versions,

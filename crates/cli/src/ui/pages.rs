@@ -55,9 +55,9 @@ fn problems(data: &Data) -> Vec<Value> {
             )
         })
         .collect();
-    let described = data.list("problems").iter().map(|finding| {
+    let described = data.findings.iter().map(|finding| {
         // `kind.group/name -n namespace`.
-        let mut words = text(finding, "object").split(' ');
+        let mut words = finding.object.split(' ');
         let (kind, name) = words
             .next()
             .and_then(|word| word.split_once('/'))
@@ -68,9 +68,8 @@ fn problems(data: &Data) -> Vec<Value> {
             "snapshot" => policies.get(&(namespace, Some(name))).copied().flatten(),
             _ => None,
         };
-        let message = text(finding, "message");
-        let (title, rest) = message.split_once(". ").unwrap_or((message, ""));
-        let needs_quota = text(finding, "reason") == Reason::QuotaExceeded.as_str();
+        let (title, rest) = finding.split_message();
+        let needs_quota = finding.reason.as_str() == Reason::QuotaExceeded.as_str();
         json!({ "needs_quota": needs_quota, "finding": finding, "title": title.trim_end_matches('.'), "rest": rest, "kind": kind, "name": name, "namespace": namespace, "policy": policy })
     });
     described.collect()

@@ -249,6 +249,7 @@ async fn every_page_renders_for_an_administrator_and_a_tenant() {
         };
         for (page, expected) in [
             ("", "kubectl holdfast protect forgotten -n a --context=test"),
+            ("", "pvc://x"),
             ("?q=nothing", "matches the filter"),
             ("history?ns=a&policy=p", "kubectl holdfast backup p -n a"),
             ("history?ns=a&policy=p&pvc=data", "until at least 2026-01-08"),
