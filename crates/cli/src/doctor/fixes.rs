@@ -1,7 +1,7 @@
 //! Chooses the commands that `kubectl holdfast doctor` suggests for a problem.
 //!
 //! An administrator may paste these commands into a shell, and tenants control spec fields and parts of messages.
-//! The commands therefore never depend on a message. Apart from object metadata, which the API server validates,
+//! The commands therefore never contain text from a message. Apart from object metadata, which the API server validates,
 //! every variable part passes [`word`], or is replaced by an uppercase placeholder.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -338,8 +338,13 @@ impl Problem<'_> {
                 ))
             })
             .collect();
+        // A condition has no field for the Secret. If the message names none, the user gets a command for each.
+        let named = Vec::from_iter(self.message.split("Secret ").skip(1).filter_map(|rest| {
+            let reference = rest.split_whitespace().next()?;
+            reference.trim_end_matches(['.', ',', ':', ';']).split_once('/')
+        }));
         let is_named =
-            |(name, namespace): &(&str, &str)| self.message.contains(&format!("Secret {namespace}/{name} "));
+            |(name, namespace): &(&str, &str)| named.iter().any(|one| one.0 == *namespace && one.1 == *name);
         if secrets.iter().any(is_named) {
             secrets.retain(is_named);
         }
@@ -500,19 +505,23 @@ mod tests {
             "encryption": { "passwordSecretRef": { "name": "first" } },
             "backend": { "s3": { "auth": { "secretRef": { "name": "second" } } } },
         });
-        let message = "Secret shop/second does not exist.";
-        let found = finding(
-            "Repository",
-            Reason::MissingCredentialsSecret,
-            message,
-            spec,
-            json!({}),
-        )
-        .commands;
-        assert!(
-            found.len() == 1 && found[0].contains("generic second "),
-            "{found:?}"
-        );
+        for message in [
+            "Secret shop/second does not exist.",
+            "Cannot find Secret shop/second.",
+        ] {
+            let found = finding(
+                "Repository",
+                Reason::MissingCredentialsSecret,
+                message,
+                spec.clone(),
+                json!({}),
+            )
+            .commands;
+            assert!(
+                found.len() == 1 && found[0].contains("generic second "),
+                "{found:?}"
+            );
+        }
     }
 
     fn commands(kind: &str, reason: Reason, spec: Value) -> Vec<String> {
