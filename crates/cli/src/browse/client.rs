@@ -71,16 +71,16 @@ impl Client {
 
     /// The entries of a directory, or a single other entry, sorted by path.
     pub async fn list(&mut self, backup: &Backup, path: &str, recursive: bool) -> Result<Vec<File>> {
-        self.list_matching(backup, path, recursive, |_| true).await
+        self.list_filtered(backup, path, recursive, |_| true).await
     }
 
-    /// Like [`Self::list`], but holds only the matching entries in memory.
-    pub async fn list_matching(
+    /// Like [`Self::list`], but holds only the entries that `keep` accepts in memory.
+    pub async fn list_filtered(
         &mut self,
         backup: &Backup,
         path: &str,
         recursive: bool,
-        matches: impl Fn(&File) -> bool,
+        mut keep: impl FnMut(&File) -> bool,
     ) -> Result<Vec<File>> {
         let (backup, path) = (backup.id.clone(), path.to_owned());
         self.request(&Request::List {
@@ -92,7 +92,7 @@ impl Client {
         let mut files = Vec::new();
         while let Some(response) = self.next_response().await? {
             if let Response::File(file) = response
-                && matches(&file)
+                && keep(&file)
             {
                 files.push(file);
             }

@@ -27,6 +27,8 @@ const PROGRESS_DELAY: Duration = Duration::from_secs(3);
 const START_LIMIT: Duration = Duration::from_secs(600);
 /// Maximum bytes of a file that is shown as text.
 const PREVIEW_LIMIT: u64 = 64 << 10;
+/// Maximum matches of a search that the console keeps in memory and shows.
+const SEARCH_LIMIT: usize = 1_000;
 /// After this time, the comparison of two texts settles for a longer list of changes.
 const DIFF_LIMIT: Duration = Duration::from_secs(1);
 
@@ -100,18 +102,28 @@ async fn build(console: &Console, params: &Params) -> Result<Page> {
     let path = format!("/{}", params.path());
     if params.page == "files" {
         let search = params.get("q").map(str::to_lowercase);
-        let matches = |file: &File| {
-            search.as_deref().is_none_or(|search| {
-                let name = file.path.rsplit('/').next().filter(|_| !search.contains('/'));
-                name.unwrap_or(&file.path)
-                    .to_lowercase()
-                    .contains(search.trim_matches('/'))
-            })
+        let mut matches = 0_usize;
+        let keep = |file: &File| {
+            let Some(search) = search.as_deref() else {
+                return true;
+            };
+            let name = file.path.rsplit('/').next().filter(|_| !search.contains('/'));
+            let is_match = name
+                .unwrap_or(&file.path)
+                .to_lowercase()
+                .contains(search.trim_matches('/'));
+            matches += usize::from(is_match);
+            is_match && matches <= SEARCH_LIMIT
         };
         let files = client
-            .list_matching(&backup, &path, search.is_some(), matches)
+            .list_filtered(&backup, &path, search.is_some(), keep)
             .await?;
-        return Ok(directory(heading, files, params));
+        return Ok(directory(
+            heading,
+            files,
+            matches.saturating_sub(SEARCH_LIMIT),
+            params,
+        ));
     }
     let mut known = console.data(params).await?.backups();
     if params.page == "file" {
@@ -210,12 +222,13 @@ fn file_row(file: &File) -> Value {
     })
 }
 
-/// The entries of a directory or the results of a search, directories first.
-pub fn directory(heading: Value, mut files: Vec<File>, params: &Params) -> Page {
+/// The entries of a directory or the results of a search, directories first. `omitted` is the number of matches that
+/// are not in `files`.
+pub fn directory(heading: Value, mut files: Vec<File>, omitted: usize, params: &Params) -> Page {
     files.sort_by_key(|file| file.kind != Kind::Directory);
     Page::new(
         "files.html",
-        json!({ "backup": heading, "files": paged(&files, params, file_row) }),
+        json!({ "backup": heading, "files": paged(&files, params, file_row), "omitted": omitted }),
     )
 }
 

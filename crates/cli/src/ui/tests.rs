@@ -450,7 +450,7 @@ async fn hostile_names_and_contents_are_escaped() {
     }];
     let templates = render::environment(Vec::new()).unwrap();
     for page in [
-        files::directory(heading.clone(), vec![file], &params),
+        files::directory(heading.clone(), vec![file], 2, &params),
         files::file(
             heading.clone(),
             &versions,
@@ -472,6 +472,11 @@ async fn hostile_names_and_contents_are_escaped() {
         assert!(status == 200 && text.contains("&lt;script&gt;"), "{text}");
         assert!(
             !text.contains("<script") && !text.contains('\u{202e}') && !text.contains("&amp;lt;"),
+            "{text}"
+        );
+        assert_eq!(
+            text.contains("<title>Files"),
+            text.contains("Only 1 of 3 matches"),
             "{text}"
         );
         assert_eq!(
