@@ -193,8 +193,10 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
         .find(|one| one.source == name)
         .and_then(|one| one.started);
     // These only inform the user. The commands check again, and report what they cannot read.
-    let (mut pods, mut workloads) = (Vec::new(), Vec::new());
+    let (mut pods, mut workloads, mut block) = (Vec::new(), Vec::new(), false);
     if let Some(pvc) = &source.pvc {
+        let claim = objects::find::<PersistentVolumeClaim>(&connection, pvc).await;
+        block = claim.ok().flatten().as_ref().is_some_and(restore::is_block);
         pods = restore::pods_using(&connection, pvc).await.unwrap_or_default();
         workloads = rollback::workloads_of(&connection, pvc).await.unwrap_or_default();
     }
@@ -204,7 +206,7 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
     Ok(Page::new(
         "restore.html",
         json!({
-            "pod": pod.map(|pod| pod.name_any()), "workloads": workloads,
+            "pod": pod.map(|pod| pod.name_any()), "workloads": workloads, "block": block,
             "source": name, "path": params.path(), "pvc": source.pvc, "started": started,
             "policy": source.policy.and_then(|policy| policy.metadata.name),
         }),

@@ -403,6 +403,21 @@ async fn overview_shows_a_deleted_password_and_holds_that_are_not_deletions() {
 }
 
 #[tokio::test]
+async fn restore_form_of_a_block_volume_does_not_mention_files() {
+    let browser = Browser::new(false).await;
+    let pvc = json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": { "namespace": "a", "name": "data" }, "spec": { "volumeMode": "Block" },
+    });
+    browser.api.lock().unwrap().objects.push(pvc);
+    let text = browser.get("restore?ns=a&source=snapshot/live").await;
+    assert!(
+        text.contains("overwrites the whole block volume") && !text.contains(" files"),
+        "{text}"
+    );
+}
+
+#[tokio::test]
 async fn error_links_back_only_to_a_page_of_the_console() {
     let browser = Browser::new(false).await;
     for (host, expected) in [
