@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser as _;
 use holdfast_api::names;
+use holdfast_protocol::browse::digest;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -22,9 +23,11 @@ use crate::{Cli, Command, backup, failure, objects, protect, quota, restore, rol
 
 /// How long a request waits for its action, so that a quick one needs no second request.
 const QUICK: Duration = Duration::from_millis(500);
-/// How long a reload of the Activity page waits for a running action. The browser keeps the previous page, and the
-/// keyboard's focus, meanwhile.
+/// How often a pending reload of the Activity page checks for progress. A reload resets the keyboard's focus, so the
+/// console answers only when the page would change. The browser keeps the previous page meanwhile.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum intervals that one reload waits. Browsers give up on a request after five minutes.
+const MAX_INTERVALS: usize = 24;
 
 /// A command that the user started in the console.
 pub struct Action {
@@ -143,7 +146,12 @@ pub async fn activity(console: &Console, params: &Params) -> Page {
         .map(|action| action.task.clone())
         .rfind(|task| task.result().is_none());
     if let Some(task) = unfinished.filter(|_| params.get("update") == Some("wait")) {
-        task.wait(UPDATE_INTERVAL).await;
+        for _ in 0..MAX_INTERVALS {
+            let has_ended = task.wait(UPDATE_INTERVAL).await.is_some();
+            if has_ended || params.get("shown") != Some(progress(console).as_str()) {
+                break;
+            }
+        }
     }
     // The actions change the objects.
     console.cache.take();
@@ -170,7 +178,21 @@ pub async fn activity(console: &Console, params: &Params) -> Page {
         })
     });
     let running = actions.iter().any(|action| action.task.result().is_none());
-    Page::new("activity.html", json!({ "actions": rows, "running": running }))
+    Page::new(
+        "activity.html",
+        json!({ "actions": rows, "running": running, "progress": progress(console) }),
+    )
+}
+
+/// A digest that changes when an action starts, reports a step or ends.
+fn progress(console: &Console) -> String {
+    let actions = console.actions.borrow();
+    let states = Vec::from_iter(
+        actions
+            .iter()
+            .map(|action| (action.task.lines(), action.task.result().is_some())),
+    );
+    digest(json!(states).to_string().as_bytes())
 }
 
 /// Whether a message reports an exceeded backup limit. Kubernetes' quota errors list the limits as `KEY=VALUE`.
