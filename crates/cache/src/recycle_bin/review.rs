@@ -116,7 +116,8 @@ pub struct Findings {
     pub expired: Vec<Expired>,
     /// Figures about the whole bin.
     pub totals: Totals,
-    /// The sources that would lose more than half of their days, as `namespace: user@host:path`.
+    /// The sources that would lose more than half of their days, as `PVC namespace/name` or, if no entry records the
+    /// PVC, as `namespace: user@host:path`.
     pub at_risk: Vec<(String, Loss)>,
     /// The repository objects through which delete Jobs may run.
     pub usable: Vec<RepositoryKey>,
@@ -191,6 +192,8 @@ struct Summary {
     version: u64,
     totals: Totals,
     loss: Loss,
+    /// The PVC that was backed up, if an entry records it.
+    pvc: Option<String>,
     /// The source had actions or expired entries.
     busy: bool,
     /// An entry is assigned to a delete Job, whose result needs it.
@@ -243,7 +246,11 @@ impl Review {
             });
             findings.totals.add(&summary.totals);
             if summary.loss.is_most() {
-                let name = format!("{}: {}", key.namespace, key.source);
+                // Kopiur records `namespace/name`.
+                let name = match summary.pvc.as_deref().and_then(|pvc| pvc.rsplit('/').next()) {
+                    Some(pvc) => format!("PVC {}/{pvc}", key.namespace),
+                    None => format!("{}: {}", key.namespace, key.source),
+                };
                 findings.at_risk.push((name, summary.loss));
             }
             self.sources.insert(key, summary);
@@ -372,6 +379,10 @@ impl<'a> SourceReview<'a> {
         });
         let mut summary = Summary {
             loss,
+            pvc: self
+                .entries
+                .iter()
+                .find_map(|(entry, _)| entry.spec.snapshot.pvc.clone()),
             ..Summary::default()
         };
         summary.totals.unusual_days = loss.unusual_days;
