@@ -1,8 +1,8 @@
 //! Chooses the commands that `kubectl holdfast doctor` suggests for a problem.
 //!
 //! An administrator may paste these commands into a shell, and tenants control spec fields and parts of messages.
-//! The commands therefore never contain text from a message. Apart from object metadata, which the API server validates,
-//! every variable part passes [`word`], or is replaced by an uppercase placeholder.
+//! The commands therefore never contain text from a message. Apart from object metadata, which the API server
+//! validates, every variable part passes [`word`], or is replaced by an uppercase placeholder.
 
 use std::collections::{BTreeMap, BTreeSet};
 
