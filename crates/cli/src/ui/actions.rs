@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser as _;
 use holdfast_api::names;
+use holdfast_api::workload::is_block;
 use holdfast_protocol::browse::digest;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -218,7 +219,7 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
     let (mut pods, mut workloads, mut block) = (Vec::new(), Vec::new(), false);
     if let Some(pvc) = &source.pvc {
         let claim = objects::find::<PersistentVolumeClaim>(&connection, pvc).await;
-        block = claim.ok().flatten().as_ref().is_some_and(restore::is_block);
+        block = claim.ok().flatten().as_ref().is_some_and(is_block);
         pods = restore::pods_using(&connection, pvc).await.unwrap_or_default();
         workloads = rollback::workloads_of(&connection, pvc).await.unwrap_or_default();
     }
