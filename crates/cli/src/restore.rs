@@ -2,7 +2,9 @@
 //!
 //! Writing to an existing PVC always needs confirmation. If the PVC appears after the check, the Restore fails.
 
-use anyhow::{Context as _, Result, bail, ensure};
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::workload::is_block;
 use holdfast_api::{Repository, Restore, SnapshotPolicy, names};
@@ -146,7 +148,17 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
     let mut restore: Restore = submit::create(connection, &manifest, false).await?;
     if args.flags.wait {
-        restore = submit::wait(connection, restore, args.flags.deadline(), true).await?;
+        let (name, deadline) = (restore.name_any(), args.flags.deadline());
+        let waited = submit::wait(connection, restore, deadline, true).await;
+        // A blocked Restore can start long afterwards and overwrite files, so the user must know that it remains.
+        restore = waited.map_err(|error| match deadline {
+            Some(deadline) if Instant::now() >= deadline => anyhow!(
+                "{error:#}\nThe timeout does not cancel the Restore. To cancel it:\n    \
+                 kubectl delete kopiarestore/{name} -n {}",
+                connection.namespace
+            ),
+            _ => error,
+        })?;
     }
     let taken = restore
         .status
@@ -186,7 +198,8 @@ async fn same_repository(connection: &Connection, name: &str, to: &str) -> Resul
     found.map(|other| other.name_any()).with_context(|| {
         format!(
             "Repository {name} serves only its own namespace, and {to} has no Repository that is connected to the \
-             same storage. Nothing was created: create one there with `mode: ReadOnly`, or use a ClusterRepository"
+             same storage. Nothing was created. Print one with `kubectl holdfast init URL --existing --password-file \
+             FILE --dry-run -o yaml -n {to}`, add `mode: ReadOnly` to its spec, and apply it"
         )
     })
 }

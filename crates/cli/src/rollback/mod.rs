@@ -130,8 +130,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
                     format!(
                         "the policy runs a hook before each backup and excludes {rules}, so the backup may contain \
                          only a database dump. A rollback would delete the excluded files, so nothing was changed. \
-                         To load a dump, read it with `kubectl holdfast cat`. If the application does not need the \
-                         excluded files, run the command in a terminal without --yes"
+                         To load a dump, read it with `kubectl holdfast cat POLICY FILE`. If the application does not \
+                         need the excluded files, run the command in a terminal without --yes"
                     ),
                 ));
             }

@@ -363,8 +363,9 @@ async fn another_namespace_restores_only_with_the_sources_consent() -> Result<()
     lab.create(policy).await?;
     from.back_up("one", POLICY).await?;
 
-    let line = format!("restore data --to {}/copy --name copy --wait=false", to.namespace);
-    User::new(&from)?.expect(&line, 0, "created").await?;
+    let line = format!("restore data --to {}/copy --name copy --timeout 1s", to.namespace);
+    let cancel = format!("kubectl delete kopiarestore/copy -n {}", to.namespace);
+    User::new(&from)?.expect(&line, 1, &cancel).await?;
     restores::wait_for_reason(&lab, &to.namespace, "copy", "RestoreNotAllowed").await?;
     let consent = format!("{}={}", names::ALLOW_RESTORES_TO, to.namespace);
     kubectl(&lab, &format!("annotate namespace {} {consent}", from.namespace)).await?;
