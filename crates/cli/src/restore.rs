@@ -2,8 +2,6 @@
 //!
 //! Writing to an existing PVC always needs confirmation. If the PVC appears after the check, the Restore fails.
 
-use std::time::Instant;
-
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::workload::is_block;
@@ -14,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::connect::Connection;
 use crate::source::Selection;
-use crate::submit::{self, Flags};
+use crate::submit::{self, Flags, TimedOut};
 use crate::transcript::tell;
 use crate::{objects, prompt};
 
@@ -148,16 +146,16 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
     let mut restore: Restore = submit::create(connection, &manifest, false).await?;
     if args.flags.wait {
-        let (name, deadline) = (restore.name_any(), args.flags.deadline());
-        let waited = submit::wait(connection, restore, deadline, true).await;
+        let name = restore.name_any();
+        let waited = submit::wait(connection, restore, args.flags.deadline(), true).await;
         // A blocked Restore can start long afterwards and overwrite files, so the user must know that it remains.
-        restore = waited.map_err(|error| match deadline {
-            Some(deadline) if Instant::now() >= deadline => anyhow!(
-                "{error:#}\nThe timeout does not cancel the Restore. To cancel it:\n    \
+        restore = waited.map_err(|error| match error.downcast::<TimedOut>() {
+            Ok(timeout) => anyhow!(
+                "{timeout}\nThe timeout does not cancel the Restore. To cancel it:\n    \
                  kubectl delete kopiarestore/{name} -n {}",
                 connection.namespace
             ),
-            _ => error,
+            Err(other) => other,
         })?;
     }
     let taken = restore
@@ -199,7 +197,8 @@ async fn same_repository(connection: &Connection, name: &str, to: &str) -> Resul
         format!(
             "Repository {name} serves only its own namespace, and {to} has no Repository that is connected to the \
              same storage. Nothing was created. Print one with `kubectl holdfast init URL --existing --password-file \
-             FILE --dry-run -o yaml -n {to}`, add `mode: ReadOnly` to its spec, and apply it"
+             FILE --dry-run -o yaml -n {to}`, add `mode: ReadOnly` to its spec, and apply it. To share a \
+             repository between namespaces, use a ClusterRepository instead"
         )
     })
 }

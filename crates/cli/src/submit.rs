@@ -2,6 +2,7 @@
 //!
 //! Progress goes to stderr: a bar on a terminal, and otherwise one line per change.
 
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
@@ -310,10 +311,25 @@ pub async fn create<K: Object + Serialize>(
         .map_err(|error| objects::failed("create", &K::plural(&()), namespace, error))
 }
 
+/// The error of a wait that reached its deadline. The run continues.
+#[derive(Debug)]
+pub struct TimedOut {
+    title: String,
+    message: String,
+}
+
+impl fmt::Display for TimedOut {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "timed out waiting for {}: {}", self.title, self.message)
+    }
+}
+
+impl std::error::Error for TimedOut {}
+
 /// Waits until the run ends, successfully or not. With `verbose`, changes are reported even without a terminal.
 ///
 /// # Errors
-/// At the deadline, if the object is deleted, or if the API server stays unreachable.
+/// [`TimedOut`] at the deadline. Other errors occur if the object is deleted or the API server stays unreachable.
 pub async fn wait<K: Run>(
     connection: &Connection,
     mut object: K,
@@ -333,7 +349,7 @@ pub async fn wait<K: Run>(
     while object.outcome().is_none() {
         let message = message(&object);
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-            bail!("timed out waiting for {title}: {message}");
+            bail!(TimedOut { title, message });
         }
         if verbose && bar.is_hidden() && bar.message() != message {
             eprintln!("{title}: {message}");

@@ -363,9 +363,18 @@ async fn another_namespace_restores_only_with_the_sources_consent() -> Result<()
     lab.create(policy).await?;
     from.back_up("one", POLICY).await?;
 
-    let line = format!("restore data --to {}/copy --name copy --timeout 1s", to.namespace);
-    let cancel = format!("kubectl delete kopiarestore/copy -n {}", to.namespace);
-    User::new(&from)?.expect(&line, 1, &cancel).await?;
+    let restore = |name, flag| format!("restore data --to {}/{name} --name {name} {flag}", to.namespace);
+    let user = User::new(&from)?;
+    let cancel = format!("delete kopiarestore/cancelled -n {}", to.namespace);
+    user.expect(
+        &restore("cancelled", "--timeout 1s"),
+        1,
+        &format!("kubectl {cancel}"),
+    )
+    .await?;
+    kubectl(&lab, &cancel).await?;
+    user.expect(&restore("copy", "--wait=false"), 0, "restore/copy created")
+        .await?;
     restores::wait_for_reason(&lab, &to.namespace, "copy", "RestoreNotAllowed").await?;
     let consent = format!("{}={}", names::ALLOW_RESTORES_TO, to.namespace);
     kubectl(&lab, &format!("annotate namespace {} {consent}", from.namespace)).await?;
