@@ -64,8 +64,8 @@ enum Name {
     /// Quota accounting with 100,000 Backups: startup time, memory, API writes and webhook latency. Needs
     /// 16 GiB of memory; takes about 20 minutes.
     Account,
-    /// Backup and restore of 100,000 small files, compared with the restic and kopia CLIs, and the memory needed for
-    /// a 5 GiB file. Needs 16 GiB of disk, and `KOPIA_BIN` for the Kopia parts; takes about 20 minutes.
+    /// Backup and restore of 100,000 small files and of a 5 GiB file, compared with the restic and kopia CLIs. Needs
+    /// 21 GiB of disk, and `KOPIA_BIN` for the Kopia parts; takes 30 to 80 minutes.
     DataPath,
 }
 

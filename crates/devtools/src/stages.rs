@@ -12,12 +12,14 @@ use crate::drill::{self, Drill};
 use crate::{bench, chart, cluster, demo, deploy, docs, generate, image, paths, sh};
 
 /// Each benchmark stage, with the name filters that select its benchmarks.
-const BENCHMARKS: [(&str, &[&str]); 5] = [
+const BENCHMARKS: [(&str, &[&str]); 7] = [
     ("bench-load", &["wave", "drain/", "fleet/schedules"]),
     ("bench-fleet", &["fleet/scale"]),
     ("bench-quota", &["account/"]),
-    ("bench-restic", &["small-restic", "large-restic"]),
-    ("bench-kopia", &["small-kopia", "large-kopia"]),
+    ("bench-small-restic", &["small-restic"]),
+    ("bench-large-restic", &["large-restic"]),
+    ("bench-small-kopia", &["small-kopia"]),
+    ("bench-large-kopia", &["large-kopia"]),
 ];
 
 /// Arguments of `devtools stage`. Those after `results` are the same as in `cargo xtask test`.
@@ -56,7 +58,9 @@ pub fn run(args: Args) -> Result<()> {
         "migration" => migration(),
         "corpus" => corpus(),
         "soak" => soak(),
-        "bench-kopia" if !deploy::has_kopia() => Ok(Outcome::skip(stage, NO_KOPIA)),
+        "bench-small-kopia" | "bench-large-kopia" if !deploy::has_kopia() => {
+            Ok(Outcome::skip(stage, NO_KOPIA))
+        }
         _ => match BENCHMARKS.iter().find(|(name, _)| *name == stage) {
             Some((_, parts)) => bench(context, parts),
             None => bail!("devtools has no stage {stage}"),

@@ -201,8 +201,8 @@ fn sample_times(report: &mut Report, operation: &str, mover: f64, cli: f64, limi
 }
 
 fn large_file(setup: &Setup, mebibytes: u32, runs: usize, limits: &Limits) -> Result<Report> {
-    let method = "The mover backs up and restores one random file on disk, and the result is compared byte by byte. \
-                  Memory is the peak resident size of the mover and its child processes.";
+    let method = "The mover and the CLI take turns to back up and restore one random file on disk, and the result is \
+                  compared byte by byte. Memory is the peak resident size of the mover and its child processes.";
     let mut report = new_report(
         setup,
         &format!("one file of {} MiB", number(mebibytes.into())),
@@ -210,12 +210,19 @@ fn large_file(setup: &Setup, mebibytes: u32, runs: usize, limits: &Limits) -> Re
     )?;
     files::write_large(&setup.source(), mebibytes)?;
     for _ in 0..runs {
-        let mut repository = Repository::create(setup, Client::Mover)?;
+        let mut ours = Repository::create(setup, Client::Mover)?;
+        let mut baseline = Repository::create(setup, Client::Cli)?;
         for operation in [Operation::Backup, Operation::Restore] {
-            let usage = repository.measure(operation)?;
-            report.sample(format!("{operation:?}: time"), "s", usage.seconds);
+            let (mover, cli) = (ours.measure(operation)?, baseline.measure(operation)?);
+            report.sample(format!("{operation:?}: mover"), "s", mover.seconds);
+            report.sample(format!("{operation:?}: CLI"), "s", cli.seconds);
+            report.sample(
+                format!("{operation:?}: mover / CLI"),
+                "x",
+                mover.seconds / cli.seconds,
+            );
             report
-                .sample(format!("{operation:?}: peak memory"), "MiB", usage.mebibytes)
+                .sample(format!("{operation:?}: peak memory"), "MiB", mover.mebibytes)
                 .goal(Goal::AtMost(limits.mover_mebibytes.into()));
         }
     }
