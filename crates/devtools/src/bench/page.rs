@@ -27,9 +27,8 @@ pub(super) fn cause_of_miss(part: &str) -> Option<&'static str> {
         }
         "data-path/small-kopia-filesystem" | "data-path/small-kopia-s3" => {
             "A backup Job runs more kopia processes than the CLI, to verify the repository and the new \
-             snapshot, and scans the source for data that kopia would omit. Results from before \
-             2026-12-27 predate the improvements of [ADR \
-             38](adr/0038-fewer-kopia-requests-and-processes.md)."
+             snapshot, and scans the source for data that kopia would omit. See \
+             [ADR 38](adr/0038-fewer-kopia-requests-and-processes.md)."
         }
         "data-path/small-restic-filesystem" => {
             "rustic_core rebuilds its chunker tables and creates a zstd context for every new file, which \
