@@ -46,10 +46,16 @@ pub struct Args {
 
 impl Args {
     /// Selects the benchmarks whose name, such as `fleet/scale`, contains one of `filters`, or every benchmark if
-    /// `filters` is empty. The benchmarks run at full size and do not change the recorded results.
-    pub fn unrecorded(filters: &[String]) -> Self {
+    /// `filters` is empty. `options` are further command-line arguments. The recorded results do not change.
+    pub fn unrecorded(filters: &[String], options: &[&str]) -> Self {
         let parts = filters.iter().flat_map(|filter| ["--part", filter]);
-        Self::parse_from(["bench", "--no-record"].into_iter().chain(parts))
+        Self::parse_from(
+            ["bench", "--no-record"]
+                .iter()
+                .chain(options)
+                .copied()
+                .chain(parts),
+        )
     }
 }
 

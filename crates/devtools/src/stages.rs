@@ -22,6 +22,10 @@ const BENCHMARKS: [(&str, &[&str]); 7] = [
     ("bench-large-kopia", &["large-kopia"]),
 ];
 
+/// Keeps `bench-fleet` under 30 minutes. Every goal concerns these two sizes, and one run at the larger size reads all
+/// Snapshots three times.
+const FLEET_OPTIONS: &[&str] = &["--snapshots=5,100000", "--runs=1"];
+
 /// Arguments of `devtools stage`. Those after `results` are the same as in `cargo xtask test`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -62,7 +66,8 @@ pub fn run(args: Args) -> Result<()> {
             Ok(Outcome::skip(stage, NO_KOPIA))
         }
         _ => match BENCHMARKS.iter().find(|(name, _)| *name == stage) {
-            Some((_, parts)) => bench(context, parts),
+            Some(("bench-fleet", parts)) => bench(context, parts, FLEET_OPTIONS),
+            Some((_, parts)) => bench(context, parts, &[]),
             None => bail!("devtools has no stage {stage}"),
         },
     };
@@ -207,13 +212,13 @@ fn run_drill(name: &str, drill: &Drill) -> Outcome {
 
 /// Runs the benchmark parts that the name filter selects, or else `parts`. A documented miss of a goal is reported as
 /// skipped; a regression fails the stage.
-fn bench(context: &Context, parts: &[&str]) -> Result<Outcome> {
+fn bench(context: &Context, parts: &[&str], options: &[&str]) -> Result<Outcome> {
     let mut filters = context.args.filter.clone();
     if filters.is_empty() {
         filters.extend(parts.iter().map(|&part| part.to_owned()));
     }
     let mut outcome = Outcome::of(&context.args.stage, Ok(()));
-    for miss in bench::check_for_regressions(&bench::Args::unrecorded(&filters))? {
+    for miss in bench::check_for_regressions(&bench::Args::unrecorded(&filters, options))? {
         let reason = "goal missed, as explained in docs/benchmarks.md";
         outcome.0.extend(Outcome::skip(&miss, reason).0);
     }
