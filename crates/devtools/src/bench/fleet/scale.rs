@@ -37,6 +37,8 @@ const SNAPSHOTS_PER_POLICY: usize = 200;
 const CHUNK: usize = 10_000;
 /// Entries in the recycle bin, for the default sizes.
 const BIN_ENTRIES: usize = 30_000;
+/// The fewest deletions at each size. One deletion varies by as much as the goal allows, so the goal needs a median.
+const MIN_DELETIONS: usize = 3;
 const IDLE: Duration = Duration::from_secs(20);
 
 const METHOD: &str = "\
@@ -87,18 +89,18 @@ pub async fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> 
         sizes: &args.snapshots,
     };
     benchmark.stop_operator().await?;
-    let mut stored = 0;
+    let (mut stored, deletions_per_run) = (0, MIN_DELETIONS.div_ceil(harness.runs));
     for &size in &args.snapshots {
         benchmark.grow(stored, size, args.tenants).await?;
         stored = size;
         let (_, members) = benchmark
             .tenants
             .get(0)
-            .seeded(&format!("at-{size}"), "Retain", harness.runs)
+            .seeded(&format!("at-{size}"), "Retain", harness.runs * deletions_per_run)
             .await?;
-        for member in &members {
+        for members in members.chunks(deletions_per_run) {
             let step = Step::start(format!("measuring at {size} Snapshots"));
-            Box::pin(benchmark.measure(size, member)).await?;
+            Box::pin(benchmark.measure(size, members)).await?;
             benchmark.stop_operator().await?;
             step.done("done");
         }
@@ -161,12 +163,16 @@ impl Benchmark<'_> {
     }
 
     /// One run at one size. The goals apply to the largest size.
-    async fn measure(&mut self, size: usize, member: &Member) -> Result<()> {
+    async fn measure(&mut self, size: usize, members: &[Member]) -> Result<()> {
         let operator = self.installation.start_operator(size).await?;
         self.sample(START, size, "s", operator.start_seconds);
         let mut recording = self.installation.record()?;
-        let seconds = self.delete(member).await?;
-        self.sample(DELETE, size, "s", seconds);
+        let mut times = Vec::new();
+        for member in members {
+            let seconds = self.delete(member).await?;
+            self.sample(DELETE, size, "s", seconds);
+            times.push(seconds);
+        }
         self.sample(MEMORY, size, "MiB", measure::peak_mebibytes(operator.pid)?);
         recording.until_quiet().await?;
         if self.sizes.last() != Some(&size) {
@@ -179,13 +185,15 @@ impl Benchmark<'_> {
             .metric(&metric(DELETE, smallest))
             .context("no baseline")?
             .spread();
-        self.report
-            .sample(
-                format!("{} / median at {smallest}", metric("Delete", size)),
-                "x",
-                seconds / baseline,
-            )
-            .goal(Goal::MedianAtMost(limits.delete_ratio));
+        for seconds in times {
+            self.report
+                .sample(
+                    format!("{} / median at {smallest}", metric("Delete", size)),
+                    "x",
+                    seconds / baseline,
+                )
+                .goal(Goal::MedianAtMost(limits.delete_ratio));
+        }
         let lists = recording.count(Request::lists_all_snapshots)?;
         self.report
             .sample("Cluster-wide Snapshot LISTs per deletion", "", lists)
