@@ -1,6 +1,6 @@
 //! Follows `docs/runbooks/object-lock.md` on SeaweedFS after an attack with the mover's own S3 credentials.
 
-#[path = "../../../../../mover/tests/mover_tests/object_lock/client.rs"]
+#[path = "../../../../../../../crates/mover/tests/mover_tests/object_lock/client.rs"]
 mod client;
 
 use super::{TIMEOUT, checksums, host_program, is_kopia, job_with_program, patch, restore, status_with};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 fn checkout() -> Result<PathBuf> {
-    Ok(Path::new(&std::env::var("CARGO_MANIFEST_DIR")?).join("../.."))
+    Ok(Path::new(&std::env::var("CARGO_MANIFEST_DIR")?).join("../../.."))
 }
 
 /// Runs a script in the checkout with kubectl and the plugin on `PATH`, and returns stdout and stderr.

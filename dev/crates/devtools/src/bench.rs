@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn limits_file_is_valid() {
-        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../dev/bench-limits.json");
+        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../bench-limits.json");
         let limits: Limits = serde_json::from_slice(&std::fs::read(file).expect("the file")).expect("limits");
         assert!(limits.wave.decision_median_millis <= 10.0);
         assert!(limits.account.admission_p99_millis <= 1.0);

@@ -15,7 +15,7 @@ pub fn workspace() -> Result<PathBuf> {
         None => std::env::current_dir().context("the current directory cannot be read")?,
     };
     for dir in start.ancestors() {
-        if dir.join("Cargo.lock").is_file() && dir.join("crates/xtask").is_dir() {
+        if dir.join("Cargo.lock").is_file() && dir.join("dev/crates/xtask").is_dir() {
             return Ok(dir.to_path_buf());
         }
     }

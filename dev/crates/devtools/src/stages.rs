@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn every_recorded_benchmark_is_in_one_stage() {
-        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../dev/bench-results.json");
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../bench-results.json");
         let recorded: serde_json::Map<String, serde_json::Value> =
             serde_json::from_slice(&std::fs::read(file).expect("the file")).expect("results");
         for part in recorded.keys() {

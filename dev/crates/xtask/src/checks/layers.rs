@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn operator_follows_the_rules() -> Result<()> {
-        check_operator(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))
+        check_operator(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.."))
     }
 
     #[test]

@@ -54,7 +54,7 @@ fn name(rule: Rule) -> String {
 fn committed_page_matches_decision_tables() {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/../../docs/reference/decision-table.md"
+        "/../../../docs/reference/decision-table.md"
     );
     let page = std::fs::read_to_string(path).expect(path);
     let renew = "run `cargo xtask generate`, and read what changed on the page";

@@ -30,7 +30,7 @@ pub const QUOTA: &str = "backup-storage";
 
 /// Installs any missing Cozystack CRDs and waits until they are established.
 pub async fn install(client: &Client) -> Result<()> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../dev/cozystack/crds");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../cozystack/crds");
     let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
     let mut names = Vec::new();
     for entry in

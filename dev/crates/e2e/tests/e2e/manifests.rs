@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 /// The only document of a file.
 fn manifest(file: &str) -> Result<Value> {
     let path = format!(
-        "{}/../api/tests/fixtures/kopia/{file}",
+        "{}/../../../crates/api/tests/fixtures/kopia/{file}",
         env!("CARGO_MANIFEST_DIR")
     );
     let text = std::fs::read_to_string(&path).with_context(|| path)?;

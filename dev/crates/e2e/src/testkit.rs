@@ -1,4 +1,4 @@
-//! Deploys the S3 server and the fake Cozystack backup driver from `crates/testkit` into the test cluster.
+//! Deploys the S3 server and the fake Cozystack backup driver from `dev/crates/testkit` into the test cluster.
 
 use anyhow::Result;
 use k8s_openapi::api::apps::v1::Deployment;
