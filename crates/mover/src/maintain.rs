@@ -4,7 +4,7 @@
 //! that no delete Job runs concurrently.
 
 use crate::run::{Failed, log};
-use holdfast_core::maintenance::lease::{Found, Lease, Takeover, lease};
+use holdfast_core::periodic::maintenance::lease::{Found, Lease, Takeover, lease};
 use holdfast_core::units;
 use holdfast_engine::{Effort, Maintainer, Repository};
 use holdfast_protocol::outcome::OperationResult;

@@ -4,7 +4,7 @@ use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
 use crate::cache::recycle_bin::Review;
 use crate::cache::{Cache, Dirty};
 use crate::metrics::BackupMetrics;
-use crate::repository::lock::Locks;
+use crate::repository_state::lock::Locks;
 use crate::settings::Settings;
 use holdfast_quota::snapshot_quota::SnapshotQuota;
 pub use holdfast_runtime::Error;

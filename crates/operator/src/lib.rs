@@ -2,13 +2,23 @@
 //! backup storage quota of [`holdfast_quota`].
 //!
 //! Each reconciler observes the [`cache`], decides with `holdfast_core`, and then acts. Imports go one way:
-//! [`controllers`], [`jobs`], [`repository`], [`holdfast_runtime`] (`docs/design/runtime.md`).
+//! [`controllers`], the features, [`jobs`], [`repository_state`], [`holdfast_runtime`] (`docs/design/runtime.md`).
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub use holdfast_cache as cache;
+mod backup;
+pub mod catalog;
 pub mod context;
 pub mod controllers;
+pub mod deletion;
 pub mod jobs;
 pub mod metrics;
+pub mod periodic;
+mod pins;
 pub mod repository;
+pub mod repository_state;
+pub mod restore;
+pub mod retention;
+pub mod schedule;
+pub mod server;
 pub mod settings;

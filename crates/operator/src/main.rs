@@ -106,7 +106,7 @@ fn start_backup(
     end: &CancellationToken,
 ) {
     if let Some(quota) = quota {
-        holdfast_operator::repository::usage::connect(ctx, quota);
+        holdfast_operator::repository_state::usage::connect(ctx, quota);
     }
     let detection = foreign::run(
         ctx.client.clone(),

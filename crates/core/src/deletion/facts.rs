@@ -39,7 +39,7 @@ pub struct DeletionQueue {
     pub max_batch_size: Option<usize>,
     /// Concurrent backups; `None` if the engine needs no exclusive access ([`crate::deletion::exclusive`]).
     pub writers: Option<super::exclusive::Writers>,
-    /// A maintenance Job is running, which blocks delete Jobs for every engine ([`crate::maintenance`]).
+    /// A maintenance Job is running, which blocks delete Jobs for every engine ([`crate::periodic::maintenance`]).
     pub maintenance: bool,
     /// Number of active delete Jobs in the cluster. Used only when a limit is set.
     pub live_jobs_in_cluster: u32,

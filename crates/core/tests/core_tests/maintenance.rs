@@ -1,7 +1,7 @@
 //! Tests the scheduling, blocking conditions and ownership of repository maintenance.
-use holdfast_core::maintenance::ReasonClass;
-use holdfast_core::maintenance::lease::{Found, Lease, Takeover, lease};
-use holdfast_core::maintenance::{
+use holdfast_core::periodic::maintenance::ReasonClass;
+use holdfast_core::periodic::maintenance::lease::{Found, Lease, Takeover, lease};
+use holdfast_core::periodic::maintenance::{
     Choice, DeletionQueue, Effort, Facts, MaintenanceReason, Plan, Repository, Request, Track, decide,
 };
 use holdfast_core::schedule::Timetable;

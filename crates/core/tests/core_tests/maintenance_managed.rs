@@ -1,7 +1,7 @@
 //! Tests when the operator creates, updates or deletes the Maintenance object that it manages for a
 //! repository.
 
-use holdfast_core::maintenance::managed::{Facts, ManagedAction, ManagedState, decide};
+use holdfast_core::periodic::maintenance::managed::{Facts, ManagedAction, ManagedState, decide};
 use holdfast_core::reasons::Reason;
 
 /// A connected kopia repository without `spec.maintenance`.

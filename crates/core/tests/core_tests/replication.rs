@@ -1,6 +1,6 @@
 //! Tests when a replication Job starts or is replaced.
 
-use holdfast_core::replication::{Facts, Job, Step, decide};
+use holdfast_core::periodic::replication::{Facts, Job, Step, decide};
 use holdfast_core::schedule::Timetable;
 use jiff::{SignedDuration, Timestamp};
 

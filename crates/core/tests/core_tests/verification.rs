@@ -1,7 +1,7 @@
 //! Tests which backup checks are due.
 
+use holdfast_core::periodic::verification::{Check, decide};
 use holdfast_core::schedule::Timetable;
-use holdfast_core::verification::{Check, decide};
 use jiff::{SignedDuration, Timestamp};
 
 fn minute(n: i64) -> Timestamp {

@@ -1,17 +1,5 @@
-//! The controllers for the backup custom resources, with their watches and workers. No controller imports
-//! another.
+//! Starts the watches and the workers that call each feature's reconciler.
 
-pub mod deletion;
-pub mod maintenance;
-mod pin;
-pub mod policy;
-pub mod replication;
-pub mod repository;
-pub mod restore;
-pub mod schedule;
-pub mod server;
-mod snapshot;
-pub mod verification;
 pub mod watch;
 mod worker;
 

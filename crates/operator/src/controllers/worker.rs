@@ -1,11 +1,12 @@
 //! Starts the workers and periodic tasks of the backup controllers, and pauses objects that another operator manages.
 
-use super::{deletion, maintenance, policy, replication, repository, restore, schedule, snapshot};
 use crate::cache::Dirty;
 use crate::cache::foreign_writes;
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::context::{Context, Error};
 use crate::jobs::limits;
+use crate::periodic::{maintenance, replication};
+use crate::{backup, deletion, repository, restore, retention, schedule};
 use holdfast_api::events;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::reasons::Reason;
@@ -174,7 +175,7 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
         ctx.hooks.forget(key);
         return Ok(Next::Settled);
     };
-    if let Some(next) = Box::pin(snapshot::hooks::reconcile(ctx, &view)).await? {
+    if let Some(next) = Box::pin(backup::hooks::reconcile(ctx, &view)).await? {
         return Ok(next);
     }
     if view.metadata.deletion_timestamp.is_some() {
@@ -183,10 +184,10 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
     if view.annotation(holdfast_api::names::DELETE_NOW).is_some() {
         return Box::pin(deletion::delete_now(ctx, &view)).await;
     }
-    match Box::pin(snapshot::reconcile(ctx, Arc::clone(&view))).await? {
+    match Box::pin(backup::reconcile(ctx, Arc::clone(&view))).await? {
         Some(next) => Ok(next),
         None if view.phase() == Some(SnapshotPhase::Succeeded) => {
-            Box::pin(super::pin::reconcile(ctx, &view)).await
+            Box::pin(crate::pins::reconcile(ctx, &view)).await
         }
         None => Ok(Next::Settled),
     }
@@ -194,15 +195,15 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
 
 /// Reconciles a SnapshotPolicy's retention and verification. A failure of one does not skip the other.
 async fn reconcile_policy(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
-    let retention = Box::pin(policy::reconcile(ctx, key)).await;
-    let verification = Box::pin(super::verification::reconcile(ctx, key)).await;
+    let retention = Box::pin(retention::reconcile(ctx, key)).await;
+    let verification = Box::pin(crate::periodic::verification::reconcile(ctx, key)).await;
     Ok(sooner(retention?, verification?))
 }
 
 /// Reconciles a repository's connection and web UI. A failure of one does not skip the other.
 async fn reconcile_repository(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error> {
     let connection = Box::pin(repository::reconcile(ctx, key)).await;
-    let server = Box::pin(super::server::reconcile(ctx, key)).await;
+    let server = Box::pin(crate::server::reconcile(ctx, key)).await;
     Ok(sooner(connection?, server?))
 }
 

@@ -9,7 +9,7 @@ use super::stuck;
 use super::{Blocked, BuildError, Mover, StartError, blocked};
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
-use crate::repository::lock;
+use crate::repository_state::lock;
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::read::find;

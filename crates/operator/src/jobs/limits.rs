@@ -9,7 +9,7 @@ use super::{Mover, StartError, blocked};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::Context;
-use crate::repository::access;
+use crate::repository_state::access;
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::read;

@@ -6,7 +6,7 @@ use super::{Mount, Owner, backend, cache_volume, managed_metadata, pod, privileg
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::repository::access;
+use crate::repository_state::access;
 use holdfast_api::mover::{MoverCache, MoverDefaults, MoverSpec};
 use holdfast_api::names;
 use holdfast_api::snapshot::{FailurePolicy, JobStatus};

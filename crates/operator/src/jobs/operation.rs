@@ -1,7 +1,7 @@
 //! The table of mover operations: how the Job of each one is labelled, locked, limited, mounted and cleaned up.
 
 use crate::cache::views::JobView;
-use crate::repository::lock::{self, Operation::Backup, Operation::Maintenance, Operation::Pin};
+use crate::repository_state::lock::{self, Operation::Backup, Operation::Maintenance, Operation::Pin};
 use holdfast_api::names;
 use holdfast_protocol::work::Operation;
 use {Access::*, Cleanup::*, Concurrency::*, Lock::*};

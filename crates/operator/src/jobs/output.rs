@@ -4,7 +4,7 @@
 
 use crate::cache::views::{JobState, JobView};
 use crate::context::{Context, Error};
-pub use crate::repository::lock::pods;
+pub use crate::repository_state::lock::pods;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::outcome::{FailureClass, Outcome};
 use holdfast_runtime::read::list;

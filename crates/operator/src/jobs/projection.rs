@@ -13,7 +13,7 @@ use super::{Owner, StartError, blocked, job_name, managed_metadata, name_reposit
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
-use crate::repository::access;
+use crate::repository_state::access;
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::read::find;

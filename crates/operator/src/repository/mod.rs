@@ -1,17 +1,62 @@
-//! State of a backup repository that several controllers share: who may access it, which Jobs may run on it, when it
-//! is scanned, and which snapshots were recently deleted or retained.
+//! Reconciles Repository and ClusterRepository objects: connects to or creates the backup repository with a Job,
+//! probes its health and scans it for snapshots.
+//!
+//! Once a repository's unique ID is recorded, the repository is never created again, so that lost storage cannot
+//! be mistaken for an empty repository.
 
-pub mod access;
-pub mod acknowledgement;
-pub mod adoption;
-pub mod backups;
-pub mod batch_log;
-pub mod journal;
-pub mod lease;
-pub mod lock;
-pub mod prune;
-pub mod scan;
-pub mod snapshot_status;
-pub mod status;
-pub mod usage;
-pub mod verification;
+mod act;
+mod decide;
+mod health;
+mod index_blobs;
+mod managed_maintenance;
+mod object_lock;
+mod observe;
+mod reason;
+mod report;
+mod sharing;
+#[cfg(test)]
+mod tests;
+
+use crate::cache::keys::RepositoryKey;
+use crate::context::{Context, Error};
+use crate::jobs::{self, Progress};
+use holdfast_core::reasons::Reason;
+use holdfast_runtime::queue::Next;
+use std::time::Duration;
+
+/// Reconciles one Repository or ClusterRepository.
+pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error> {
+    if !ctx.cache.is_synced() {
+        return Ok(Next::Settled);
+    }
+    let view = ctx.cache.repository(key);
+    ctx.metrics
+        .repository(key, view.as_ref().map(|view| &view.status));
+    let Some(view) = view else {
+        ctx.metrics.forget_repository(key);
+        ctx.metrics.object_lock(key, None);
+        return Ok(Next::Settled);
+    };
+    let view = crate::repository_state::acknowledgement::reject_initial(ctx, view).await?;
+    object_lock::export_metrics(ctx, &view);
+    let overlaps = observe::overlaps(ctx, &view);
+    let maintenance = managed_maintenance::reconcile(ctx, &view, !overlaps.is_empty()).await?;
+    let configured = maintenance.is_configured();
+    ctx.metrics.maintenance_configured(key, configured);
+    let rejected = maintenance.reason == Reason::MaintenanceApplyFailed;
+    let facts = observe::facts(ctx, view, overlaps, maintenance).await?;
+    for job in facts.bootstrap.iter().chain(&facts.list) {
+        if jobs::monitor(ctx, job, Some(&facts.view), None).await? == Progress::Replaced {
+            return Ok(Next::After(Duration::from_secs(2)));
+        }
+    }
+    let now = ctx.clock.now();
+    let step = decide::decide(&facts, now);
+    let step = Box::pin(sharing::check(ctx, &facts.view, step, now)).await?;
+    let next = Box::pin(act::apply(ctx, &facts, step, now)).await?;
+    // No watch event signals that a rejected Maintenance would now be accepted.
+    Ok(match next {
+        Next::Settled if rejected => Next::After(Duration::from_secs(60)),
+        Next::Settled | Next::After(_) | Next::Failed => next,
+    })
+}

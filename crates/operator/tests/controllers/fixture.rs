@@ -1,12 +1,13 @@
 //! The shared test fixture: a fake API server, an operator context and a ready Repository `backup/nas`.
 
-use crate::server::Server;
+use crate::fake_api::Server;
 use clap::Parser;
 use holdfast_operator::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
 use holdfast_operator::cache::views::{JobView, RepositoryView};
 use holdfast_operator::cache::{Cache, Change, Observed};
 use holdfast_operator::context::{Context, Error};
-use holdfast_operator::controllers::{deletion, reconcile_snapshot};
+use holdfast_operator::controllers::reconcile_snapshot;
+use holdfast_operator::deletion;
 use holdfast_operator::settings::Settings;
 use holdfast_runtime::foreign::Foreign;
 use holdfast_runtime::leader::Leadership;

@@ -1,16 +1,16 @@
 //! Tests behaviour that users of Kopiur rely on (`docs/reference/kopiur-differences.md`).
 
-use crate::cluster_repository::{SHARED, shared};
+use crate::backup::targets::{backups, two_by_two};
+use crate::deletion::cluster_repository::{SHARED, shared};
 use crate::fixture::{Fixture, repository_path, snapshot_path};
-use crate::pod_fields::{merge, policy_path};
-use crate::projection::projection_fixture;
-use crate::targets::{backups, two_by_two};
+use crate::jobs::pod_fields::{merge, policy_path};
+use crate::jobs::projection::projection_fixture;
 use holdfast_api::names;
 use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
 use holdfast_operator::cache::views::RepositoryView;
-use holdfast_operator::controllers::repository::catalog::apply_listing;
-use holdfast_operator::controllers::{repository, restore};
-use holdfast_operator::repository::scan::ScanRequest;
+use holdfast_operator::catalog::apply_listing;
+use holdfast_operator::repository_state::scan::ScanRequest;
+use holdfast_operator::{repository, restore};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -109,7 +109,7 @@ async fn ignored_foreign_snapshots_get_no_objects_and_no_warning() {
         });
         edit(&fixture, SHARED, json!({ "spec": spec }));
         let listing = ["east", "west"].map(|cluster| {
-            let mut listed = crate::reappeared::listed(cluster);
+            let mut listed = crate::catalog::reappeared::listed(cluster);
             (listed.source.hostname, listed.cluster) = (format!("backup.{cluster}"), None);
             listed
         });

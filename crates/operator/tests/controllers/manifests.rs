@@ -3,12 +3,13 @@
 //!
 //! Manifests are changed only where validation requires it (`docs/reference/manifests.md`).
 
-use crate::cluster_repository::{SHARED, shared};
-use crate::csi;
+use crate::backup::csi;
+use crate::deletion::cluster_repository::{SHARED, shared};
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
-use crate::pod_fields::merge;
+use crate::jobs::pod_fields::merge;
 use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
-use holdfast_operator::controllers::{reconcile_snapshot, repository as repositories, restore};
+use holdfast_operator::controllers::reconcile_snapshot;
+use holdfast_operator::{repository as repositories, restore};
 use serde_json::{Value, json};
 
 const GROUP: &str = "/apis/kopiur.home-operations.com/v1alpha1";

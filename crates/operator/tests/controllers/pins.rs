@@ -1,17 +1,17 @@
 //! Tests for pinning snapshots in the repository: pin Jobs, their mutual exclusion with delete Jobs, and pins
 //! found by catalog scans.
 
-use crate::cluster_repository::SHARED;
+use crate::deletion::cluster_repository::SHARED;
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
-use crate::projection::projection_fixture;
+use crate::jobs::projection::projection_fixture;
 use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::cache::views::RepositoryView;
+use holdfast_operator::catalog::apply_listing;
 use holdfast_operator::controllers::reconcile_snapshot;
-use holdfast_operator::controllers::repository::catalog::apply_listing;
-use holdfast_operator::repository::lock::is_deleting;
-use holdfast_operator::repository::scan::ScanRequest;
+use holdfast_operator::repository_state::lock::is_deleting;
+use holdfast_operator::repository_state::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::{SignedDuration, Timestamp};

@@ -1,15 +1,16 @@
 //! Regression tests for failures reported by users of similar operators: snapshots that vanish from the
 //! repository, and deletions that block unrelated work.
 
+use crate::catalog::reappeared::{listed, scan_after};
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
-use crate::reappeared::{listed, scan_after};
 use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
 use holdfast_operator::cache::keys::{ObjectKey, QueueKey};
 use holdfast_operator::cache::views::RepositoryView;
-use holdfast_operator::controllers::repository::catalog::record_failure;
-use holdfast_operator::controllers::{deletion, reconcile_snapshot, restore};
-use holdfast_operator::repository::scan::ScanRequest;
+use holdfast_operator::catalog::record_failure;
+use holdfast_operator::controllers::reconcile_snapshot;
+use holdfast_operator::repository_state::scan::ScanRequest;
+use holdfast_operator::{deletion, restore};
 use holdfast_protocol::chunks::ListedSnapshot;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};

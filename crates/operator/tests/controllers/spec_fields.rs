@@ -1,12 +1,13 @@
-//! Tests that spec fields for storage, identity, backup options and schedules take effect. [`crate::pod_fields`]
+//! Tests that spec fields for storage, identity, backup options and schedules take effect. [`crate::jobs::pod_fields`]
 //! covers pod and PVC settings.
 
+use crate::fake_api::Write;
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
-use crate::pod_fields::{policy_path, work};
-use crate::server::Write;
+use crate::jobs::pod_fields::{policy_path, work};
 use axum::http::Method;
 use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
-use holdfast_operator::controllers::{maintenance, repository, schedule};
+use holdfast_operator::periodic::maintenance;
+use holdfast_operator::{repository, schedule};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -367,7 +368,7 @@ async fn schedule_fields_take_effect() {
     let minutes = SignedDuration::from_mins;
     let times = |with: Value| {
         let mut times = json!({ "cron": "0 3 1 * *" });
-        crate::pod_fields::merge(&mut times, &with);
+        crate::jobs::pod_fields::merge(&mut times, &with);
         times
     };
     assert_eq!(
@@ -429,8 +430,8 @@ async fn maintenance_schedule_fields_take_effect() {
     };
     let days = |quick: Value, full: Value| {
         let mut both = json!({ "quick": { "cron": "0 3 1 * *" }, "full": { "cron": "0 4 2 * *" } });
-        crate::pod_fields::merge(&mut both["quick"], &quick);
-        crate::pod_fields::merge(&mut both["full"], &full);
+        crate::jobs::pod_fields::merge(&mut both["quick"], &quick);
+        crate::jobs::pod_fields::merge(&mut both["full"], &full);
         both
     };
     let (quick, full) = slots(days(json!({}), json!({}))).await;

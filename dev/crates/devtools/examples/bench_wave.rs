@@ -10,7 +10,7 @@ use holdfast_operator::cache::keys::QueueKey;
 use holdfast_operator::cache::views::{RepositoryView, SnapshotView};
 use holdfast_operator::cache::{Cache, Change, Kind, NamespaceView, Observed};
 use holdfast_operator::context::Context;
-use holdfast_operator::controllers::deletion;
+use holdfast_operator::deletion;
 use holdfast_operator::settings::Settings;
 use holdfast_runtime::foreign::Foreign;
 use holdfast_runtime::leader::Leadership;

@@ -10,7 +10,7 @@ use super::{MoverJob, Output, Owner, Source, UNEXPECTED_RESULT, job_name};
 use crate::cache::views::{JobView, SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::metrics::BackupResult;
-use crate::repository::{access, snapshot_status};
+use crate::repository_state::{access, snapshot_status};
 use holdfast_api::restore::RecordedUser;
 use holdfast_api::snapshot::{Interrupted, RecordedSnapshot, RunFailure, SnapshotPhase, Stats, Timing};
 use holdfast_api::{conditions, names};
@@ -84,7 +84,7 @@ pub async fn expire_job(ctx: &Context, view: &SnapshotView) -> Result<(), Error>
                 view.phase(),
                 Some(SnapshotPhase::Succeeded | SnapshotPhase::Failed)
             )
-            && let Some(job) = crate::repository::lock::get_job(ctx, &cached.key()).await?
+            && let Some(job) = crate::repository_state::lock::get_job(ctx, &cached.key()).await?
             && is_left(&job)
             && (owner.owns(&job) || owner.owns_central(ctx, &job))
         {

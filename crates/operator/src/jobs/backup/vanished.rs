@@ -7,7 +7,7 @@
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::jobs::Output;
-use crate::repository::snapshot_status::mark_vanished;
+use crate::repository_state::snapshot_status::mark_vanished;
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::work::short_id;
 use jiff::Timestamp;

@@ -8,7 +8,7 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::jobs::{self, staging};
-use crate::repository::lock::get_job;
+use crate::repository_state::lock::get_job;
 use holdfast_api::{Restore, SnapshotPolicy, names};
 use holdfast_runtime::read::{find, list};
 use holdfast_runtime::write::Namespaced;

@@ -12,7 +12,7 @@ use super::{Blocked, Mover, Owner, StartError, blocked};
 use crate::cache::keys::QueueKey;
 use crate::cache::views::{JobState, JobView, RepositoryView};
 use crate::context::{Context, Error};
-use crate::repository::{scan, status};
+use crate::repository_state::{scan, status};
 use holdfast_api::backend::Location;
 use holdfast_api::names;
 use holdfast_api::snapshot::JobStatus;

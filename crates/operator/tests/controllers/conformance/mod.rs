@@ -8,7 +8,7 @@
 mod runner;
 mod script;
 
-use crate::server::Server;
+use crate::fake_api::Server;
 use axum::body::{Body, to_bytes};
 use axum::http::Request;
 use holdfast_runtime::clock::Clock;

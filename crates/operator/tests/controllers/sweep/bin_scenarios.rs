@@ -3,7 +3,7 @@
 use super::cluster::Step;
 use super::scenarios::{Scenario, acknowledge, has_condition, held, job, running, step, with_steps};
 use super::setup::{Setup, UNDELETE, at, delete, repository_path, snapshot_path};
-use crate::server::objects::Objects;
+use crate::fake_api::objects::Objects;
 use serde_json::{Value, json};
 
 /// A policy with `count` daily snapshots that a user deleted.

@@ -7,8 +7,8 @@
 use super::invariants::Invariants;
 use super::model::{Model, MoverExit, MoverFault};
 use super::setup::{OP, at};
-use crate::server::objects::Objects;
-use crate::server::path::ApiPath;
+use crate::fake_api::objects::Objects;
+use crate::fake_api::path::ApiPath;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

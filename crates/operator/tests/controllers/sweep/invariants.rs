@@ -13,8 +13,8 @@ use super::setup::{
     ALLOW, FINALIZER, GROUP, KEPT_SNAPSHOT_IDS, MEMBERS, OP, ORIGIN, PRUNED_AT, PRUNED_BY, SKIP, UNDELETE,
     UNIQUE_ID, is_true, repository_path, schedule_path,
 };
-use crate::server::objects::Objects;
-use crate::server::path::ApiPath;
+use crate::fake_api::objects::Objects;
+use crate::fake_api::path::ApiPath;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

@@ -17,7 +17,7 @@ pub mod process;
 pub mod scenarios;
 pub mod setup;
 
-use crate::server::Server;
+use crate::fake_api::Server;
 use cluster::Cluster;
 use holdfast_runtime::clock::Clock;
 use jiff::{SignedDuration, Timestamp};

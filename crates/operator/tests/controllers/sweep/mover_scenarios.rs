@@ -4,7 +4,7 @@ use super::cluster::Step;
 use super::model::MoverFault;
 use super::scenarios::{Scenario, fails_with, job, running, scenario, skip, step, with_steps};
 use super::setup::{Setup, snapshot_path};
-use crate::server::objects::Objects;
+use crate::fake_api::objects::Objects;
 use holdfast_core::deletion::RepositoryKey;
 use holdfast_core::deletion::names::job_name;
 use serde_json::json;

@@ -4,8 +4,8 @@
 //! over to the next process.
 
 use super::scenarios::Scenario;
-use crate::server::lists::Query;
-use crate::server::{Handling, Interceptor, Server};
+use crate::fake_api::lists::Query;
+use crate::fake_api::{Handling, Interceptor, Server};
 use axum::http::{Method, StatusCode};
 use clap::Parser;
 use holdfast_operator::cache::{Cache, Dirty};

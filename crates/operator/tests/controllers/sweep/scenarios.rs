@@ -6,8 +6,8 @@ use super::setup::{
     snapshot_path,
 };
 use super::{bin_scenarios, cause_scenarios, mover_scenarios};
-use crate::server::objects::Objects;
-use crate::server::path::ApiPath;
+use crate::fake_api::objects::Objects;
+use crate::fake_api::path::ApiPath;
 use serde_json::{Value, json};
 
 /// An initial state and a sequence of user actions.

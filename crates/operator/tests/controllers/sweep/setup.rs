@@ -1,8 +1,8 @@
 //! Builders for the initial state of a scenario, and a summary of its final state.
 
 use super::model::Model;
-use crate::server::objects::Objects;
-use crate::server::path::ApiPath;
+use crate::fake_api::objects::Objects;
+use crate::fake_api::path::ApiPath;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

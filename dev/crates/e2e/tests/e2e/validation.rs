@@ -723,7 +723,10 @@ async fn example_manifests_match_documented_validation() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
-    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../crates/api/tests/fixtures/kopia");
+    let directory = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../../crates/api/tests/fixtures/kopia"
+    );
     let (mut accepted, mut rejected) = (0, 0);
     for entry in std::fs::read_dir(directory)? {
         let path = entry?.path();

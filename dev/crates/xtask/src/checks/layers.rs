@@ -1,6 +1,6 @@
 //! Checks the dependency rules between the operator's modules.
 //!
-//! - Imports go one way: `controllers`, `jobs`, `repository`. No controller imports another.
+//! - Imports go one way: `controllers`, the features, `jobs`, `repository_state`. No feature imports another.
 //! - The backup code uses only `snapshot_quota` from `holdfast-quota`, which does not depend on the backup cache.
 //! - Only `holdfast-runtime` builds write requests, so that every write passes its leadership check.
 //! - The kubectl plugin does not depend on the operator crate.
@@ -18,17 +18,33 @@ const LAYERS: &[&str] = &[
     "metrics",
     "settings",
     "context",
-    "repository",
+    "repository_state",
     "jobs",
+    FEATURE,
     "controllers",
 ];
-/// Modules that start all controllers.
-const WIRING: &[&str] = &["worker", "watch"];
+/// The layer of every module in [`FEATURES`].
+const FEATURE: &str = "feature";
+const FEATURES: &[&str] = &[
+    "backup",
+    "catalog",
+    "deletion",
+    "periodic",
+    "pins",
+    "purge",
+    "repository",
+    "restore",
+    "retention",
+    "schedule",
+    "server",
+];
 /// Imports from a higher layer, mostly for the fields of aggregate types.
 const EXCEPTIONS: &[(&str, &str)] = &[
-    ("context", "repository::lock::Locks"),
+    ("context", "repository_state::lock::Locks"),
     ("context", "jobs::exec::HookRunner"),
     ("context", "jobs::limits::WaitList"),
+    // The repository controller runs the scans and passes their listings to the catalog.
+    ("repository", "catalog"),
     ("settings", "quota::settings"),
 ];
 const WRITE_TYPES: &[&str] = &["PostParams", "PatchParams", "DeleteParams"];
@@ -113,15 +129,16 @@ fn resolve<'a>(module: &[&'a str], path: &'a str) -> Option<Vec<&'a str>> {
 }
 
 fn allowed(from: &[&str], to: &[&str]) -> bool {
-    let rank = |name| LAYERS.iter().position(|layer| layer == name);
-    let excepted = |(module, path): &(&str, &str)| from == [*module] && to.join("::").starts_with(path);
+    let rank = |name: &str| {
+        let name = if FEATURES.contains(&name) { FEATURE } else { name };
+        LAYERS.iter().position(|layer| *layer == name)
+    };
+    let excepted =
+        |(module, path): &(&str, &str)| from.first() == Some(module) && to.join("::").starts_with(path);
     match (from, to) {
         _ if EXCEPTIONS.iter().any(excepted) => true,
         (["lib" | "main"] | ["quota", ..], _) | (_, ["quota", "snapshot_quota", ..]) => true,
-        (["controllers", own, ..], ["controllers", rest @ ..]) => {
-            WIRING.contains(own) || rest.first() == Some(own)
-        }
-        ([own, ..], [target, ..]) => rank(target).is_some() && rank(target) <= rank(own),
+        ([own, ..], [target, ..]) => rank(target).is_some() && (own == target || rank(target) < rank(own)),
         _ => false,
     }
 }
@@ -138,14 +155,14 @@ mod tests {
     #[test]
     fn violations_are_found() {
         for (file, source) in [
-            ("repository/a.rs", "fn f() { crate::jobs::start() }"),
-            ("jobs/a.rs", "use crate::{cache::{a, b},\n controllers::pin};"),
+            ("repository_state/a.rs", "fn f() { crate::jobs::start() }"),
+            ("jobs/a.rs", "use crate::{cache::{a, b},\n pins};"),
             ("jobs/a.rs", "use holdfast_quota::ledger;"),
             ("quota/a.rs", "use kube::api::PostParams;"),
-            ("controllers/pin/mod.rs", "use super::policy;"),
-            ("controllers/pin/a.rs", "use super::super::policy::f;"),
-            ("controllers/pin/a.rs", "use crate::controllers;"),
-            ("controllers/pin/a.rs", "use kube::api::{Api, PatchParams};"),
+            ("pins/mod.rs", "use super::retention;"),
+            ("pins/a.rs", "use super::super::retention::f;"),
+            ("pins/a.rs", "use crate::controllers;"),
+            ("pins/a.rs", "use kube::api::{Api, PatchParams};"),
             ("unlisted.rs", "use holdfast_cache::Cache;"),
         ] {
             assert_eq!(violations(file, source).len(), 1, "{file}: {source}");
@@ -155,13 +172,10 @@ mod tests {
     #[test]
     fn downward_imports_and_comments_are_allowed() {
         for (file, source) in [
-            (
-                "controllers/pin/a.rs",
-                "use super::b; use crate::{jobs, cache::*};",
-            ),
-            ("controllers/worker.rs", "use super::{pin, policy};"),
+            ("pins/a.rs", "use super::b; use crate::{jobs, cache::*};"),
+            ("controllers/worker.rs", "use crate::{pins, retention};"),
             ("jobs/a.rs", "use holdfast_quota::snapshot_quota::A;"),
-            ("repository/a.rs", "/// See [`crate::jobs`]."),
+            ("repository_state/a.rs", "/// See [`crate::jobs`]."),
         ] {
             assert_eq!(violations(file, source), Vec::<String>::new());
         }

@@ -1,0 +1,481 @@
+//! Carries out one step of a Snapshot's backup: updates the status, and starts or monitors the Job.
+
+use super::decide::Step;
+use super::hooks;
+use super::observe::BackupInputs;
+use crate::cache::retention::missing_deletion_policy;
+use crate::cache::views::{SnapshotStatusView, SnapshotView};
+use crate::cache::{identity, keys};
+use crate::context::{Context, Error};
+use crate::jobs::projection::Projection;
+use crate::jobs::{
+    self, Blocked, Mover, MoverJob, Owner, Progress, Source, StartError, backup, job_name, privileged,
+};
+use crate::repository_state::backups;
+use crate::repository_state::snapshot_status::{update, update_conditions};
+use holdfast_api::conditions::{
+    self, CREDENTIALS_AVAILABLE, MOVER_PERMITTED, SOURCE_PVC_AVAILABLE, SOURCE_STAGED, STATUS_LOST,
+};
+use holdfast_api::policy::SnapshotPolicySpec;
+use holdfast_api::shared::{Identity, Origin};
+use holdfast_api::snapshot::{JobStatus, Resolved, ResolvedSource, RunFailure, SnapshotPhase};
+use holdfast_api::source_options::{Compression, ErrorHandling, Files, Upload};
+use holdfast_api::{names, source_options};
+use holdfast_core::reasons::Reason;
+use holdfast_protocol::work::{BackupItem, BackupOptions, Operation};
+use holdfast_runtime::condition_set::{ConditionSet, State};
+use holdfast_runtime::queue::Next;
+use jiff::Timestamp;
+use kube::api::PropagationPolicy;
+use std::time::Duration;
+
+const DEFAULT_DEADLINE_SECONDS: i64 = 48 * 3600;
+
+/// Obstacles that end with a watch event. All others are polled.
+const WATCHED: &[Reason] = &[
+    Reason::InvalidSpec,
+    Reason::PolicyNotReady,
+    Reason::Suspended,
+    Reason::RepositoryReadOnly,
+    Reason::RepositoryNotFound,
+    Reason::NamespaceNotAllowed,
+    Reason::RepositoryNotReady,
+    Reason::BackendUnreachable,
+    Reason::ConcurrencyLimitReached,
+];
+
+/// Obstacles that result from a deliberate restriction, counted in `kopiur_snapshot_refusals_total`.
+const REFUSALS: &[Reason] = &[
+    Reason::RepositoryReadOnly,
+    Reason::NamespaceNotAllowed,
+    Reason::PrivilegedMoverNotPermitted,
+    Reason::QuotaExceeded,
+];
+
+/// Obstacles that also set a more specific condition to False.
+const DETAIL_CONDITIONS: &[(Reason, &conditions::Type)] = &[
+    (Reason::MissingCredentialsSecret, CREDENTIALS_AVAILABLE),
+    (Reason::MissingCredentialsKey, CREDENTIALS_AVAILABLE),
+    (Reason::CredentialProjectionNotAllowed, CREDENTIALS_AVAILABLE),
+    (Reason::SecretAccessDenied, CREDENTIALS_AVAILABLE),
+    (Reason::ServiceAccountUnavailable, CREDENTIALS_AVAILABLE),
+    (Reason::StagingFailed, SOURCE_STAGED),
+    (Reason::StagedClassMismatch, SOURCE_STAGED),
+    (Reason::WaitingForVolumeSnapshot, SOURCE_STAGED),
+    (Reason::SourcePvcMissing, SOURCE_PVC_AVAILABLE),
+    (Reason::PrivilegedMoverNotPermitted, MOVER_PERMITTED),
+];
+
+pub async fn apply(
+    ctx: &Context,
+    view: &SnapshotView,
+    step: Step,
+    now: Timestamp,
+) -> Result<Option<Next>, Error> {
+    let mut next = Next::Settled;
+    match step {
+        Step::AddFinalizer => add_finalizer_and_label(ctx, view).await?,
+        Step::Initialize(origin) => {
+            let pending = Some(SnapshotPhase::Pending);
+            update(ctx, view, |s| (s.phase, s.origin) = (pending, Some(origin))).await?;
+        }
+        Step::RejectRecreated(at) => update(ctx, view, |s| set_recreated(s, view, at, now)).await?,
+        Step::Done { .. } if Source::is_staged(view) && view.phase() != Some(SnapshotPhase::Unknown) => {
+            backup::cleanup(ctx, view).await?;
+            backup::expire_job(ctx, view).await?;
+            update(ctx, view, |status| status.staged = None).await?;
+        }
+        Step::Done {
+            status_restored: false,
+        } => {
+            backup::expire_job(ctx, view).await?;
+            return Box::pin(backup::delete_abandoned_job(ctx, view)).await;
+        }
+        Step::Done {
+            status_restored: true,
+        } => {
+            let (reason, message) = (
+                Reason::AsExpected,
+                "The Snapshot's lost status has been restored.",
+            );
+            update_conditions(ctx, view, now, |c| c.set(STATUS_LOST, false, reason, message)).await?;
+        }
+        Step::StatusLost => {
+            let message = "This Snapshot has lost its status, for example because another tool restored \
+             the object. No backup is run and no data is changed until the status is restored.";
+            update_conditions(ctx, view, now, |c| {
+                c.set(STATUS_LOST, true, Reason::StatusLost, message)
+            })
+            .await?;
+        }
+        Step::Wait(delay) => next = delay.into(),
+        Step::Blocked(blocked) => {
+            cleanup_abandoned_start(ctx, view).await?;
+            next = report_blocked(ctx, view, blocked, now).await?;
+        }
+        Step::Start(inputs) if let Some(default) = missing_deletion_policy(&inputs.policy, view) => {
+            let patch = serde_json::json!({ "spec": { "deletionPolicy": default } });
+            ctx.writer.update(view, patch).await?;
+        }
+        Step::Start(inputs) => {
+            next = match StartError::split(Box::pin(start(ctx, view, &inputs, now)).await)? {
+                Ok(next) => next,
+                Err(blocked) => report_blocked(ctx, view, blocked, now).await?,
+            };
+        }
+        Step::Running(job) | Step::Record(job) if backup::is_untrusted(ctx, view, &job.job) => {
+            backup::cleanup(ctx, view).await?;
+            next = delete_job(ctx, &job).await?;
+        }
+        Step::Running(job) => {
+            next = match StartError::split(Box::pin(jobs::central::source::provide(ctx, &job.job)).await)? {
+                Ok(()) => monitor(ctx, view, &job, now).await?,
+                Err(blocked) => report_blocked(ctx, view, blocked, now).await?,
+            };
+        }
+        Step::Record(job) => {
+            if !Box::pin(hooks::record_restart(ctx, view)).await? {
+                backup::record(ctx, view, &job.job, &job.output, now).await?;
+            }
+        }
+        Step::DeleteJob(job) => next = delete_job(ctx, &job).await?,
+    }
+    Ok(Some(next))
+}
+
+/// Scripts find a policy's Snapshots by the `config` label, which a manually created Snapshot lacks.
+async fn add_finalizer_and_label(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
+    let mut finalizers = view.metadata.finalizers.clone().unwrap_or_default();
+    finalizers.push(names::FINALIZER.to_owned());
+    let mut patch = serde_json::json!({ "metadata": { "finalizers": finalizers } });
+    // A name that no policy can have may not be a valid label value either.
+    let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
+    let is_valid = |name: &str| {
+        name.starts_with(is_alphanumeric)
+            && name.ends_with(is_alphanumeric)
+            && name.chars().all(|c| is_alphanumeric(c) || c == '-' || c == '.')
+    };
+    if let Some(policy) = view.policy().filter(|key| is_valid(&key.name)) {
+        patch["metadata"]["labels"][names::CONFIG_LABEL] = job_name(&policy.name).into();
+    }
+    ctx.writer.update(view, patch).await?;
+    Ok(())
+}
+
+async fn delete_job(ctx: &Context, job: &MoverJob) -> Result<Next, Error> {
+    jobs::delete(ctx, &job.job, PropagationPolicy::Background).await?;
+    Ok(Next::After(Duration::from_secs(2)))
+}
+
+/// An earlier reconcile may have prepared resources for a Job that it never created.
+async fn cleanup_abandoned_start(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
+    if view.phase() == Some(SnapshotPhase::Running) || Source::is_staged(view) {
+        backup::cleanup(ctx, view).await?;
+    }
+    Ok(())
+}
+
+pub(super) fn has_reason(view: &SnapshotView, reason: Reason) -> bool {
+    let status = view.status.as_ref();
+    let ready = status.and_then(|s| conditions::get(&s.conditions, conditions::READY));
+    ready.is_some_and(|c| c.reason == reason)
+}
+
+fn set_recreated(status: &mut SnapshotStatusView, view: &SnapshotView, pruned_at: Timestamp, now: Timestamp) {
+    let policy = view.policy().map(|key| key.to_string()).unwrap_or_default();
+    let class = Reason::RecreatedAfterPrune.as_str().to_owned();
+    let message = format!(
+        "No backup is run: SnapshotPolicy {policy} pruned a Snapshot with this name at \
+     {pruned_at}, and it was re-created shortly after, probably by a GitOps controller. Running it would \
+     trigger another prune. Remove it from your manifests, or use a different name for a new backup."
+    );
+    let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
+    list.set_state(State::Stalled, Reason::RecreatedAfterPrune, &message);
+    status.phase = Some(SnapshotPhase::Failed);
+    status.origin = Some(Origin::Manual);
+    status.failure = Some(RunFailure { class, message });
+}
+
+async fn report_blocked(
+    ctx: &Context,
+    view: &SnapshotView,
+    Blocked { reason, message }: Blocked,
+    now: Timestamp,
+) -> Result<Next, Error> {
+    if matches!(reason, Reason::StagingTimedOut | Reason::SourceNotInPolicy) {
+        backup::fail(ctx, view, reason, message, now).await?;
+        return Ok(Next::Settled);
+    }
+    // Backups that cannot start pass a slot around. If each turn changed their status, the events would never end.
+    if reason == Reason::ConcurrencyLimitReached && jobs::limits::recently_released(ctx, &view.key()) {
+        return Ok(Next::After(Duration::from_secs(10)));
+    }
+    let stalled = reason == Reason::InvalidSpec;
+    let state = if stalled {
+        State::Stalled
+    } else {
+        State::Reconciling
+    };
+    update(ctx, view, |status| {
+        let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
+        list.set_state(state, reason, &message);
+        if let Some((_, kind)) = DETAIL_CONDITIONS.iter().find(|(r, _)| *r == reason) {
+            list.set(kind, false, reason, &message);
+        }
+    })
+    .await?;
+    if reason == Reason::PrivilegedMoverNotPermitted && !has_reason(view, reason) {
+        ctx.events.warn(view, reason, &message, "AnnotateNamespace").await;
+    }
+    if REFUSALS.contains(&reason) && !has_reason(view, reason) {
+        ctx.metrics.refused(&view.key().namespace, reason);
+    }
+    if WATCHED.contains(&reason) {
+        return Ok(Next::Settled);
+    }
+    let soon = matches!(
+        reason,
+        Reason::WaitingForVolumeSnapshot | Reason::WaitingForBackup
+    );
+    Ok(Next::After(Duration::from_secs(if soon { 3 } else { 10 })))
+}
+
+/// Records the inputs in one reconcile and creates the Job in the next, so that a crash never leaves an unrecorded Job.
+async fn start(
+    ctx: &Context,
+    view: &SnapshotView,
+    inputs: &BackupInputs,
+    now: Timestamp,
+) -> Result<Next, StartError> {
+    let (repository, spec, policy) = (&inputs.repository, &inputs.snapshot.spec, &inputs.policy.spec);
+    let source = identity::source_of(&inputs.identity, &inputs.policy);
+    let resolved = Resolved {
+        repository: Some(keys::reference_to(&repository.key)),
+        unique_id: repository.unique_id().map(str::to_owned),
+        sources: vec![ResolvedSource {
+            pvc: inputs.source.pvc().to_owned(),
+            source_path: source.path.clone(),
+        }],
+        identity: Some(Identity {
+            username: source.username.clone(),
+            hostname: source.hostname.clone(),
+            source_path: source.path.clone(),
+        }),
+        description: spec.description.clone(),
+        fallback_user: jobs::security::choose_fallback_user(
+            &ctx.cache,
+            view,
+            inputs.source.pvc(),
+            policy,
+            &inputs.mover,
+            repository,
+        ),
+    };
+    let staged = inputs.source.staged(&Owner::of(view));
+    let recorded = view.status.as_ref().map(|s| (s.resolved.as_ref(), &s.staged));
+    let job = jobs::central::job_status(ctx, repository, &Owner::of(view), job_name(&view.key().name));
+    let recorded_job = view.status.as_ref().and_then(|s| s.job.as_ref());
+    if view.phase() != Some(SnapshotPhase::Running)
+        || recorded != Some((Some(&resolved), &staged))
+        || recorded_job.and_then(|job| job.namespace.as_ref()) != job.namespace.as_ref()
+    {
+        cleanup_abandoned_start(ctx, view).await?;
+        update(ctx, view, |status| {
+            (status.resolved, status.staged) = (Some(resolved), staged);
+            set_running(status, view, inputs, job, now);
+        })
+        .await?;
+        return Ok(Next::Settled);
+    }
+    let (workloads, pvc) = (&inputs.workloads, inputs.source.pvc());
+    let application = workloads.usual_user(pvc).await.map_err(Error::from)?;
+    let settings = jobs::security::as_application(application.as_ref(), view, &inputs.mover, repository);
+    let mut metadata = jobs::security::metadata(application.as_ref(), view, pvc, &settings, repository);
+    metadata.safety = view.is_safety_backup();
+    metadata.inconsistent = view.restarted_pod().is_some();
+    metadata.volume = inputs.source.volume(ctx, &view.key().namespace).await?;
+    let items = vec![BackupItem {
+        uid: view.uid().to_owned(),
+        read_from: inputs.source.mount_path(),
+        source,
+        tags: spec.tags.clone().into_iter().chain([metadata.tag()]).collect(),
+        description: spec.description.clone(),
+        options: match metadata.safety {
+            true => without_exclusions(backup_options(policy)),
+            false => backup_options(policy),
+        },
+        default_user: jobs::security::default_user(view, &inputs.mover, repository),
+    }];
+    let (owner, name) = (Owner::of(view), job_name(&view.key().name));
+    let mut mover = Mover::new(ctx, repository, owner, name, Operation::Backup { items });
+    let failure_policy = spec.failure_policy.as_ref();
+    mover.configure(policy.mover.as_ref(), failure_policy, DEFAULT_DEADLINE_SECONDS);
+    mover.overrides.clone_from(&policy.mover);
+    mover.apply_inherited(&settings);
+
+    mover.cache_owner = Some(Owner::of(inputs.policy.as_ref()));
+    mover.project_credentials = inputs.project_credentials;
+    mover.annotate(
+        names::BACKUP_REPOSITORY_ID,
+        repository.unique_id().unwrap_or_default(),
+    );
+    if let Some(hooks) = hooks::configured(ctx, view, policy)?
+        && let Some(next) = Box::pin(hooks::before(ctx, view, hooks, &mover, now)).await?
+    {
+        return Ok(next);
+    }
+    inputs.source.prepare(ctx, workloads, &mut mover).await?;
+    if metadata.volume.is_some_and(|volume| volume.is_block()) {
+        jobs::block::read_device(&mut mover);
+    }
+    jobs::start(ctx, mover).await??;
+    Ok(Next::Settled)
+}
+
+fn set_running(
+    status: &mut SnapshotStatusView,
+    view: &SnapshotView,
+    inputs: &BackupInputs,
+    job: JobStatus,
+    now: Timestamp,
+) {
+    let namespace = job.namespace.clone().unwrap_or(view.key().namespace);
+    let message = format!(
+        "Job {namespace}/{} is backing up PVC {}.",
+        job.name,
+        inputs.source.pvc()
+    );
+    status.phase = Some(SnapshotPhase::Running);
+    status.job = Some(job);
+    let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
+    if inputs.project_credentials {
+        // Set once the projected Secret exists.
+        list.clear(CREDENTIALS_AVAILABLE);
+    } else {
+        list.set(
+            CREDENTIALS_AVAILABLE,
+            true,
+            Reason::AsExpected,
+            "The repository Secrets exist.",
+        );
+    }
+    list.clear(SOURCE_STAGED);
+    list.set(
+        SOURCE_PVC_AVAILABLE,
+        true,
+        Reason::AsExpected,
+        "The source PVC exists.",
+    );
+    if inputs.mover.needs_consent() {
+        privileged::set_permitted(&mut list);
+    } else {
+        list.clear(MOVER_PERMITTED);
+    }
+    list.set_state(State::Reconciling, Reason::Running, &message);
+}
+
+/// Keeps the credentials of an unfinished Job current and reports why its pod has not started.
+async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
+    let (key, suspended) = (job.job.key(), job.job.is_suspended_for_batch());
+    if !suspended {
+        backups::clear_stale_suspension(ctx, &job.job).await?;
+    }
+    let projection = backup::credential_consumer(ctx, view).sync(ctx, &job.job).await?;
+    let mut progress = None;
+    if suspended {
+        let message = format!(
+            "Job {key} is suspended because a delete Job needs exclusive access to the repository. \
+             It resumes when that Job finishes."
+        );
+        progress = Some((Reason::RepositoryBusy, message));
+    } else if !has_reason(view, Reason::Running) || job.is_past_startup(now) {
+        if Source::has_moved(ctx, view, &job.job).await? {
+            tracing::info!(job = %key, "the source volume moved to another node; re-creating the Job");
+            backup::cleanup(ctx, view).await?;
+            return delete_job(ctx, job).await;
+        }
+        let policy = view.policy().and_then(|key| ctx.cache.policy(&key));
+        let overrides = policy.as_ref().and_then(|policy| policy.spec.mover.as_ref());
+        // Without its policy, the Job could not be created again.
+        let repository = view.recorded_repository().filter(|_| policy.is_some());
+        let repository = repository.and_then(|key| ctx.cache.repository(&key));
+        let reason = match jobs::monitor(ctx, job, repository.as_deref(), overrides).await? {
+            Progress::Replaced => return Ok(Next::After(Duration::from_secs(2))),
+            Progress::Blocked(blocked) => blocked.reason,
+            Progress::Running if job.is_slow_to_start(now) => Reason::PodNotStarted,
+            Progress::Running | Progress::Finished => Reason::Running,
+        };
+        progress = Some((reason, job.progress_message()));
+    }
+    update_conditions(ctx, view, now, |list| {
+        if Source::is_staged(view) {
+            backup::set_staged(list);
+        }
+        match projection {
+            Some(Projection::Current) => {
+                let message = "The repository credentials were copied to this namespace.";
+                list.set(CREDENTIALS_AVAILABLE, true, Reason::Projected, message);
+            }
+            Some(Projection::Revoked(message)) => {
+                let reason = Reason::CredentialProjectionNotAllowed;
+                list.set(CREDENTIALS_AVAILABLE, false, reason, &message);
+            }
+            None => {}
+        }
+        if let Some((reason, message)) = progress {
+            list.set_state(State::Reconciling, reason, &message);
+        }
+    })
+    .await?;
+    Ok(Next::After(Duration::from_secs(20)))
+}
+
+/// A safety backup must hold everything that its rollback can delete, which is all but these directories.
+fn without_exclusions(options: BackupOptions) -> BackupOptions {
+    let never_deleted = ["/lost+found", "/@eaDir", "/.snapshot", "/.zfs"];
+    BackupOptions {
+        ignore: Some(never_deleted.map(str::to_owned).into()),
+        ignore_cache_dirs: Some(false),
+        ignore_file_errors: false,
+        ignore_dir_errors: false,
+        ..options
+    }
+}
+
+fn backup_options(policy: &SnapshotPolicySpec) -> BackupOptions {
+    let Compression {
+        compressor,
+        never_compress,
+    } = policy.compression.clone().unwrap_or_default();
+    let Files {
+        ignore_rules: _, // Has a default: see `ignore` below.
+        ignore_cache_dirs,
+        ignore_identical_snapshots: _, // Accepted for compatibility with Kopiur.
+    } = policy.files.clone().unwrap_or_default();
+    let ErrorHandling {
+        ignore_file_errors,
+        ignore_dir_errors,
+        ignore_unknown_types,
+        fail_fast: _, // Validation allows only `true`.
+    } = policy.error_handling.clone().unwrap_or_default();
+    let Upload {
+        force_hash_percent,
+        max_parallel_file_reads,
+        max_parallel_snapshots: _, // Unsupported.
+        limit_mb: _,               // Unsupported.
+    } = policy.upload.clone().unwrap_or_default();
+    BackupOptions {
+        ignore: Some(policy.ignore_rules()),
+        ignore_cache_dirs,
+        ignore_file_errors,
+        ignore_dir_errors,
+        ignore_unknown_types,
+        compressor,
+        parallel_reads: max_parallel_file_reads,
+        force_hash_percent,
+        never_compress: never_compress
+            .iter()
+            .map(|end| source_options::extension(end).to_owned())
+            .collect(),
+    }
+}

@@ -1,0 +1,370 @@
+//! Decides which SnapshotPolicy adopts each snapshot that is in the repository but has no Snapshot object
+//! (other than a read-only `discovered` one). An adopted snapshot becomes subject to the policy's retention.
+//!
+//! The rule is `holdfast_core::retention::adopt`, applied to the policies with the same user, host and path
+//! as the snapshot. A snapshot that retention would prune immediately is not adopted: adoption must neither
+//! cause a deletion nor loop between adopting and pruning. The exception is a snapshot of a cluster that a user has
+//! declared replaced.
+
+use super::adopted;
+use super::index::{Ambiguities, Protection};
+use crate::cache::Cache;
+use crate::cache::keys::ObjectKey;
+use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::cache::{retention, targets};
+use crate::repository_state::adoption;
+use crate::repository_state::journal::Entries;
+use holdfast_api::SnapshotPolicy;
+use holdfast_api::shared::{AdoptionMode, DeletionPolicy};
+use holdfast_core::deletion::Policy;
+use holdfast_core::retention::adopt::{
+    Adopter, Adoption, Found, Identity, JournalEntry, Recorded, SkipReason, Tagged, adopt,
+};
+use holdfast_core::retention::retain;
+use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::work::Source;
+use jiff::Timestamp;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+/// One source of a SnapshotPolicy with adoption enabled.
+#[derive(Debug, Clone)]
+pub struct AdoptingPolicy {
+    pub policy: Arc<SnapshotPolicy>,
+    /// The user, host and path that the policy backs up.
+    pub source: Source,
+    /// The policy's existing Snapshots.
+    pub snapshots: Vec<Arc<SnapshotView>>,
+}
+
+impl AdoptingPolicy {
+    fn key(&self) -> ObjectKey {
+        ObjectKey::of(self.policy.as_ref())
+    }
+
+    fn uid(&self) -> Option<&str> {
+        self.policy.metadata.uid.as_deref()
+    }
+}
+
+/// Returns the valid policies that adopt from this repository.
+#[must_use]
+pub fn adopters(cache: &Cache, repository: &RepositoryView) -> Vec<AdoptingPolicy> {
+    let queue = cache.queue_of(&repository.key);
+    let policies = cache.policies_naming(&repository.key).into_iter();
+    let policies = policies.filter(|p| !cache.is_outsider(&queue, &ObjectKey::of(&**p).namespace));
+    let selected = policies.filter(|policy| {
+        policy.metadata.deletion_timestamp.is_none()
+            && holdfast_api::validate::policy(&policy.spec).is_empty()
+            && adoption::mode(policy, repository) == AdoptionMode::Adopt
+    });
+    selected
+        .flat_map(|policy| targets::of(cache, &policy))
+        .filter(|target| target.repository_key().as_ref() == Some(&repository.key))
+        .filter_map(|target| {
+            let policy = Arc::clone(&target.policy);
+            let key = ObjectKey::of(policy.as_ref());
+            let source = crate::cache::identity::source(cache, &key, &target.reduced())?;
+            Some(AdoptingPolicy {
+                source,
+                snapshots: cache.snapshots_of_policy(&key),
+                policy,
+            })
+        })
+        .collect()
+}
+
+/// A snapshot selected for adoption.
+#[derive(Debug, Clone)]
+pub struct Adoptee<'a> {
+    pub listed: &'a ListedSnapshot,
+    pub policy: Arc<SnapshotPolicy>,
+    /// `spec.deletionPolicy` of the new Snapshot.
+    pub deletion_policy: DeletionPolicy,
+    /// `spec.pin` of the new Snapshot.
+    pub pinned: bool,
+}
+
+/// The result of adoption for one policy.
+#[derive(Debug, Clone)]
+pub struct PolicyReport {
+    pub policy: Arc<SnapshotPolicy>,
+    /// Number of snapshots adopted in this scan.
+    pub adopted: usize,
+    /// Number of snapshots skipped because retention would prune them immediately.
+    pub skipped: usize,
+    /// Other policies that match the same adoptable snapshots.
+    pub contested_with: BTreeSet<String>,
+    /// Set if snapshots could be adopted but adoption is paused.
+    pub paused: Option<PauseReason>,
+}
+
+/// Why adoption is paused for a policy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PauseReason {
+    /// The journal of retained snapshots is missing entries.
+    JournalIncomplete,
+    /// This Snapshot has no status, so any listed snapshot could belong to it. True if the status is lost
+    /// rather than not yet written.
+    NoStatus(ObjectKey, bool),
+    /// This Snapshot has an unlisted ID and no start time, so it may be listed under a new ID.
+    Renamed(ObjectKey),
+}
+
+impl PauseReason {
+    /// Whether the pause will end without user action, so that another scan is worthwhile.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::NoStatus(_, false))
+    }
+}
+
+/// Inputs of the adoption decision.
+pub struct Inputs<'a> {
+    pub repository: &'a RepositoryView,
+    pub adopters: &'a [AdoptingPolicy],
+    /// Journal entries of retained snapshots.
+    pub journal: &'a Entries,
+    /// Whether the journal is missing entries.
+    pub incomplete: bool,
+    /// UID of this cluster.
+    pub cluster: &'a str,
+    pub now: Timestamp,
+}
+
+/// Selects the snapshots to adopt and returns a report for every policy. `protection_of` returns the
+/// protection that users set on the discovered Snapshot with a given ID.
+#[must_use]
+pub fn decide<'a>(
+    inputs: &Inputs<'_>,
+    unowned: &[&'a ListedSnapshot],
+    protection_of: impl Fn(&str) -> Protection,
+    ambiguities: &Ambiguities,
+) -> (Vec<Adoptee<'a>>, Vec<PolicyReport>) {
+    let mut by_source: HashMap<&Source, Vec<&ListedSnapshot>> = HashMap::new();
+    for listed in unowned {
+        by_source.entry(&listed.source).or_default().push(listed);
+    }
+    let mut policies: HashMap<&Source, Vec<ObjectKey>> = HashMap::new();
+    for adopter in inputs.adopters {
+        policies.entry(&adopter.source).or_default().push(adopter.key());
+    }
+    let (mut adoptees, mut reports) = (Vec::new(), Vec::new());
+    for adopter in inputs.adopters {
+        let (key, matching) = (adopter.key(), &policies[&adopter.source]);
+        let ambiguity = ambiguities.about(&key, &adopter.source);
+        let (mut selected, mut contested, mut paused) = (Vec::new(), false, None);
+        for listed in candidates(
+            inputs,
+            by_source.get(&adopter.source).cloned().unwrap_or_default(),
+        ) {
+            let protection = protection_of(&listed.snapshot_id);
+            match evaluate(inputs, adopter, listed, matching.len() > 1, ambiguity.is_some()) {
+                Adoption::Adopt { policy, pinned } => selected.push(Adoptee {
+                    listed,
+                    policy: Arc::clone(&adopter.policy),
+                    deletion_policy: protection.with(to_api_policy(policy)),
+                    pinned: pinned || protection.pin,
+                }),
+                Adoption::Leave(SkipReason::Contested) => contested = true,
+                Adoption::Leave(SkipReason::Unknown) => {
+                    paused = ambiguity.or(Some(&PauseReason::JournalIncomplete))
+                }
+                Adoption::Leave(_) => {}
+            }
+        }
+        let pruned = pruned_immediately(inputs, adopter, &selected);
+        selected.retain(|adoptee| !pruned.contains(&adoptee.listed.snapshot_id));
+        let rivals = matching.iter().filter(|other| contested && **other != key);
+        reports.push(PolicyReport {
+            policy: Arc::clone(&adopter.policy),
+            adopted: selected.len(),
+            skipped: pruned.len(),
+            contested_with: rivals.map(ToString::to_string).collect(),
+            paused: paused.cloned(),
+        });
+        adoptees.extend(selected);
+    }
+    reports.dedup_by(merge_reports);
+    (adoptees, reports)
+}
+
+/// Adds `next` to `report` and returns true if both are about sources of the same policy.
+fn merge_reports(next: &mut PolicyReport, report: &mut PolicyReport) -> bool {
+    let same = Arc::ptr_eq(&next.policy, &report.policy);
+    if same {
+        report.adopted += next.adopted;
+        report.skipped += next.skipped;
+        report.contested_with.append(&mut next.contested_with);
+        report.paused = report.paused.take().or(next.paused.take());
+    }
+    same
+}
+
+/// Leaves out the untagged snapshots of a source that another cluster also backs up. They may be that cluster's history
+/// from before its migration to Holdfast.
+///
+/// Also leaves out inconsistent snapshots, which would displace good ones in retention.
+fn candidates<'a>(inputs: &Inputs<'_>, mut of_source: Vec<&'a ListedSnapshot>) -> Vec<&'a ListedSnapshot> {
+    if of_source
+        .iter()
+        .any(|listed| tagged(inputs, listed) == Tagged::OtherCluster)
+    {
+        of_source.retain(|listed| listed.cluster.is_some());
+    }
+    of_source.retain(|listed| !listed.inconsistent);
+    of_source
+}
+
+fn evaluate(
+    inputs: &Inputs<'_>,
+    adopter: &AdoptingPolicy,
+    listed: &ListedSnapshot,
+    contested: bool,
+    ambiguous: bool,
+) -> Adoption {
+    let tagged = tagged(inputs, listed);
+    let entry = inputs.journal.get(listed);
+    let journal_entry = if inputs.incomplete {
+        JournalEntry::Unreadable
+    } else {
+        entry
+            .as_ref()
+            .map_or(JournalEntry::Nothing, |entry| JournalEntry::Released {
+                policy: to_core_policy(entry.policy),
+                pinned: entry.pinned,
+            })
+    };
+    let found = Found {
+        tagged,
+        recorded: if ambiguous {
+            Recorded::Unknown
+        } else {
+            Recorded::Free
+        },
+        identity: identity(&listed.source),
+        journal_entry,
+        pinned: listed.pinned,
+        taken_since: taken_since(adopter, listed),
+        retained: cascade_was_scanned(inputs, listed) != Some(true)
+            && deleted_under_policy(
+                adopter,
+                listed,
+                tagged,
+                entry.as_ref().and_then(|entry| entry.policy_uid.as_deref()),
+            ),
+    };
+    let key = adopter.key();
+    let rules = Adopter {
+        namespace: &key.namespace,
+        identity: identity(&adopter.source),
+        shared: inputs.repository.key.namespace().is_none(),
+        // Resolving the policy's identity has checked that the pattern assigns it to this namespace.
+        grants_hostname: inputs.repository.identity_pattern.is_some(),
+        policy: to_core_policy(adopter.policy.spec.default_deletion_policy),
+        contested,
+    };
+    adopt(&found, &rules)
+}
+
+/// For a snapshot that a schedule cascade retained, whether an earlier scan has discovered it. Its policy adopts it only
+/// then, so that a schedule that is deleted repeatedly has the visible effect that the event announces. `None` if no
+/// policy adopts from the source, so that no second scan is needed.
+#[must_use]
+pub fn cascade_was_scanned(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Option<bool> {
+    let has_adopter = || {
+        inputs
+            .adopters
+            .iter()
+            .any(|adopter| adopter.source == listed.source)
+    };
+    let entry = inputs
+        .journal
+        .get(listed)
+        .filter(|entry| entry.cascade && has_adopter())?;
+    let catalog = inputs.repository.status.catalog.as_ref();
+    let last_scan = catalog.and_then(|catalog| catalog.last_scan_started_at);
+    Some(last_scan.is_some_and(|started| entry.is_older(started)))
+}
+
+/// Whether the snapshot's object was deleted during this policy's lifetime: either the journal says so, or
+/// this cluster took the snapshot after the policy was created.
+fn deleted_under_policy(
+    adopter: &AdoptingPolicy,
+    listed: &ListedSnapshot,
+    tagged: Tagged,
+    policy_uid: Option<&str>,
+) -> bool {
+    let taken_by_policy = tagged == Tagged::ThisCluster && taken_since(adopter, listed);
+    taken_by_policy || (policy_uid.is_some() && policy_uid == adopter.uid())
+}
+
+/// Whether the snapshot may have started after the policy was created.
+fn taken_since(adopter: &AdoptingPolicy, listed: &ListedSnapshot) -> bool {
+    let created = adopter.policy.metadata.creation_timestamp.as_ref();
+    created.is_none_or(|created| listed.start_time >= created.0)
+}
+
+/// Returns the IDs of the adoptees that retention would prune immediately.
+fn pruned_immediately(
+    inputs: &Inputs<'_>,
+    adopter: &AdoptingPolicy,
+    selected: &[Adoptee<'_>],
+) -> BTreeSet<String> {
+    if selected.is_empty() {
+        return BTreeSet::new();
+    }
+    let keep = adopter.policy.spec.retention.as_ref().map(retention::keep);
+    let mut all = retention::counted(&adopter.snapshots, inputs.now);
+    for entry in selected {
+        all.extend(retention::completed(
+            &adopted::view(inputs.repository, entry, inputs.now),
+            inputs.now,
+        ));
+    }
+    let pruned: BTreeSet<String> = retain(&all, keep.as_ref()).prune.into_iter().collect();
+    // The acknowledgement asks for these prunes. A prune that keeps the data would only be adopted again.
+    let may_prune = |entry: &Adoptee<'_>| {
+        entry.deletion_policy == DeletionPolicy::Delete
+            && tagged(inputs, entry.listed) == Tagged::ReplacedCluster
+    };
+    let ids = selected
+        .iter()
+        .filter(|entry| !may_prune(entry))
+        .map(|entry| entry.listed.snapshot_id.clone());
+    ids.filter(|id| pruned.contains(&adopted::uid(id))).collect()
+}
+
+fn tagged(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Tagged {
+    match &listed.cluster {
+        None => Tagged::Untagged,
+        Some(id) if id == inputs.cluster => Tagged::ThisCluster,
+        Some(id) if inputs.repository.replaced_clusters().contains(id) => Tagged::ReplacedCluster,
+        Some(_) => Tagged::OtherCluster,
+    }
+}
+
+fn identity(source: &Source) -> Identity<'_> {
+    Identity {
+        username: &source.username,
+        hostname: &source.hostname,
+        path: &source.path,
+    }
+}
+
+fn to_core_policy(policy: DeletionPolicy) -> Policy {
+    match policy {
+        DeletionPolicy::Delete => Policy::Delete,
+        DeletionPolicy::Retain => Policy::Retain,
+        DeletionPolicy::Orphan => Policy::Orphan,
+        DeletionPolicy::Unknown => Policy::Unknown,
+    }
+}
+
+fn to_api_policy(policy: Policy) -> DeletionPolicy {
+    match policy {
+        Policy::Delete => DeletionPolicy::Delete,
+        Policy::Orphan => DeletionPolicy::Orphan,
+        Policy::Retain | Policy::Unknown => DeletionPolicy::Retain,
+    }
+}

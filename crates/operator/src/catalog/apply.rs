@@ -1,0 +1,253 @@
+//! Executes the plan of a repository scan: updates, creates and deletes Snapshot objects, a few at a time.
+//!
+//! A failed write does not stop the others; it is reported in the repository's status and retried by the next scan. A
+//! policy's retention is paused while Snapshots are being created for it.
+
+use super::plan::{Plan, Scan, is_discovered};
+use super::write::{self, Change};
+use super::{MAX_FAILURES, migrated, pin_sync, policy_status, vanished};
+use crate::cache::keys::ObjectKey;
+use crate::cache::retention::is_adopting;
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use crate::repository_state::adoption::{self, Outcome};
+use crate::repository_state::journal::Journal;
+use crate::repository_state::scan::ScanSummary;
+use crate::repository_state::status;
+use futures::{FutureExt, StreamExt, stream};
+use holdfast_api::repository::ScanProgress;
+use holdfast_runtime::tasks::{CONCURRENCY, wait_until};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Number of objects between progress updates.
+const PROGRESS_INTERVAL: usize = 500;
+
+#[derive(Default)]
+struct Progress {
+    discovered: usize,
+    /// The policies whose retention this scan has paused.
+    policies: BTreeMap<ObjectKey, PolicyProgress>,
+    rescan: bool,
+    errors: Vec<String>,
+    not_attempted: usize,
+}
+
+#[derive(Default, Clone)]
+struct PolicyProgress {
+    adopted: Vec<ObjectKey>,
+    /// This or an interrupted scan may have created an object. Any write that was not rejected may have succeeded.
+    may_have_created: bool,
+    /// A discovered Snapshot was edited meanwhile, and the adopted one has yet to inherit its protection.
+    inheritance_pending: bool,
+}
+
+pub async fn apply(
+    ctx: &Context,
+    scan: &Scan<'_>,
+    plan: &Plan<'_>,
+    journal: &Journal<'_>,
+) -> Result<ScanSummary, Error> {
+    let mut progress = Progress {
+        discovered: plan.kept + plan.remove.len(),
+        rescan: plan.uncertain > 0,
+        ..Progress::default()
+    };
+    // Adoption triggers retention, which must already see new pins and vanished snapshots.
+    progress.update_existing(ctx, scan, plan).await?;
+    progress.pause_retention(ctx, scan.repository, plan).await?;
+    progress.write_objects(ctx, scan.repository, plan).await?;
+    progress.resume_retention(ctx, scan.repository, plan).await?;
+    for report in &plan.reports {
+        progress.rescan |= report.paused.as_ref().is_some_and(|pause| pause.is_transient());
+        let policy = progress.policies.get(&ObjectKey::of(&*report.policy));
+        let adopted = policy.map_or(0, |policy| policy.adopted.len());
+        progress.tolerate(policy_status::publish(ctx, report, adopted).await)?;
+    }
+    let mut managed: Vec<_> = scan.snapshots.iter().map(Arc::as_ref).collect();
+    managed.retain(|view| {
+        view.pinned_unique_id() == scan.repository.unique_id()
+            && view.metadata.deletion_timestamp.is_none()
+            && !is_discovered(view)
+    });
+    progress.tolerate(journal.expire(ctx, scan.started, scan.listing, &managed).await)?;
+    let (failed, skipped) = (progress.errors.len(), progress.not_attempted);
+    Ok(ScanSummary {
+        discovered: progress.discovered,
+        not_shown: plan.not_shown,
+        without_namespace: plan.without_namespace,
+        error: progress.errors.first().map(|first| {
+            format!(
+                "{failed} objects could not be written and {skipped} were not attempted. The scan will be \
+             repeated. First error: {first}"
+            )
+        }),
+        rescan: progress.rescan,
+    })
+}
+
+impl Progress {
+    /// Counts an error instead of returning it, unless leadership was lost.
+    fn tolerate<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
+        match &result {
+            Ok(_) => {}
+            Err(Error::NotLeader) => return Err(Error::NotLeader),
+            Err(error) => self.errors.push(error.to_string()),
+        }
+        Ok(result.ok())
+    }
+
+    async fn update_existing(
+        &mut self,
+        ctx: &Context,
+        scan: &Scan<'_>,
+        plan: &Plan<'_>,
+    ) -> Result<(), Error> {
+        let mut results = Vec::new();
+        for view in migrated::listed(scan) {
+            results.push(migrated::record(ctx, view, scan.unique_id).await);
+        }
+        for view in &plan.relisted {
+            results.push(pin_sync::clear_vanished(ctx, view).await);
+        }
+        for (view, listed) in &plan.pin_changes {
+            results.push(pin_sync::record(ctx, view, listed, scan.started).await);
+        }
+        for result in results {
+            match result {
+                Err(Error::Conflict) => self.rescan = true,
+                result => _ = self.tolerate(result)?,
+            }
+        }
+        let conflicts = vanished::mark(ctx, scan.repository, &vanished::missing(scan)).await;
+        self.rescan |= self.tolerate(conflicts)? > Some(0);
+        Ok(())
+    }
+
+    async fn pause_retention(
+        &mut self,
+        ctx: &Context,
+        view: &RepositoryView,
+        plan: &Plan<'_>,
+    ) -> Result<(), Error> {
+        let policies: BTreeMap<_, _> = plan
+            .adopt
+            .iter()
+            .map(|a| (a.policy(), &a.adoptee.policy))
+            .collect();
+        for (key, policy) in policies {
+            match self
+                .tolerate(adoption::begin(ctx, policy, &view.key).await)?
+                .flatten()
+            {
+                Some(before) => self.policies.entry(key).or_default().may_have_created = is_adopting(&before),
+                None => self.rescan = true,
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_objects(
+        &mut self,
+        ctx: &Context,
+        view: &RepositoryView,
+        plan: &Plan<'_>,
+    ) -> Result<(), Error> {
+        let mut writes = Vec::new();
+        for removal in &plan.remove {
+            writes.push(write::remove(ctx, removal).map(|r| (None, r)).boxed());
+        }
+        for planned in &plan.adopt {
+            let policy = planned.policy();
+            if self.policies.contains_key(&policy) {
+                writes.push(
+                    write::adopt(ctx, view, planned)
+                        .map(|r| (Some(policy), r))
+                        .boxed(),
+                );
+            }
+        }
+        for (object, listed) in &plan.complete {
+            writes.push(
+                write::complete(ctx, view, &**object, listed)
+                    .map(|r| (None, r))
+                    .boxed(),
+            );
+        }
+        for (key, listed) in &plan.create {
+            writes.push(write::create(ctx, view, key, listed).map(|r| (None, r)).boxed());
+        }
+        let (total, mut done, earlier_errors) = (writes.len(), 0, self.errors.len());
+        let mut results = stream::iter(writes).buffer_unordered(CONCURRENCY);
+        while let Some((policy, result)) = results.next().await {
+            done += 1;
+            self.count(policy, result)?;
+            if self.errors.len() - earlier_errors >= MAX_FAILURES {
+                // Requests in flight may still succeed.
+                self.policies.values_mut().for_each(|p| p.may_have_created = true);
+                break;
+            }
+            if total > PROGRESS_INTERVAL && done % PROGRESS_INTERVAL == 0 {
+                let (done, total) = (done as i64, total as i64);
+                status::update_latest(ctx, view, |status| {
+                    status.catalog.get_or_insert_default().progress = Some(ScanProgress { done, total });
+                })
+                .await?;
+            }
+        }
+        self.not_attempted = total - done;
+        Ok(())
+    }
+
+    fn count(&mut self, policy: Option<ObjectKey>, result: Result<Change, Error>) -> Result<(), Error> {
+        if let Some(policy) = policy.and_then(|key| self.policies.get_mut(&key)) {
+            policy.may_have_created |= !result.as_ref().is_err_and(Error::is_rejection);
+            if let Ok(Change::Adopted { key, replaced }) = &result {
+                policy.adopted.push(key.clone());
+                policy.inheritance_pending |= !replaced;
+            }
+        }
+        match self.tolerate(result)? {
+            Some(Change::Discovered) => self.discovered += 1,
+            Some(Change::Removed) => self.discovered -= 1,
+            Some(Change::Postponed) => self.rescan = true,
+            Some(Change::Adopted { .. }) | None => {}
+        }
+        Ok(())
+    }
+
+    /// Also covers policies that an interrupted scan left paused.
+    async fn resume_retention(
+        &mut self,
+        ctx: &Context,
+        view: &RepositoryView,
+        plan: &Plan<'_>,
+    ) -> Result<(), Error> {
+        let mut keys: BTreeSet<_> = self.policies.keys().cloned().collect();
+        for policy in ctx.cache.policies_naming(&view.key) {
+            keys.extend(is_adopting(&policy).then(|| ObjectKey::of(&*policy)));
+        }
+        for key in keys {
+            let progress = self.policies.get(&key).cloned().unwrap_or_default();
+            let planned = plan.adopt.iter().filter(|a| a.policy() == key).count();
+            let outcome = if self.policies.contains_key(&key) && !progress.may_have_created {
+                Some(Outcome::NothingCreated)
+            } else if progress.adopted.len() == planned && !progress.inheritance_pending {
+                Some(Outcome::Created)
+            } else {
+                let policy = ctx.cache.policy(&key);
+                let overdue = policy.is_some_and(|p| adoption::is_overdue(&p, ctx.clock.now()));
+                overdue.then_some(Outcome::Created)
+            };
+            // Retention reads the cache, so the cache must have every adopted Snapshot first.
+            let cached = |key: &ObjectKey| ctx.cache.snapshot(key).is_some_and(|s| s.snapshot_id().is_some());
+            match outcome {
+                Some(outcome) if wait_until(10, || progress.adopted.iter().all(cached)).await => {
+                    self.tolerate(adoption::finish(ctx, &key, Some(&view.key), outcome).await)?;
+                }
+                _ => self.rescan = true,
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,38 @@
+//! Records the repository's unique ID in Snapshots that Kopiur created, once a listing shows their data there.
+//!
+//! Kopiur records no unique ID. Without it, retention would treat these Snapshots as a separate history that new
+//! backups never displace, and a scan could not report their data as missing.
+
+use super::plan::{Scan, is_discovered};
+use crate::cache::views::SnapshotView;
+use crate::context::{Context, Error};
+use crate::repository_state::snapshot_status;
+use holdfast_protocol::work::Source;
+use std::collections::HashMap;
+
+/// Returns the Snapshots of this repository object that have no unique ID and whose data is listed.
+pub fn listed<'a>(scan: &Scan<'a>) -> Vec<&'a SnapshotView> {
+    let sources: HashMap<&str, &Source> = scan
+        .listing
+        .iter()
+        .map(|l| (l.snapshot_id.as_str(), &l.source))
+        .collect();
+    let mut views: Vec<&SnapshotView> = scan.snapshots.iter().map(|view| &**view).collect();
+    views.retain(|view| {
+        let listed = view.snapshot_id().and_then(|id| sources.get(id));
+        view.pinned_unique_id().is_none()
+            && view.metadata.deletion_timestamp.is_none()
+            && !is_discovered(view)
+            && view.recorded_repository().as_ref() == Some(&scan.repository.key)
+            && listed.is_some_and(|source| view.source().as_ref() == Some(*source))
+    });
+    views
+}
+
+/// Writes the unique ID to the status. Fails with a conflict if the object has changed.
+pub async fn record(ctx: &Context, view: &SnapshotView, unique_id: &str) -> Result<(), Error> {
+    snapshot_status::update(ctx, view, |status| {
+        status.resolved.get_or_insert_default().unique_id = Some(unique_id.to_owned());
+    })
+    .await
+}

@@ -1,0 +1,271 @@
+//! Synchronizes Snapshot objects with the list of snapshots that a scan Job found in the repository (the catalog).
+//!
+//! A snapshot without an object is either adopted by the SnapshotPolicy that backs up the same source, or shown as a
+//! read-only Snapshot with origin `discovered`. An object whose snapshot is missing is marked Vanished
+//! (`docs/design/retention.md#catalog`). A scan never deletes data, a failed scan changes no Snapshot, and the next
+//! scan completes whatever an interrupted one began.
+
+mod adopt;
+#[cfg(test)]
+mod adopt_tests;
+mod adopted;
+mod apply;
+mod discovered;
+mod index;
+mod migrated;
+mod other_clusters;
+mod pin_sync;
+mod plan;
+mod policy_status;
+mod reappeared;
+#[cfg(test)]
+mod tests;
+mod vanished;
+mod write;
+
+use crate::cache::Term;
+use crate::cache::views::RepositoryView;
+use crate::cache::{CachedNamespace, identity, recycle_bin};
+use crate::context::{Context, Error};
+use crate::repository_state::access::allows;
+use crate::repository_state::batch_log::BatchLog;
+use crate::repository_state::journal::Journal;
+use crate::repository_state::scan::{self, ScanRequest, ScanSummary};
+use crate::repository_state::{status, usage, verification};
+use holdfast_api::catalog::ForeignSnapshots;
+use holdfast_api::repository::{RepositoryStatus, StorageStats};
+use holdfast_core::identity::SourceIdentity;
+use holdfast_core::reasons::Reason;
+use holdfast_protocol::chunks::ListedSnapshot;
+use jiff::Timestamp;
+use plan::{Limits, Scan};
+
+/// After this many failed writes, the remaining ones are left for the next scan.
+const MAX_FAILURES: usize = 50;
+
+/// Applies the complete listing of a scan Job created at `started`. After an error the scan must be repeated. A corrupt
+/// ConfigMap is recorded as a failed scan, so that the repository's status names the ConfigMap.
+pub async fn apply_listing(
+    ctx: &Context,
+    view: &RepositoryView,
+    started: Timestamp,
+    request: &ScanRequest,
+    listing: &[ListedSnapshot],
+) -> Result<(), Error> {
+    match synchronize(ctx, view, started, request, listing).await {
+        Err(error @ Error::Corrupt { .. }) => record_failure(ctx, view, request, &error.to_string()).await,
+        result => result,
+    }
+}
+
+async fn synchronize(
+    ctx: &Context,
+    view: &RepositoryView,
+    started: Timestamp,
+    request: &ScanRequest,
+    listing: &[ListedSnapshot],
+) -> Result<(), Error> {
+    let unique_id = view.unique_id().unwrap_or_default();
+    let log = BatchLog::load(ctx, unique_id).await?;
+    let snapshots = recycle_bin::with_entries(&ctx.cache, view, || {
+        let mut snapshots = ctx.cache.snapshots_with(related(unique_id, listing));
+        // A tenant can set any label, and can make a backup to its own repository report any snapshot ID.
+        let queue = ctx.cache.queue_of(&view.key);
+        snapshots.retain(|s| {
+            (s.snapshot_id().is_some() && ctx.cache.could_belong_to(s, &queue))
+                || !ctx.cache.is_outsider(&queue, &s.key().namespace)
+        });
+        snapshots
+    });
+    // After reading the cache: an object that is gone from the cache is already in the journal.
+    let mut journal = Journal::load(ctx, view).await?;
+    let mut adopters = adopt::adopters(&ctx.cache, view);
+    adopters.retain(|a| {
+        may_use(
+            ctx,
+            view,
+            a.policy.metadata.namespace.as_deref().unwrap_or_default(),
+        )
+    });
+    let reappeared = reappeared::find(
+        listing,
+        &log.deleted_before(started),
+        &snapshots,
+        &journal.entries,
+    );
+    if !reappeared.is_empty() {
+        reappeared::retain(ctx, view, &reappeared, &adopters).await?;
+        journal = Journal::load(ctx, view).await?;
+    }
+    let scan = Scan {
+        repository: view,
+        unique_id,
+        started,
+        listing,
+        snapshots: &snapshots,
+        in_flight: &log.in_flight_since(started),
+        limits: Limits::of(
+            view.spec.catalog.as_ref().and_then(|c| c.retain.as_ref()),
+            started,
+        ),
+        adoption: adopt::Inputs {
+            repository: view,
+            adopters: &adopters,
+            journal: &journal.entries,
+            incomplete: journal.is_incomplete(),
+            cluster: &ctx.cluster,
+            now: ctx.clock.now(),
+        },
+    };
+    let plan = plan::plan(&scan, |listed| namespace_for(ctx, view, listed));
+    let mut summary = apply::apply(ctx, &scan, &plan, &journal).await?;
+    if plan.without_namespace
+        > listing
+            .iter()
+            .filter(|listed| is_ignored(ctx, view, listed))
+            .count()
+    {
+        warn_unplaced(ctx, view, plan.without_namespace).await;
+    }
+    let other_clusters = other_clusters::report(ctx, view, listing).await;
+    let all_recorded_at = summary.is_all_recorded().then_some(started);
+    if let Err(error) = usage::listed(ctx, view, started, listing, |listed| {
+        namespace_for(ctx, view, listed)
+    })
+    .await
+    {
+        tracing::warn!(repository = %view.key, %error, "cannot update quota usage; the scan will be repeated");
+        summary.rescan = true;
+    }
+    status::update_latest(ctx, view, |status| {
+        let now = ctx.clock.now();
+        status.storage_stats = Some(storage_stats(status, listing, now));
+        record_scan(status, request, Ok(summary.clone()), now);
+        let catalog = status.catalog.get_or_insert_default();
+        catalog.other_clusters.clone_from(&other_clusters);
+        catalog.next_deletion_check_at = verification::next_scan(ctx, view, &log, Some(started), now);
+        catalog.last_scan_started_at = Some(started);
+        journal.report(status, all_recorded_at, now);
+    })
+    .await?;
+    journal.clear_gap(ctx, all_recorded_at).await
+}
+
+/// Selects the Snapshots that may be in this repository, and the Snapshots that the listing refers to.
+fn related<'a>(unique_id: &'a str, listing: &'a [ListedSnapshot]) -> Vec<Term<'a>> {
+    let mut terms = vec![Term::UniqueId(Some(unique_id)), Term::UniqueId(None)];
+    for listed in listing {
+        terms.push(Term::SnapshotId(&listed.snapshot_id));
+        terms.extend(listed.snapshot_uid.as_deref().map(Term::Uid));
+    }
+    terms
+}
+
+/// Records a scan that produced no complete listing.
+pub async fn record_failure(
+    ctx: &Context,
+    view: &RepositoryView,
+    request: &ScanRequest,
+    error: &str,
+) -> Result<(), Error> {
+    let now = ctx.clock.now();
+    status::update_latest(ctx, view, |s| record_scan(s, request, Err(error.to_owned()), now)).await
+}
+
+fn record_scan(
+    status: &mut RepositoryStatus,
+    request: &ScanRequest,
+    result: Result<ScanSummary, String>,
+    now: Timestamp,
+) {
+    let catalog = status.catalog.take().unwrap_or_default();
+    status.catalog = Some(scan::after_scan(catalog, request, &result, now));
+}
+
+fn storage_stats(status: &RepositoryStatus, listing: &[ListedSnapshot], now: Timestamp) -> StorageStats {
+    let sizes = listing.iter().filter_map(|listed| listed.size_bytes);
+    StorageStats {
+        index_blob_count: status
+            .storage_stats
+            .as_ref()
+            .and_then(|stats| stats.index_blob_count),
+        snapshot_count: i64::try_from(listing.len()).ok(),
+        total_size: i64::try_from(sizes.fold(0, u64::saturating_add)).ok(),
+        last_observed_at: Some(now),
+    }
+}
+
+/// Warns only when the number changes, because other clusters' snapshots may never have a namespace here.
+async fn warn_unplaced(ctx: &Context, view: &RepositoryView, count: usize) {
+    let before = view
+        .status
+        .catalog
+        .as_ref()
+        .and_then(|c| c.without_namespace_count);
+    if count > 0 && before != i64::try_from(count).ok() && view.allowed.is_some() {
+        let note = format!(
+            "{count} snapshots have no Snapshot object because the namespace named by their hostname does \
+             not exist or may not use this repository. Their data is kept. Create the namespace or add it \
+             to spec.allowedNamespaces, then request a scan by changing the repository's \
+             catalog-scan-requested-at annotation."
+        );
+        ctx.events
+            .warn(view, Reason::DiscoveredSnapshotUnplaced, &note, "PlaceSnapshot")
+            .await;
+    }
+}
+
+/// Whether `foreignSnapshots: Ignore` applies, because the hostname has another cluster's suffix.
+fn is_ignored(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> bool {
+    let mode = view.spec.catalog.as_ref().and_then(|c| c.foreign_snapshots);
+    let own = view
+        .spec
+        .identity_defaults
+        .as_ref()
+        .and_then(|d| d.cluster.as_deref());
+    let suffix = listed.source.hostname.rsplit_once('.').map(|(_, suffix)| suffix);
+    mode == Some(ForeignSnapshots::Ignore)
+        && listed.cluster.as_ref() != Some(&ctx.cluster)
+        && own.zip(suffix).is_some_and(|(own, suffix)| own != suffix)
+}
+
+/// The namespace for a discovered Snapshot: the Repository's own or, for a ClusterRepository, the one in the hostname,
+/// or else `fallbackNamespace`.
+fn namespace_for(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> Option<String> {
+    if is_ignored(ctx, view, listed) {
+        return None;
+    }
+    let named = SourceIdentity {
+        username: listed.source.username.clone(),
+        hostname: listed.source.hostname.clone(),
+    };
+    let assigned = identity::assigned_namespace(&ctx.cache, view, &named);
+    let name = if let Some(assigned) = assigned.as_deref() {
+        assigned
+    } else if listed.cluster.as_ref() == Some(&ctx.cluster) {
+        identity::recorded_namespace_of(view, &listed.source.hostname)
+    } else {
+        identity::namespace_of(view, &listed.source.hostname)
+    };
+    let fallback = view
+        .spec
+        .catalog
+        .as_ref()
+        .and_then(|c| c.fallback_namespace.as_deref());
+    let mut candidates = std::iter::once(name).chain(fallback);
+    candidates
+        .find(|name| may_use(ctx, view, name))
+        .map(str::to_owned)
+}
+
+/// Whether the namespace is active and allowed to use the repository.
+fn may_use(ctx: &Context, view: &RepositoryView, namespace: &str) -> bool {
+    let allowed = match &view.allowed {
+        None => view.key.namespace() == Some(namespace),
+        Some(allowed) => {
+            let labels = ctx.cache.namespace_view(namespace).map(|n| n.labels);
+            allows(allowed, namespace, &labels.unwrap_or_default())
+        }
+    };
+    allowed && ctx.cache.namespace(namespace) == CachedNamespace::Live
+}

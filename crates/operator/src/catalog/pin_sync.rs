@@ -1,0 +1,125 @@
+//! Copies pins and changed snapshot IDs from a repository listing to the status of Snapshot objects, so that
+//! retention respects pins set with other tools.
+//!
+//! Pinning changes a snapshot's ID; [`holdfast_core::pins::resolve_id`] finds the new one. The result of a pin
+//! Job that finished after the scan started takes precedence. Terminating objects are skipped because the
+//! delete Job resolves their IDs by the same rule.
+
+use super::plan::{Scan, is_discovered};
+use crate::cache::views::SnapshotView;
+use crate::context::{Context, Error};
+
+use crate::repository_state::snapshot_status::{
+    self, listed_again, observed_pin, pin_is_older_than, pin_result_lost_at, record_pin,
+};
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_core::pins::{Found, Recorded, Seen, resolve_id};
+use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::work::Source;
+use jiff::Timestamp;
+use std::cell::OnceCell;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+/// Returns the Snapshots whose pin or ID differs from the listing.
+#[must_use]
+pub fn changes<'a>(scan: &Scan<'a>) -> Vec<(Arc<SnapshotView>, &'a ListedSnapshot)> {
+    let by_id: HashMap<&str, &'a ListedSnapshot> = scan
+        .listing
+        .iter()
+        .map(|entry| (entry.snapshot_id.as_str(), entry))
+        .collect();
+    // Built lazily: an unlisted ID is rare.
+    let by_source = OnceCell::new();
+    let by_source = || {
+        by_source.get_or_init(|| {
+            let mut by_source: HashMap<&Source, Vec<&ListedSnapshot>> = HashMap::new();
+            for entry in scan.listing {
+                by_source.entry(&entry.source).or_default().push(entry);
+            }
+            by_source
+        })
+    };
+    let objects = || scan.snapshots.iter().filter(|view| !is_discovered(view));
+    let recorded: HashSet<&str> = objects().filter_map(|view| view.snapshot_id()).collect();
+    let uids: HashSet<&str> = objects().map(|view| view.uid()).collect();
+    objects()
+        .filter(|view| listing_applies(view, scan))
+        .filter_map(|view| {
+            let id = view.snapshot_id()?;
+            let listed = match by_id.get(id) {
+                Some(listed) => *listed,
+                None => {
+                    let identity = Recorded {
+                        uid: view.uid(),
+                        id,
+                        start: view.status.as_ref()?.timing.as_ref()?.start_time,
+                        cluster: scan.adoption.cluster,
+                    };
+                    let same = by_source().get(&view.source()?)?.iter().map(|entry| Found {
+                        id: &entry.snapshot_id,
+                        start: entry.start_time,
+                        cluster: entry.cluster.as_deref(),
+                        of: entry.snapshot_uid.as_deref().map(|uid| (uid, uids.contains(uid))),
+                        recorded: recorded.contains(entry.snapshot_id.as_str()),
+                    });
+                    by_id.get(resolve_id(&identity, same)?)?
+                }
+            };
+            differs(view, listed).then(|| (Arc::clone(view), listed))
+        })
+        .collect()
+}
+
+/// Whether the listing is of the object's repository and newer than its pin status.
+fn listing_applies(view: &SnapshotView, scan: &Scan<'_>) -> bool {
+    view.metadata.deletion_timestamp.is_none()
+        && view.phase() == Some(SnapshotPhase::Succeeded)
+        && view.pinned_unique_id() == Some(scan.unique_id)
+        && pin_is_older_than(view, scan.started)
+}
+
+fn differs(view: &SnapshotView, listed: &ListedSnapshot) -> bool {
+    view.snapshot_id() != Some(listed.snapshot_id.as_str())
+        || observed_pin(view) != listed_pin(listed)
+        || pin_result_lost_at(view).is_some()
+}
+
+fn listed_pin(listed: &ListedSnapshot) -> Seen {
+    Seen {
+        pinned: listed.pinned,
+        set_by_operator: listed.pin_is_ours,
+    }
+}
+
+/// Writes the listed ID and pin to the status. Fails with a conflict if the object has changed.
+pub async fn record(
+    ctx: &Context,
+    view: &SnapshotView,
+    listed: &ListedSnapshot,
+    started: Timestamp,
+) -> Result<(), Error> {
+    let now = ctx.clock.now();
+    let generation = view.metadata.generation;
+    if view.snapshot_id() != Some(listed.snapshot_id.as_str()) {
+        tracing::info!(
+            snapshot = %view.key(), recorded = view.snapshot_id().unwrap_or_default(), now = listed.snapshot_id,
+            "recording the snapshot's new ID"
+        );
+    }
+    snapshot_status::update(ctx, view, |status| {
+        let id = &listed.snapshot_id;
+        record_pin(status, id, listed_pin(listed), started, generation, now);
+        listed_again(status, generation, now);
+    })
+    .await
+}
+
+/// Clears the Vanished condition. Fails with a conflict if the object has changed.
+pub async fn clear_vanished(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
+    let now = ctx.clock.now();
+    snapshot_status::update(ctx, view, |status| {
+        listed_again(status, view.metadata.generation, now);
+    })
+    .await
+}

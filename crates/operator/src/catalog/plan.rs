@@ -1,0 +1,231 @@
+//! Compares a complete repository listing with the Snapshot objects and plans which objects to create, adopt
+//! or delete. The plan never changes data in the repository.
+//!
+//! A read-only `discovered` Snapshot is created for each snapshot that no object records or may yet record.
+//! It is deleted only if it predates the scan and its snapshot is unlisted, outside the limits, or recorded
+//! by another object.
+
+use super::adopt::{self, Adoptee, PolicyReport};
+use super::index::Index;
+use super::{discovered, pin_sync};
+use crate::cache::keys::ObjectKey;
+use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::repository_state::snapshot_status::{pin_is_older_than, pin_result_lost_at};
+use holdfast_api::names;
+use holdfast_api::repository::CatalogRetain;
+use holdfast_api::shared::Origin;
+use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::work::Source;
+use jiff::{SignedDuration, Timestamp};
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+/// Inputs of the plan.
+pub struct Scan<'a> {
+    pub repository: &'a RepositoryView,
+    pub unique_id: &'a str,
+    /// When the listing Job was created.
+    pub started: Timestamp,
+    pub listing: &'a [ListedSnapshot],
+    /// The Snapshot objects that may refer to this repository or to a listed snapshot.
+    pub snapshots: &'a [Arc<SnapshotView>],
+    /// IDs that a delete Job may have deleted since the scan started.
+    pub in_flight: &'a HashSet<String>,
+    pub limits: Limits,
+    pub adoption: adopt::Inputs<'a>,
+}
+
+/// Limits on discovered Snapshot objects (`spec.catalog.retain`). Data outside the limits stays in the
+/// repository.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Limits {
+    /// Maximum number for each user, host and path; the newest win.
+    pub per_identity: Option<usize>,
+    /// Earliest start time.
+    pub oldest: Option<Timestamp>,
+}
+
+impl Limits {
+    #[must_use]
+    pub fn of(retain: Option<&CatalogRetain>, started: Timestamp) -> Self {
+        let Some(CatalogRetain {
+            per_identity,
+            max_age_days,
+        }) = retain
+        else {
+            return Self::default();
+        };
+        let age = |days: u32| SignedDuration::from_hours(24 * i64::from(days));
+        Self {
+            per_identity: per_identity.map(|n| usize::try_from(n).unwrap_or(usize::MAX)),
+            // An age that overflows excludes nothing.
+            oldest: max_age_days.and_then(|days| started.checked_sub(age(days)).ok()),
+        }
+    }
+
+    /// Returns the IDs outside the limits.
+    pub(super) fn excluded<'a>(
+        self,
+        candidates: impl Iterator<Item = &'a ListedSnapshot>,
+    ) -> HashSet<&'a str> {
+        let mut of: HashMap<&Source, Vec<&ListedSnapshot>> = HashMap::new();
+        for listed in candidates {
+            of.entry(&listed.source).or_default().push(listed);
+        }
+        let mut excluded = HashSet::new();
+        for mut same in of.into_values() {
+            // Break ties by ID so that every scan gives the same result.
+            same.sort_by(|a, b| (b.start_time, &a.snapshot_id).cmp(&(a.start_time, &b.snapshot_id)));
+            for (n, listed) in same.into_iter().enumerate() {
+                let one_too_many = self.per_identity.is_some_and(|limit| n >= limit);
+                let too_old = self.oldest.is_some_and(|oldest| listed.start_time < oldest);
+                if one_too_many || too_old {
+                    excluded.insert(listed.snapshot_id.as_str());
+                }
+            }
+        }
+        excluded
+    }
+}
+
+/// The changes that a scan makes to Snapshot objects.
+#[derive(Debug, Default)]
+pub struct Plan<'a> {
+    /// Discovered Snapshots to create.
+    pub create: Vec<(ObjectKey, &'a ListedSnapshot)>,
+    /// Discovered Snapshots that still need their status.
+    pub complete: Vec<(Arc<SnapshotView>, &'a ListedSnapshot)>,
+    pub adopt: Vec<PlannedAdoption<'a>>,
+    /// The adoption result for each policy.
+    pub reports: Vec<PolicyReport>,
+    /// Discovered Snapshots to delete.
+    pub remove: Vec<Removal>,
+    /// Snapshots whose Vanished condition must be cleared.
+    pub relisted: Vec<Arc<SnapshotView>>,
+    /// Snapshots whose pin or ID has changed.
+    pub pin_changes: Vec<(Arc<SnapshotView>, &'a ListedSnapshot)>,
+    /// Number of unchanged discovered Snapshots.
+    pub kept: usize,
+    /// Number of snapshots outside the limits.
+    pub not_shown: usize,
+    /// Number of snapshots without a usable namespace.
+    pub without_namespace: usize,
+    /// Number of snapshots left for the next scan.
+    pub uncertain: usize,
+}
+
+/// One planned adoption.
+#[derive(Debug)]
+pub struct PlannedAdoption<'a> {
+    pub adoptee: Adoptee<'a>,
+    /// The object left without a status by an interrupted adoption.
+    pub unfinished: Option<Arc<SnapshotView>>,
+    /// The discovered Snapshot to delete afterwards.
+    pub discovered: Option<Arc<SnapshotView>>,
+}
+
+impl PlannedAdoption<'_> {
+    #[must_use]
+    pub fn policy(&self) -> ObjectKey {
+        ObjectKey::of(self.adoptee.policy.as_ref())
+    }
+}
+
+/// A discovered Snapshot to delete.
+#[derive(Debug)]
+pub struct Removal {
+    pub discovered: Arc<SnapshotView>,
+    /// The object that now records the snapshot and inherits the pin and skip annotation.
+    pub successor: Option<Arc<SnapshotView>>,
+}
+
+/// Whether the object is a discovered Snapshot according to its label and, if present, its status.
+#[must_use]
+pub fn is_discovered(view: &SnapshotView) -> bool {
+    let origin = view.status.as_ref().and_then(|s| s.origin);
+    view.label(names::ORIGIN_LABEL) == Some(Origin::Discovered.as_str())
+        && matches!(origin, None | Some(Origin::Discovered))
+}
+
+/// Computes the plan. `namespace_for` returns the namespace for a discovered Snapshot, if there is one.
+#[must_use]
+pub fn plan<'a>(scan: &Scan<'a>, namespace_for: impl Fn(&ListedSnapshot) -> Option<String>) -> Plan<'a> {
+    let mut index = Index::new(scan);
+    let mut seen = HashSet::new();
+    let mut unowned: Vec<_> = scan.listing.iter().collect();
+    unowned.retain(|listed| {
+        let id = listed.snapshot_id.as_str();
+        seen.insert(id) && !index.has_object(id) && !index.may_be_recorded(listed)
+    });
+    let mut adoptable = unowned.clone();
+    adoptable.retain(|listed| !scan.in_flight.contains(&listed.snapshot_id));
+    let protection = |id: &str| index.protection(id);
+    let (adoptees, reports) = adopt::decide(&scan.adoption, &adoptable, protection, &index.ambiguities);
+    let adopted: HashSet<&str> = adoptees.iter().map(|a| a.listed.snapshot_id.as_str()).collect();
+    let adoptions = adoptees.into_iter().map(|a| index.adopting(scan.repository, a));
+    let mut plan = Plan {
+        adopt: adoptions.collect(),
+        reports,
+        ..Plan::default()
+    };
+    index.apply_limits(scan, &adopted);
+    for listed in unowned {
+        let id = listed.snapshot_id.as_str();
+        if !adopted.contains(id) && adopt::cascade_was_scanned(&scan.adoption, listed) == Some(false) {
+            plan.uncertain += 1;
+        }
+        if adopted.contains(id) || index.is_recorded(id) {
+            continue;
+        }
+        if index.excluded.contains(id) {
+            plan.not_shown += 1;
+        } else if scan.in_flight.contains(id) {
+            plan.uncertain += 1;
+        } else if let Some(view) = index.unfinished.get(discovered::label(id).as_str()) {
+            plan.complete.push((Arc::clone(view), listed));
+        } else if let Some(namespace) = namespace_for(listed) {
+            let name = discovered::name(scan.repository, id);
+            plan.create.push((ObjectKey::new(namespace, name), listed));
+        } else {
+            plan.without_namespace += 1;
+        }
+    }
+    plan.add_updates(scan, &index);
+    plan.add_removals(scan, &index, &adopted);
+    plan
+}
+
+impl<'a> Plan<'a> {
+    fn add_updates(&mut self, scan: &Scan<'a>, index: &Index<'a>) {
+        // The listing may predate a pin Job whose result was lost; only a later scan can resolve the ID.
+        let unresolved = scan.snapshots.iter().filter(|view| {
+            view.metadata.deletion_timestamp.is_none()
+                && view.pinned_unique_id() == Some(scan.unique_id)
+                && pin_result_lost_at(view).is_some()
+                && !pin_is_older_than(view, scan.started)
+        });
+        self.uncertain += unresolved.count();
+        self.pin_changes = pin_sync::changes(scan);
+        // Recording a pin change also clears Vanished.
+        let changed: HashSet<&str> = self.pin_changes.iter().map(|(view, _)| view.uid()).collect();
+        self.relisted.clone_from(&index.relisted);
+        self.relisted.retain(|view| !changed.contains(view.uid()));
+    }
+
+    fn add_removals(&mut self, scan: &Scan<'a>, index: &Index<'a>, adopted: &HashSet<&str>) {
+        for view in &index.discovered {
+            // The adoption deletes this object.
+            if view.snapshot_id().is_some_and(|id| adopted.contains(id)) {
+                continue;
+            }
+            let created = view.metadata.creation_timestamp.as_ref();
+            let obsolete = index.is_obsolete(view);
+            if created.is_some_and(|t| t.0 < scan.started) && (obsolete || index.is_excluded(view)) {
+                self.not_shown += usize::from(!obsolete);
+                self.remove.push(index.removing(view));
+            } else if view.status.is_some() {
+                self.kept += 1;
+            }
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Reports in each SnapshotPolicy's status and events whether it adopted snapshots that a scan found in the
+//! repository, and if not, why. Only changes are written.
+
+use super::adopt::{PauseReason, PolicyReport};
+use crate::cache::keys::ObjectKey;
+use crate::context::{Context, Error};
+use crate::repository_state::adoption::update_policy;
+use holdfast_api::policy::SnapshotPolicyStatus;
+use holdfast_api::{SnapshotPolicy, conditions};
+use holdfast_core::reasons::Reason;
+use jiff::Timestamp;
+use kube::runtime::events::EventType;
+
+/// Updates the policy's status and emits events. `adopted` is the number of Snapshots created for it.
+pub async fn publish(ctx: &Context, report: &PolicyReport, adopted: usize) -> Result<(), Error> {
+    let (policy, now) = (&*report.policy, ctx.clock.now());
+    if adopted > 0 {
+        let note =
+            format!("{adopted} snapshots in the repository match this policy's source and were adopted.");
+        event(ctx, policy, Reason::SnapshotsAdopted, &note, "ReviewAdoption").await;
+    }
+    let updated = |status: &SnapshotPolicyStatus| with_report(status.clone(), report, now);
+    let cached = policy.status.clone().unwrap_or_default();
+    if updated(&cached) == cached {
+        return Ok(());
+    }
+    let same = |latest: &SnapshotPolicy| latest.metadata.uid == policy.metadata.uid;
+    if let Some(latest) = update_policy(ctx, &ObjectKey::of(policy), same, |s| *s = updated(s)).await? {
+        let before = latest.status.clone().unwrap_or_default();
+        emit_events(ctx, &latest, &before, &updated(&before)).await;
+    }
+    Ok(())
+}
+
+async fn event(ctx: &Context, policy: &SnapshotPolicy, reason: Reason, note: &str, action: &str) {
+    let _ = ctx
+        .events
+        .publish(policy, EventType::Normal, reason, note, action)
+        .await;
+}
+
+/// Returns the status with the report applied.
+#[must_use]
+pub fn with_report(
+    mut status: SnapshotPolicyStatus,
+    report: &PolicyReport,
+    now: Timestamp,
+) -> SnapshotPolicyStatus {
+    let skipped = i64::try_from(report.skipped).ok().filter(|n| *n > 0);
+    if skipped.is_some() || status.adoption.is_some() {
+        status.adoption.get_or_insert_default().skipped_by_retention = skipped;
+    }
+    let generation = report.policy.metadata.generation;
+    let list = &mut status.conditions;
+    let kind = conditions::ADOPTION_CONFLICT;
+    if !report.contested_with.is_empty() {
+        let others: Vec<&str> = report.contested_with.iter().map(String::as_str).collect();
+        let message = format!(
+            "Existing snapshots in the repository are not adopted because they match both this policy \
+             and {}. Set spec.adoption: Ignore on all but one of these policies.",
+            others.join(", ")
+        );
+        conditions::set(
+            list,
+            kind,
+            true,
+            Reason::IdentityConflict,
+            &message,
+            generation,
+            now,
+        );
+    } else if conditions::is_true(list, kind) {
+        let message = "No other policy matches the snapshots that this policy can adopt.";
+        conditions::set(list, kind, false, Reason::AsExpected, message, generation, now);
+    }
+    let kind = conditions::ADOPTION_HELD;
+    if let Some(paused) = &report.paused {
+        let (reason, message) = (Reason::AdoptionHeld, pause_message(paused));
+        conditions::set(list, kind, true, reason, &message, generation, now);
+    } else if conditions::is_true(list, kind) {
+        let message = "Adoption of existing snapshots is not paused.";
+        conditions::set(list, kind, false, Reason::AsExpected, message, generation, now);
+    }
+    status
+}
+
+fn pause_message(paused: &PauseReason) -> String {
+    match paused {
+        PauseReason::JournalIncomplete => {
+            "Adoption of existing snapshots is paused: the record of retained snapshots is \
+             incomplete. See the repository's JournalIncomplete condition."
+                .to_owned()
+        }
+        PauseReason::NoStatus(key, _) => format!(
+            "Adoption of existing snapshots is paused: Snapshot {key} has no status, so its data could \
+                 be adopted without its deletion policy and pin. Restore its status, or delete it with \
+                 the skip-snapshot-cleanup annotation, then request a scan by changing the repository's \
+                 catalog-scan-requested-at annotation."
+        ),
+        PauseReason::Renamed(key) => format!(
+            "Adoption of existing snapshots is paused: Snapshot {key} has no start time and its ID is \
+                 not in the repository, so its data may exist under a new ID. If the data is gone, delete \
+                 the Snapshot, then request a scan by changing the repository's catalog-scan-requested-at \
+                 annotation."
+        ),
+    }
+}
+
+/// Emits one event per transition.
+async fn emit_events(
+    ctx: &Context,
+    policy: &SnapshotPolicy,
+    before: &SnapshotPolicyStatus,
+    after: &SnapshotPolicyStatus,
+) {
+    let skipped = |status: &SnapshotPolicyStatus| {
+        let adoption = status.adoption.as_ref();
+        adoption.and_then(|adoption| adoption.skipped_by_retention)
+    };
+    if let (None, Some(count)) = (skipped(before), skipped(after)) {
+        let note = format!(
+            "{count} snapshots in the repository were not adopted because this policy's retention \
+             would prune them immediately. Their data is kept."
+        );
+        event(
+            ctx,
+            policy,
+            Reason::AdoptionSkippedByRetention,
+            &note,
+            "ReviewRetention",
+        )
+        .await;
+    }
+    for (kind, reason, action) in [
+        (
+            conditions::ADOPTION_CONFLICT,
+            Reason::IdentityConflict,
+            "ReviewAdoption",
+        ),
+        (conditions::ADOPTION_HELD, Reason::AdoptionHeld, "ReviewSnapshots"),
+    ] {
+        let before = conditions::is_true(&before.conditions, kind);
+        if let Some(now) = conditions::get(&after.conditions, kind)
+            && !before
+            && now.status == "True"
+        {
+            ctx.events.warn(policy, reason, &now.message, action).await;
+        }
+    }
+}

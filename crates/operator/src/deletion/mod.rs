@@ -1,0 +1,255 @@
+//! The deletion controller decides whether the data of each terminating Snapshot is deleted, moved to the recycle
+//! bin, retained or held for approval, runs the delete Jobs, and removes the finalizers (`docs/design/deletion.md`).
+//!
+//! One reconcile covers all terminating Snapshots of one repository (its deletion queue), so that a mass deletion is seen
+//! as a whole. The decision is the pure function [`wave`]; it runs on the cache, and again on uncached reads before a
+//! Job is created. All state is in the repository's Lease, statuses, ConfigMaps and the Job, so a reconcile may be
+//! interrupted at any point. The order of writes matters for safety and is mirrored by the model check in
+//! `holdfast-core`.
+
+mod bin;
+mod bin_status;
+mod finalizers;
+pub mod gc;
+mod kopiur_jobs;
+mod observe;
+mod outcome;
+mod preflight;
+mod prunes;
+mod repository_status;
+mod results;
+mod retained;
+mod snapshot_status;
+mod submit;
+mod waiting;
+
+pub use bin::delete_now;
+
+use crate::cache::keys::{QueueKey, RepositoryKey};
+use crate::cache::queue::{CacheMisses, Observed, Uncached, queue};
+use crate::cache::recycle_bin::Findings;
+use crate::context::{Context, Error};
+use crate::repository_state::backups::Backups;
+use crate::repository_state::lease::DeletionLease;
+use holdfast_api::names;
+use holdfast_core::deletion::{Plan, QueueLatchChange, Settings, exclusive, messages, wave};
+use holdfast_runtime::queue::Next;
+use jiff::{SignedDuration, Timestamp};
+use snapshot_status::StatusUpdate;
+use std::time::Duration;
+
+/// Requeue delay for the cache to show a write.
+const CACHE_DELAY: Duration = Duration::from_millis(500);
+/// Requeue delay when a delete Job could not be created.
+const BLOCKED_DELAY: Duration = Duration::from_secs(5);
+/// Requeue delay while waiting for a watch event, in case it never arrives.
+const POLL_DELAY: Duration = Duration::from_secs(15);
+/// Requeue delay after the API server rejected a write.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+const MAX_DELAY: Duration = Duration::from_secs(60);
+/// Status updates sent before submitting, so that a large held deletion does not delay prunes. The recorded hold
+/// already covers the remaining Snapshots.
+const UPDATES_BEFORE_SUBMIT: usize = 100;
+/// Further status updates per reconcile while a Job is running, so that its result is collected promptly.
+const UPDATES_DURING_JOB: usize = 200;
+
+/// The state of one reconcile.
+struct Reconciler<'a> {
+    ctx: &'a Context,
+    key: &'a QueueKey,
+    now: Timestamp,
+    /// `None` if the queue is idle or the repository's unique ID is unknown.
+    lease: Option<DeletionLease>,
+    cache_misses: CacheMisses,
+    /// Status updates replace the repository objects here, so that later updates have the current resourceVersion.
+    observed: Observed,
+    /// The review of the recycle bin. Its expired entries are part of `observed`.
+    bin: Findings,
+    requeue: Option<Duration>,
+}
+
+/// Reconciles one repository's deletion queue. Must not run concurrently for the same key.
+pub async fn reconcile(ctx: &Context, key: &QueueKey) -> Result<Next, Error> {
+    ctx.leadership.guard()?;
+    if !ctx.cache.is_synced() {
+        return Ok(Next::After(POLL_DELAY));
+    }
+    if let Some(evidence) = ctx.foreign.alive() {
+        return pause_for_other_operator(ctx, key, &evidence).await;
+    }
+    let Some(mut reconciler) = Reconciler::observe(ctx, key).await? else {
+        return Ok(Next::After(RETRY_DELAY));
+    };
+    if reconciler.collect_results().await? {
+        return Ok(Next::After(CACHE_DELAY));
+    }
+    let plan = reconciler.plan();
+    let remaining = reconciler.apply(&plan).await?;
+    // Boxed because the future is large enough to overflow the stack in debug builds.
+    let submitted = Box::pin(reconciler.submit(&plan)).await;
+    // Update statuses even if Job creation failed.
+    reconciler.write_statuses(remaining).await?;
+    submitted?;
+    reconciler.report(&plan).await?;
+    Box::pin(reconciler.report_bin()).await?;
+    reconciler.export_metrics(&plan);
+    Ok(reconciler.requeue.map_or(Next::Settled, Next::After))
+}
+
+impl Reconciler<'_> {
+    fn plan(&mut self) -> Plan {
+        let plan = wave(&self.observed.queue, &settings(self.ctx), self.now);
+        if let Some(at) = plan.wake_at {
+            // Slightly late, so that the deadline has passed.
+            self.requeue_after(
+                self.time_until(at)
+                    .min(Duration::from_secs(86_400))
+                    .saturating_add(Duration::from_millis(50)),
+            );
+        }
+        if !self.observed.jobs.is_empty() {
+            self.requeue_after(POLL_DELAY);
+        }
+        plan
+    }
+
+    /// Applies the part of the plan that deletes no data. Returns the status updates left for after submitting.
+    async fn apply(&mut self, plan: &Plan) -> Result<Vec<StatusUpdate>, Error> {
+        if let (QueueLatchChange::Write(latch), Some(lease)) = (&plan.latch, &mut self.lease) {
+            lease.set_latch(self.ctx, Some(latch)).await?;
+        }
+        self.record_holds(plan).await?;
+        self.record_wait(plan).await?;
+        let updated = self.finish_backups(plan).await?;
+        let mut updates = self.status_updates(plan, &updated);
+        let mut remaining = updates.split_off(updates.len().min(UPDATES_BEFORE_SUBMIT));
+        let has_job = !self.observed.jobs.is_empty() || plan.submit.is_some();
+        if has_job && remaining.len() > UPDATES_DURING_JOB {
+            remaining.truncate(UPDATES_DURING_JOB);
+            self.requeue_after(CACHE_DELAY);
+        }
+        self.write_statuses(updates).await?;
+        self.request_scans(plan).await?;
+        let unrecorded = self.record_retained(plan).await?;
+        self.remove_finalizers(plan, &unrecorded).await?;
+        Box::pin(self.move_to_bin(plan)).await?;
+        Box::pin(self.update_entries()).await?;
+        Ok(remaining)
+    }
+
+    /// Cancels or creates a delete Job. If there is none, resumes backups.
+    async fn submit(&mut self, plan: &Plan) -> Result<(), Error> {
+        if let Some(reason) = plan.withdraw {
+            self.cancel_jobs(reason).await?;
+        } else if let Some(batch) = &plan.submit {
+            self.submit_batch(batch).await?;
+        } else if self.job_is_slow() {
+            self.cancel_outdated_jobs().await?;
+        }
+        let idle = exclusive::resume_writers(!self.observed.jobs.is_empty(), plan.submit.is_some());
+        if let Some(backups) = Backups::of(self.ctx, self.key) {
+            let waiting = self.lease.as_ref().is_some_and(|l| l.waiting_since().is_some());
+            let cleared = backups.clear_stale_suspensions().await?;
+            let resumed = !idle || backups.resume(waiting).await?;
+            if !cleared || !resumed {
+                self.requeue_after(RETRY_DELAY);
+            }
+        }
+        Ok(())
+    }
+
+    /// Records since when the next delete Job has been waiting, so that a restart does not reset the timeout.
+    async fn record_wait(&mut self, plan: &Plan) -> Result<(), Error> {
+        if plan.waits_for_writers() || plan.submit.is_none() {
+            self.set_waiting(plan.waits_for_writers()).await?;
+        }
+        Ok(())
+    }
+
+    async fn set_waiting(&mut self, waiting: bool) -> Result<(), Error> {
+        match &mut self.lease {
+            Some(lease) => lease.set_waiting(self.ctx, waiting.then_some(self.now)).await,
+            None => Ok(()),
+        }
+    }
+
+    fn requeue_after(&mut self, delay: Duration) {
+        self.requeue = Some(self.requeue.map_or(delay, |earlier| earlier.min(delay)));
+    }
+
+    fn time_until(&self, at: Timestamp) -> Duration {
+        Duration::try_from(at.duration_since(self.now)).unwrap_or_default()
+    }
+
+    fn export_metrics(&self, plan: &Plan) {
+        let export = |key: Option<&RepositoryKey>| {
+            let pending = plan.decisions.iter().filter(|d| d.repository.as_ref() == key);
+            let held = pending.clone().filter(|d| d.verdict.is_held()).count();
+            self.ctx.metrics.wave(key, pending.count(), held);
+        };
+        for repository in &plan.repositories {
+            export(Some(&repository.key));
+            self.ctx.metrics.declare_reappeared(&repository.key);
+        }
+        if *self.key == QueueKey::Unresolved {
+            export(None);
+        }
+    }
+}
+
+/// While another operator manages the same API group, only resumes backups that Holdfast suspended and reports the pause
+/// once on each terminating Snapshot (`docs/design/runtime.md#other-operators`).
+async fn pause_for_other_operator(ctx: &Context, key: &QueueKey, evidence: &str) -> Result<Next, Error> {
+    let mut observed = observe_cache(ctx, key);
+    let mut done = observed.views.is_empty();
+    if let Some(backups) = Backups::of(ctx, key) {
+        done &= backups.try_resume().await?;
+        done &= backups.clear_stale_suspensions().await?;
+    }
+    observed.queue.foreign_manager = true;
+    let now = ctx.clock.now();
+    for decision in wave(&observed.queue, &settings(ctx), now).decisions {
+        if let (Some(view), Some(wait)) = (observed.views.get(&decision.uid), decision.waits_for())
+            && ctx.foreign.should_notify(&decision.uid)
+        {
+            let message = format!("{} ({evidence})", messages::waiting(wait));
+            let update = StatusUpdate::new(view, now).blocked(wait.reason(), &message);
+            update.write(ctx).await?;
+        }
+    }
+    Ok(if done {
+        Next::Settled
+    } else {
+        Next::After(MAX_DELAY)
+    })
+}
+
+/// Computes the plan from the cache alone, without API requests. Used by benchmarks.
+#[must_use]
+pub fn preview(ctx: &Context, key: &QueueKey, now: Timestamp) -> Plan {
+    wave(&observe_cache(ctx, key).queue, &settings(ctx), now)
+}
+
+fn observe_cache(ctx: &Context, key: &QueueKey) -> Observed {
+    let (cache_misses, uncached) = (CacheMisses::default(), Uncached::default());
+    queue(
+        &ctx.cache,
+        &ctx.settings.namespace,
+        key,
+        &[],
+        &cache_misses,
+        &uncached,
+    )
+}
+
+fn settings(ctx: &Context) -> Settings {
+    Settings {
+        max_jobs: ctx.settings.max_concurrent_delete_jobs,
+        paused: ctx.settings.deletions_paused,
+        quiet_window: SignedDuration::from_secs(ctx.settings.batch_window_seconds.into()),
+        start_within: SignedDuration::from_secs(ctx.settings.delete_start_timeout_seconds.into()),
+        default_recovery_window: ctx.settings.recovery_window,
+        default_threshold: names::DEFAULT_THRESHOLD,
+        ..Settings::default()
+    }
+}

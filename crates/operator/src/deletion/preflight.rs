@@ -1,0 +1,194 @@
+//! Re-reads from the API server everything that a deletion depends on, just before the delete Job is created, so that a
+//! stale cache cannot cause data loss (`docs/design/deletion.md#submitting-a-batch`).
+//!
+//! This covers the repository objects and the Snapshots' schedules, policies and namespaces. Snapshots are too many to
+//! list for every Job, so the controller instead waits until the cache shows a write that it has just made (ADR 22).
+//! Any read error ends the reconcile.
+
+use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
+use crate::cache::queue::{Observed, Uncached, UnseenDeletion};
+use crate::cache::views::SnapshotView;
+use crate::cache::{NamespaceView, Term};
+use crate::context::{Context, Error};
+use crate::repository_state::status;
+use holdfast_api::decode::Decoded;
+use holdfast_protocol::work::Source;
+use holdfast_runtime::read::{self, find};
+use holdfast_runtime::tasks::wait_until;
+use k8s_openapi::api::core::v1::Namespace;
+use kube::Resource;
+use kube::api::{Api, ListParams};
+use kube::core::PartialObjectMeta;
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
+
+/// How long to wait for the watch to deliver a write before listing all Snapshots instead.
+const BARRIER_SECONDS: u32 = 5;
+
+/// Reads the queue's repository objects.
+pub async fn read_repositories(
+    ctx: &Context,
+    observed: &Observed,
+    uncached: &mut Uncached,
+) -> Result<(), Error> {
+    for key in observed.repositories.keys() {
+        let view = status::read(ctx, key).await?;
+        uncached.repositories.insert(key.clone(), view.map(Arc::new));
+    }
+    Ok(())
+}
+
+/// Reads the objects related to the Snapshots with these UIDs. Each namespace is read only once.
+pub async fn read_related(
+    ctx: &Context,
+    observed: &Observed,
+    repository: &RepositoryKey,
+    uids: &[String],
+    uncached: &mut Uncached,
+) -> Result<(), Error> {
+    let members: Vec<_> = uids.iter().filter_map(|uid| observed.views.get(uid)).collect();
+    let job_namespace = repository.namespace().unwrap_or(&ctx.settings.namespace);
+    let mut namespaces = BTreeSet::from([job_namespace.to_owned()]);
+    let (mut schedules, mut policies) = (BTreeSet::new(), BTreeSet::new());
+    for view in members {
+        let (namespace, owner) = (view.key().namespace, view.schedule_owner());
+        schedules.extend(owner.map(|(_, name)| ObjectKey::new(&namespace, name)));
+        policies.extend(view.policy().filter(|_| !view.has_recorded_repository()));
+        namespaces.insert(namespace);
+    }
+    for key in schedules {
+        let schedule = find(&ctx.api(&key.namespace), &key.name).await?;
+        uncached.schedules.insert(key, schedule);
+    }
+    for key in policies {
+        let policy = find(&ctx.api(&key.namespace), &key.name).await?;
+        uncached.policies.insert(key, policy);
+    }
+    let api: Api<PartialObjectMeta<Namespace>> = Api::all(ctx.client.clone());
+    namespaces.retain(|name| !uncached.namespaces.contains_key(name));
+    for name in namespaces {
+        let view = find(&api, &name)
+            .await?
+            .map(|namespace| NamespaceView::of(&namespace.metadata));
+        uncached.namespaces.insert(name, view);
+    }
+    Ok(())
+}
+
+/// Makes the next decision see every Snapshot change that preceded the writes that returned `written`. These writes must
+/// have changed the resourceVersion. Lists all Snapshots if there is no such write or the watch delivers none in time.
+pub async fn synchronize_snapshots(
+    ctx: &Context,
+    key: &QueueKey,
+    members: &[&Arc<SnapshotView>],
+    written: &[Arc<SnapshotView>],
+    uncached: &mut Uncached,
+) -> Result<(), Error> {
+    // Whether an entry may expire depends on the Snapshots that the Job finds in the repository, not on their count.
+    let needs_barrier = members.iter().any(|view| view.spec.bin_entry.is_none());
+    let written: Vec<_> = written
+        .iter()
+        .filter(|view| view.spec.bin_entry.is_none())
+        .collect();
+    let caught_up = || written.iter().any(|view| ctx.cache.has_caught_up_with(view));
+    if needs_barrier && (written.is_empty() || !wait_until(BARRIER_SECONDS, caught_up).await) {
+        tracing::info!(queue = %key, "cannot prove that the cache is current; listing all Snapshots");
+        return read_snapshots(ctx, key, members, uncached).await;
+    }
+    let starts: HashSet<_> = members.iter().filter_map(|view| source_and_start(view)).collect();
+    for second in starts.iter().map(|(_, second)| *second).collect::<BTreeSet<_>>() {
+        for view in ctx.cache.snapshots_with([Term::StartSecond(second)]) {
+            let id = confusable_id(&starts, &view).filter(|_| ctx.cache.could_belong_to(&view, key));
+            uncached.others.extend(id);
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the cache shows one of the assignments to bin entries among `written`. Returns false if it does not.
+pub async fn synchronize_entries(ctx: &Context, written: &[Arc<SnapshotView>]) -> bool {
+    let entries: Vec<_> = written
+        .iter()
+        .filter(|view| view.spec.bin_entry.is_some())
+        .collect();
+    let caught_up = || entries.iter().any(|view| ctx.cache.has_caught_up_with(view));
+    entries.is_empty() || wait_until(BARRIER_SECONDS, caught_up).await
+}
+
+/// The snapshot ID that this object protects from deletion through another object.
+fn protected_id(view: &SnapshotView) -> Option<&str> {
+    view.snapshot_id()
+        .filter(|_| view.metadata.deletion_timestamp.is_none() && !view.is_discovered())
+}
+
+/// The protected snapshot ID, if the delete Job could confuse that snapshot with a snapshot in the batch because both
+/// have the same source and start. `starts` holds the [`source_and_start`] of each Snapshot in the batch.
+/// Does not check which repository the Snapshot uses; callers must skip Snapshots of other repositories.
+fn confusable_id(starts: &HashSet<(Source, i64)>, view: &SnapshotView) -> Option<String> {
+    let id = protected_id(view)?;
+    starts.contains(&source_and_start(view)?).then(|| id.to_owned())
+}
+
+/// Lists all Snapshots to find those that share data with the batch, those that the Job could confuse with a snapshot
+/// in the batch, and deletions that the cache has missed.
+pub async fn read_snapshots(
+    ctx: &Context,
+    key: &QueueKey,
+    members: &[&Arc<SnapshotView>],
+    uncached: &mut Uncached,
+) -> Result<(), Error> {
+    let ids: HashSet<String> = members
+        .iter()
+        .filter_map(|view| Some(view.snapshot_id()?.to_owned()))
+        .collect();
+    let starts: HashSet<_> = members.iter().filter_map(|view| source_and_start(view)).collect();
+    let (mut sharing, mut terminating) = (Vec::new(), Vec::new());
+    for_each(ctx, |item: Decoded<SnapshotView>| {
+        let in_queue = could_belong_to(ctx, key, &item);
+        terminating.extend(UnseenDeletion::of(item.meta()).filter(|_| in_queue));
+        let Ok(view) = item.0 else { return };
+        if protected_id(&view).is_some_and(|id| ids.contains(id)) {
+            sharing.push(view);
+        } else if in_queue {
+            uncached.others.extend(confusable_id(&starts, &view));
+        }
+    })
+    .await?;
+    wait_until(2, || {
+        terminating.retain(|deletion| !deletion.is_known(&ctx.cache));
+        terminating.is_empty()
+    })
+    .await;
+    uncached.unseen_deletion = terminating.into_iter().min_by_key(|deletion| deletion.deleted_at);
+    uncached.recorders = Some((ids, sharing));
+    Ok(())
+}
+
+/// An undecodable Snapshot could belong to any repository that its namespace may use.
+fn could_belong_to(ctx: &Context, key: &QueueKey, item: &Decoded<SnapshotView>) -> bool {
+    match &item.0 {
+        Ok(view) => ctx.cache.could_belong_to(view, key),
+        Err(_) => !ctx.cache.is_outsider(key, &ObjectKey::of(item).namespace),
+    }
+}
+
+fn source_and_start(view: &SnapshotView) -> Option<(Source, i64)> {
+    let start = view.status.as_ref()?.timing.as_ref()?.start_time?;
+    Some((view.source()?, start.as_second()))
+}
+
+/// Whether the cache has every terminating Snapshot of this repository that the API server has.
+pub async fn cache_has_all_deletions(ctx: &Context, key: &QueueKey) -> Result<bool, Error> {
+    let mut complete = true;
+    for_each(ctx, |item: Decoded<SnapshotView>| {
+        let deletion = UnseenDeletion::of(item.meta()).filter(|_| could_belong_to(ctx, key, &item));
+        complete &= deletion.is_none_or(|deletion| deletion.is_known(&ctx.cache));
+    })
+    .await?;
+    Ok(complete)
+}
+
+async fn for_each(ctx: &Context, visit: impl FnMut(Decoded<SnapshotView>)) -> Result<(), Error> {
+    let (api, params) = (Api::all(ctx.client.clone()), ListParams::default().limit(500));
+    Ok(read::for_each(&api, &params, visit).await?)
+}

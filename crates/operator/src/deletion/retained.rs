@@ -1,0 +1,237 @@
+//! Prepares the removal of Snapshot objects whose data stays in the repository: requests a scan that will rediscover the
+//! data, and saves each object's deletion policy and pin in the journal (ConfigMaps) for a later adoption.
+//!
+//! If an entry cannot be saved, the finalizer stays until the gap is recorded in the repository's Lease, which pauses
+//! adoption. Uninstalling the operator is never blocked.
+
+use super::snapshot_status::StatusUpdate;
+use super::{RETRY_DELAY, Reconciler};
+use crate::cache::CachedNamespace;
+use crate::cache::keys::QueueKey;
+use crate::cache::views::SnapshotView;
+use crate::context::Error;
+use crate::repository_state::journal::{self, Entry, NewEntry, WRITE_FAILED, WriteReport};
+use crate::repository_state::lease::DeletionLease;
+use crate::repository_state::scan;
+use holdfast_api::conditions;
+use holdfast_api::shared::DeletionPolicy;
+use holdfast_core::deletion::{Decision, NoDataReason, OrphanReason, Plan, Policy, RetainReason, Verdict};
+use holdfast_core::reasons::Reason;
+use jiff::SignedDuration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// How long after a Snapshot's deletion transient errors are retried before a gap is recorded instead.
+const RETRY_PERIOD: SignedDuration = SignedDuration::from_mins(5);
+const BLOCKED: &str = "Cannot remove the finalizer: the deletion policy and pin of the retained data could not be \
+    saved. Retrying. Check for a ResourceQuota or admission webhook that rejects ConfigMaps and Leases in the \
+    operator's namespace.";
+
+impl Reconciler<'_> {
+    /// Runs before finalizers are removed, so that a crash costs an extra scan instead of hiding retained data.
+    pub(super) async fn request_scans(&mut self, plan: &Plan) -> Result<(), Error> {
+        let keys: BTreeSet<_> = plan
+            .decisions
+            .iter()
+            .filter(|d| scan::keeps_data(d.verdict) || self.backup_was_stopped(d))
+            .filter_map(|d| d.repository.as_ref())
+            .collect();
+        let (ctx, now) = (self.ctx, self.now);
+        for view in self.repositories() {
+            if keys.contains(&view.key) {
+                self.update_repository(&view, |s| scan::schedule(ctx, s, now))
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A stopped backup may have committed a snapshot that its object never recorded.
+    fn backup_was_stopped(&self, decision: &Decision) -> bool {
+        let jobs = || self.ctx.cache.jobs_of(&decision.uid);
+        decision.verdict == Verdict::NoData(NoDataReason::NothingRecorded)
+            && jobs().iter().any(|job| job.spec.suspend == Some(true))
+    }
+
+    /// Writes the journal entries. Returns the UIDs of the Snapshots that must keep their finalizer for now.
+    pub(super) async fn record_retained(&mut self, plan: &Plan) -> Result<BTreeSet<String>, Error> {
+        let entries = plan.decisions.iter().filter_map(|d| self.entry(d)).collect();
+        let report = journal::record(self.ctx, entries).await?;
+        self.track_config_maps(&report).await?;
+        if report.rejected.is_empty() && report.failed.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        self.requeue_after(RETRY_DELAY);
+        let blocked = self.record_gaps(plan, &report).await?;
+        let block = |view| StatusUpdate::new(view, self.now).blocked(Reason::ApiRequestRejected, BLOCKED);
+        let updates = blocked.iter().map(block).collect();
+        self.write_statuses(updates).await?;
+        Ok(blocked.iter().map(|view| view.uid().to_owned()).collect())
+    }
+
+    fn entry(&self, decision: &Decision) -> Option<NewEntry> {
+        let view = self.observed.views.get(&decision.uid)?;
+        if !needs_entry(decision.verdict) || view.is_discovered() {
+            return None;
+        }
+        let policy = view.policy().and_then(|key| self.ctx.cache.policy(&key));
+        // A policy created after the deletion merely has the same name.
+        let policy = policy.filter(|p| p.metadata.creation_timestamp <= view.metadata.deletion_timestamp);
+        let repository = decision.repository.as_ref().and_then(|key| self.repository(key));
+        let unique_id = view
+            .pinned_unique_id()
+            .or_else(|| repository.as_ref()?.unique_id());
+        Some(NewEntry {
+            unique_id: unique_id.unwrap_or_default().to_owned(),
+            snapshot_id: view.snapshot_id()?.to_owned(),
+            entry: Entry {
+                policy: recorded_policy(self.observed.member(&decision.uid)?.policy, decision.verdict),
+                pinned: view.spec.pin,
+                policy_uid: policy.and_then(|policy| policy.metadata.uid.clone()),
+                cascade: decision.verdict == Verdict::Retain(RetainReason::ScheduleDelete),
+                snapshot_uid: view.uid().to_owned(),
+                at: Some(self.ctx.clock.now()),
+                fingerprint: journal::fingerprint_of(view),
+                missing_since: None,
+            },
+        })
+    }
+
+    async fn track_config_maps(&mut self, report: &WriteReport) -> Result<(), Error> {
+        for view in self.repositories() {
+            if let Some(names) = view.unique_id().and_then(|id| report.config_maps.get(id)) {
+                match self.update_repository(&view, |s| journal::track(s, names)).await {
+                    result @ (Ok(()) | Err(Error::NotLeader | Error::Conflict)) => result?,
+                    Err(error) => {
+                        tracing::warn!(repository = %view.key, %error, "cannot update status.catalog.journalConfigMaps")
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Records a gap for the entries that will not be retried. Returns the Snapshots that have neither entry nor gap.
+    async fn record_gaps(
+        &mut self,
+        plan: &Plan,
+        report: &WriteReport,
+    ) -> Result<Vec<Arc<SnapshotView>>, Error> {
+        let namespace_gone = self.ctx.cache.namespace(&self.ctx.settings.namespace) != CachedNamespace::Live;
+        let mut blocked = Vec::new();
+        let mut gaps: BTreeMap<String, Vec<(Arc<SnapshotView>, bool)>> = BTreeMap::new();
+        for uid in report.rejected.union(&report.failed) {
+            let (Some(view), Some(decision)) = (self.observed.views.get(uid), plan.decision(uid)) else {
+                continue;
+            };
+            let uninstalling =
+                namespace_gone || decision.verdict == Verdict::Orphan(OrphanReason::ApiGoingAway);
+            let deleted = view.metadata.deletion_timestamp.as_ref();
+            let timed_out = deleted.is_some_and(|t| self.now.duration_since(t.0) >= RETRY_PERIOD);
+            if !(report.rejected.contains(uid) || timed_out || uninstalling) {
+                blocked.push(Arc::clone(view));
+                continue;
+            }
+            let unique_id = match self.key {
+                QueueKey::Physical(id) => id.as_str(),
+                QueueKey::Unconnected(_) | QueueKey::Unresolved => {
+                    view.pinned_unique_id().unwrap_or_default()
+                }
+            };
+            let views = gaps.entry(unique_id.to_owned()).or_default();
+            views.push((Arc::clone(view), uninstalling));
+        }
+        for (unique_id, mut views) in gaps {
+            match self.record_gap(&unique_id).await {
+                Ok(()) => self.report_gap(&views).await?,
+                Err(Error::NotLeader) => return Err(Error::NotLeader),
+                Err(error) => {
+                    tracing::warn!(unique_id, %error, "cannot note in the Lease that retained snapshots were not recorded");
+                    views.retain(|(_, uninstalling)| !uninstalling);
+                    blocked.extend(views.into_iter().map(|(view, _)| view));
+                }
+            }
+        }
+        Ok(blocked)
+    }
+
+    async fn record_gap(&mut self, unique_id: &str) -> Result<(), Error> {
+        let lease = match &mut self.lease {
+            Some(lease) => lease,
+            // An unknown repository has no Lease.
+            None if unique_id.is_empty() => return Ok(()),
+            None => &mut DeletionLease::read(self.ctx, unique_id).await?,
+        };
+        lease.set_journal_gap(self.ctx, Some(self.now)).await
+    }
+
+    /// Reports the gap on the repository objects or, if there are none, on the Snapshots. Best effort.
+    async fn report_gap(&mut self, views: &[(Arc<SnapshotView>, bool)]) -> Result<(), Error> {
+        let (kind, action, now) = (conditions::JOURNAL_INCOMPLETE, "RecordRetainedSnapshot", self.now);
+        for view in self.repositories() {
+            let update = self.update_repository(&view, |s| journal::report_write_failure(s, &view, now));
+            match update.await {
+                Ok(()) if conditions::is_true(&view.status.conditions, kind) => {}
+                Ok(()) => {
+                    self.warn(&view.key, Reason::JournalIncomplete, WRITE_FAILED, action)
+                        .await
+                }
+                Err(Error::NotLeader) => return Err(Error::NotLeader),
+                Err(error) => tracing::warn!(repository = %view.key, %error, "cannot set condition {kind}"),
+            }
+        }
+        if self.observed.repositories.is_empty() {
+            for (view, _) in views {
+                tracing::warn!(snapshot = %view.key(), "{WRITE_FAILED}");
+                self.ctx
+                    .events
+                    .warn(view, Reason::JournalIncomplete, WRITE_FAILED, action)
+                    .await;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Includes snapshots that no scan can find for now, because the Repository or the CRDs may be re-created.
+fn needs_entry(verdict: Verdict) -> bool {
+    scan::keeps_data(verdict) || matches!(verdict, Verdict::Orphan(_))
+}
+
+/// The Snapshot's own policy, or Retain if a user skipped the cleanup or the prune was cancelled.
+fn recorded_policy(policy: Policy, verdict: Verdict) -> DeletionPolicy {
+    match (verdict, policy) {
+        (Verdict::Orphan(OrphanReason::Skip) | Verdict::Retain(RetainReason::PruneCancelled), _)
+        | (_, Policy::Retain | Policy::Unknown) => DeletionPolicy::Retain,
+        (_, Policy::Delete) => DeletionPolicy::Delete,
+        (_, Policy::Orphan) => DeletionPolicy::Orphan,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_snapshot_left_without_an_object_is_recorded() {
+        for reason in RetainReason::ALL {
+            let expected = !matches!(reason, RetainReason::SharedSnapshot | RetainReason::MovedToBin);
+            assert_eq!(needs_entry(Verdict::Retain(*reason)), expected, "{reason:?}");
+        }
+        for reason in OrphanReason::ALL {
+            assert!(needs_entry(Verdict::Orphan(*reason)), "{reason:?}");
+        }
+    }
+
+    #[test]
+    fn skipped_cleanup_and_cancelled_prune_are_recorded_as_retain() {
+        let skip = Verdict::Orphan(OrphanReason::Skip);
+        assert_eq!(recorded_policy(Policy::Delete, skip), DeletionPolicy::Retain);
+        let cancelled = Verdict::Retain(RetainReason::PruneCancelled);
+        assert_eq!(recorded_policy(Policy::Delete, cancelled), DeletionPolicy::Retain);
+        let cascade = Verdict::Retain(RetainReason::ScheduleDelete);
+        assert_eq!(recorded_policy(Policy::Delete, cascade), DeletionPolicy::Delete);
+        assert_eq!(recorded_policy(Policy::Orphan, cascade), DeletionPolicy::Orphan);
+        assert_eq!(recorded_policy(Policy::Unknown, cascade), DeletionPolicy::Retain);
+    }
+}

@@ -1,0 +1,5 @@
+//! Runs the Jobs that repeat on a schedule: maintenance, verification and replication.
+
+pub mod maintenance;
+pub mod replication;
+pub mod verification;

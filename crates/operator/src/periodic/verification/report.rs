@@ -1,0 +1,196 @@
+//! Reports the results of backup verification in a SnapshotPolicy's status, events and metrics.
+
+use super::{Mode, last_run, run_in, run_key, target_of};
+use crate::cache::keys::ObjectKey;
+use crate::cache::targets;
+use crate::context::{Context, Error};
+use crate::jobs::{Blocked, MoverJob, UNEXPECTED_RESULT};
+use holdfast_api::conditions::VERIFIED;
+use holdfast_api::diff;
+use holdfast_api::policy::SnapshotPolicyStatus;
+use holdfast_api::verification::VerificationRun;
+use holdfast_api::{SnapshotPolicy, names};
+use holdfast_core::periodic::verification::{Passed, check_success};
+use holdfast_core::reasons::Reason;
+use holdfast_protocol::outcome::{OperationResult, Verification};
+use holdfast_runtime::condition_set::ConditionSet;
+use std::sync::Arc;
+
+/// The result of a complete run.
+enum Verdict {
+    Passed,
+    /// Describes the damaged snapshots.
+    Damaged(String),
+    /// No damage was found, but `successExpr` is not satisfied, for this reason.
+    Rejected(String),
+}
+
+/// Records a finished Job, unless that was already done.
+pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob) -> Result<(), Error> {
+    let (mut status, now) = (policy.status.clone().unwrap_or_default(), ctx.clock.now());
+    let Some(target) = target_of(ctx, policy, job) else {
+        return Ok(());
+    };
+    let mode = match job.job.annotation(names::RUN_MODE) {
+        Some("deep") => Mode::Deep,
+        _ => Mode::Quick,
+    };
+    let last = last_run(&target, mode);
+    if last.is_some_and(|run| run.job_uid == job.job.uid()) {
+        return Ok(());
+    }
+    let (damage, error) = match parse_result(ctx, policy, job, mode) {
+        Ok(Verdict::Passed) => (None, None),
+        Ok(Verdict::Damaged(damage)) => (Some(damage), None),
+        Ok(Verdict::Rejected(why)) => (
+            None,
+            Some(format!("The backups of {target} failed verification: {why}")),
+        ),
+        // An incomplete run does not disprove earlier damage.
+        Err(error) => (
+            last.and_then(|run| run.damage.clone()),
+            Some(format!("Cannot verify the backups of {target}: {error}")),
+        ),
+    };
+    let warning = error
+        .clone()
+        .map(|text| (Reason::OperationFailed, text))
+        .or(damage.clone().map(|text| (Reason::SnapshotsDamaged, text)));
+    let run = VerificationRun {
+        finished_at: now,
+        last_success_at: match warning {
+            None => Some(now),
+            Some(_) => last.and_then(|run| run.last_success_at),
+        },
+        job_uid: job.job.uid().to_owned(),
+        request: job.job.annotation(names::RUN_REQUESTED).map(str::to_owned),
+        damage,
+        error,
+    };
+    match mode {
+        _ if !target.is_whole_policy() => _ = status.verifications.insert(run_key(&target, mode), run),
+        Mode::Quick => status.quick_verification = Some(run),
+        Mode::Deep => status.deep_verification = Some(run),
+    }
+    write(ctx, policy, status, None).await?;
+    if let Some((reason, message)) = warning {
+        ctx.events
+            .warn(&**policy, reason, &message, "CheckRepository")
+            .await;
+    }
+    Ok(())
+}
+
+/// Returns the verdict, or the error that kept the Job from checking.
+fn parse_result(
+    ctx: &Context,
+    policy: &SnapshotPolicy,
+    job: &MoverJob,
+    mode: Mode,
+) -> Result<Verdict, String> {
+    let outcome = job.output.outcome().map_err(|cause| format!("{cause}."))?;
+    match (
+        &outcome.result,
+        outcome.error.as_ref().map(|failure| failure.message.clone()),
+    ) {
+        (OperationResult::Verified(result), detail) if result.damaged > 0 => Ok(Verdict::Damaged(
+            describe_damage(ctx, policy, result, &detail.unwrap_or_default()),
+        )),
+        (_, Some(error)) => Err(error),
+        (OperationResult::Verified(result), None) if result.snapshots > 0 => {
+            Ok(apply_success_expr(policy, result, mode))
+        }
+        (OperationResult::Verified(_), None) => {
+            Err("the repository has no snapshots of this policy's source.".into())
+        }
+        (_, None) => Err(UNEXPECTED_RESULT.into()),
+    }
+}
+
+fn apply_success_expr(policy: &SnapshotPolicy, result: &Verification, mode: Mode) -> Verdict {
+    let spec = policy.spec.verification.as_ref();
+    let Some(text) = spec.and_then(|spec| spec.success_expr.as_deref()) else {
+        return Verdict::Passed;
+    };
+    let (files, bytes) = match mode {
+        Mode::Quick => (result.newest_files, result.newest_bytes),
+        Mode::Deep => (Some(result.files), Some(result.bytes)),
+    };
+    let run = Passed {
+        deep: mode == Mode::Deep,
+        snapshot_id: result.newest_id.as_deref(),
+        files,
+        bytes,
+    };
+    check_success(text, &run).map_or_else(Verdict::Rejected, |()| Verdict::Passed)
+}
+
+fn describe_damage(ctx: &Context, policy: &SnapshotPolicy, result: &Verification, detail: &str) -> String {
+    let snapshots = ctx.cache.snapshots_of_policy(&ObjectKey::of(policy));
+    let describe = |id: &String| {
+        let view = snapshots
+            .iter()
+            .find(|view| view.snapshot_id() == Some(id.as_str()));
+        view.map_or_else(
+            || format!("ID {id}"),
+            |view| format!("Snapshot {}", view.key().name),
+        )
+    };
+    let list = Vec::from_iter(result.damaged_ids.iter().map(describe)).join(", ");
+    format!(
+        "{} of {} checked snapshots cannot be fully restored. Newest first: {list}. {detail}",
+        result.damaged, result.snapshots
+    )
+}
+
+/// Derives the `Verified` condition and the metrics from `status`, and writes the status if it changed.
+pub async fn write(
+    ctx: &Context,
+    policy: &Arc<SnapshotPolicy>,
+    mut status: SnapshotPolicyStatus,
+    obstacle: Option<Blocked>,
+) -> Result<(), Error> {
+    let spec = policy.spec.verification.clone().unwrap_or_default();
+    let modes = [spec.quick.map(|_| Mode::Quick), spec.deep.map(|_| Mode::Deep)];
+    let (mut runs, mut keys, mut successes) = (Vec::new(), Vec::new(), Vec::new());
+    for target in targets::of(&ctx.cache, policy) {
+        let last_success = |mode| run_in(&status, &target, mode)?.last_success_at;
+        successes.push(last_success(Mode::Quick).max(last_success(Mode::Deep)));
+        keys.extend([Mode::Quick, Mode::Deep].map(|mode| run_key(&target, mode)));
+        runs.extend(
+            modes
+                .iter()
+                .filter_map(|mode| run_in(&status, &target, (*mode)?).cloned()),
+        );
+    }
+    // A time that Kopiur recorded is kept until the first run.
+    if !runs.is_empty() {
+        // `None` sorts first, so a target that has never passed clears the time.
+        status.last_verified = successes.into_iter().min().flatten();
+    }
+    status.verifications.retain(|key, _| keys.contains(key));
+    let damage = runs.iter().find_map(|run| run.damage.clone());
+    let error = runs.iter().find_map(|run| run.error.clone());
+    let problem = damage
+        .map(|text| Blocked::new(Reason::SnapshotsDamaged, text))
+        .or(obstacle)
+        .or(error.map(|text| Blocked::new(Reason::OperationFailed, text)));
+    let mut list = ConditionSet::new(&mut status.conditions, &policy.metadata, ctx.clock.now());
+    match &problem {
+        Some(problem) => list.set(VERIFIED, false, problem.reason, &problem.message),
+        None if !runs.is_empty() => list.set(
+            VERIFIED,
+            true,
+            Reason::Succeeded,
+            "The last verification found no damage.",
+        ),
+        None => list.clear(VERIFIED),
+    }
+    if let Some(patch) = diff::merge_patch(&policy.status.clone().unwrap_or_default(), &status) {
+        ctx.writer.update_status(&**policy, patch).await?;
+    }
+    let key = ObjectKey::of(&**policy);
+    ctx.metrics
+        .verification(&key.namespace, &key.name, status.last_verified, problem.is_some());
+    Ok(())
+}

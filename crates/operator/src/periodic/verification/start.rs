@@ -1,0 +1,168 @@
+//! Starts the Job that verifies a SnapshotPolicy's backups.
+
+use super::{Checked, Mode, last_run, projects_credentials};
+use crate::cache::identity;
+use crate::cache::keys::ObjectKey;
+use crate::cache::targets::{self, Target};
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use crate::jobs::{self, Mover, Owner, blocked, job_name, short_hash};
+use crate::repository_state::access;
+use holdfast_api::mover::MoverSpec;
+use holdfast_api::snapshot::FailurePolicy;
+use holdfast_api::verification::{DeepVerification, QuickVerification, Scratch, Verification};
+use holdfast_api::{SnapshotPolicy, names, validate};
+use holdfast_core::reasons::Reason;
+use holdfast_protocol::RESTORE_DIR;
+use holdfast_protocol::work::{Operation, VerifyTuning};
+use holdfast_runtime::read::find;
+use k8s_openapi::api::core::v1::Volume;
+use kube::ResourceExt;
+use std::sync::Arc;
+
+const DEADLINE_SECONDS: i64 = 24 * 3600;
+const STARTUP_SECONDS: i64 = 900;
+const DEFAULT_READ_PERCENT: u8 = 1;
+
+/// The policy's `spec.mover` without elevated security contexts, which only reading the source needs.
+pub(super) fn pod_settings(policy: &SnapshotPolicy) -> Option<MoverSpec> {
+    let mut spec = policy.spec.mover.clone()?;
+    if spec.own.elevated_field().is_some() {
+        (spec.own.security_context, spec.own.pod_security_context) = (None, None);
+    }
+    Some(spec)
+}
+
+pub(super) async fn start(ctx: &Context, target: &Target, spec: &Verification, mode: Mode) -> Checked<()> {
+    let policy = &*target.reduced();
+    let (key, deep) = (ObjectKey::of(policy), mode == Mode::Deep);
+    let repository = usable_repository(ctx, policy, &key)?;
+    let resolved =
+        identity::of(&ctx.cache, &key, policy).map_err(|error| blocked(error.reason(), error.message()))?;
+    jobs::check_prerequisites(ctx, &repository, &key.namespace, projects_credentials(policy)).await??;
+    // Another sample could miss known damage and clear the alert.
+    let damaged = [Mode::Quick, Mode::Deep]
+        .into_iter()
+        .filter_map(|mode| last_run(target, mode))
+        .any(|run| run.damage.is_some());
+    let percent = spec.verify_files_percent.unwrap_or(DEFAULT_READ_PERCENT);
+    let operation = Operation::Verify {
+        source: identity::source_of(resolved.in_force.named(), policy),
+        read_percent: if damaged { 100 } else { percent },
+        restore_to: deep.then(|| RESTORE_DIR.to_owned()),
+        tuning: tuning(spec),
+    };
+    let name = job_name(&format!(
+        "{}-vfy-{}",
+        key.name,
+        short_hash(&policy.uid().unwrap_or_default())
+    ));
+    let mut mover = Mover::new(ctx, &repository, Owner::of(policy), name, operation);
+    let failure = FailurePolicy {
+        pod_startup_deadline_seconds: Some(STARTUP_SECONDS),
+        ..FailurePolicy::default()
+    };
+    mover.configure(pod_settings(policy).as_ref(), Some(&failure), DEADLINE_SECONDS);
+    mover.project_credentials = projects_credentials(policy);
+    mover.annotate(names::VERIFICATION_TARGET, target.id());
+    mover.annotate(names::RUN_MODE, if deep { "deep" } else { "quick" });
+    if let Some(request) = policy.annotations().get(names::RUN_REQUESTED) {
+        mover.annotate(names::RUN_REQUESTED, request);
+    }
+    if deep {
+        mover.scratch = Some(Box::new(scratch_volume(ctx, policy, spec, &repository).await));
+    }
+    jobs::start_if(ctx, mover, is_current(ctx, policy, &key)).await??;
+    Ok(())
+}
+
+fn tuning(spec: &Verification) -> VerifyTuning {
+    let Verification {
+        quick,
+        deep,
+        verify_files_percent: _, // Read by `start`.
+        success_expr: _,         // Read by `report`.
+    } = spec;
+    let QuickVerification {
+        parallel,
+        file_parallelism,
+        file_queue_length,
+        max_errors,
+        schedule: _, // Read by `observe`.
+        cron: _,     // Unsupported.
+        jitter: _,   // Unsupported.
+    } = quick.clone().unwrap_or_default();
+    VerifyTuning {
+        parallel,
+        file_parallelism,
+        file_queue_length,
+        max_errors,
+        restore_parallel: deep.as_ref().and_then(|deep| deep.parallel),
+    }
+}
+
+/// The cache may not show the result of the previous Job yet.
+async fn is_current(ctx: &Context, policy: &SnapshotPolicy, key: &ObjectKey) -> Result<bool, Error> {
+    let latest = find::<SnapshotPolicy>(&ctx.api(&key.namespace), &key.name).await?;
+    Ok(latest.is_some_and(|latest| latest.resource_version() == policy.resource_version()))
+}
+
+fn usable_repository(
+    ctx: &Context,
+    policy: &SnapshotPolicy,
+    key: &ObjectKey,
+) -> Checked<Arc<RepositoryView>> {
+    if let Some(error) = validate::policy(&policy.spec).first() {
+        return Err(blocked(Reason::InvalidSpec, error.to_string()));
+    }
+    let repository = access::find(&ctx.cache, targets::repositories(policy).next().as_ref())
+        .map_err(|message| blocked(Reason::RepositoryNotFound, message))?;
+    access::check_namespace(&ctx.cache, &repository, &key.namespace)
+        .map_err(|message| blocked(Reason::NamespaceNotAllowed, message))?;
+    if !access::is_initialized(&repository) || repository.spec.suspend {
+        let message = format!(
+            "Cannot verify backups: {} is suspended or not connected.",
+            repository.key
+        );
+        return Err(blocked(Reason::RepositoryNotReady, message));
+    }
+    Ok(repository)
+}
+
+/// The volume source for a test restore. Kubernetes deletes the volume with the pod.
+async fn scratch_volume(
+    ctx: &Context,
+    policy: &SnapshotPolicy,
+    spec: &Verification,
+    repository: &RepositoryView,
+) -> Volume {
+    let DeepVerification {
+        capacity,
+        storage_class_name,
+        schedule: _, // Read by `observe`.
+        parallel: _, // Read by `tuning`.
+    } = spec.deep.clone().unwrap_or_default();
+    // The tenant's ResourceQuota does not apply to a volume in the operator's namespace.
+    let [capacity, storage_class_name] =
+        [capacity, storage_class_name].map(|own| own.filter(|_| !repository.central));
+    let Scratch {
+        capacity: default_capacity,
+        storage_class_name: default_class,
+    } = repository.mover_defaults().scratch.unwrap_or_default();
+    match (
+        capacity.or(default_capacity),
+        storage_class_name.or(default_class),
+    ) {
+        (None, class) => {
+            if class.is_some() {
+                let note = "The test restore uses an emptyDir, because its StorageClass has no size. Set \
+                    spec.verification.deep.capacity.";
+                ctx.events
+                    .warn(policy, Reason::StorageClassIgnored, note, "FixSpec")
+                    .await;
+            }
+            jobs::empty_dir(None)
+        }
+        (Some(capacity), class) => jobs::ephemeral(capacity, class),
+    }
+}

@@ -1,0 +1,147 @@
+//! Applies a Snapshot's `spec.pin` to the repository with a Job. A pinned snapshot is exempt from retention, and
+//! storing the pin in the repository lets it survive the loss of the cluster (`docs/design/retention.md#pins`).
+//!
+//! - Pinning changes the snapshot's ID. The new ID and the result are recorded in one status update. If the result
+//!   is lost, later Jobs and scans find the snapshot by its source and start time.
+//! - The Job's name is recorded before the Job is created, so that a delete Job cannot overlook it.
+//! - Only pins that Holdfast created are removed.
+
+mod result;
+mod start;
+
+use crate::cache::keys::{ObjectKey, QueueKey};
+use crate::cache::views::SnapshotView;
+use crate::context::{Context, Error};
+use crate::jobs::{self, Blocked, Inputs, MoverJob, Owner, Progress, backup};
+use crate::repository_state::snapshot_status::{
+    observed_pin, pin_status, set_pinned, update, update_conditions,
+};
+use holdfast_api::conditions::{self, PINNED};
+use holdfast_api::names;
+use holdfast_api::snapshot::PinStatus;
+use holdfast_core::backoff;
+use holdfast_core::pins::{Facts, Hold, PinReason, Step, decide};
+use holdfast_runtime::queue::Next;
+use jiff::{SignedDuration, Timestamp};
+
+const POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
+
+/// Reconciles the pin of a succeeded Snapshot that is not being deleted.
+pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Next, Error> {
+    let now = ctx.clock.now();
+    if let Some(job) = Owner::of(view).find(ctx, Some(names::OP_PIN), None).await? {
+        return Box::pin(drive(ctx, view, &job, now)).await;
+    }
+    let duplicate = find_duplicate(ctx, view);
+    match decide(&observe(view, duplicate.is_some(), now), now) {
+        Step::Nothing => Ok(Next::Settled),
+        Step::Settled(reason) => report_settled(ctx, view, reason, duplicate, now).await,
+        Step::Wait(at) => Ok(at.duration_since(now).max(POLL_INTERVAL).into()),
+        Step::Job { on } => match jobs::StartError::split(start::start(ctx, view, on).await)? {
+            Ok(()) => Ok(Next::Settled),
+            Err(blocked) => report_blocked(ctx, view, blocked, now).await,
+        },
+    }
+}
+
+fn observe(view: &SnapshotView, shared: bool, now: Timestamp) -> Facts {
+    let located =
+        view.source().is_some() && view.pinned_unique_id().is_some() && view.recorded_repository().is_some();
+    let hold = if view.is_discovered() || !located {
+        Some(Hold::NothingRecorded)
+    } else if view.is_vanished() {
+        Some(Hold::Vanished)
+    } else {
+        shared.then_some(Hold::Shared)
+    };
+    let next_attempt_at = pin_status(view).and_then(|pin| pin.next_attempt_at);
+    Facts {
+        wanted: view.spec.pin,
+        seen: observed_pin(view),
+        hold,
+        next_attempt_at: next_attempt_at.filter(|at| backoff::MEMBER.waits(*at, now)),
+    }
+}
+
+/// Finds another Snapshot with the same snapshot ID.
+fn find_duplicate(ctx: &Context, view: &SnapshotView) -> Option<ObjectKey> {
+    let queue = QueueKey::Physical(view.pinned_unique_id()?.to_owned());
+    let all = ctx.cache.references(&queue, view.snapshot_id()?);
+    let other = all.iter().find(|s| s.uid() != view.uid() && !s.is_discovered())?;
+    Some(other.key())
+}
+
+/// Clears the recorded Job and its failures. Scans are ignored while a Job is recorded, so a lost result needs a
+/// scan that starts after now.
+fn clear_job(pin: &mut PinStatus, now: Timestamp) {
+    if pin.job.take().is_some() && pin.result_lost_at.is_some() {
+        pin.result_lost_at = Some(now);
+    }
+    (pin.attempts, pin.last_error, pin.next_attempt_at) = (0, None, None);
+}
+
+async fn report_blocked(
+    ctx: &Context,
+    view: &SnapshotView,
+    blocked: Blocked,
+    now: Timestamp,
+) -> Result<Next, Error> {
+    let Blocked { reason, message } = blocked;
+    update_conditions(ctx, view, now, |list| list.set(PINNED, false, reason, &message)).await?;
+    Ok(POLL_INTERVAL.into())
+}
+
+async fn drive(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
+    let inputs = Inputs {
+        repository: view
+            .recorded_repository()
+            .and_then(|key| ctx.cache.repository(&key)),
+        overrides: None,
+        credentials: Some(backup::credential_consumer(ctx, view)),
+    };
+    match jobs::drive(ctx, job, inputs, result::record(ctx, view, job, now)).await? {
+        Progress::Finished | Progress::Replaced => return Ok(POLL_INTERVAL.into()),
+        Progress::Blocked(blocked) => return report_blocked(ctx, view, blocked, now).await,
+        Progress::Running => {}
+    }
+    let action = match job.job.annotation(names::PIN_TARGET) {
+        Some("false") => "unpinning",
+        _ => "pinning",
+    };
+    let message = format!(
+        "Job {} is {action} the snapshot in the repository.",
+        job.job.key()
+    );
+    let (reason, generation) = (PinReason::PinJobRunning, view.metadata.generation);
+    update(ctx, view, |s| set_pinned(s, reason, &message, generation, now)).await?;
+    Ok((POLL_INTERVAL * 2).into())
+}
+
+async fn report_settled(
+    ctx: &Context,
+    view: &SnapshotView,
+    reason: PinReason,
+    duplicate: Option<ObjectKey>,
+    now: Timestamp,
+) -> Result<Next, Error> {
+    let never_pinned = view.status.as_ref().is_none_or(|s| {
+        s.pin.is_none() && s.pinned.is_none() && conditions::get(&s.conditions, PINNED).is_none()
+    });
+    if never_pinned && reason == PinReason::NotPinned {
+        return Ok(Next::Settled);
+    }
+    let other = duplicate.map(|key| key.to_string()).unwrap_or_default();
+    let message = format!(
+        "Cannot change the pin in the repository: Snapshot {other} has the same snapshot \
+     ID, which pinning would change. spec.pin still protects this Snapshot from retention. Delete one of \
+     the two Snapshots."
+    );
+    update(ctx, view, |status| {
+        if let Some(pin) = &mut status.pin {
+            clear_job(pin, now);
+        }
+        set_pinned(status, reason, &message, view.metadata.generation, now);
+    })
+    .await?;
+    Ok(Next::Settled)
+}

@@ -1,0 +1,101 @@
+//! Records the result of a Job that pinned or unpinned a snapshot, including the snapshot's new ID.
+
+use super::clear_job;
+use crate::cache::views::SnapshotView;
+use crate::context::{Context, Error};
+use crate::jobs::{MoverJob, Output, UNEXPECTED_RESULT};
+use crate::repository_state::scan;
+use crate::repository_state::snapshot_status::{listed_again, pin_status, record_pin, set_pinned, update};
+use holdfast_core::backoff;
+use holdfast_core::pins::{PinReason, Seen};
+use holdfast_protocol::outcome::OperationResult;
+use jiff::Timestamp;
+
+/// The number of consecutive failures that triggers a Warning event.
+const WARN_AT_ATTEMPT: u32 = 3;
+
+/// Records the result unless that was already done.
+pub async fn record(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timestamp) -> Result<(), Error> {
+    let recorded = pin_status(view).and_then(|pin| pin.job.as_deref());
+    if recorded.is_none_or(|name| !job.job.is_named(name)) {
+        return Ok(());
+    }
+    let (id, observed) = match parse_result(view, &job.output) {
+        Ok(result) => result,
+        Err(cause) => return record_failure(ctx, view, &job.output, cause, now).await,
+    };
+    let generation = view.metadata.generation;
+    update(ctx, view, |status| {
+        clear_job(status.pin.get_or_insert_default(), now);
+        record_pin(status, &id, observed, now, generation, now);
+        listed_again(status, generation, now);
+    })
+    .await
+}
+
+async fn record_failure(
+    ctx: &Context,
+    view: &SnapshotView,
+    output: &Output,
+    cause: String,
+    now: Timestamp,
+) -> Result<(), Error> {
+    // A Job that connected to the right repository may have changed the ID before it failed.
+    let outcome = output.outcome().ok();
+    let id_uncertain = outcome.is_none_or(|o| o.unique_id.as_deref() == view.pinned_unique_id());
+    // Request the scan before the Job is cleared, so that a conflict repeats the request.
+    if id_uncertain
+        && let Some(repository) = view
+            .recorded_repository()
+            .and_then(|key| ctx.cache.repository(&key))
+    {
+        scan::request(ctx, &repository, now).await?;
+    }
+    let attempts = pin_status(view).map_or(0, |pin| pin.attempts).saturating_add(1);
+    let (reason, next) = (PinReason::PinJobFailed, backoff::MEMBER.next(attempts, now));
+    let message = format!("The pin Job failed: {cause} Retrying at {next}.");
+    update(ctx, view, |status| {
+        let pin = status.pin.get_or_insert_default();
+        clear_job(pin, now);
+        (pin.attempts, pin.last_error, pin.next_attempt_at) = (attempts, Some(cause), Some(next));
+        if id_uncertain {
+            pin.result_lost_at = Some(now);
+        }
+        set_pinned(status, reason, &message, view.metadata.generation, now);
+    })
+    .await?;
+    if attempts == WARN_AT_ATTEMPT {
+        ctx.events
+            .warn(view, reason.reason(), &message, "CheckRepository")
+            .await;
+    }
+    Ok(())
+}
+
+/// Accepts only a successful result for this Snapshot from its own repository.
+fn parse_result(view: &SnapshotView, output: &Output) -> Result<(String, Seen), String> {
+    let outcome = output.outcome().map_err(|cause| format!("{cause}."))?;
+    if let Some(failure) = &outcome.error {
+        return Err(format!("{}.", failure.message.trim_end_matches('.')));
+    }
+    if outcome.unique_id.as_deref() != view.pinned_unique_id() {
+        return Err("the Job connected to a different repository than the Snapshot's.".to_owned());
+    }
+    if let OperationResult::Pinned {
+        uid,
+        snapshot_id,
+        pinned,
+        set_by_operator,
+    } = outcome.result.clone()
+        && uid == view.uid()
+    {
+        return Ok((
+            snapshot_id,
+            Seen {
+                pinned,
+                set_by_operator,
+            },
+        ));
+    }
+    Err(UNEXPECTED_RESULT.to_owned())
+}

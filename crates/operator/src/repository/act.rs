@@ -1,0 +1,297 @@
+//! Carries out one step for a repository: starts the Jobs that connect to it or list its snapshots, and records
+//! their results before deleting them.
+
+use super::decide::{CONNECTED, Connection, Step, failed_reason, last_message};
+use super::observe::{Facts, job_name};
+use super::reason::RepositoryReason;
+use super::{health, object_lock, report};
+use crate::cache::views::RepositoryView;
+use crate::catalog;
+use crate::context::{Context, Error};
+use crate::jobs::{self, Mover, MoverJob, Owner, UNEXPECTED_RESULT, short_hash};
+use crate::repository_state::scan::{self, ScanRequest};
+use crate::repository_state::{access, verification};
+use holdfast_api::format::{Ecc, Epoch, Parameters};
+use holdfast_api::names;
+use holdfast_api::repository::{ConnectionStatus, Create, RepositoryPhase, StorageStats};
+use holdfast_core::health as core_health;
+use holdfast_protocol::outcome::OperationResult;
+use holdfast_protocol::work::{KopiaFormat, Operation};
+use holdfast_runtime::queue::Next;
+use jiff::Timestamp;
+use kube::api::PropagationPolicy;
+use std::time::Duration;
+
+/// Must be shorter than the time for which the results server keeps a posted listing.
+const LIST_DEADLINE_SECONDS: i64 = 1_500;
+const POLL: Next = Next::After(Duration::from_secs(10));
+
+pub async fn apply(ctx: &Context, facts: &Facts, step: Step, now: Timestamp) -> Result<Next, Error> {
+    let (obsolete_job, next) = match step {
+        Step::Report(reason, message, delay) => {
+            report::write(ctx, facts, reason, &message, now, |_| {}).await?;
+            (None, delay.map_or(Next::Settled, Next::from))
+        }
+        Step::Connect { create } => (None, connect(ctx, facts, create, now).await?),
+        Step::DeleteJob(job) => (Some(*job), Next::Settled),
+        Step::Record(connection) => {
+            record_connection(ctx, facts, connection, now).await?;
+            (facts.bootstrap.clone(), Next::Settled)
+        }
+        Step::Failed(reason, message, retry_at) => {
+            record_failure(ctx, facts, reason, &message, retry_at, now).await?;
+            (facts.bootstrap.clone(), POLL)
+        }
+        Step::List(request) => (None, start_scan(ctx, facts, &request, now).await?),
+        Step::Listed(job) => {
+            record_scan(ctx, facts, &job).await?;
+            (Some(*job), Next::Settled)
+        }
+    };
+    if let Some(job) = obsolete_job {
+        jobs::delete(ctx, &job.job, PropagationPolicy::Background).await?;
+    }
+    Ok(next)
+}
+
+fn mover(ctx: &Context, view: &RepositoryView, op: &str, operation: Operation) -> Mover {
+    let owner = Owner::repository(ctx, view);
+    Mover::new(ctx, view, owner, job_name(view, op), operation)
+}
+
+async fn connect(ctx: &Context, facts: &Facts, create: bool, now: Timestamp) -> Result<Next, Error> {
+    let view = &facts.view;
+    let mut mover = mover(ctx, view, names::OP_BOOTSTRAP, Operation::Bootstrap { create });
+    let bootstrap = view.spec.bootstrap.as_ref();
+    mover.backoff_limit = bootstrap
+        .and_then(|b| b.failure_policy.as_ref()?.backoff_limit)
+        .unwrap_or(0);
+    mover.annotate(names::CONNECTION_SETTINGS_HASH, &facts.inputs);
+    mover.document.repository.kopia = kopia_format(view);
+    // Only in a probe, which backups do not wait for.
+    if facts.is_probe()
+        && object_lock::is_due(view, now)
+        && let Some(kopia) = &mut mover.document.repository.kopia
+    {
+        kopia.extend_locks_seconds = Some(object_lock::EXTENSION_SECONDS);
+        mover.active_deadline_seconds += i64::from(object_lock::EXTENSION_SECONDS);
+    }
+    let connecting = format!("Job {} is connecting to the repository.", mover.key());
+    let (mut reason, mut message) = match jobs::start(ctx, mover).await? {
+        Ok(_) if facts.is_probe() => return Ok(POLL),
+        Ok(_) => (RepositoryReason::Connecting, connecting),
+        Err(blocked) => (blocked.reason.into(), blocked.message),
+    };
+    if let Some(earlier) = unresolved_error(view, reason) {
+        reason = earlier;
+        message.insert_str(
+            0,
+            "The last connection to the backup repository was rejected (see the condition's reason), and \
+             the Job that retries it cannot start until this error is fixed: ",
+        );
+    }
+    report::write(ctx, facts, reason, &message, now, |_| {}).await?;
+    Ok(POLL)
+}
+
+/// The format settings of a kopia repository, if the spec sets any.
+fn kopia_format(view: &RepositoryView) -> Option<KopiaFormat> {
+    let Create {
+        enabled: _, // Decides whether to create the repository, not how.
+        encryption,
+        splitter,
+        hash,
+        ecc,
+    } = view.spec.create.clone().unwrap_or_default();
+    let parameters = view.spec.parameters.as_ref();
+    let min_duration = parameters.and_then(Parameters::epoch_min_duration);
+    let Epoch {
+        min_duration: _,      // Parsed above.
+        refresh_frequency: _, // Unsupported.
+        advance_on_count,
+        advance_on_size_mib,
+        checkpoint_frequency,
+        delete_parallelism,
+    } = parameters.and_then(|p| p.epoch.clone()).unwrap_or_default();
+    let format = KopiaFormat {
+        encryption,
+        splitter,
+        hash,
+        blob_retention: object_lock::retention(view),
+        extend_locks_seconds: None,
+        ecc: ecc.map(
+            |Ecc {
+                 algorithm,
+                 overhead_percent,
+             }| (algorithm, overhead_percent),
+        ),
+        epoch_min_seconds: min_duration.and_then(|duration| u64::try_from(duration.as_secs()).ok()),
+        advance_on_count,
+        advance_on_size_mib,
+        checkpoint_frequency,
+        delete_parallelism,
+    };
+    (format != KopiaFormat::default()).then_some(format)
+}
+
+async fn record_connection(
+    ctx: &Context,
+    facts: &Facts,
+    connection: Connection,
+    now: Timestamp,
+) -> Result<(), Error> {
+    let (view, generation) = (&facts.view, facts.view.metadata.generation);
+    let (snapshots, changed) = (connection.snapshots, !facts.inputs_unchanged());
+    let message = if connection.created {
+        "The repository was created."
+    } else {
+        CONNECTED
+    };
+    report::write(ctx, facts, RepositoryReason::Connected, message, now, |status| {
+        let catalog = status.catalog.take().unwrap_or_default();
+        status.catalog = Some(scan::after_connect(catalog, snapshots, changed, now));
+        status.unique_id = Some(connection.unique_id);
+        status.connection = Some(ConnectionStatus {
+            failures: 0,
+            next_attempt_at: None,
+            // A slow repository keeps its extended deadline.
+            deadline_seconds: status.connection.as_ref().and_then(|c| c.deadline_seconds),
+            settings_hash: Some(facts.inputs.clone()),
+        });
+        health::reached(status, view, now);
+        object_lock::record(status, view, connection.protected_until);
+        report::expiring(status, connection.expiring.as_ref(), generation, now);
+        report::parameters(status, connection.parameters_error.as_deref(), generation, now);
+        status.storage_stats = Some(StorageStats {
+            index_blob_count: connection.index_blobs,
+            snapshot_count: i64::try_from(snapshots).ok(),
+            last_observed_at: Some(now),
+            total_size: status.storage_stats.as_ref().and_then(|s| s.total_size),
+        });
+    })
+    .await?;
+    health::report_success(ctx, view, view.status.phase == Some(RepositoryPhase::Degraded)).await;
+    Ok(())
+}
+
+/// An earlier definite error, such as a wrong password, that a connectivity failure must not hide.
+fn unresolved_error(view: &RepositoryView, reason: RepositoryReason) -> Option<RepositoryReason> {
+    let earlier = failed_reason(view);
+    (view.unique_id().is_some() && reason.is_unreachable() && !earlier.is_unreachable()).then_some(earlier)
+}
+
+async fn record_failure(
+    ctx: &Context,
+    facts: &Facts,
+    reason: RepositoryReason,
+    message: &str,
+    retry_at: Timestamp,
+    now: Timestamp,
+) -> Result<(), Error> {
+    let view = &facts.view;
+    let failures = view.status.connection.as_ref().map_or(0, |c| c.failures) + 1;
+    let tolerated = reason.is_unreachable() && core_health::is_usable(access::probe(view), failures);
+    let (reported, text) = match unresolved_error(view, reason) {
+        Some(earlier) => (earlier, last_message(view)),
+        None if facts.is_probe() && tolerated => (RepositoryReason::Connected, CONNECTED.to_owned()),
+        None => (reason, message.to_owned()),
+    };
+    let mut deadline = access::deadline(view);
+    if let RepositoryReason::BootstrapDeadlineExceeded | RepositoryReason::ProbeDeadlineExceeded = reason {
+        deadline = core_health::extended_deadline(deadline);
+    }
+    report::write(ctx, facts, reported, &text, now, |status| {
+        status.connection = Some(ConnectionStatus {
+            failures,
+            next_attempt_at: Some(retry_at),
+            deadline_seconds: (deadline > access::initial_deadline(view)).then_some(deadline),
+            settings_hash: Some(facts.inputs.clone()),
+        });
+        health::not_reached(status, view, (reason, message), now);
+    })
+    .await?;
+    health::report_failure(
+        ctx,
+        view,
+        reason,
+        failures,
+        reported == RepositoryReason::Connected,
+    );
+    Ok(())
+}
+
+/// The ID under which the mover posts its listing. It differs for each request.
+fn scan_id(facts: &Facts, request: &ScanRequest) -> String {
+    format!("{}-{}", facts.view.uid(), short_hash(&format!("{request:?}")))
+}
+
+async fn start_scan(
+    ctx: &Context,
+    facts: &Facts,
+    request: &ScanRequest,
+    now: Timestamp,
+) -> Result<Next, Error> {
+    let catalog = facts.view.status.catalog.clone().unwrap_or_default();
+    if request.is_verification_only(&catalog)
+        && let Some(at) = verification::postpone(ctx, &facts.view, now).await?
+    {
+        return Ok(at.duration_since(now).into());
+    }
+    let measure = crate::repository_state::usage::is_charged(ctx, &facts.view);
+    let mut mover = mover(ctx, &facts.view, names::OP_LIST, Operation::List { measure });
+    mover.active_deadline_seconds = LIST_DEADLINE_SECONDS;
+    for (key, value) in [
+        (names::SCAN_REQUEST, &request.requested),
+        (names::SCAN_DUE, &request.due),
+    ] {
+        if let Some(value) = value {
+            mover.annotate(key, value);
+        }
+    }
+    let id = scan_id(facts, request);
+    if !mover.report_to_operator(ctx, &id) {
+        return Ok(Next::After(Duration::from_secs(2)));
+    }
+    // The results server must know the ID before the mover can post to it.
+    if ctx.results.expect(&id, &facts.namespace).is_err() {
+        return Ok(Next::After(Duration::from_secs(30)));
+    }
+    if let Err(blocked) = jobs::start(ctx, mover).await? {
+        tracing::warn!(repository = %facts.view.key, "cannot scan the repository: {}", blocked.message);
+        return Ok(Next::Failed);
+    }
+    Ok(POLL)
+}
+
+async fn record_scan(ctx: &Context, facts: &Facts, job: &MoverJob) -> Result<(), Error> {
+    let annotation = |name| job.job.annotation(name).map(str::to_owned);
+    let request = ScanRequest {
+        requested: annotation(names::SCAN_REQUEST),
+        due: annotation(names::SCAN_DUE),
+    };
+    let id = scan_id(facts, &request);
+    let listing = match job.output.outcome().map(|o| (&o.error, &o.result)) {
+        Ok((
+            None,
+            OperationResult::Listed {
+                snapshots,
+                chunks,
+                digest,
+            },
+        )) => ctx
+            .results
+            .finish(&id, *chunks, *snapshots, digest)
+            .map_err(|error| error.to_string()),
+        Ok((None, _)) => Err(UNEXPECTED_RESULT.to_owned()),
+        Ok((Some(failure), _)) => Err(failure.message.clone()),
+        Err(cause) => Err(cause.to_string()),
+    };
+    ctx.results.forget(&id);
+    // Without a creation time the scan counts as older than every Snapshot, so it removes nothing.
+    let created = job.job.metadata.creation_timestamp.as_ref();
+    let started = created.map_or(Timestamp::UNIX_EPOCH, |t| t.0);
+    match listing {
+        Ok(snapshots) => catalog::apply_listing(ctx, &facts.view, started, &request, &snapshots).await,
+        Err(cause) => catalog::record_failure(ctx, &facts.view, &request, &cause).await,
+    }
+}

@@ -1,0 +1,365 @@
+//! Chooses the next step for a repository: connect, probe, scan or wait. Performs no I/O.
+
+use super::object_lock;
+use super::observe::Facts;
+use super::reason::RepositoryReason;
+use crate::cache::views::{JobState, RepositoryView};
+use crate::jobs::{MoverJob, NoResult, UNEXPECTED_RESULT};
+use crate::repository_state::access::{deadline, probe};
+use crate::repository_state::scan::{NextScan, ScanRequest, next_scan};
+use holdfast_api::names;
+use holdfast_api::repository::{Catalog, RepositoryPhase};
+use holdfast_core::backoff;
+use holdfast_core::health::{self, Due, Probe};
+use holdfast_protocol::outcome::{Expiring, FailureClass, OperationResult};
+use jiff::{SignedDuration, Timestamp};
+
+/// The phase for a reason. `connected_before` is whether a unique ID was ever recorded.
+#[must_use]
+pub fn phase(reason: RepositoryReason, connected_before: bool) -> RepositoryPhase {
+    match reason {
+        RepositoryReason::Connected => RepositoryPhase::Ready,
+        RepositoryReason::InvalidSpec
+        | RepositoryReason::InvalidPassword
+        | RepositoryReason::CredentialsRefused
+        | RepositoryReason::RepositoryNotInitialized
+        | RepositoryReason::RepositoryReplaced => RepositoryPhase::Failed,
+        // A slow repository gets a longer deadline.
+        RepositoryReason::Connecting | RepositoryReason::BootstrapDeadlineExceeded if !connected_before => {
+            RepositoryPhase::Initializing
+        }
+        RepositoryReason::BackendUnreachable
+        | RepositoryReason::BootstrapDeadlineExceeded
+        | RepositoryReason::ProbeDeadlineExceeded
+        | RepositoryReason::BootstrapJobFailed
+        | RepositoryReason::Connecting
+            if connected_before =>
+        {
+            RepositoryPhase::Degraded
+        }
+        RepositoryReason::Connecting
+        | RepositoryReason::BackendUnreachable
+        | RepositoryReason::BootstrapDeadlineExceeded
+        | RepositoryReason::ProbeDeadlineExceeded
+        | RepositoryReason::BootstrapJobFailed
+        | RepositoryReason::Suspended
+        | RepositoryReason::Blocked(_) => RepositoryPhase::Pending,
+    }
+}
+
+#[derive(Debug, Clone)]
+pub enum Step {
+    /// Set the conditions and requeue after the delay, if any.
+    Report(RepositoryReason, String, Option<SignedDuration>),
+    /// Create the bootstrap Job, which also serves as the health probe.
+    Connect {
+        /// Whether the Job may create the repository.
+        create: bool,
+    },
+    /// Delete an outdated bootstrap Job.
+    DeleteJob(Box<MoverJob>),
+    /// Record the connection, then delete the Job.
+    Record(Connection),
+    /// Record the failure and the next attempt time, then delete the Job.
+    Failed(RepositoryReason, String, Timestamp),
+    /// Create a Job that lists the repository's snapshots.
+    List(ScanRequest),
+    /// Apply the result of the list Job.
+    Listed(Box<MoverJob>),
+}
+
+/// The result of a successful bootstrap Job.
+#[derive(Debug, Clone)]
+pub struct Connection {
+    pub unique_id: String,
+    pub snapshots: u64,
+    pub created: bool,
+    /// The sources to which kopia's own retention policies apply.
+    pub expiring: Option<Expiring>,
+    pub parameters_error: Option<String>,
+    /// Set if the Job extended the object locks.
+    pub protected_until: Option<Timestamp>,
+    pub index_blobs: Option<u64>,
+}
+
+pub const CONNECTED: &str = "The repository is connected.";
+/// Secrets, PVCs and ConfigMaps are not watched, so they are polled.
+const MISSING_RECHECK: SignedDuration = SignedDuration::from_secs(10);
+pub fn decide(facts: &Facts, now: Timestamp) -> Step {
+    if let Some(step) = check_spec(facts) {
+        return step;
+    }
+    if let Some(blocked) = facts.blocked.clone() {
+        return Step::Report(blocked.reason.into(), blocked.message, Some(MISSING_RECHECK));
+    }
+    let view = &facts.view;
+    let connection = view.status.connection.clone().unwrap_or_default();
+    if let Some(job) = &facts.bootstrap {
+        return decide_bootstrap(facts, job, connection.failures, now);
+    }
+    if facts.is_probe() && connection.failures == 0 {
+        return decide_connected(facts, now);
+    }
+    // A changed Secret or spec skips the backoff.
+    if facts.inputs_unchanged()
+        && let Some(next) = connection.next_attempt_at
+        && backoff::REPOSITORY.waits(next, now)
+    {
+        let delay = next.duration_since(now).min(MISSING_RECHECK);
+        return keep_state(view, connection.failures, delay);
+    }
+    let create = view.unique_id().is_none()
+        && !view.is_read_only()
+        && view.spec.create.as_ref().is_some_and(|c| c.enabled);
+    Step::Connect { create }
+}
+
+fn check_spec(facts: &Facts) -> Option<Step> {
+    let view = &facts.view;
+    let stop = |reason, message: &str| Some(Step::Report(reason, message.to_owned(), None));
+    if !view.spec_errors.is_empty() {
+        return stop(RepositoryReason::InvalidSpec, &view.spec_errors.join("; "));
+    }
+    if view.metadata.deletion_timestamp.is_some() {
+        return stop(
+            RepositoryReason::Suspended,
+            "The object is being deleted. The backup data is kept.",
+        );
+    }
+    if view.spec.suspend {
+        let message = "spec.suspend is set, so backups, probes and deletions are paused. Unset it to resume.";
+        return stop(RepositoryReason::Suspended, message);
+    }
+    let overlap = facts.overlap_message().filter(|_| view.unique_id().is_none())?;
+    Some(Step::Report(
+        RepositoryReason::InvalidSpec,
+        overlap,
+        Some(MISSING_RECHECK),
+    ))
+}
+
+fn decide_connected(facts: &Facts, now: Timestamp) -> Step {
+    let step = decide_list(facts, now);
+    // A running or imminent scan makes a probe redundant.
+    let (None, Step::Report(reason, message, delay)) = (&facts.list, &step) else {
+        return step;
+    };
+    match due(facts, probe(&facts.view), now) {
+        Due::Now => Step::Connect { create: false },
+        Due::Never => step,
+        Due::At(at) => {
+            let wait = at.duration_since(now);
+            Step::Report(*reason, message.clone(), Some(delay.unwrap_or(wait).min(wait)))
+        }
+    }
+}
+
+/// Repeats the outcome of the previous connection attempts.
+fn keep_state(view: &RepositoryView, failures: u32, delay: SignedDuration) -> Step {
+    if view.unique_id().is_some() && is_usable(view, failures) {
+        Step::Report(RepositoryReason::Connected, CONNECTED.into(), Some(delay))
+    } else {
+        Step::Report(failed_reason(view), last_message(view), Some(delay))
+    }
+}
+
+/// Connectivity failures are tolerated up to the probe threshold. A definite error, such as a wrong password,
+/// is not.
+fn is_usable(view: &RepositoryView, failures: u32) -> bool {
+    failures == 0 || (failed_reason(view).is_unreachable() && health::is_usable(probe(view), failures))
+}
+
+fn due(facts: &Facts, probe: Probe, now: Timestamp) -> Due {
+    let view = &facts.view;
+    let known = view.status.health.clone().unwrap_or_default();
+    let requested = view.annotation(names::REVERIFY_REQUESTED_AT);
+    let requested = requested.is_some() && requested != known.reverify_honored.as_deref();
+    health::due(
+        object_lock::ensure_probes(view, probe),
+        known.last_probe_at,
+        requested,
+        now,
+    )
+}
+
+fn decide_bootstrap(facts: &Facts, job: &MoverJob, failures: u32, now: Timestamp) -> Step {
+    let stale = job.job.annotation(names::CONNECTION_SETTINGS_HASH) != Some(facts.inputs.as_str());
+    if stale || job.job.metadata.deletion_timestamp.is_some() {
+        return Step::DeleteJob(Box::new(job.clone()));
+    }
+    let retry_at = health::next_attempt(probe(&facts.view), failures.saturating_add(1), now);
+    if job.is_finished() {
+        return bootstrap_result(facts, job, retry_at);
+    }
+    if let Some((reason, message)) = never_started(facts, job, now) {
+        return Step::Failed(reason, message, retry_at);
+    }
+    let delay = SignedDuration::from_secs(5);
+    if facts.is_probe() {
+        return keep_state(&facts.view, failures, delay);
+    }
+    Step::Report(RepositoryReason::Connecting, job.progress_message(), Some(delay))
+}
+
+fn bootstrap_result(facts: &Facts, job: &MoverJob, retry_at: Timestamp) -> Step {
+    let failed = |reason, message| Step::Failed(reason, message, retry_at);
+    let outcome = match job.output.outcome() {
+        Ok(outcome) => outcome.clone(),
+        Err(_) if job.job.exceeded_deadline() => return timed_out(facts, retry_at),
+        Err(cause) => {
+            let message = format!("Job {} failed and will be retried: {cause}.", job.job.key());
+            return failed(RepositoryReason::BootstrapJobFailed, message);
+        }
+    };
+    if let Some(failure) = outcome.error {
+        return failed(reason_of(failure.class), failure.message);
+    }
+    let (
+        OperationResult::Bootstrapped {
+            created,
+            snapshots,
+            expiring,
+            parameters_refused,
+            protected_until,
+            index_blobs,
+        },
+        Some(unique_id),
+    ) = (outcome.result, outcome.unique_id)
+    else {
+        return failed(RepositoryReason::BootstrapJobFailed, UNEXPECTED_RESULT.into());
+    };
+    if let Some(recorded) = facts.view.unique_id().filter(|id| *id != unique_id) {
+        let message = format!(
+            "The repository in storage was replaced: its unique ID is {unique_id}, but {recorded} \
+             was expected. Restore the original, or create a new Repository object for the replacement."
+        );
+        return failed(RepositoryReason::RepositoryReplaced, message);
+    }
+    Step::Record(Connection {
+        unique_id,
+        snapshots,
+        created,
+        expiring,
+        parameters_error: parameters_refused,
+        protected_until,
+        index_blobs,
+    })
+}
+
+/// How long before its deadline a Job is diagnosed. Afterwards the pod and its status are gone.
+const DIAGNOSIS_MARGIN: SignedDuration = SignedDuration::from_secs(20);
+
+/// Detects a pod that cannot start, which would otherwise look like a slow repository.
+fn never_started(facts: &Facts, job: &MoverJob, now: Timestamp) -> Option<(RepositoryReason, String)> {
+    let created = job.job.metadata.creation_timestamp.as_ref()?.0;
+    let timeout = SignedDuration::from_secs(deadline(&facts.view)) - DIAGNOSIS_MARGIN;
+    if now.duration_since(created) < timeout || !job.is_past_startup(now) {
+        return None;
+    }
+    if let Err(cause @ (NoResult::PodRejected(_) | NoResult::Pending(_))) = job.output.outcome() {
+        let message = format!(
+            "Job {} could not start and will be retried: {cause}.",
+            job.job.key()
+        );
+        return Some((RepositoryReason::BootstrapJobFailed, message));
+    }
+    facts.mounting.then(|| {
+        let message = format!(
+            "The pod of Job {} could not mount the repository volume within {} s and will be retried. \
+             Check `kubectl -n {} get events`; for NFS, check the server and its exports.",
+            job.job.key(),
+            timeout.as_secs(),
+            job.job.key().namespace
+        );
+        (RepositoryReason::BackendUnreachable, message)
+    })
+}
+
+/// Handles an exceeded deadline, which does not prove that the backend is down.
+fn timed_out(facts: &Facts, at: Timestamp) -> Step {
+    let view = &facts.view;
+    let (seconds, longer) = (
+        deadline(view),
+        health::extended_deadline(deadline(view)).max(deadline(view)),
+    );
+    let message = format!(
+        "Connecting to the repository timed out after {seconds} s. The backend may be \
+     slow or unresponsive, or the node was still pulling the image. The next attempt has a deadline of \
+     {longer} s."
+    );
+    let reason = if view.unique_id().is_some() {
+        RepositoryReason::ProbeDeadlineExceeded
+    } else {
+        RepositoryReason::BootstrapDeadlineExceeded
+    };
+    Step::Failed(reason, message, at)
+}
+
+fn decide_list(facts: &Facts, now: Timestamp) -> Step {
+    let view = &facts.view;
+    let settled = |delay| Step::Report(RepositoryReason::Connected, CONNECTED.into(), delay);
+    if let Some(job) = &facts.list {
+        return match job.state {
+            // A sidecar can keep the Job from changing when the mover exits.
+            JobState::Waiting | JobState::Active => settled(Some(SignedDuration::from_secs(30))),
+            JobState::Succeeded | JobState::Failed => Step::Listed(Box::new(job.clone())),
+        };
+    }
+    let catalog = view.status.catalog.clone().unwrap_or_default();
+    // Only a scan adopts the snapshots of a cluster that has just been declared replaced.
+    let every = if view
+        .replaced_clusters()
+        .iter()
+        .any(|id| catalog.other_clusters.contains(id))
+    {
+        Some(SignedDuration::ZERO)
+    } else {
+        view.spec.catalog.as_ref().and_then(Catalog::interval)
+    };
+    match next_scan(&catalog, view.annotation(names::SCAN_REQUESTED_AT), every, now) {
+        NextScan::None => settled(None),
+        NextScan::At(at) => settled(Some(at.duration_since(now))),
+        NextScan::Now(request) => Step::List(request),
+    }
+}
+
+#[must_use]
+pub fn reason_of(class: FailureClass) -> RepositoryReason {
+    match class {
+        FailureClass::InvalidPassword => RepositoryReason::InvalidPassword,
+        FailureClass::CredentialsRefused => RepositoryReason::CredentialsRefused,
+        FailureClass::RepositoryNotInitialized => RepositoryReason::RepositoryNotInitialized,
+        FailureClass::RepositoryReplaced => RepositoryReason::RepositoryReplaced,
+        FailureClass::BackendUnreachable => RepositoryReason::BackendUnreachable,
+        FailureClass::SourceUnreadable
+        | FailureClass::InvalidWork
+        | FailureClass::OperationFailed
+        | FailureClass::Unknown => RepositoryReason::BootstrapJobFailed,
+    }
+}
+
+/// The reason of the last failed connection.
+pub(super) fn failed_reason(view: &RepositoryView) -> RepositoryReason {
+    let known = [
+        RepositoryReason::InvalidPassword,
+        RepositoryReason::CredentialsRefused,
+        RepositoryReason::RepositoryNotInitialized,
+        RepositoryReason::RepositoryReplaced,
+        RepositoryReason::BackendUnreachable,
+        RepositoryReason::BootstrapDeadlineExceeded,
+        RepositoryReason::ProbeDeadlineExceeded,
+    ];
+    let condition =
+        holdfast_api::conditions::get(&view.status.conditions, holdfast_api::conditions::BOOTSTRAPPED);
+    let condition = condition.map(|c| c.reason.as_str()).unwrap_or_default();
+    known
+        .into_iter()
+        .find(|known| known.reason().as_str() == condition)
+        .unwrap_or(RepositoryReason::BootstrapJobFailed)
+}
+
+pub(super) fn last_message(view: &RepositoryView) -> String {
+    let condition =
+        holdfast_api::conditions::get(&view.status.conditions, holdfast_api::conditions::BOOTSTRAPPED);
+    condition.map(|c| c.message.clone()).unwrap_or_default()
+}

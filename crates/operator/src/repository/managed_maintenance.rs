@@ -1,0 +1,268 @@
+//! Creates, updates and deletes the Maintenance object that a repository's `spec.maintenance` describes.
+//!
+//! The managed Maintenance has the `managed-by` label and is controlled by the repository. Maintenance
+//! objects created by users are never modified. The Maintenance that Kopiur generated for the repository is taken over.
+
+use crate::cache::keys::{self, ObjectKey};
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use crate::jobs::{Owner, job_name, managed_metadata};
+use crate::repository_state::access;
+use holdfast_api::diff;
+use holdfast_api::maintenance::{
+    CronSpec, FULL_CRON, Maintenance, MaintenanceSchedule, MaintenanceSpec, Ownership, QUICK_CRON,
+    RepositoryMaintenance,
+};
+use holdfast_api::repository::{Engine, ScheduleDefaults};
+use holdfast_api::shared::RepositoryRef;
+use holdfast_api::{conditions, names};
+use holdfast_core::periodic::maintenance::managed::{self, Facts, ManagedAction, ManagedState};
+use holdfast_core::reasons::Reason;
+use holdfast_runtime::write::WriteError;
+use kube::api::PropagationPolicy;
+use serde_json::json;
+
+/// The content of the repository's `MaintenanceConfigured` condition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MaintenanceCondition {
+    pub reason: Reason,
+    pub message: String,
+}
+
+impl MaintenanceCondition {
+    #[must_use]
+    pub fn is_configured(&self) -> bool {
+        self.reason == Reason::MaintenanceConfigured
+    }
+}
+
+/// Brings the managed Maintenance in line with the repository's spec.
+pub async fn reconcile(
+    ctx: &Context,
+    view: &RepositoryView,
+    overlaps: bool,
+) -> Result<MaintenanceCondition, Error> {
+    let key = select(ctx, view).await?;
+    let existing = ctx.cache.maintenance(&key);
+    let own = existing.as_deref().filter(|m| is_managed_for(m, view));
+    let other = other(ctx, view, own);
+    let spec = view.spec.maintenance.as_ref();
+    let namespace = spec.and_then(|s| s.namespace.as_deref());
+    let (action, mut reason) = managed::decide(&Facts {
+        enabled: if view.is_read_only() {
+            Some(false)
+        } else {
+            spec.map(|s| s.enabled)
+        },
+        records_owner: view.spec.engine == Engine::Kopia,
+        settled: view.unique_id().is_some()
+            && !view.spec.suspend
+            && view.spec_errors.is_empty()
+            && view.metadata.deletion_timestamp.is_none(),
+        in_place: namespace.is_none_or(|namespace| access::may_maintain(ctx, view, namespace)),
+        overlaps,
+        other: other.is_some(),
+        own: match own {
+            None => ManagedState::Absent,
+            Some(own) if own.spec == desired_spec(view) => ManagedState::UpToDate,
+            Some(_) => ManagedState::Differs,
+        },
+    });
+    let failure = if action == ManagedAction::Create && existing.as_deref().is_some_and(|m| !is_managed(m)) {
+        Some(
+            "a Maintenance for another repository has that name. Rename it, or create a Maintenance for \
+         this repository yourself."
+                .to_owned(),
+        )
+    } else {
+        match apply(ctx, view, &key, action, own).await {
+            Ok(()) => None,
+            Err(error) if error.is_rejection() => Some(error.to_string()),
+            Err(error) => return Err(error),
+        }
+    };
+    let message = if let Some(cause) = failure {
+        reason = Reason::MaintenanceApplyFailed;
+        format!("Cannot apply Maintenance {key}: {cause}")
+    } else if reason == Reason::MaintenanceConfigured {
+        configured_message(ctx, &other.unwrap_or(key))
+    } else {
+        reason.message()
+    };
+    Ok(MaintenanceCondition { reason, message })
+}
+
+/// Returns the key of the managed Maintenance. Deletes any other that was generated for this repository object, such
+/// as one in a previous `spec.maintenance.namespace`.
+async fn select(ctx: &Context, view: &RepositoryView) -> Result<ObjectKey, Error> {
+    let namespace = view.maintenance_namespace(&ctx.settings.namespace);
+    let managed = ctx
+        .cache
+        .maintenances(|_, m| is_managed_for(m, view) && m.metadata.deletion_timestamp.is_none());
+    let existing = managed
+        .iter()
+        .map(|m| ObjectKey::of(&**m))
+        .filter(|key| key.namespace == namespace)
+        .min();
+    let selected = existing.unwrap_or_else(|| ObjectKey::new(namespace, name(view)));
+    for maintenance in &managed {
+        let key = ObjectKey::of(&**maintenance);
+        if key != selected
+            && let Err(error) = apply(ctx, view, &key, ManagedAction::Remove, Some(maintenance)).await
+            && !error.is_rejection()
+        {
+            return Err(error);
+        }
+    }
+    Ok(selected)
+}
+
+fn configured_message(ctx: &Context, key: &ObjectKey) -> String {
+    let message = format!("Maintenance {key} is configured for this repository.");
+    let maintenance = ctx.cache.maintenance(key);
+    let status = maintenance.as_ref().and_then(|m| m.status.as_ref());
+    match status.and_then(|s| conditions::get(&s.conditions, conditions::LEASE_OWNED)) {
+        Some(owned) if owned.status == "False" => format!("{message} {}", owned.message),
+        _ => message,
+    }
+}
+
+async fn apply(
+    ctx: &Context,
+    view: &RepositoryView,
+    key: &ObjectKey,
+    action: ManagedAction,
+    own: Option<&Maintenance>,
+) -> Result<(), Error> {
+    let api = ctx.api::<Maintenance>(&key.namespace);
+    match (action, own) {
+        (ManagedAction::Create, _) => {
+            let mut object = Maintenance::new(&key.name, desired_spec(view));
+            object.metadata = managed_metadata(&key.namespace, &key.name);
+            object.metadata.owner_references = Some(vec![Owner::repository(ctx, view).reference()]);
+            match ctx.writer.create(&api, &object).await {
+                Ok(_) => tracing::info!(maintenance = %key, "created managed Maintenance"),
+                // The cache is behind. The watch event requeues the repository.
+                Err(WriteError::Conflict) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        (ManagedAction::Update, Some(own)) => {
+            if let Some(spec) = diff::merge_patch(&own.spec, &desired_spec(view)) {
+                let metadata = json!({ "labels": { names::MANAGED_BY_LABEL: names::MANAGED_BY } });
+                ctx.writer
+                    .update(own, json!({ "metadata": metadata, "spec": spec }))
+                    .await?;
+            }
+        }
+        (ManagedAction::Remove, Some(own)) => {
+            let uid = own.metadata.uid.as_deref().unwrap_or_default();
+            ctx.writer
+                .delete(&api, &key.name, uid, None, PropagationPolicy::Background)
+                .await?;
+            tracing::info!(maintenance = %key, "deleted managed Maintenance");
+        }
+        (ManagedAction::Keep | ManagedAction::Update | ManagedAction::Remove, _) => {}
+    }
+    Ok(())
+}
+
+/// The prefix avoids the repository's own name, which users tend to pick.
+fn name(view: &RepositoryView) -> String {
+    let kind = match view.key.namespace() {
+        Some(_) => "",
+        None => "cluster-",
+    };
+    job_name(&format!("holdfast-{kind}{}", view.key.name()))
+}
+
+/// Whether the operator created the Maintenance for this repository object.
+fn is_managed_for(maintenance: &Maintenance, view: &RepositoryView) -> bool {
+    let owners = maintenance
+        .metadata
+        .owner_references
+        .as_deref()
+        .unwrap_or_default();
+    // Kopiur names its Maintenance after the repository.
+    (is_managed(maintenance) || maintenance.metadata.name == view.metadata.name)
+        && owners
+            .iter()
+            .any(|o| o.controller == Some(true) && o.uid == view.uid())
+}
+
+fn is_managed(maintenance: &Maintenance) -> bool {
+    let labels = maintenance.metadata.labels.as_ref();
+    labels
+        .and_then(|l| l.get(names::MANAGED_BY_LABEL))
+        .map(String::as_str)
+        == Some(names::MANAGED_BY)
+}
+
+/// Finds another Maintenance for the same physical repository. Among managed ones, the oldest wins.
+fn other(ctx: &Context, view: &RepositoryView, own: Option<&Maintenance>) -> Option<ObjectKey> {
+    let age = |maintenance: &Maintenance| {
+        let created = maintenance.metadata.creation_timestamp.as_ref().map(|t| t.0);
+        (created, ObjectKey::of(maintenance))
+    };
+    let mut candidates = access::maintenances(ctx, &view.key);
+    candidates.retain(|candidate| {
+        !is_managed_for(candidate, view)
+            && own.is_none_or(|own| !is_managed(candidate) || age(candidate) < age(own))
+    });
+    candidates.iter().map(|m| ObjectKey::of(m.as_ref())).min()
+}
+
+fn desired_spec(view: &RepositoryView) -> MaintenanceSpec {
+    let (schedule, takeover_policy, failure_policy, mover) = match view.spec.maintenance.clone() {
+        Some(RepositoryMaintenance {
+            schedule,
+            takeover_policy,
+            failure_policy,
+            mover,
+            // These decide whether and where the object exists.
+            enabled: _,
+            namespace: _,
+        }) => (
+            schedule.unwrap_or_default(),
+            takeover_policy,
+            failure_policy,
+            mover,
+        ),
+        None => Default::default(),
+    };
+    let ScheduleDefaults { timezone, jitter } = view.spec.schedule_defaults.clone().unwrap_or_default();
+    let with_jitter = |own: Option<CronSpec>, cron: &str| {
+        let own = own.or_else(|| {
+            jitter.as_ref().map(|_| CronSpec {
+                cron: cron.to_owned(),
+                jitter: None,
+                timezone: None,
+            })
+        })?;
+        Some(CronSpec {
+            jitter: own.jitter.or_else(|| jitter.clone()),
+            ..own
+        })
+    };
+    let schedule = MaintenanceSchedule {
+        quick: with_jitter(schedule.quick, QUICK_CRON),
+        full: with_jitter(schedule.full, FULL_CRON),
+        timezone: schedule.timezone.or(timezone),
+    };
+    let reference = keys::reference_to(&view.key);
+    MaintenanceSpec {
+        repository: RepositoryRef {
+            namespace: None,
+            ..reference
+        },
+        schedule: (schedule != MaintenanceSchedule::default()).then_some(schedule),
+        ownership: takeover_policy.map(|takeover_policy| Ownership {
+            owner: None,
+            owner_aliases: Vec::new(),
+            takeover_policy,
+        }),
+        failure_policy,
+        mover,
+        credential_projection: None,
+    }
+}

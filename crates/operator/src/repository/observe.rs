@@ -1,0 +1,161 @@
+//! Gathers the prerequisites, Jobs and related objects of a repository.
+
+use super::managed_maintenance::MaintenanceCondition;
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use crate::jobs::{self, Blocked, MoverJob, Owner, short_hash};
+use crate::repository_state::access::allows;
+use holdfast_api::names;
+use holdfast_api::repository::{Engine, RepositorySpec};
+use holdfast_runtime::read::find;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use std::sync::Arc;
+
+#[derive(Debug, Clone)]
+pub struct Facts {
+    pub view: Arc<RepositoryView>,
+    /// The namespace where the repository's Jobs run.
+    pub namespace: String,
+    /// The first missing prerequisite.
+    pub blocked: Option<Blocked>,
+    /// Hash of the connection settings and Secret versions. A change triggers a reconnect.
+    pub inputs: String,
+    pub bootstrap: Option<MoverJob>,
+    /// Whether the bootstrap pod is waiting for its volumes.
+    pub mounting: bool,
+    pub list: Option<MoverJob>,
+    /// Other writable objects that point to the same physical repository. Empty for a read-only object.
+    pub shared_with: Vec<String>,
+    /// Other objects whose key prefix overlaps with this one.
+    pub overlaps: Vec<String>,
+    pub maintenance: MaintenanceCondition,
+    /// The repository's PersistentVolume, if it is deleted together with its PVC.
+    pub volume_at_risk: Option<String>,
+    /// The number of namespaces that may use a ClusterRepository.
+    pub allowed_namespaces: Option<u32>,
+}
+
+impl Facts {
+    /// Whether the last connection attempt used the current settings and Secrets.
+    pub fn inputs_unchanged(&self) -> bool {
+        let connection = self.view.status.connection.as_ref();
+        connection.and_then(|c| c.settings_hash.as_ref()) == Some(&self.inputs)
+    }
+
+    /// Whether connecting now is only a health probe, which leaves the conditions alone until it has a result.
+    pub fn is_probe(&self) -> bool {
+        self.view.unique_id().is_some() && self.inputs_unchanged()
+    }
+
+    pub fn overlap_message(&self) -> Option<String> {
+        let (others, backend) = (self.overlaps.join(", "), self.view.storage().name());
+        let message = format!(
+            "The prefix in spec.backend.{backend} overlaps with that of {others}. A repository nested \
+             inside a kopia repository can make maintenance fail. Use prefixes that do not contain each \
+             other."
+        );
+        (!others.is_empty()).then_some(message)
+    }
+}
+
+pub fn overlaps(ctx: &Context, view: &RepositoryView) -> Vec<String> {
+    let overlapping = ctx
+        .cache
+        .repositories_matching(|r| r.key != view.key && overlap(&view.spec, &r.spec));
+    overlapping.iter().map(|r| r.key.to_string()).collect()
+}
+
+pub async fn facts(
+    ctx: &Context,
+    view: Arc<RepositoryView>,
+    overlaps: Vec<String>,
+    maintenance: MaintenanceCondition,
+) -> Result<Facts, Error> {
+    let namespace = view.job_namespace(&ctx.settings.namespace).to_owned();
+    let prerequisites = jobs::check_prerequisites(ctx, &view, &namespace, false).await?;
+    let mut shared = ctx.cache.repositories_of(&ctx.cache.queue_of(&view.key));
+    // A read-only object deletes nothing, and is the usual way to restore into another namespace.
+    shared.retain(|other| other.key != view.key && !other.is_read_only() && !view.is_read_only());
+    let allowed_namespaces = view.allowed.as_ref().map(|allowed| {
+        let count = ctx
+            .cache
+            .count_namespaces(|name, ns| allows(allowed, name, &ns.labels));
+        u32::try_from(count).unwrap_or(u32::MAX)
+    });
+    let bootstrap = find_job(ctx, &view, names::OP_BOOTSTRAP).await?;
+    Ok(Facts {
+        volume_at_risk: volume_at_risk(ctx, &view, &namespace).await?,
+        mounting: match &bootstrap {
+            Some(job) => job.is_mounting(ctx).await?,
+            None => false,
+        },
+        bootstrap,
+        list: find_job(ctx, &view, names::OP_LIST).await?,
+        inputs: inputs_hash(&view.spec, prerequisites.as_deref().unwrap_or_default())?,
+        blocked: prerequisites.err(),
+        shared_with: shared.iter().map(|other| other.key.to_string()).collect(),
+        maintenance,
+        view,
+        namespace,
+        overlaps,
+        allowed_namespaces,
+    })
+}
+
+async fn volume_at_risk(
+    ctx: &Context,
+    view: &RepositoryView,
+    namespace: &str,
+) -> Result<Option<String>, Error> {
+    let Some(pvc) = view.storage().pvc_name() else {
+        return Ok(None);
+    };
+    let pvc = find::<PersistentVolumeClaim>(&ctx.api(namespace), pvc).await?;
+    let Some(name) = pvc.and_then(|pvc| pvc.spec?.volume_name) else {
+        return Ok(None);
+    };
+    let volume = find::<PersistentVolume>(&kube::Api::all(ctx.client.clone()), &name).await?;
+    let policy = volume.and_then(|volume| volume.spec?.persistent_volume_reclaim_policy);
+    Ok(policy.is_some_and(|policy| policy != "Retain").then_some(name))
+}
+
+fn inputs_hash(spec: &RepositorySpec, versions: &str) -> Result<String, Error> {
+    let (engine, backend) = (spec.engine, serde_json::to_string(&spec.backend)?);
+    let secret = &spec.encryption.password_secret_ref;
+    let mut inputs = format!("{engine:?}|{backend}|{}|{}|{versions}", secret.name, secret.key);
+    // The bootstrap Job applies the parameters.
+    inputs.extend(spec.parameters.as_ref().map(|p| format!("{p:?}")));
+    Ok(short_hash(&inputs))
+}
+
+pub fn job_name(view: &RepositoryView, op: &str) -> String {
+    let prefix = view.key.namespace().map_or("cluster-", |_| "");
+    let suffix = op.trim_start_matches("repository-");
+    jobs::job_name(&format!("{prefix}{}-{suffix}", view.key.name()))
+}
+
+async fn find_job(ctx: &Context, view: &RepositoryView, op: &str) -> Result<Option<MoverJob>, Error> {
+    let owner = Owner::repository(ctx, view);
+    owner.find(ctx, Some(op), Some(&job_name(view, op))).await
+}
+
+/// Whether one repository is nested in the key prefix of a kopia repository. kopia lists by prefix and would
+/// mistake the nested directory for its own object. Identical prefixes do not count.
+#[must_use]
+pub fn overlap(first: &RepositorySpec, second: &RepositorySpec) -> bool {
+    let (Some(a), Some(b)) = (
+        first.backend.storage().remote(),
+        second.backend.storage().remote(),
+    ) else {
+        return false;
+    };
+    let contains = |outer: &RepositorySpec, rest: Option<&str>| {
+        let lists_by_prefix = match outer.engine {
+            // Assume the worst of an unknown engine.
+            Engine::Kopia | Engine::Unknown => true,
+            Engine::Restic => false,
+        };
+        lists_by_prefix && rest.is_some_and(|rest| !rest.trim_matches('/').is_empty())
+    };
+    contains(first, a.relative_prefix(b)) || contains(second, b.relative_prefix(a))
+}

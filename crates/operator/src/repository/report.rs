@@ -1,0 +1,156 @@
+//! Writes the phase and conditions of a Repository or ClusterRepository.
+
+use super::decide::phase;
+use super::observe::Facts;
+use super::reason::RepositoryReason;
+use crate::context::{Context, Error};
+use crate::repository_state::status;
+use holdfast_api::conditions::{self, BOOTSTRAPPED, MAINTENANCE_CONFIGURED, SHARED_REPOSITORY};
+use holdfast_api::repository::{RepositoryPhase, RepositoryStatus};
+use holdfast_core::reasons::Reason;
+use holdfast_protocol::outcome::{Expiring, SOURCE_LIMIT};
+use holdfast_runtime::condition_set::{ConditionSet, State};
+use jiff::Timestamp;
+
+/// Updates the status, and emits a Warning event when the repository becomes degraded or failed.
+pub async fn write(
+    ctx: &Context,
+    facts: &Facts,
+    reason: RepositoryReason,
+    message: &str,
+    now: Timestamp,
+    change: impl FnOnce(&mut RepositoryStatus),
+) -> Result<(), Error> {
+    let view = &facts.view;
+    let updated = status::update(ctx, view, |status| {
+        change(status);
+        fill(status, facts, reason, message, now);
+        super::index_blobs::set_condition(status, view, now);
+    })
+    .await?;
+    super::index_blobs::warn_once(ctx, view, &updated.status).await;
+    let action = match updated.status.phase.filter(|p| Some(*p) != view.status.phase) {
+        Some(RepositoryPhase::Degraded) => "CheckBackend",
+        Some(RepositoryPhase::Failed) => "FixSpec",
+        _ => return Ok(()),
+    };
+    ctx.events.warn(view, reason.reason(), message, action).await;
+    Ok(())
+}
+
+/// Reports whether kopia's own retention policies would expire this cluster's snapshots. `None` changes
+/// nothing.
+pub fn expiring(
+    status: &mut RepositoryStatus,
+    found: Option<&Expiring>,
+    generation: Option<i64>,
+    now: Timestamp,
+) {
+    let list = &mut status.conditions;
+    let Some(Expiring { sources, first }) = found else {
+        return;
+    };
+    if *sources == 0 {
+        conditions::clear(list, conditions::KOPIA_RETENTION_ENABLED);
+        return;
+    }
+    let mut message = format!(
+        "kopia retention policies stored in the repository apply to {sources} of this cluster's \
+         backup sources, including {first}. Any other kopia client that snapshots such a source or runs \
+         `kopia snapshot expire` will delete older snapshots. Holdfast disables this for each source at \
+         its next backup."
+    );
+    // A truncated name would identify a different source.
+    if first.chars().count() < SOURCE_LIMIT {
+        // The name is untrusted and will be pasted into a shell.
+        let quoted = first.replace('\'', r"'\''");
+        message.push_str(&format!(
+            " To disable it now: kopia policy set '{quoted}' --keep-latest=2147483647 --keep-hourly=0 \
+             --keep-daily=0 --keep-weekly=0 --keep-monthly=0 --keep-annual=0"
+        ));
+    }
+    let (kind, reason) = (conditions::KOPIA_RETENTION_ENABLED, Reason::KopiaRetentionEnabled);
+    conditions::set(list, kind, true, reason, &message, generation, now);
+}
+
+/// Reports an error from applying `spec.parameters`, or clears the condition.
+pub fn parameters(
+    status: &mut RepositoryStatus,
+    error: Option<&str>,
+    generation: Option<i64>,
+    now: Timestamp,
+) {
+    let (list, kind) = (&mut status.conditions, conditions::PARAMETERS_REJECTED);
+    let Some(cause) = error else {
+        conditions::clear(list, kind);
+        return;
+    };
+    let message = format!(
+        "Cannot apply or verify spec.parameters. Backups continue, and every health \
+     probe retries. {cause}"
+    );
+    conditions::set(list, kind, true, Reason::InvalidSpec, &message, generation, now);
+}
+
+fn fill(
+    status: &mut RepositoryStatus,
+    facts: &Facts,
+    reason: RepositoryReason,
+    message: &str,
+    now: Timestamp,
+) {
+    let (connected, connected_before) = (reason == RepositoryReason::Connected, status.unique_id.is_some());
+    status.phase = Some(phase(reason, connected_before));
+    status.observed_generation = facts.view.metadata.generation;
+    status.backend = Some(facts.view.storage().name().to_owned());
+    status.allowed_namespace_count = facts.allowed_namespaces;
+    let state = if connected {
+        State::Ready
+    } else if reason.is_stalled() {
+        State::Stalled
+    } else if reason == RepositoryReason::Suspended {
+        State::Suspended
+    } else {
+        State::Reconciling
+    };
+    let first_report = !connected_before && conditions::get(&status.conditions, BOOTSTRAPPED).is_none();
+    let attempt_failed =
+        reason.is_unreachable() || (reason.is_stalled() && reason != RepositoryReason::InvalidSpec);
+    let mut list = ConditionSet::new(&mut status.conditions, &facts.view.metadata, now);
+    list.set_state(state, reason.reason(), message);
+    if connected || attempt_failed || first_report {
+        list.set(BOOTSTRAPPED, connected, reason.reason(), message);
+    }
+    if connected_before {
+        let (maintenance, reason) = (&facts.maintenance, facts.maintenance.reason);
+        let configured = maintenance.is_configured();
+        list.set(MAINTENANCE_CONFIGURED, configured, reason, &maintenance.message);
+    }
+    if let Some(volume) = &facts.volume_at_risk {
+        let message = format!(
+            "Deleting namespace {} or the repository's PVC would destroy all backups. To keep the volume: \
+             kubectl patch pv {volume} -p '{{\"spec\":{{\"persistentVolumeReclaimPolicy\":\"Retain\"}}}}'",
+            facts.namespace
+        );
+        list.set(
+            conditions::STORAGE_AT_RISK,
+            true,
+            Reason::ReclaimPolicyDelete,
+            &message,
+        );
+    } else {
+        list.clear(conditions::STORAGE_AT_RISK);
+    }
+    if let Some(message) = facts.overlap_message() {
+        list.set(SHARED_REPOSITORY, true, Reason::OverlappingPrefix, &message);
+    } else if facts.shared_with.is_empty() {
+        list.clear(SHARED_REPOSITORY);
+    } else {
+        let others = facts.shared_with.join(", ");
+        let message = format!(
+            "This object points to the same storage as {others}. Their snapshot deletions are \
+             counted together, against the strictest mass-deletion threshold."
+        );
+        list.set(SHARED_REPOSITORY, true, Reason::SamePhysicalRepository, &message);
+    }
+}

@@ -1,0 +1,17 @@
+//! State of a backup repository that several controllers share: who may access it, which Jobs may run on it, when it
+//! is scanned, and which snapshots were recently deleted or retained.
+
+pub mod access;
+pub mod acknowledgement;
+pub mod adoption;
+pub mod backups;
+pub mod batch_log;
+pub mod journal;
+pub mod lease;
+pub mod lock;
+pub mod prune;
+pub mod scan;
+pub mod snapshot_status;
+pub mod status;
+pub mod usage;
+pub mod verification;

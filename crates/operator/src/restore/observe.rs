@@ -1,0 +1,329 @@
+//! Gathers the source, target PVCs and Jobs of a Restore, reading only what its current stage needs.
+
+use super::job;
+use super::pvcs::{self, Pvc};
+use super::source::{self, Source};
+use crate::cache::keys::{self, ObjectKey, RepositoryKey};
+use crate::cache::views::{JobView, RepositoryView};
+use crate::context::{Context, Error};
+use crate::jobs::{self, Blocked, MoverJob, Owner, StartError, blocked, privileged};
+use crate::repository_state::access;
+use holdfast_api::Restore;
+use holdfast_api::restore::{ResolvedRestore, RestorePhase, RestoreTarget};
+use holdfast_api::workload::is_block;
+use holdfast_core::identity::SourceIdentity;
+use holdfast_core::reasons::Reason;
+use jiff::Timestamp;
+use std::sync::Arc;
+
+#[derive(Debug, Clone)]
+pub struct Facts {
+    pub view: Arc<Restore>,
+    /// Validation errors.
+    pub spec_errors: Vec<String>,
+    pub target: Target,
+    /// Set until a snapshot is recorded.
+    pub source: Option<Source>,
+    /// The usable repository. Set only when the next step can need it.
+    pub repository: Option<Result<Arc<RepositoryView>, Blocked>>,
+    /// The namespace that owns the selected snapshot.
+    pub owning_namespace: Option<String>,
+    /// The Job of the current stage.
+    pub job: Option<MoverJob>,
+    /// Unfinished Jobs from an earlier generation or of a finished Restore.
+    pub leftovers: Vec<Arc<JobView>>,
+    /// The repository stored on the target PVC, if any.
+    pub stored_repository: Option<RepositoryKey>,
+    /// The operator's namespace, if the Jobs and the prime PVC are there.
+    pub central: Option<String>,
+}
+
+#[derive(Debug, Clone)]
+pub enum Target {
+    /// `spec.target.pvc`: the Restore creates the PVC.
+    New(Option<Pvc>),
+    /// `spec.target.pvcRef`.
+    Existing(Option<Pvc>),
+    /// `spec.target.populator`, or the PVC of `spec.target.pvc` that waits for a central Job's volume.
+    Populate(Populate),
+    /// Not read, because the Restore is finished, invalid or only browses.
+    Unread,
+}
+
+/// The PVCs whose `dataSourceRef` names the Restore.
+#[derive(Debug, Clone, Default)]
+pub struct Populate {
+    /// Oldest first.
+    pub unbound: Vec<Pvc>,
+    pub bound: Vec<Pvc>,
+    /// The temporary PVC that receives the data.
+    pub prime: Option<Pvc>,
+}
+
+impl Populate {
+    #[must_use]
+    pub fn find(&self, uid: &str) -> Option<&Pvc> {
+        self.unbound.iter().chain(&self.bound).find(|c| c.uid == uid)
+    }
+}
+
+impl Facts {
+    /// The repository of the selected snapshot, or else the repository to search.
+    pub fn repository_key(&self) -> Option<RepositoryKey> {
+        let namespace = ObjectKey::of(&*self.view).namespace;
+        match (self.resolved(), &self.source) {
+            (Some(resolved), _) => keys::resolve(resolved.repository.as_ref()?, &namespace),
+            (None, Some(Source::Query(query))) => query.repository.clone(),
+            _ => None,
+        }
+    }
+
+    /// Whether the Restore has the target `browse`, and so writes nothing.
+    #[must_use]
+    pub fn browses(&self) -> bool {
+        self.view.spec.target.browse.is_some()
+    }
+
+    /// Whether the Restore is a volume populator.
+    #[must_use]
+    pub fn populates(&self) -> bool {
+        self.view.spec.target.populator.is_some()
+    }
+
+    /// Whether the files are written to a prime PVC, whose volume is then rebound to the target.
+    #[must_use]
+    pub fn rebinds(&self) -> bool {
+        self.populates() || matches!(self.target, Target::Populate(_))
+    }
+
+    /// The name of the prime PVC of the current attempt. In the operator's namespace, it also differs between Restores.
+    #[must_use]
+    pub fn prime(&self) -> String {
+        let name = job::prime(&self.view);
+        match (&self.central, &self.view.metadata.uid) {
+            (Some(_), Some(uid)) => format!("{name}-{}", jobs::short_hash(uid)),
+            (_, _) => name,
+        }
+    }
+
+    #[must_use]
+    pub fn resolved(&self) -> Option<&ResolvedRestore> {
+        self.view.status.as_ref()?.resolved.as_ref()
+    }
+
+    #[must_use]
+    pub fn phase(&self) -> Option<RestorePhase> {
+        self.view.status.as_ref()?.phase
+    }
+
+    /// Whether the target PVC has `volumeMode: Block`.
+    #[must_use]
+    pub fn targets_block_volume(&self) -> bool {
+        let pvc = match &self.target {
+            Target::New(pvc) | Target::Existing(pvc) => pvc.as_ref(),
+            Target::Populate(populate) => self.populating_uid().and_then(|uid| populate.find(uid)),
+            Target::Unread => None,
+        };
+        pvc.is_some_and(|pvc| is_block(&pvc.object))
+    }
+
+    /// UID of the PVC being populated.
+    #[must_use]
+    pub fn populating_uid(&self) -> Option<&str> {
+        let target = self.view.status.as_ref()?.target.as_ref()?;
+        target.pvc_ref.as_ref()?.uid.as_deref()
+    }
+
+    /// The recorded PersistentVolume that holds the restored data.
+    #[must_use]
+    pub fn volume(&self) -> Option<&str> {
+        self.view.status.as_ref()?.target.as_ref()?.volume.as_deref()
+    }
+
+    /// Whether the spec changed since the status was written.
+    #[must_use]
+    pub fn is_edited(&self) -> bool {
+        let observed = self.view.status.as_ref().and_then(|s| s.observed_generation);
+        observed.is_some() && observed != self.view.metadata.generation
+    }
+
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        match self.phase() {
+            Some(RestorePhase::Completed | RestorePhase::Failed | RestorePhase::Unknown) => true,
+            Some(RestorePhase::Pending | RestorePhase::Resolving | RestorePhase::Restoring) | None => false,
+        }
+    }
+
+    /// Whether all files have been written.
+    #[must_use]
+    pub fn is_written(&self) -> bool {
+        job::is_written(&self.view)
+    }
+}
+
+pub async fn facts(ctx: &Context, view: Arc<Restore>) -> Result<Facts, Error> {
+    let spec_errors: Vec<String> =
+        holdfast_api::validate::restore(&view.spec, view.metadata.namespace.as_deref())
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+    let mut facts = Facts {
+        view,
+        spec_errors,
+        target: Target::Unread,
+        source: None,
+        repository: None,
+        owning_namespace: None,
+        job: None,
+        leftovers: Vec::new(),
+        stored_repository: None,
+        central: None,
+    };
+    facts.leftovers = leftovers(ctx, &facts);
+    if !facts.spec_errors.is_empty() || (facts.has_ended() && !facts.populates()) {
+        return Ok(facts);
+    }
+    facts.target = target(ctx, &facts).await?;
+    if facts.has_ended() || (facts.populates() && facts.populating_uid().is_none()) {
+        return Ok(facts);
+    }
+    let now = ctx.clock.now();
+    let namespace = ObjectKey::of(facts.view.as_ref()).namespace;
+    let target_names = target_names(&facts.view);
+    let stored_repository = |view: &RepositoryView| {
+        target_names
+            .iter()
+            .any(|name| pvcs::stores_repository(view, &namespace, name))
+    };
+    facts.stored_repository = ctx
+        .cache
+        .repositories_matching(stored_repository)
+        .first()
+        .map(|view| view.key.clone());
+    let (owner, name) = (Owner::of(&*facts.view), job::current(&facts.view));
+    facts.job = owner.find(ctx, None, Some(&name)).await?;
+    if facts.resolved().is_none() {
+        facts.source = Some(source::source(ctx, &facts.view, now).await?);
+    }
+    observe_repository(ctx, &mut facts).await?;
+    Box::pin(super::central::observe(ctx, &mut facts)).await?;
+    Ok(facts)
+}
+
+async fn observe_repository(ctx: &Context, facts: &mut Facts) -> Result<(), Error> {
+    let needed = match (facts.resolved(), &facts.source) {
+        (Some(resolved), _) => resolved.kopia_snapshot_id.is_some() && facts.job.is_none(),
+        (None, Some(Source::Query(_))) => facts.job.is_none(),
+        _ => false,
+    };
+    if !needed || facts.is_written() {
+        return Ok(());
+    }
+    let repository = StartError::split(usable_repository(ctx, facts).await)?;
+    if let (Ok(view), Some(identity)) = (&repository, facts.resolved().and_then(|r| r.identity.clone())) {
+        let named = SourceIdentity {
+            username: identity.username,
+            hostname: identity.hostname,
+        };
+        let recorded = source::is_recorded(&ctx.cache, &facts.view, view, &named);
+        facts.owning_namespace = Some(source::owning_namespace(&ctx.cache, view, &named, recorded));
+    }
+    facts.repository = Some(repository);
+    Ok(())
+}
+
+/// A degraded or suspended repository can still be restored from.
+async fn usable_repository(ctx: &Context, facts: &Facts) -> Result<Arc<RepositoryView>, StartError> {
+    let key = ObjectKey::of(&*facts.view);
+    if let Some(message) = source::missing_consent(ctx, &facts.view).await? {
+        return Err(blocked(Reason::RestoreNotAllowed, message));
+    }
+    let view = access::find(&ctx.cache, facts.repository_key().as_ref())
+        .map_err(|message| blocked(Reason::RepositoryNotFound, message))?;
+    access::check_namespace(&ctx.cache, &view, &key.namespace)
+        .map_err(|message| blocked(Reason::NamespaceNotAllowed, message))?;
+    if !access::is_initialized(&view) {
+        let message = format!(
+            "{} has never connected or has failed. Check its conditions.",
+            view.key
+        );
+        return Err(blocked(Reason::RepositoryNotReady, message));
+    }
+    jobs::check_prerequisites(ctx, &view, &key.namespace, job::projects_credentials(&facts.view)).await??;
+    if job::is_privileged(&facts.view) {
+        privileged::check(ctx, "Restore", &key, Reason::PrivilegedMoverNotPermitted).await?;
+    }
+    Ok(view)
+}
+
+async fn target(ctx: &Context, facts: &Facts) -> Result<Target, Error> {
+    let restore = &facts.view;
+    let namespace = ObjectKey::of(restore.as_ref()).namespace;
+    let RestoreTarget {
+        pvc: new_pvc,
+        pvc_ref,
+        browse,
+        populator: _,   // The remaining case.
+        stream_exec: _, // Unsupported.
+    } = &restore.spec.target;
+    if browse.is_some() {
+        return Ok(Target::Unread);
+    }
+    if let Some(new) = new_pvc {
+        return Ok(Target::New(pvcs::get(ctx, &namespace, &new.name).await?));
+    }
+    if let Some(existing) = pvc_ref {
+        return Ok(Target::Existing(
+            pvcs::get(ctx, &namespace, &existing.name).await?,
+        ));
+    }
+    let mut populate = Populate::default();
+    for mut pvc in pvcs::requesting(ctx, restore).await? {
+        if pvc.volume.is_some() {
+            populate.bound.push(pvc);
+        } else {
+            pvc.waits_for_consumer = pvcs::waits_for_consumer(ctx, &pvc).await?;
+            pvc.lacks_source = source::lacks_source(&ctx.cache, restore, &pvc.name);
+            populate.unbound.push(pvc);
+        }
+    }
+    let status = restore.status.as_ref();
+    let recorded = status
+        .and_then(|s| s.target.as_ref())
+        .and_then(|t| t.pvc_prime.as_deref());
+    if let (Some(prime), false) = (recorded, facts.has_ended()) {
+        populate.prime = pvcs::get(ctx, &namespace, prime).await?;
+    }
+    Ok(Target::Populate(populate))
+}
+
+/// The names of the PVCs that receive the data.
+pub(super) fn target_names(restore: &Restore) -> Vec<String> {
+    let target = restore.status.as_ref().and_then(|s| s.target.as_ref());
+    let populated = target.and_then(|t| t.pvc_ref.as_ref()).map(|c| c.name.clone());
+    let populated = populated.filter(|_| restore.spec.target.populator.is_some());
+    populated.into_iter().chain([job::target(restore)]).collect()
+}
+
+fn leftovers(ctx: &Context, facts: &Facts) -> Vec<Arc<JobView>> {
+    let wanted = (!facts.has_ended()).then(|| job::current(&facts.view));
+    let mut all = Owner::of(&*facts.view).jobs(ctx);
+    all.retain(|job| {
+        job::is_left_over(job, wanted.as_deref()) || super::central::is_left_over(ctx, job, wanted.as_deref())
+    });
+    all
+}
+
+/// The start of `waitTimeout`: the creation of the Restore or of the populated PVC, whichever is later.
+#[must_use]
+pub fn wait_start(facts: &Facts) -> Timestamp {
+    let created = facts.view.metadata.creation_timestamp.as_ref();
+    let created = created.map_or(Timestamp::UNIX_EPOCH, |t| t.0);
+    match (&facts.target, facts.populating_uid()) {
+        (Target::Populate(populate), Some(uid)) => {
+            populate.find(uid).map_or(created, |pvc| pvc.created.max(created))
+        }
+        (Target::Populate(_) | Target::New(_) | Target::Existing(_) | Target::Unread, _) => created,
+    }
+}

@@ -1,0 +1,276 @@
+//! Requests a repository scan when a SnapshotPolicy may have existing snapshots to adopt. The scan performs
+//! the adoption.
+//!
+//! A policy requests one scan per identity and repository. The request is recorded in the policy's status
+//! last, so a crash can repeat a scan but never lose one.
+
+use crate::cache::identity::source;
+use crate::cache::keys::ObjectKey;
+use crate::cache::targets;
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use crate::repository_state::adoption::{self, Outcome, is_overdue};
+use crate::repository_state::{access, scan};
+use holdfast_api::SnapshotPolicy;
+use holdfast_api::repository::CatalogStatus;
+use holdfast_api::shared::AdoptionMode;
+use holdfast_core::reasons::Reason;
+use holdfast_protocol::work::Source;
+use jiff::Timestamp;
+use kube::runtime::events::EventType;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Action {
+    /// No change.
+    Nothing,
+    /// Request a scan and record this source.
+    Scan(String),
+    /// Only record this source: the repository has no unowned snapshots.
+    NoScan(String),
+    /// Clear the record, because adoption is disabled.
+    Forget,
+}
+
+/// One line of `status.adoption.initialScanTarget`.
+fn describe(source: &Source, unique_id: &str) -> String {
+    format!(
+        "{}@{}:{} in {unique_id}",
+        source.username, source.hostname, source.path
+    )
+}
+
+fn decide(policy: &SnapshotPolicy, source: Option<&Source>, repository: &RepositoryView) -> Action {
+    let adoption = policy.status.as_ref().and_then(|s| s.adoption.as_ref());
+    let known = adoption.and_then(|adoption| adoption.initial_scan_target.as_deref());
+    if adoption::mode(policy, repository) != AdoptionMode::Adopt {
+        let skipped = adoption.and_then(|adoption| adoption.skipped_by_retention);
+        return if known.is_some() || skipped.is_some() {
+            Action::Forget
+        } else {
+            Action::Nothing
+        };
+    }
+    let catalog = repository.status.catalog.as_ref();
+    let listed = catalog.filter(|catalog| catalog.last_refresh_at.is_some());
+    let (Some(source), Some(unique_id), Some(catalog)) = (source, repository.unique_id(), listed) else {
+        // The repository's first scan will consider this policy anyway.
+        return Action::Nothing;
+    };
+    let wanted = describe(source, unique_id);
+    if known.is_some_and(|known| known.lines().any(|line| line == wanted)) {
+        Action::Nothing
+    } else if has_unowned_snapshots(catalog) {
+        Action::Scan(wanted)
+    } else {
+        Action::NoScan(wanted)
+    }
+}
+
+/// Whether the last scan found snapshots that no policy owns.
+fn has_unowned_snapshots(catalog: &CatalogStatus) -> bool {
+    [
+        catalog.discovered_backup_count,
+        catalog.over_limit_count,
+        catalog.without_namespace_count,
+    ]
+    .into_iter()
+    .flatten()
+    .any(|count| count > 0)
+}
+
+/// Requests a scan if necessary. Returns whether the policy's status was updated.
+pub async fn request_scan(
+    ctx: &Context,
+    key: &ObjectKey,
+    policy: &Arc<SnapshotPolicy>,
+    now: Timestamp,
+) -> Result<bool, Error> {
+    let mut repositories: Vec<_> = targets::repositories(policy)
+        .filter_map(|key| ctx.cache.repository(&key))
+        .collect();
+    if is_abandoned(policy, &repositories, now) {
+        // Some snapshots may have been adopted.
+        adoption::finish(ctx, key, None, Outcome::Created).await?;
+        return Ok(true);
+    }
+    repositories.retain(|view| access::check_namespace(&ctx.cache, view, &key.namespace).is_ok());
+    if is_overdue(policy, now) {
+        // The scan that paused retention did not finish. A new scan will resume it.
+        for repository in &repositories {
+            scan::request(ctx, repository, now).await?;
+        }
+    }
+    if !holdfast_api::validate::policy(&policy.spec).is_empty() {
+        return Ok(false);
+    }
+    let (mut actions, mut initial_scan_target, mut to_scan) = (Vec::new(), Vec::new(), BTreeMap::new());
+    for target in targets::of(&ctx.cache, policy) {
+        let Some(repository) = repositories
+            .iter()
+            .find(|r| Some(&r.key) == target.repository_key().as_ref())
+        else {
+            continue;
+        };
+        let source = source(&ctx.cache, key, &target.reduced());
+        let action = decide(policy, source.as_ref(), repository);
+        if matches!(action, Action::Scan(_)) {
+            to_scan.insert(&repository.key, repository);
+        }
+        if adoption::mode(policy, repository) == AdoptionMode::Adopt {
+            initial_scan_target.extend(
+                source
+                    .zip(repository.unique_id())
+                    .map(|(source, id)| describe(&source, id)),
+            );
+        }
+        actions.push(action);
+    }
+    for repository in to_scan.into_values() {
+        scan::request(ctx, repository, now).await?;
+        let note = format!(
+            "Requested a scan of {}, which has unowned snapshots that this policy may adopt.",
+            repository.key
+        );
+        let normal = EventType::Normal;
+        ctx.events
+            .publish(
+                &**policy,
+                normal,
+                Reason::AdoptionScanRequested,
+                &note,
+                "AwaitCatalogScan",
+            )
+            .await;
+    }
+    let patch = if actions
+        .iter()
+        .any(|a| matches!(a, Action::Scan(_) | Action::NoScan(_)))
+    {
+        json!({ "adoption": { "initialScanTarget": initial_scan_target.join("\n") } })
+    } else if !actions.is_empty() && actions.iter().all(|a| *a == Action::Forget) {
+        json!({ "adoption": { "initialScanTarget": null, "skippedByRetention": null } })
+    } else {
+        return Ok(false);
+    };
+    ctx.writer.update_status(&**policy, patch).await?;
+    Ok(true)
+}
+
+/// Whether the scan that started an adoption has stopped without finishing it.
+fn is_abandoned(policy: &SnapshotPolicy, repositories: &[Arc<RepositoryView>], now: Timestamp) -> bool {
+    let is_scanning = |repository: &Arc<RepositoryView>| {
+        let catalog = repository.status.catalog.as_ref();
+        catalog.is_some_and(|catalog| catalog.progress.is_some())
+    };
+    // A scan that reports progress gets twice as long. The progress field may be left over from a crash.
+    let later = now - adoption::TIMEOUT;
+    is_overdue(policy, now) && (!repositories.iter().any(is_scanning) || is_overdue(policy, later))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use jiff::SignedDuration;
+    use serde_json::{Value, json};
+
+    fn policy(adoption: Value, initial_scan_target: Value) -> SnapshotPolicy {
+        serde_json::from_value(json!({
+            "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "SnapshotPolicy",
+            "metadata": { "name": "p", "namespace": "a" },
+            "spec": {
+                "repository": { "name": "r" }, "sources": [{ "pvc": { "name": "data" } }], "adoption": adoption,
+            },
+            "status": { "adoption": { "initialScanTarget": initial_scan_target } },
+        }))
+        .unwrap()
+    }
+
+    fn repository(adoption: Value, catalog: Value) -> RepositoryView {
+        RepositoryView::namespaced(
+            serde_json::from_value(json!({
+                "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "Repository",
+                "metadata": { "name": "r", "namespace": "a" },
+                "spec": {
+                    "engine": "Restic",
+                    "backend": { "filesystem": { "volume": { "pvc": { "name": "repo" } } } },
+                    "encryption": { "passwordSecretRef": { "name": "s" } },
+                    "catalog": { "adoption": adoption },
+                },
+                "status": { "uniqueId": "id", "phase": "Ready", "catalog": catalog },
+            }))
+            .unwrap(),
+        )
+    }
+
+    /// Decides for a policy that backs up `/pvc/data` as `p@a`.
+    fn decide(policy: &SnapshotPolicy, repository: &RepositoryView) -> Action {
+        let source = Source {
+            username: "p".into(),
+            hostname: "a".into(),
+            path: "/pvc/data".into(),
+        };
+        super::decide(policy, Some(&source), repository)
+    }
+
+    const WANTED: &str = "p@a:/pvc/data in id";
+    const AT: &str = "2026-01-01T00:00:00Z";
+
+    #[test]
+    fn scan_is_requested_once_and_only_for_unowned_snapshots() {
+        for left in ["discoveredBackupCount", "overLimitCount", "withoutNamespaceCount"] {
+            let repository = repository(Value::Null, json!({ "lastRefreshAt": AT, left: 3 }));
+            let new = policy(Value::Null, Value::Null);
+            assert_eq!(decide(&new, &repository), Action::Scan(WANTED.into()), "{left}");
+            let requested = policy(Value::Null, json!(WANTED));
+            assert_eq!(decide(&requested, &repository), Action::Nothing);
+            let moved = policy(Value::Null, json!("p@a:/pvc/other in id"));
+            assert_eq!(decide(&moved, &repository), Action::Scan(WANTED.into()));
+        }
+        let empty = repository(
+            Value::Null,
+            json!({ "lastRefreshAt": AT, "discoveredBackupCount": 0 }),
+        );
+        let new = policy(Value::Null, Value::Null);
+        assert_eq!(decide(&new, &empty), Action::NoScan(WANTED.into()));
+        let never = repository(Value::Null, json!({ "discoveredBackupCount": 3 }));
+        assert_eq!(decide(&new, &never), Action::Nothing, "the first scan finds it");
+    }
+
+    #[test]
+    fn adoption_is_overdue_after_an_hour() {
+        let mut adopting = policy(Value::Null, Value::Null);
+        let now: Timestamp = AT.parse().unwrap();
+        assert!(!is_overdue(&adopting, now));
+        let since = |minutes| now - SignedDuration::from_mins(minutes);
+        for (minutes, left) in [(1, false), (59, false), (60, true), (600, true)] {
+            let status = json!({ "adoption": { "inProgressSince": since(minutes).to_string() } });
+            adopting.status = serde_json::from_value(status).unwrap();
+            assert_eq!(is_overdue(&adopting, now), left, "{minutes}");
+        }
+    }
+
+    #[test]
+    fn disabling_adoption_clears_the_request() {
+        let left = json!({ "lastRefreshAt": AT, "discoveredBackupCount": 3 });
+        for (own, theirs, adopts) in [
+            (Value::Null, Value::Null, true),
+            (Value::Null, json!("Ignore"), false),
+            (json!("Adopt"), json!("Ignore"), true),
+            (json!("Ignore"), json!("Adopt"), false),
+            (json!("Ignore"), Value::Null, false),
+        ] {
+            let repository = repository(theirs, left.clone());
+            let new = decide(&policy(own.clone(), Value::Null), &repository);
+            assert_eq!(new != Action::Nothing, adopts, "{own}");
+            let requested = decide(&policy(own.clone(), json!(WANTED)), &repository);
+            assert_eq!(requested == Action::Forget, !adopts);
+            let mut skipping = policy(own, Value::Null);
+            let status = json!({ "adoption": { "skippedByRetention": 7 } });
+            skipping.status = serde_json::from_value(status).unwrap();
+            assert_eq!(decide(&skipping, &repository) == Action::Forget, !adopts);
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Runs kopia's web UI for a repository with `spec.server`, as a Deployment and a Service (ADR 17).
+//!
+//! The UI's namespace is recorded in the status before anything is created there, so that a moved or removed UI is
+//! always cleaned up. If the spec cannot be applied, the UI is stopped: the old pod may have a weaker login.
+
+mod act;
+mod objects;
+mod pod;
+
+use crate::cache::keys::RepositoryKey;
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use crate::jobs::StartError;
+use crate::repository_state::status;
+use holdfast_api::names;
+use holdfast_core::server::{Facts, decide};
+use holdfast_runtime::queue::Next;
+
+type Checked<T> = Result<T, StartError>;
+
+/// Reconciles the web UI of one Repository or ClusterRepository.
+pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error> {
+    let cached = ctx.cache.repository(key).filter(|_| ctx.cache.is_synced());
+    if !cached.is_some_and(|v| v.spec.server.is_some() || v.status.server.is_some() || has_finalizer(&v)) {
+        return Ok(Next::Settled);
+    }
+    // The connection was reconciled just before, and the cache may lack that status.
+    let Some(view) = status::read(ctx, key).await?.map(Box::new) else {
+        return Ok(Next::Settled);
+    };
+    let plan = decide(&observe(ctx, &view));
+    Box::pin(act::apply(ctx, &view, plan)).await
+}
+
+fn observe<'a>(ctx: &'a Context, view: &'a RepositoryView) -> Facts<'a> {
+    let server = view
+        .spec
+        .server
+        .as_deref()
+        .filter(|_| view.metadata.deletion_timestamp.is_none());
+    let default_namespace = view.job_namespace(&ctx.settings.namespace);
+    Facts {
+        enabled: ctx.settings.kopia_ui,
+        desired: server.map(|server| server.namespace.as_deref().unwrap_or(default_namespace)),
+        recorded: view.status.server.as_ref().and_then(|s| s.namespace.as_deref()),
+    }
+}
+
+fn has_finalizer(view: &RepositoryView) -> bool {
+    let mut finalizers = view.metadata.finalizers.iter().flatten();
+    view.key.namespace().is_none() && finalizers.any(|name| name == names::SERVER_FINALIZER)
+}

@@ -1,0 +1,11 @@
+//! Tests of taking backups.
+
+pub mod block;
+pub mod concurrency;
+pub mod csi;
+pub mod hooks;
+pub mod identity;
+pub mod identity_migration;
+pub mod interrupted;
+pub mod selectors;
+pub mod targets;

@@ -1,0 +1,5 @@
+//! Tests of restores.
+
+pub mod identities;
+pub mod progress;
+pub mod user;

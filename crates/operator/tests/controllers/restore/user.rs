@@ -1,0 +1,461 @@
+//! Tests that backup and restore Jobs run as the application's user and leave other files alone.
+
+use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::jobs::pod_fields::{merge, policy_path, restore_path, work};
+use holdfast_operator::jobs::release_pvcs;
+use serde_json::{Value, json};
+
+const POD: &str = "/api/v1/namespaces/backup/pods/app";
+
+fn with_application() -> Fixture {
+    let fixture = Fixture::new(10);
+    let pod = json!({
+        "metadata": { "name": "app", "namespace": "backup" },
+        "spec": {
+            "securityContext": { "runAsUser": 1000, "runAsGroup": 1001, "fsGroup": 1002, "supplementalGroups": [0, 7] },
+            "containers": [{ "name": "app", "volumeMounts": [{ "name": "v", "mountPath": "/v" }] }],
+            "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "data" } }],
+        },
+        "status": { "phase": "Running" },
+    });
+    fixture.server.put(POD, pod);
+    fixture
+}
+
+/// The Job's UID, GID, fsGroup and supplemental groups.
+fn ids(job: &Value) -> Value {
+    let pod = &job["spec"]["template"]["spec"];
+    let (shared, own) = (&pod["securityContext"], &pod["containers"][0]["securityContext"]);
+    json!([
+        own["runAsUser"],
+        own["runAsGroup"],
+        shared["fsGroup"],
+        shared["supplementalGroups"]
+    ])
+}
+
+/// Ends the Restore's current Job with this result and returns the next Job, if any.
+async fn finish(fixture: &Fixture, result: Value) -> Option<Value> {
+    let current = || {
+        let restore = fixture.server.get(&restore_path()).unwrap();
+        format!(
+            "{JOBS}/{}",
+            restore["status"]["job"]["name"].as_str().unwrap_or("none")
+        )
+    };
+    let ended = current();
+    let outcome = json!({ "version": 1, "uniqueId": "id", "result": { "restore": result } });
+    fixture.end(&ended, &outcome.to_string(), true);
+    fixture.reconcile_restore().await;
+    fixture.server.get(&current()).filter(|_| current() != ended)
+}
+
+fn ready(fixture: &Fixture) -> (String, String) {
+    let (_, reason, message) = fixture.condition(&fixture.server.get(&restore_path()).unwrap(), "Ready");
+    (reason, message)
+}
+
+#[tokio::test]
+async fn restore_into_a_used_pvc_applies_no_fs_group_to_any_volume() {
+    let fixture = with_application();
+    fixture.restore_of(json!({}));
+    let job = fixture.writing_job().await;
+    assert_eq!(ids(&job), json!([1000, 1001, null, [1002, 7, 65532]]));
+    let volumes = job["spec"]["template"]["spec"]["volumes"].as_array().unwrap();
+    let volume = |name: &str| volumes.iter().find(|volume| volume["name"] == name).unwrap();
+    assert_eq!(volume("repository")["persistentVolumeClaim"]["readOnly"], true);
+    assert_eq!(volume("secret")["secret"]["defaultMode"], 0o444);
+}
+
+#[tokio::test]
+async fn empty_target_needs_the_fs_group_only_before_the_application_mounts_it() {
+    for (phase, group) in [("Pending", json!(1002)), ("Running", Value::Null)] {
+        let fixture = with_application();
+        fixture
+            .server
+            .edit(POD, |pod| pod["status"]["phase"] = json!(phase));
+        fixture.restore_of(json!({}));
+        let job = fixture.writing_job().await;
+        let checks = &work(&job)["operation"]["restore"]["item"]["checks"];
+        assert_eq!(checks["repository"], true, "{phase}: {checks}");
+        assert_eq!(checks["emptyTargetGroup"], group, "{phase}: {checks}");
+    }
+}
+
+#[tokio::test]
+async fn restore_of_a_stopped_application_uses_the_user_recorded_by_the_backup() {
+    let fixture = with_application();
+    let backup = work(&fixture.backup_job(json!({}), json!({})).await);
+    let tag = backup["operation"]["backup"]["items"][0]["tags"]["kopiur-meta"]
+        .as_str()
+        .unwrap();
+    let tag: Value = serde_json::from_str(tag).unwrap();
+    fixture.complete_backup("a").await;
+    fixture.server.remove(POD);
+
+    fixture.restore_of(json!({}));
+    fixture.server.edit(&restore_path(), |r| {
+        r["spec"] = json!({ "source": { "snapshotRef": { "name": "a" } }, "target": { "pvc": { "name": "new" } } });
+    });
+    fixture.reconcile_restore().await;
+    let found = json!({
+        "snapshotId": "s", "startTime": "2026-01-01T00:00:00Z", "applicationUser": tag["application"],
+        "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
+    });
+    let job = finish(
+        &fixture,
+        json!({ "resolved": { "of_identity": 1, "found": found } }),
+    )
+    .await;
+    assert_eq!(ids(&job.unwrap()), json!([1000, 1001, 1002, [7, 65532]]));
+    let restore = fixture.server.get(&restore_path()).unwrap();
+    assert_eq!(restore["status"]["resolved"]["snapshotRef"]["name"], "a");
+}
+
+#[tokio::test]
+async fn restore_does_not_inherit_the_default_user_from_a_backup_of_an_application() {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(json!({ "mover": { "inheritSecurityContextFrom": { "snapshot": {} } } }));
+    fixture.reconcile_restore().await;
+    let result = json!({ "version": 1, "result": { "restore": { "resolved": { "of_identity": 1, "found": {
+        "snapshotId": "s", "startTime": "2026-01-01T00:00:00Z",
+        "backupUser": { "uid": 65532, "gid": 65532 }, "applicationUser": { "uid": 1234, "gid": 1234 },
+        "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
+    } } } } });
+    fixture.end(&fixture.only_job().0, &result.to_string(), true);
+    fixture.reconcile_restore().await;
+    let job = fixture.server.get(&format!("{JOBS}/back-restore")).unwrap();
+    assert_eq!(ids(&job)[0], 1234);
+}
+
+#[tokio::test]
+async fn unreadable_repository_is_restored_as_the_repository_user_with_a_warning() {
+    let fixture = with_application();
+    fixture.restore_of(json!({ "options": { "overwriteFiles": true } }));
+    fixture.writing_job().await;
+    let job = finish(&fixture, json!({ "noAccess": "repository" })).await;
+    assert_eq!(ids(&job.unwrap()), json!([65532, 65532, null, [1001, 1002, 7]]));
+    finish(
+        &fixture,
+        json!({ "restored": { "snapshot_id": "s1", "bytes": 1, "files": 1 } }),
+    )
+    .await;
+    let (reason, message) = ready(&fixture);
+    assert_eq!(reason, "RestoreSucceeded", "{message}");
+    assert!(message.contains("cannot read the repository"), "{message}");
+}
+
+#[tokio::test]
+async fn empty_pvc_gets_the_fs_group_once() {
+    let fixture = with_application();
+    fixture.restore_of(json!({}));
+    fixture.writing_job().await;
+    let problem = json!({ "noAccess": { "target": { "empty": true, "uid": 0, "gid": 0 } } });
+    let job = finish(&fixture, problem.clone()).await;
+    assert_eq!(ids(&job.unwrap()), json!([1000, 1001, 1002, [7, 65532]]));
+    assert_eq!(finish(&fixture, problem).await, None);
+    assert_eq!(ready(&fixture).0, "TargetNotUsable");
+}
+
+#[tokio::test]
+async fn backup_waits_until_a_restore_into_its_pvc_has_finished() {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(json!({}));
+    assert_eq!(fixture.maybe_backup_job(json!({}), json!({})).await, None);
+    let snapshot = fixture.server.get(&snapshot_path("a")).unwrap();
+    fixture.assert_cause(&snapshot, "Ready", "WaitingForRestore", "Restore back");
+    fixture
+        .server
+        .edit(&restore_path(), |r| r["status"] = json!({ "phase": "Completed" }));
+    fixture.runs("a").await;
+    assert!(fixture.job_of("a").is_some());
+}
+
+#[tokio::test]
+async fn finished_job_is_deleted_when_it_keeps_a_pvc_terminating() {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(json!({}));
+    let job = fixture.writing_job().await;
+    let path = format!("{JOBS}/{}", job["metadata"]["name"].as_str().unwrap());
+    let mut pod = job["spec"]["template"].clone();
+    let owner =
+        json!({ "apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": job["metadata"]["uid"] });
+    merge(
+        &mut pod["metadata"],
+        &json!({ "name": "app", "namespace": "backup", "ownerReferences": [owner] }),
+    );
+    fixture.server.put(POD, pod);
+    let survives = async |pvc: &str| {
+        let at = format!("/api/v1/namespaces/backup/persistentvolumeclaims/{pvc}");
+        let mut claim = json!({ "metadata": { "name": pvc, "uid": format!("{pvc}-uid") }, "spec": {} });
+        let original = claim.clone();
+        claim["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        claim["metadata"]["finalizers"] = json!(["kubernetes.io/pvc-protection"]);
+        fixture.server.put(&at, claim);
+        release_pvcs(&fixture.ctx).await.unwrap();
+        fixture.server.put(&at, original);
+        fixture.server.get(&path).is_some()
+    };
+    assert!(survives("data").await, "the result is not recorded");
+    finish(
+        &fixture,
+        json!({ "restored": { "snapshot_id": "s1", "bytes": 1, "files": 1 } }),
+    )
+    .await;
+    assert!(survives("other").await);
+    assert!(!survives("data").await);
+}
+
+#[tokio::test]
+async fn new_pvc_gets_the_settings_of_the_pvc_that_was_backed_up() {
+    const PVCS: &str = "/api/v1/namespaces/backup/persistentvolumeclaims";
+    let spec = |class: &str, size: &str, mode: &str| {
+        json!({
+            "storageClassName": class, "accessModes": [mode], "volumeMode": "Filesystem",
+            "resources": { "requests": { "storage": size } },
+        })
+    };
+    let original = spec("fast", "5Gi", "ReadWriteMany");
+    let fixture = Fixture::new(10);
+    fixture.run("a");
+    fixture
+        .server
+        .edit(&format!("{PVCS}/data"), |pvc| pvc["spec"] = original.clone());
+    for _ in 0..2 {
+        fixture.reconcile_snapshot("a").await;
+    }
+    let backup = work(&fixture.job_of("a").unwrap());
+    let tag = &backup["operation"]["backup"]["items"][0]["tags"]["kopiur-meta"];
+    let tag: Value = serde_json::from_str(tag.as_str().unwrap()).unwrap();
+    let defaults =
+        json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1073741824" } } });
+    for (existing, requested, gibibytes, expected) in [
+        ("fast", None, 4_u64, original.clone()),
+        ("fast", None, 8, spec("fast", "10737418240", "ReadWriteMany")),
+        ("fast", Some("slow"), 4, spec("slow", "5Gi", "ReadWriteOnce")),
+        ("other", None, 0, defaults),
+    ] {
+        let fixture = Fixture::new(10);
+        let class = json!({ "metadata": { "name": existing }, "provisioner": "csi" });
+        fixture.server.put(
+            &format!("/apis/storage.k8s.io/v1/storageclasses/{existing}"),
+            class,
+        );
+        fixture.restore_of(json!({}));
+        let target = json!({ "pvc": { "name": "new", "storageClassName": requested } });
+        fixture
+            .server
+            .edit(&restore_path(), |r| r["spec"]["target"] = target);
+        fixture.reconcile_restore().await;
+        let found = json!({
+            "snapshotId": "s", "startTime": "2026-01-01T00:00:00Z", "sizeBytes": gibibytes << 30,
+            "volume": tag["volume"], "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
+        });
+        finish(
+            &fixture,
+            json!({ "resolved": { "of_identity": 1, "found": found } }),
+        )
+        .await;
+        assert_eq!(
+            fixture.server.get(&format!("{PVCS}/new")).unwrap()["spec"],
+            expected
+        );
+    }
+}
+
+#[tokio::test]
+async fn backup_runs_as_a_non_root_application_and_keeps_the_repositorys_groups() {
+    let fixture = with_application();
+    let job = fixture.backup_job(json!({}), json!({})).await;
+    assert_eq!(ids(&job), json!([1000, null, 65532, [1001, 1002, 7]]));
+    let pod = &job["spec"]["template"]["spec"];
+    assert_eq!(pod["securityContext"]["runAsGroup"], 65532);
+    let mut volumes = pod["volumes"].as_array().unwrap().iter();
+    let source = volumes.find(|volume| volume["name"] == "source-0").unwrap();
+    assert_eq!(source["persistentVolumeClaim"]["readOnly"], true);
+    let item = &work(&job)["operation"]["backup"]["items"][0];
+    let tag: Value = serde_json::from_str(item["tags"]["kopiur-meta"].as_str().unwrap()).unwrap();
+    assert_eq!(
+        json!([tag["uid"], tag["gid"], item["defaultUser"]]),
+        json!([1000, 1001, 65532])
+    );
+
+    let root = with_application();
+    root.server
+        .edit(POD, |pod| pod["spec"]["securityContext"]["runAsUser"] = json!(0));
+    let job = root.backup_job(json!({}), json!({})).await;
+    assert_eq!(ids(&job), json!([null, null, 65532, [1001, 1002, 7]]));
+}
+
+#[tokio::test]
+async fn configured_user_or_group_of_a_backup_is_not_replaced() {
+    let with = |field: &str| json!({ "securityContext": { field: 5 } });
+    for (own, defaults, expected) in [
+        (with("runAsUser"), json!({}), json!([5, null, 65532, null])),
+        (with("runAsGroup"), json!({}), json!([null, 5, 65532, null])),
+        (json!({}), with("runAsUser"), json!([5, null, 65532, null])),
+    ] {
+        let fixture = with_application();
+        fixture
+            .server
+            .edit(&repository_path(), |r| r["spec"]["moverDefaults"] = defaults);
+        let job = fixture.backup_job(json!({ "mover": own }), json!({})).await;
+        assert_eq!(ids(&job), expected);
+        assert!(work(&job)["operation"]["backup"]["items"][0]["defaultUser"].is_null());
+    }
+}
+
+#[tokio::test]
+async fn backup_of_a_stopped_workload_runs_as_the_user_of_its_template() {
+    let inheriting = json!({ "inheritSecurityContextFrom": { "pvcConsumer": {} } });
+    for (plural, pvc, mover, expected) in [
+        ("deployments", "data", json!({}), json!(1000)),
+        ("deployments", "data", inheriting, json!(1000)),
+        ("statefulsets", "v-app-12", json!({}), json!(1000)),
+        ("statefulsets", "v-app-other-0", json!({}), Value::Null),
+    ] {
+        let fixture = with_application();
+        let mut pod = fixture.server.get(POD).unwrap()["spec"].take();
+        fixture.server.remove(POD);
+        pod["securityContext"]["supplementalGroups"] = json!([]);
+        let mut spec = json!({ "replicas": 0, "selector": {}, "template": { "spec": pod } });
+        if plural == "statefulsets" {
+            spec["template"]["spec"]["volumes"] = json!([]);
+            spec["volumeClaimTemplates"] = json!([{ "metadata": { "name": "v" } }]);
+        }
+        fixture.server.put(
+            &format!("/apis/apps/v1/namespaces/backup/{plural}/app"),
+            json!({ "metadata": { "name": "app", "namespace": "backup" }, "spec": spec }),
+        );
+        fixture.server.put(
+            &format!("/api/v1/namespaces/backup/persistentvolumeclaims/{pvc}"),
+            json!({ "metadata": { "name": pvc } }),
+        );
+        let policy = json!({ "mover": mover, "sources": [{ "pvc": { "name": pvc } }] });
+        let job = fixture.backup_job(policy, json!({})).await;
+        assert_eq!(ids(&job)[0], expected, "{plural} {pvc}");
+        assert_eq!(ids(&job)[2], 65532, "{plural} {pvc}");
+    }
+}
+
+#[tokio::test]
+async fn backup_that_lacks_permissions_changes_its_user_once() {
+    for (class, user, expected) in [
+        (
+            "BackendUnreachable",
+            json!({ "uid": 65532 }),
+            json!([null, null, 65532, [1001, 1002, 7]]),
+        ),
+        (
+            "SourceUnreadable",
+            json!({ "uid": 8, "gid": 9 }),
+            json!([8, null, 65532, [9, 1001, 1002, 7]]),
+        ),
+        (
+            "SourceUnreadable",
+            json!({ "uid": 0, "gid": 0 }),
+            json!([1000, null, 65532, [1001, 1002, 7]]),
+        ),
+    ] {
+        let fixture = with_application();
+        fixture.backup_job(json!({}), json!({})).await;
+        let fail = async |class: &str| {
+            let error = json!({ "class": class, "message": "permission denied." });
+            let outcome = json!({ "version": 1, "error": error, "result": { "needsUser": user } });
+            fixture.end(&format!("{JOBS}/a"), &outcome.to_string(), true);
+            for _ in 0..3 {
+                fixture.runs("a").await;
+            }
+            fixture.server.get(&snapshot_path("a")).unwrap()["status"].take()
+        };
+        let status = fail(class).await;
+        assert_eq!(status["phase"], "Running", "{status}");
+        let job = fixture.job_of("a").expect("a second Job");
+        assert_eq!(ids(&job), expected);
+        assert!(work(&job)["operation"]["backup"]["items"][0]["defaultUser"].is_null());
+        let status = fail("SourceUnreadable").await;
+        assert_eq!(status["phase"], "Failed", "{status}");
+    }
+}
+
+#[tokio::test]
+async fn later_backups_start_with_the_fallback_user_until_one_fails() {
+    let fixture = with_application();
+    // Only Kopia can skip unreadable files.
+    fixture
+        .server
+        .edit(&repository_path(), |r| r["spec"]["engine"] = json!("Kopia"));
+    let start = async |name: &str, policy: Value| {
+        fixture.run(name);
+        fixture
+            .server
+            .edit(&policy_path(), |p| merge(&mut p["spec"], &policy));
+        fixture.runs(name).await;
+        let job = fixture.job_of(name);
+        job.unwrap_or_else(|| panic!("no Job: {:?}", fixture.server.get(&snapshot_path(name))))
+    };
+    let error = json!({ "class": "SourceUnreadable", "message": "permission denied." });
+    let fail = async |name: &str, result: Value| {
+        let outcome = json!({ "version": 1, "error": error, "result": result });
+        fixture.end(&format!("{JOBS}/{name}"), &outcome.to_string(), true);
+        for _ in 0..3 {
+            fixture.runs(name).await;
+        }
+    };
+    let needs = |uid: u32| json!({ "needsUser": { "uid": uid, "gid": 9 } });
+    start("a", json!({})).await;
+    fail("a", needs(8)).await;
+    fixture.complete_backup("a").await;
+    let job = start("b", json!({})).await;
+    assert_eq!(ids(&job), json!([8, null, 65532, [9, 1001, 1002, 7]]));
+    fixture.complete_backup("b").await;
+
+    assert_eq!(ids(&start("c", json!({})).await)[0], 8);
+    fail("c", needs(5)).await;
+    assert_eq!(ids(&fixture.job_of("c").expect("a second Job"))[0], 5);
+    fail("c", needs(6)).await;
+    assert_eq!(ids(&start("d", json!({})).await)[0], 1000, "after a failure");
+
+    fail("d", needs(8)).await;
+    fixture.complete_backup("d").await;
+    let skips_files = json!({ "errorHandling": { "ignoreFileErrors": true } });
+    assert_eq!(ids(&start("e", skips_files).await)[0], 1000);
+}
+
+#[tokio::test]
+async fn restore_runs_on_the_node_that_has_the_pvc_attached() {
+    let fixture = with_application();
+    fixture.restore_of(json!({}));
+    fixture
+        .server
+        .edit(POD, |pod| pod["spec"]["nodeName"] = json!("node-b"));
+    fixture
+        .server
+        .edit("/api/v1/namespaces/backup/persistentvolumeclaims/data", |pvc| {
+            pvc["spec"]["accessModes"] = json!(["ReadWriteOnce"]);
+        });
+    let job = fixture.writing_job().await;
+    let affinity = job["spec"]["template"]["spec"]["affinity"].to_string();
+    assert!(affinity.contains("node-b"), "{affinity}");
+}
+
+#[tokio::test]
+async fn restore_waits_for_a_backup_that_is_reading_its_pvc() {
+    let fixture = Fixture::new(10);
+    fixture.backup_job(json!({}), json!({})).await;
+    fixture.restore_of(json!({}));
+    fixture.reconcile_restore().await;
+    let found = json!({
+        "snapshotId": "s", "startTime": "2026-01-01T00:00:00Z",
+        "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
+    });
+    let job = finish(
+        &fixture,
+        json!({ "resolved": { "of_identity": 1, "found": found } }),
+    )
+    .await;
+    assert_eq!((job, ready(&fixture).0.as_str()), (None, "WaitingForBackup"));
+    fixture.complete_backup("a").await;
+    fixture.reconcile_restore().await;
+    assert_eq!(ready(&fixture).0, "Running");
+}

@@ -1,0 +1,4 @@
+//! Tests of pruning.
+
+pub mod many_prunes;
+pub mod prunes;

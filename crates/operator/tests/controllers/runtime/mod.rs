@@ -1,0 +1,5 @@
+//! Tests of startup and fault isolation of the whole operator.
+
+pub mod foreign;
+pub mod tenant_faults;
+pub mod uninstalled;
