@@ -134,7 +134,8 @@ pub fn set(
     generation: Option<i64>,
     now: Timestamp,
 ) -> bool {
-    let (reason, mut message) = (reason.into().as_str(), message.to_owned());
+    let reason = reason.into().as_str();
+    let mut message = message.to_owned();
     if message.len() > MESSAGE_LIMIT {
         let mut end = MESSAGE_LIMIT;
         while !message.is_char_boundary(end) {

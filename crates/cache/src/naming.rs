@@ -21,7 +21,9 @@ pub fn name_repository(key: &RepositoryKey) -> String {
 #[must_use]
 pub fn parse_repository(text: &str) -> Option<RepositoryKey> {
     let mut parts = text.splitn(3, '/');
-    let (kind, namespace, name) = (parts.next()?, parts.next()?, parts.next()?);
+    let kind = parts.next()?;
+    let namespace = parts.next()?;
+    let name = parts.next()?;
     match kind {
         "Repository" => Some(RepositoryKey::Repository {
             namespace: namespace.to_owned(),

@@ -160,7 +160,8 @@ pub struct Prune {
 /// Collects the inputs of [`decide`] from the cache.
 #[must_use]
 pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> Facts {
-    let (mut all, mut selection_problem) = (targets::of(cache, &policy), None);
+    let mut all = targets::of(cache, &policy);
+    let mut selection_problem = None;
     if all.is_empty() {
         all = targets::placeholders(&policy);
         selection_problem = targets::selection_problem(cache, &policy);
@@ -293,7 +294,8 @@ fn plan_prunes(facts: &Facts, active: &[&Arc<SnapshotView>], decision: &mut Deci
         .filter_map(|uid| by_uid.get(uid.as_str()))
         .filter_map(|view| {
             let kept = kept.get(&group(view)?)?.join(",");
-            let (cause, view) = (causes.of(view), Arc::clone(view));
+            let cause = causes.of(view);
+            let view = Arc::clone(view);
             Some(Prune { view, kept, cause })
         })
         .collect();

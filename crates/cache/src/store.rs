@@ -250,7 +250,9 @@ mod tests {
 
     /// Returns a large cache and its only compressed Snapshot.
     fn large_cache() -> (Arc<Cache>, SnapshotView) {
-        let (cache, mut filler, view) = (Cache::new(), snapshot(0), snapshot(1));
+        let cache = Cache::new();
+        let mut filler = snapshot(0);
+        let view = snapshot(1);
         for n in 0..COMPRESS_FROM {
             filler.metadata.name = Some(n.to_string());
             set(&cache, &filler);

@@ -87,7 +87,8 @@ fn is_named(policy: &SnapshotPolicy, pvc: &str) -> bool {
 type Entry = (usize, Option<String>);
 
 fn sources(cache: &Cache, policy: &SnapshotPolicy) -> Result<Vec<Entry>, (Reason, String)> {
-    let (spec, key) = (&policy.spec, ObjectKey::of(policy));
+    let spec = &policy.spec;
+    let key = ObjectKey::of(policy);
     let named = spec
         .sources
         .iter()
@@ -135,7 +136,8 @@ fn sources(cache: &Cache, policy: &SnapshotPolicy) -> Result<Vec<Entry>, (Reason
 }
 
 fn combine(policy: &Arc<SnapshotPolicy>, sources: &[Entry]) -> Vec<Target> {
-    let (spec, mut targets) = (&policy.spec, Vec::new());
+    let spec = &policy.spec;
+    let mut targets = Vec::new();
     let has_several = spec.has_several_sources();
     for repository_index in 0..spec.repositories.len().max(1) {
         for (source_index, pvc) in sources {

@@ -288,7 +288,8 @@ mod tests {
 
     #[test]
     fn review_shows_what_is_deleted_and_what_remains_of_each_pvc() {
-        let (key, listing) = (key("repository/main"), listing());
+        let key = key("repository/main");
+        let listing = listing();
         let review = Review::new(&key, None, &listing).unwrap();
         assert_eq!(
             review.value, "2026-01-02T02:00:00Z",

@@ -25,7 +25,8 @@ pub async fn run(
     output: Output,
 ) -> Result<Option<String>> {
     let object = kind.object(connection, name).await?;
-    let (status, this) = (&object.data["status"], kind.argument(&object));
+    let status = &object.data["status"];
+    let this = kind.argument(&object);
     let pending = Pending::of(status, Timestamp::now());
     let reported: Vec<_> = serde_json::from_value(status["conditions"].clone()).unwrap_or_default();
     let has_deletions = conditions::is_true(&reported, conditions::MASS_DELETION_HELD)
@@ -43,10 +44,8 @@ pub async fn run(
         prompt::confirm(&format!("Approving {}.", approval.effect()), yes)?;
         let patch = Patch::Merge(json!({ "metadata": { "annotations": { approval.annotation(): value } } }));
         let namespace = object.metadata.namespace.as_deref();
-        let (api, params) = (
-            kind.api(connection, namespace),
-            PatchParams::apply(crate::MANAGER),
-        );
+        let api = kind.api(connection, namespace);
+        let params = PatchParams::apply(crate::MANAGER);
         let result = api.patch(&object.name_any(), &params, &patch).await;
         result.map_err(|error| objects::failed("patch", &kind.resource.plural, namespace, error))?;
     }

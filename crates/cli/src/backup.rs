@@ -89,11 +89,9 @@ pub async fn first(connection: &Connection, policies: &[SnapshotPolicy], mut fla
 
 /// Waits for the backup to finish. Returns an error if the backup stays blocked by a problem that a user must fix.
 async fn wait(connection: &Connection, snapshot: Snapshot, deadline: Option<Instant>) -> Result<Snapshot> {
-    let (title, name, namespace) = (
-        submit::title(&snapshot),
-        snapshot.name_any(),
-        snapshot.namespace(),
-    );
+    let title = submit::title(&snapshot);
+    let name = snapshot.name_any();
+    let namespace = snapshot.namespace();
     let api = scoped::<Snapshot>(connection, namespace.as_deref());
     let blocked = async {
         let mut checks = 0;
@@ -179,7 +177,8 @@ async fn back_up(connection: &Connection, policies: &[SnapshotPolicy], args: &Ar
     if !args.flags.wait {
         return args.flags.report(&created);
     }
-    let (deadline, mut finished) = (args.flags.deadline(), Vec::new());
+    let deadline = args.flags.deadline();
+    let mut finished = Vec::new();
     for snapshot in created {
         let namespace = snapshot.namespace();
         let siblings = format!(
@@ -198,7 +197,8 @@ async fn back_up(connection: &Connection, policies: &[SnapshotPolicy], args: &Ar
         .iter()
         .flat_map(|policy| displaced(policy, &earlier, &finished, Timestamp::now()));
     for snapshot in pruned(connection, candidates.collect()).await {
-        let (name, namespace) = (snapshot.name_any(), snapshot.namespace().unwrap_or_default());
+        let name = snapshot.name_any();
+        let namespace = snapshot.namespace().unwrap_or_default();
         let line = format!(
             "Retention pruned snapshot/{name} of {}, which this backup displaces. While it is in the recycle bin, you \
              can get it back:\n    kubectl holdfast undelete snapshot/{name} -n {namespace}\n",
@@ -257,7 +257,8 @@ async fn pruned<'a>(connection: &Connection, mut candidates: Vec<&'a Snapshot>) 
 }
 
 fn manifest(policy: &SnapshotPolicy, args: &Args) -> Result<Value> {
-    let (name, namespace) = (policy.name_any(), policy.namespace().unwrap_or_default());
+    let name = policy.name_any();
+    let namespace = policy.namespace().unwrap_or_default();
     ensure!(
         !policy.spec.suspend,
         "SnapshotPolicy {name} is suspended: run `kubectl holdfast resume {name} -n {namespace}` first"

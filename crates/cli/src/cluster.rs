@@ -91,10 +91,8 @@ impl Cluster {
                     default_recovery_window: recovery_window(&cache, &key),
                     ..settings
                 };
-                let (plan, window) = (
-                    wave(&queue, &settings, at),
-                    settings.recovery_window(&queue.repositories),
-                );
+                let plan = wave(&queue, &settings, at);
+                let window = settings.recovery_window(&queue.repositories);
                 Prediction { queue, plan, window }
             })
             .collect())

@@ -58,7 +58,8 @@ pub async fn run(args: &Args) -> String {
 fn candidates(before: &[String], partial: &str) -> Candidates {
     let mut root = Cli::command();
     root.build();
-    let (mut command, mut positionals) = (&root, 0);
+    let mut command = &root;
+    let mut positionals = 0;
     let mut awaits_value: Option<&clap::Arg> = None;
     for word in before {
         if awaits_value.take().is_some() {

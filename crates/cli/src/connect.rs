@@ -161,8 +161,10 @@ pub async fn list_matching<K>(api: &Api<K>, params: ListParams) -> Result<Vec<K>
 where
     K: Resource + Clone + DeserializeOwned,
 {
-    let (client, url) = (api.clone().into_client(), Request::new(api.resource_url()));
-    let (mut all, mut params) = (Vec::new(), params.limit(500));
+    let client = api.clone().into_client();
+    let url = Request::new(api.resource_url());
+    let mut all = Vec::new();
+    let mut params = params.limit(500);
     loop {
         let request = if K::metadata_api() {
             url.list_metadata(&params)

@@ -112,7 +112,8 @@ fn as_text<S: Serializer>(key: &Option<RepositoryKey>, serializer: S) -> Result<
 impl Deletion {
     /// Describes a Snapshot as if it were being deleted.
     pub fn of_snapshot(snapshot: &Snapshot) -> Self {
-        let (status, annotations) = (snapshot.status.as_ref(), snapshot.annotations());
+        let status = snapshot.status.as_ref();
+        let annotations = snapshot.annotations();
         let namespace = snapshot.namespace().unwrap_or_default();
         let deletion = status.and_then(|status| status.deletion.as_ref());
         let state = if deletion.is_some_and(|d| d.job.is_some() && d.outcome.is_none()) {
@@ -201,7 +202,8 @@ impl Deletion {
             field_manager: Some(MANAGER.to_owned()),
             ..PatchParams::default()
         };
-        let (kind, namespace) = (Kind::named(self.kind)?, Some(self.namespace.as_str()));
+        let kind = Kind::named(self.kind)?;
+        let namespace = Some(self.namespace.as_str());
         let patch = Patch::Merge(json!({ "metadata": metadata }));
         let result = kind
             .api(connection, namespace)

@@ -103,12 +103,11 @@ impl Inventory {
     /// Fails if Holdfast is not installed, the namespace does not exist, or Holdfast's namespaced kinds cannot be
     /// listed.
     pub async fn read(connection: &Connection, scope: &Scope) -> Result<Self> {
-        let (mut this, mut installed) = (Self::default(), false);
+        let mut this = Self::default();
+        let mut installed = false;
         for kind in KINDS.iter() {
-            let (namespace, plural) = (
-                scope.namespace(connection).filter(|_| kind.namespaced),
-                &kind.resource.plural,
-            );
+            let namespace = scope.namespace(connection).filter(|_| kind.namespaced);
+            let plural = &kind.resource.plural;
             let labels = scope
                 .selector
                 .as_deref()

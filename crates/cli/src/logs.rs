@@ -43,7 +43,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         }
     }
     let (kind, object) = found?;
-    let (name, namespace) = (object.name_any(), object.namespace());
+    let name = object.name_any();
+    let namespace = object.namespace();
     let mut uids = Vec::from_iter(object.uid());
     let mut central = object.data["status"]["job"]["namespace"]
         .as_str()
@@ -133,7 +134,8 @@ pub async fn read(
 ) -> Result<()> {
     let namespace = pod.metadata.namespace.as_deref();
     params.container = Some("mover".to_owned());
-    let (api, name) = (scoped::<Pod>(connection, namespace), pod.name_any());
+    let api = scoped::<Pod>(connection, namespace);
+    let name = pod.name_any();
     let stream = api
         .log_stream(&name, &params)
         .await

@@ -135,10 +135,8 @@ async fn first<K: Object>(
     namespace: Option<&str>,
     params: ListParams,
 ) -> Vec<ObjectMeta> {
-    let (api, params) = (
-        scoped::<K>(connection, namespace),
-        params.limit(MAX_ALTERNATIVES + 1),
-    );
+    let api = scoped::<K>(connection, namespace);
+    let params = params.limit(MAX_ALTERNATIVES + 1);
     match api.list(&params).await {
         Ok(list) => Vec::from_iter(list.items.iter().map(|object| object.meta().clone())),
         Err(_) => Vec::new(),
@@ -172,7 +170,8 @@ mod tests {
 
     #[test]
     fn typo_and_forgotten_namespace_get_different_advice() {
-        let (wiki, shop) = (["wiki".to_owned()], ["shop".to_owned()]);
+        let wiki = ["wiki".to_owned()];
+        let shop = ["shop".to_owned()];
         assert_eq!(advise(&wiki, &[], "pods", "shop"), "the namespace has wiki");
         assert!(advise(&[], &shop, "pods", "default").ends_with("add -n shop"));
         assert!(advise(&[], &[], "pods", "default").ends_with("`kubectl get pods -A`"));

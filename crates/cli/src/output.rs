@@ -77,7 +77,8 @@ fn wrap_line(line: &str, width: usize) -> String {
     if words.contains("  ") || words.starts_with("$ ") {
         return line.to_owned();
     }
-    let (mut lines, mut rest) = (Vec::<String>::new(), words);
+    let mut lines = Vec::<String>::new();
+    let mut rest = words;
     while !rest.is_empty() {
         let (word, after) = match rest.split_once(' ') {
             Some((word, after)) if !word.ends_with("kubectl") => (word, after),

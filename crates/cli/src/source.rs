@@ -61,7 +61,8 @@ impl Selection {
 
     /// Looks up the SnapshotPolicy or Snapshot.
     pub async fn resolve(&self, connection: &Connection) -> Result<Source> {
-        let (name, namespace) = (&self.source, &connection.namespace);
+        let name = &self.source;
+        let namespace = &connection.namespace;
         if name.contains('/') {
             if let Ok(name) = Target::policy(name, namespace) {
                 return self.of_policy(&objects::get(connection, &name).await?);
@@ -110,7 +111,8 @@ impl Selection {
     }
 
     fn of_policy(&self, policy: &SnapshotPolicy) -> Result<Source> {
-        let (name, pvcs) = (policy.name_any(), policy.reported_pvcs());
+        let name = policy.name_any();
+        let pvcs = policy.reported_pvcs();
         let namespace = policy.namespace().unwrap_or_default();
         // With a selector, --pvc may name a PVC that no longer exists.
         let pvc = self

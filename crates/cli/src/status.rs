@@ -91,7 +91,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     if args.output.is_structured() {
         return args.output.serialize(&report);
     }
-    let (all, wide) = (args.scope.all_namespaces, args.output == Output::Wide);
+    let all = args.scope.all_namespaces;
+    let wide = args.output == Output::Wide;
     let mut sections = report.tables(all, wide, now);
     if report.policies.is_empty() {
         sections.push(format!(
@@ -305,7 +306,8 @@ fn policy_rows(
         .filter_map(|s| Some(s.status.as_ref()?.next_schedule.as_ref()?.at))
         .min();
     let mut rows = Vec::new();
-    let (namespace, mut pvcs) = (policy.namespace().unwrap_or_default(), policy.reported_pvcs());
+    let namespace = policy.namespace().unwrap_or_default();
+    let mut pvcs = policy.reported_pvcs();
     // A policy that selects nothing still gets a row with its state.
     if pvcs.is_empty() {
         pvcs.push("<none>");

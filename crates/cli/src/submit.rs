@@ -83,9 +83,11 @@ impl Flags {
 
     /// Prints the results. Fails if an object did not succeed.
     pub fn report<K: Run>(&self, objects: &[K]) -> Result<String> {
-        let (mut lines, mut errors) = (String::new(), Vec::new());
+        let mut lines = String::new();
+        let mut errors = Vec::new();
         for object in objects {
-            let (title, message) = (title(object), message(object));
+            let title = title(object);
+            let message = message(object);
             match object.outcome() {
                 None => lines.push_str(&format!("{title} created\n")),
                 Some(true) => {
@@ -120,7 +122,8 @@ impl Flags {
     /// The output of `--dry-run` for manifests of different kinds: YAML documents, a JSON List, or one line for each.
     pub fn preview_all(&self, manifests: &[Value]) -> Result<String> {
         let line = |manifest: &Value| {
-            let (kind, name) = (manifest["kind"].as_str(), manifest["metadata"]["name"].as_str());
+            let kind = manifest["kind"].as_str();
+            let name = manifest["metadata"]["name"].as_str();
             format!(
                 "{} {} created (dry run)\n",
                 kind.unwrap_or_default(),
@@ -208,13 +211,11 @@ impl Run for Snapshot {
         )
         .await
         .ok()??;
-        let (params, mut last) = (
-            LogParams {
-                tail_lines: Some(1),
-                ..LogParams::default()
-            },
-            String::new(),
-        );
+        let params = LogParams {
+            tail_lines: Some(1),
+            ..LogParams::default()
+        };
+        let mut last = String::new();
         logs::read(connection, &pod, params, |line| {
             last.push_str(line);
             Ok(())
@@ -336,7 +337,8 @@ pub async fn wait<K: Run>(
     deadline: Option<Instant>,
     verbose: bool,
 ) -> Result<K> {
-    let (title, namespace) = (title(&object), object.namespace());
+    let title = title(&object);
+    let namespace = object.namespace();
     let api = scoped::<K>(connection, namespace.as_deref());
     let bar = ProgressBar::new_spinner()
         .with_prefix(title.clone())
@@ -345,7 +347,8 @@ pub async fn wait<K: Run>(
         "{spinner} {prefix} {elapsed}\n  {msg}",
     )?);
     bar.enable_steady_tick(Duration::from_millis(120));
-    let (mut errors, mut estimate) = (0, None);
+    let mut errors = 0;
+    let mut estimate = None;
     while object.outcome().is_none() {
         let message = message(&object);
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {

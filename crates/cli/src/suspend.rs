@@ -37,7 +37,8 @@ pub async fn run(connection: &Connection, args: &Args, suspend: bool) -> Result<
             .await
             .map(|(kind, object)| (kind, vec![object]))?,
         None => {
-            let (kind, namespace) = (Kind::named("policy")?, args.scope.namespace(connection));
+            let kind = Kind::named("policy")?;
+            let namespace = args.scope.namespace(connection);
             let params = ListParams::default().labels(args.scope.selector.as_deref().unwrap_or_default());
             let found = list_matching(&kind.api(connection, namespace), params).await;
             (
@@ -58,7 +59,8 @@ pub async fn run(connection: &Connection, args: &Args, suspend: bool) -> Result<
         }
         other => bail!("a {other} cannot be suspended: name a policy, schedule or repository"),
     });
-    let (params, mut patched) = (PatchParams::apply(crate::MANAGER), Vec::new());
+    let params = PatchParams::apply(crate::MANAGER);
+    let mut patched = Vec::new();
     for object in selected {
         let namespace = object.metadata.namespace.as_deref();
         let result = kind

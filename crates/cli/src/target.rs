@@ -31,7 +31,8 @@ impl Target {
         if name.is_empty() || name.contains('/') {
             bail!("{text:?} has no valid name: use {kind}/NAME and select the namespace with -n");
         }
-        let (namespace, name) = (namespace.to_owned(), name.to_owned());
+        let namespace = namespace.to_owned();
+        let name = name.to_owned();
         let suffix = format!(".{}", holdfast_api::names::GROUP);
         let kind = kind.strip_suffix(&suffix).unwrap_or(kind);
         Ok(match kind.to_lowercase().as_str() {

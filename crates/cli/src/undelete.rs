@@ -103,7 +103,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let mut selected: Vec<&Deletion> = selected.into_values().collect();
     selected.sort_by_key(|one| std::cmp::Reverse(one.started_at));
 
-    let (mut report, mut requested) = (Report::default(), Vec::new());
+    let mut report = Report::default();
+    let mut requested = Vec::new();
     for one in selected {
         if one.state != State::Undeleting
             && let Err(error) = request(connection, one).await
@@ -352,7 +353,8 @@ mod tests {
         let mut after = listing();
         after.snapshots.push(back);
         after.entries.drain(..2);
-        let (mut report, mut missing) = (Report::default(), BTreeSet::new());
+        let mut report = Report::default();
+        let mut missing = BTreeSet::new();
         let mut requested = Vec::from_iter(&all[..3]);
         report.collect(&mut requested, &mut missing, &after);
         assert_eq!(

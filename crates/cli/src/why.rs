@@ -36,10 +36,8 @@ pub struct Args {
 
 /// Runs `why`.
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
-    let (name, now) = (
-        &Target::any_snapshot(&args.object, &connection.namespace)?,
-        Timestamp::now(),
-    );
+    let name = &Target::any_snapshot(&args.object, &connection.namespace)?;
+    let now = Timestamp::now();
     let snapshot: Snapshot = match objects::find(connection, name).await? {
         Some(snapshot) => snapshot,
         None => match deletions::find_entry(connection, name).await? {
@@ -179,7 +177,8 @@ fn paragraph(title: String, condition: &Condition, now: Timestamp) -> String {
 
 /// Explains a snapshot in the recycle bin.
 fn render_entry(entry: &DeletedSnapshot, now: Timestamp, style: Style) -> String {
-    let (one, spec) = (Deletion::of_entry(entry), &entry.spec);
+    let one = Deletion::of_entry(entry);
+    let spec = &entry.spec;
     let status = entry.status.clone().unwrap_or_default();
     let expiry = format!("{:.0} ({})", spec.expires_at, ago(spec.expires_at, now));
     let state = match (one.state, entry.hold().map(|hold| hold.reason)) {

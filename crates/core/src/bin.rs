@@ -151,7 +151,8 @@ pub fn assess(
         let days = unapproved.map(|entry| entry.backup.day());
         days.filter(|day| !remaining.contains(day)).collect()
     };
-    let (unusual, flooded) = (lost(Class::Unusual), lost(Class::Flood));
+    let unusual = lost(Class::Unusual);
+    let flooded = lost(Class::Flood);
     let last = last_snapshot(entries, kept).filter(|_| is_backed_up());
     for (index, entry) in entries.iter_mut().enumerate() {
         let day = entry.backup.day();

@@ -89,7 +89,8 @@ impl Device {
 
     /// Whether every byte is zero. Reads up to the first byte that is not.
     pub fn is_blank(&self) -> io::Result<bool> {
-        let (zeros, mut buffer) = (vec![0; CHUNK], vec![0; CHUNK]);
+        let zeros = vec![0; CHUNK];
+        let mut buffer = vec![0; CHUNK];
         for offset in (0..self.size).step_by(CHUNK) {
             let length = (self.size - offset).min(CHUNK as u64) as usize;
             self.file.read_exact_at(&mut buffer[..length], offset)?;
@@ -106,7 +107,8 @@ impl Read for Device {
         let wanted = (self.size - self.position).min(buffer.len() as u64) as usize;
         let length = self.file.read_at(&mut buffer[..wanted], self.position)?;
         if length == 0 && wanted > 0 {
-            let (position, size) = (self.position, self.size);
+            let position = self.position;
+            let size = self.size;
             return Err(io::Error::other(format!(
                 "it ended after {position} of {size} bytes"
             )));
@@ -185,7 +187,8 @@ impl<'a> Image<'a> {
         copied?;
         writer.flush().map_err(unwritable)?;
         if writer.offset != self.size() {
-            let (found, size) = (writer.offset, self.size());
+            let found = writer.offset;
+            let size = self.size();
             return Err(damaged(&format!("its image has {found} bytes instead of {size}")));
         }
         writer.unmark().map_err(unwritable)
@@ -229,7 +232,8 @@ impl<'a> Writer<'a> {
     }
 
     fn write_pending(&mut self) -> io::Result<()> {
-        let (file, length) = (&self.device.file, self.pending.len());
+        let file = &self.device.file;
+        let length = self.pending.len();
         file.read_exact_at(&mut self.existing[..length], self.offset)?;
         let mut skipped = 0;
         if self.offset == 0 {
@@ -295,7 +299,8 @@ mod tests {
         let image = [vec![1; CHUNK], vec![2; CHUNK], vec![3; 512]].concat();
         for equal_chunks in 0..2 {
             let file = tempfile::NamedTempFile::new().unwrap();
-            let (path, meter) = (file.path(), ProgressCounter::default());
+            let path = file.path();
+            let meter = ProgressCounter::default();
             std::fs::write(path, &image[..equal_chunks * CHUNK]).unwrap();
             file.as_file().set_len(image.len() as u64).unwrap();
             let device = Device::target(path).unwrap();

@@ -42,7 +42,8 @@ pub(crate) fn check(request: &BackupRequest, separator: char) -> Result<(), Engi
 /// Escapes the braces of an ignore rule. `.gitignore` syntax and kopia take them literally, but the `ignore` crate
 /// expands `{a,b}`.
 pub(crate) fn escape_braces(rule: &str) -> String {
-    let (mut escaped, mut in_class) = (String::new(), false);
+    let mut escaped = String::new();
+    let mut in_class = false;
     let mut characters = rule.chars();
     while let Some(character) = characters.next() {
         if matches!(character, '{' | '}') && !in_class {

@@ -74,7 +74,8 @@ impl Selection {
                  root and cannot contain wildcards",
             ));
         }
-        let (mut selected, mut new_parents) = (Vec::new(), Vec::new());
+        let mut selected = Vec::new();
+        let mut new_parents = Vec::new();
         // Parents sort before their contents, so a symlink is found before it could be followed.
         for (path, entry) in entries {
             if path.ancestors().skip(1).any(|parent| self.contains(parent)) {

@@ -112,7 +112,8 @@ pub(crate) fn suggest_user(
     let Some(default) = item.default_user else {
         return back_up();
     };
-    let (own, source) = (rustix::process::geteuid().as_raw(), Path::new(&item.read_from));
+    let own = rustix::process::geteuid().as_raw();
+    let source = Path::new(&item.read_from);
     let needs = |failure, uid, gid| Failed {
         failure,
         result: Box::new(OperationResult::NeedsUser { uid, gid }),
@@ -182,7 +183,8 @@ pub(crate) fn check_directories(
     item: &RestoreItem,
     renames: bool,
 ) -> Result<(), Failed> {
-    let (to, scope) = (Path::new(&item.to), Marker::of(item));
+    let to = Path::new(&item.to);
+    let scope = Marker::of(item);
     let (locked, unlisted) = locked_directories(to, &scope);
     // The restore can neither find nor delete the extra files of a directory that it cannot list.
     if let Some(directory) = unlisted.filter(|_| item.options.delete_extra) {
@@ -233,7 +235,9 @@ pub(crate) fn check_directories(
 /// Relative paths of the directories in or above `scope` that the Job's user cannot write to, and of one directory in
 /// `scope` that belongs to another user and cannot be listed.
 fn locked_directories(to: &Path, scope: &Marker) -> (HashSet<PathBuf>, Option<PathBuf>) {
-    let (mut locked, mut unlisted, mut pending) = (HashSet::new(), None, vec![PathBuf::new()]);
+    let mut locked = HashSet::new();
+    let mut unlisted = None;
+    let mut pending = vec![PathBuf::new()];
     while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(to.join(&directory)).into_iter().flatten().flatten() {
             let path = directory.join(entry.file_name());

@@ -157,7 +157,8 @@ fn reject_duplicates(items: &[BackupItem]) -> Result<(), Failed> {
 /// The most common owners among the files nearest to `root`, the most common first. Directories do not count, because
 /// the kubelet creates those of `subPath` mounts as root.
 pub(crate) fn owners(root: &Path) -> Vec<BackupUser> {
-    let (mut pending, mut budget) = (VecDeque::from([root.to_owned()]), OWNER_SAMPLE);
+    let mut pending = VecDeque::from([root.to_owned()]);
+    let mut budget = OWNER_SAMPLE;
     let mut found = BTreeMap::new();
     while let Some(directory) = pending.pop_front() {
         // The engine reports what is unreadable.
@@ -188,7 +189,8 @@ pub(crate) fn owners(root: &Path) -> Vec<BackupUser> {
 
 /// Fails if the source is half restored. A safety backup may be, because no restore selects it by time.
 fn request(cluster: &str, item: &BackupItem) -> Result<BackupRequest, Failed> {
-    let (root, mut tags) = (Path::new(&item.read_from), item.tags.clone());
+    let root = Path::new(&item.read_from);
+    let mut tags = item.tags.clone();
     let metadata = BackupMetadata::from_tags(&tags);
     if metadata.as_ref().is_none_or(|tag| !tag.safety) {
         crate::marker::check_source(root)?;
@@ -315,7 +317,8 @@ mod tests {
             options: Default::default(),
             default_user: None,
         };
-        let (a, renamed) = (snapshot("a", "/data"), snapshot("b", "/data"));
+        let a = snapshot("a", "/data");
+        let renamed = snapshot("b", "/data");
         let gone = |after: &[SnapshotInfo]| {
             vanished(
                 std::slice::from_ref(&item),

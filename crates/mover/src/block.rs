@@ -53,7 +53,8 @@ pub(crate) fn restore(
     }
     let device = Device::target(Path::new(&item.to)).map_err(|cause| inaccessible(&cause))?;
     let image = Image::of(repository, snapshot)?;
-    let (bytes, available) = (image.size(), device.size());
+    let bytes = image.size();
+    let available = device.size();
     if available < bytes {
         return Err(unsuitable(
             &format!("the target volume has {available} bytes, but the snapshot needs {bytes}"),

@@ -32,7 +32,8 @@ mod tests {
     #[test]
     fn empty_path_falls_back_to_repository_at_volume_root() {
         let volume = tempfile::tempdir().expect("a directory");
-        let (root, configured) = (volume.path(), volume.path().join("repo"));
+        let root = volume.path();
+        let configured = volume.path().join("repo");
         let resolve = |engine| {
             let path = configured.display().to_string();
             let at = resolve(&BackendAccess::Filesystem { path }, engine, root, root).expect("a location");

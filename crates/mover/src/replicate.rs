@@ -26,7 +26,8 @@ pub(crate) fn run(
         let message = format!("{at} has no repository. Check spec.destination, or unset spec.sync.mustExist");
         return Err(failure(FailureClass::OperationFailed, message).into());
     }
-    let (previous, before) = (replica.snapshots()?, source.list()?);
+    let previous = replica.snapshots()?;
+    let before = source.list()?;
     // kopia records a deletion in new blobs, so copying alone would hide these snapshots in the destination.
     if let (Some(rules), Some(previous)) = (&request.delete_extra, &previous)
         && let Some(missing) = unexplained(previous, &before, rules)
@@ -86,7 +87,8 @@ fn unexplained(copy: &Listing, source: &Listing, rules: &DeleteExtra) -> Option<
             ids.push(snapshot.id.clone());
         }
     }
-    let (first, token) = (ids.first()?.clone(), digest(&ids.join(",")));
+    let first = ids.first()?.clone();
+    let token = digest(&ids.join(","));
     (rules.approved.as_ref() != Some(&token)).then_some(Replicated::Missing {
         count: ids.len() as u64,
         first,

@@ -121,7 +121,8 @@ pub(crate) fn run(
 
 /// If the snapshot `id` lacks a selected path that another snapshot of the source has, an error that names the newest.
 fn locate_missing(repository: &dyn Repository, id: &str, item: &RestoreItem) -> Option<Failed> {
-    let (listing, reader) = (repository.list().ok()?, repository.reader().ok()?);
+    let listing = repository.list().ok()?;
+    let reader = repository.reader().ok()?;
     let selected = [listing.find(id)?];
     let mut paths = item.paths.iter().map(|path| tree::relative(path));
     let path = paths.find(|path| matches!(tree::look_up(&*reader, &selected, path)[..], [Ok(None)]))?;

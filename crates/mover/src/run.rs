@@ -124,7 +124,8 @@ fn try_perform(settings: &Settings, unique_id: &mut Option<String>) -> Result<Op
     }
     let password = read_password(&settings.secrets, &spec.repository.password_key)?;
     let engine = engine(&spec.repository, settings);
-    let (access, volume) = (&spec.repository, Path::new(holdfast_protocol::REPOSITORY_DIR));
+    let access = &spec.repository;
+    let volume = Path::new(holdfast_protocol::REPOSITORY_DIR);
     let at = location::resolve(&access.backend, access.engine, volume, &settings.backend)?;
     log(&format!(
         "holdfast-mover {}: opening {at}",

@@ -217,7 +217,8 @@ fn serve(
 
 fn serve_probes(tasks: &mut Tasks, ctx: &Context, end: &CancellationToken) -> anyhow::Result<()> {
     let (ready, is_ready) = tokio::sync::watch::channel(false);
-    let (cache, backup_enabled) = (Arc::clone(&ctx.cache), ctx.settings.backup_enabled);
+    let cache = Arc::clone(&ctx.cache);
+    let backup_enabled = ctx.settings.backup_enabled;
     tasks.service("readiness", async move {
         while backup_enabled && !cache.is_synced() {
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -250,7 +251,8 @@ fn serve_https(
     certs: Certs,
     end: &CancellationToken,
 ) -> anyhow::Result<()> {
-    let (namespace, addresses) = (&ctx.settings.namespace, &ctx.settings.server);
+    let namespace = &ctx.settings.namespace;
+    let addresses = &ctx.settings.server;
     let https = server::bind(addresses.https_addr).context("the HTTPS port cannot be opened")?;
     let mut router = ctx.results.router();
     if let Some(admission) = admission {
@@ -265,7 +267,9 @@ fn serve_https(
             ),
         );
     }
-    let (leadership, until, served) = (ctx.leadership.clone(), end.clone(), certs.clone());
+    let leadership = ctx.leadership.clone();
+    let until = end.clone();
+    let served = certs.clone();
     tasks.service("HTTPS server", async move {
         let tls = served.ready().await;
         server::serve_https(https, tls, router, leadership, until).await

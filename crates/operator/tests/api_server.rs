@@ -139,7 +139,8 @@ async fn certificates_are_issued_once_and_served_by_both_replicas() {
         return;
     };
     let end = CancellationToken::new();
-    let (leader, standby) = (Certs::default(), Certs::default());
+    let leader = Certs::default();
+    let standby = Certs::default();
     for (certs, leadership) in [(&standby, Leadership::standby()), (&leader, Leadership::always())] {
         let store = KubeCerts::new(client.clone(), &namespace);
         let names = certs::names(&namespace);
@@ -273,7 +274,9 @@ async fn events_are_deduplicated_and_skipped_in_terminating_namespace() {
     let events = Events::new(client.clone(), "holdfast-0");
     let note = "🗄".repeat(1_000);
     let publish = |reason: Reason| {
-        let (events, about, note) = (events.clone(), about.clone(), note.clone());
+        let events = events.clone();
+        let about = about.clone();
+        let note = note.clone();
         async move {
             events
                 .publish(
@@ -394,7 +397,8 @@ async fn operator_without_backup_controllers_is_ready_next_to_kopiur() {
         .spawn()
         .expect("started");
     let is_ready = || -> std::io::Result<bool> {
-        let (mut stream, mut status) = (std::net::TcpStream::connect(address)?, [0; 12]);
+        let mut stream = std::net::TcpStream::connect(address)?;
+        let mut status = [0; 12];
         stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
         stream.read_exact(&mut status)?;
         Ok(status.ends_with(b"200"))

@@ -136,7 +136,8 @@ fn scrape() -> String {
 /// `cargo xtask generate` does not link the operator, so this test generates the page.
 #[test]
 fn metrics_reference_is_current() {
-    let (text, exported) = (scrape(), exported());
+    let text = scrape();
+    let exported = exported();
     let described = |prefix: &'static str| -> BTreeMap<&str, &str> {
         text.lines()
             .filter_map(|line| line.strip_prefix(prefix)?.split_once(' '))

@@ -381,7 +381,8 @@ fn check_limits(
     let expected = others
         .iter()
         .fold(0_i64, |sum, run| sum.saturating_add(run.estimate.bytes()));
-    let (count, size) = (usage.used_count(), usage.used_size());
+    let count = usage.used_count();
+    let size = usage.used_size();
     for quota in limited {
         let mut exceeded = Vec::new();
         for entry in quota.limits(dimensions) {

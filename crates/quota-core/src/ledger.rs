@@ -209,7 +209,8 @@ impl Ledger {
     }
 
     fn index(&mut self, entry: &Entry, add: bool) {
-        let (record, namespace) = (&*entry.0, entry.0.namespace());
+        let record = &*entry.0;
+        let namespace = entry.0.namespace();
         for (uid, backup) in record.backups.iter() {
             self.by_backup_name.update((namespace, &backup.name), entry, add);
             if !record.is_snapshot() {

@@ -398,7 +398,8 @@ impl Record {
 
     /// A new prefix record, which charges the bytes in a directory that no backup names.
     pub(super) fn prefix(namespace: &str, at: Location, application: &str, now: Timestamp) -> Self {
-        let (group, kind) = (PREFIX_STRATEGY.0.to_owned(), PREFIX_STRATEGY.1.to_owned());
+        let group = PREFIX_STRATEGY.0.to_owned();
+        let kind = PREFIX_STRATEGY.1.to_owned();
         let identity = Identity {
             namespace: namespace.to_owned(),
             strategy: StrategyKind {

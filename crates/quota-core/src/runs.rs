@@ -135,7 +135,8 @@ pub(super) fn settle(ledger: &Ledger, backup: &BackupFact, now: Timestamp) -> (V
         .filter(|run| created(run).is_none_or(|at| at <= backup.created_at))
         .collect();
     runs.sort_by_key(|run| (created(run), run.reason != Reason::JobDeleted));
-    let (mut charges, mut covered) = (Vec::new(), Vec::new());
+    let mut charges = Vec::new();
+    let mut covered = Vec::new();
     covered.extend(runs.pop().map(|run| remove(run, RemoveReason::Recorded)));
     for run in runs {
         // A driver finds its object by the BackupJob's name, so a recreated job resumes the run. A Job is deleted instead.

@@ -43,12 +43,14 @@ pub(super) fn hand_over(ledger: &Ledger, deleted: &[&Record]) -> Vec<Record> {
         .filter(|record| is_releasable(record) && record.state.is_charged())
         .collect();
     known.sort_by_key(|record| std::cmp::Reverse(taken_at(record)));
-    let (mut carried, mut heirs) = (BTreeMap::new(), Vec::new());
+    let mut carried = BTreeMap::new();
+    let mut heirs = Vec::new();
     for record in known {
         let (Some(source), Some(snapshot)) = (source(record), &record.snapshot) else {
             continue;
         };
-        let (key, own) = ((record.namespace(), source), record.size.bytes.unwrap_or(0));
+        let key = (record.namespace(), source);
+        let own = record.size.bytes.unwrap_or(0);
         let inherited: i64 = carried.remove(&key).unwrap_or(0);
         let bytes = own
             .saturating_add(inherited)

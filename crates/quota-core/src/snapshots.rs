@@ -233,7 +233,9 @@ pub fn sync(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> Vec<Change> 
 }
 
 fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTreeMap<Location, Record> {
-    let (mut records, mut by_uid, strategy) = (BTreeMap::new(), BTreeMap::new(), strategy());
+    let mut records = BTreeMap::new();
+    let mut by_uid = BTreeMap::new();
+    let strategy = strategy();
     for record in tenant.records(ledger) {
         if let Some(at) = record
             .location()
@@ -248,7 +250,8 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
             }
         }
     }
-    let (mut renamed, mut new) = (BTreeSet::new(), BTreeMap::new());
+    let mut renamed = BTreeSet::new();
+    let mut new = BTreeMap::new();
     for fact in tenant.snapshots {
         let (Stage::Owns(stored) | Stage::Discovered(stored) | Stage::Pruned(stored)) = &fact.stage else {
             continue;
@@ -362,7 +365,8 @@ pub struct Listed {
 /// Corrects sizes, charges snapshots that have no record, and frees those that are no longer stored.
 #[must_use]
 pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change> {
-    let (strategy, base_uri) = (strategy(), location(&listing.repository, "").base_uri);
+    let strategy = strategy();
+    let base_uri = location(&listing.repository, "").base_uri;
     let in_scope = |namespace: &&str| {
         listing
             .only_namespace

@@ -19,7 +19,8 @@ impl Exporter {
     /// Registers the metrics.
     #[must_use]
     pub fn new(runtime: Arc<Metrics>) -> Arc<Self> {
-        let (quota, stores) = (QuotaMetrics::default(), StoreMetrics::default());
+        let quota = QuotaMetrics::default();
+        let stores = StoreMetrics::default();
         quota.register(&mut runtime.registry());
         stores.register(&mut runtime.registry());
         Arc::new(Self {

@@ -175,7 +175,8 @@ async fn report_loss(ctx: &QuotaContext, uid: Option<String>, note: &str) {
 
 /// Stores the record counts in the marker.
 pub async fn store_counts(ctx: &QuotaContext, counts: RecordCounts) -> Result<(), Error> {
-    let (store, key) = (store(ctx), Key::default());
+    let store = store(ctx);
+    let key = Key::default();
     let previous = store.get(&key).await?;
     store.put(&key, previous.as_ref(), &counts).await
 }

@@ -63,7 +63,8 @@ impl QuotaContext {
     /// The usage reported for a namespace.
     #[must_use]
     pub fn published(&self, namespace: &str) -> Published {
-        let (tenants, unaccounted) = (self.cache.tenants(), self.unaccounted(namespace));
+        let tenants = self.cache.tenants();
+        let unaccounted = self.unaccounted(namespace);
         self.ledger
             .read(|ledger| Published::of(ledger, &tenants, namespace, unaccounted))
     }

@@ -160,15 +160,13 @@ pub(crate) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Nex
         .filter(|fact| limited && fact.stage == Stage::Waiting)
         .count();
     ctx.metrics.quota.waiting_snapshots(namespace, waiting);
-    let (tenant, now) = (
-        Tenant {
-            namespace,
-            limited,
-            snapshots: &facts,
-            only: None,
-        },
-        ctx.clock.now(),
-    );
+    let tenant = Tenant {
+        namespace,
+        limited,
+        snapshots: &facts,
+        only: None,
+    };
+    let now = ctx.clock.now();
     persist(
         ctx,
         ctx.ledger.decide(|ledger| snapshots::sync(ledger, tenant, now)),

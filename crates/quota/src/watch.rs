@@ -55,7 +55,8 @@ pub async fn follow_builtin(ctx: Arc<QuotaContext>) {
 /// Watches one kind until dropped.
 pub async fn follow(ctx: Arc<QuotaContext>, watched: Watched) {
     let Watched { kind, resource } = watched;
-    let (ctx, kind) = (&*ctx, &kind);
+    let ctx = &*ctx;
+    let kind = &kind;
     match kind {
         Kind::Quota => objects(ctx, kind, (), wire::quota).await,
         Kind::Backup => objects(ctx, kind, (), wire::backup).await,
@@ -110,7 +111,8 @@ async fn objects<K: Object<DynamicType: Send> + Send + 'static>(
 /// Artifacts record usage, and only the operator writes them. Skipping an undecodable one would undercount, so the list
 /// counts as incomplete until every Artifact decodes.
 async fn artifacts(ctx: &QuotaContext) {
-    let (mut undecodable, mut listed) = (BTreeSet::new(), false);
+    let mut undecodable = BTreeSet::new();
+    let mut listed = false;
     let handle = |event: Event<Decoded<Artifact>>| {
         match event {
             Event::Init => {

@@ -91,9 +91,13 @@ impl WatchHealth {
     /// a half-open connection would otherwise hang forever.
     #[must_use]
     pub fn instrument(self: &Arc<Self>, client: &Client, kind: &Kind) -> Client {
-        let (watch_health, inner, kind) = (Arc::clone(self), client.clone(), kind.clone());
+        let watch_health = Arc::clone(self);
+        let inner = client.clone();
+        let kind = kind.clone();
         let service = tower::service_fn(move |request: Request<Body>| {
-            let (watch_health, client, kind) = (Arc::clone(&watch_health), inner.clone(), kind.clone());
+            let watch_health = Arc::clone(&watch_health);
+            let client = inner.clone();
+            let kind = kind.clone();
             async move {
                 if !request.uri().query().is_some_and(is_watch) {
                     let buffered = async {

@@ -30,9 +30,11 @@ pub fn start(ctx: &Arc<QuotaContext>, end: &CancellationToken) -> Tasks {
     );
     tasks.service("CRD watch", crds::run(Arc::clone(ctx)));
     for _ in 0..ctx.settings.concurrency {
-        let (worker, ends) = (Arc::clone(ctx), end.clone());
+        let worker = Arc::clone(ctx);
+        let ends = end.clone();
         tasks.worker("ledger worker", async move {
-            let (leadership, metrics) = (&worker.leadership, &worker.metrics.runtime);
+            let leadership = &worker.leadership;
+            let metrics = &worker.metrics.runtime;
             let reconcile = |item| {
                 let ctx = Arc::clone(&worker);
                 async move { ledger::reconcile(&ctx, &item).await }
@@ -47,9 +49,11 @@ pub fn start(ctx: &Arc<QuotaContext>, end: &CancellationToken) -> Tasks {
             )
             .await;
         });
-        let (worker, end) = (Arc::clone(ctx), end.clone());
+        let worker = Arc::clone(ctx);
+        let end = end.clone();
         tasks.worker("ResourceQuota worker", async move {
-            let (leadership, metrics) = (&worker.leadership, &worker.metrics.runtime);
+            let leadership = &worker.leadership;
+            let metrics = &worker.metrics.runtime;
             let reconcile = |namespace: String| {
                 let ctx = Arc::clone(&worker);
                 async move { publisher::reconcile(&ctx, &namespace).await }
@@ -132,7 +136,8 @@ async fn run_periodic(ctx: Arc<QuotaContext>, end: CancellationToken) {
     let mut invalid = BTreeSet::new();
     let mut waited_for = Vec::new();
     let mut stalled = Vec::new();
-    let (mut last_compare, mut missed) = (Instant::now(), BTreeSet::new());
+    let mut last_compare = Instant::now();
+    let mut missed = BTreeSet::new();
     loop {
         tokio::select! {
             biased;

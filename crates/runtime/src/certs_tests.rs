@@ -29,7 +29,8 @@ impl CertStore for Memory {
 async fn leader_issues_certificate_and_all_replicas_serve_it() {
     let store = Memory::default();
     let end = CancellationToken::new();
-    let (standby, leader) = (Certs::default(), Certs::default());
+    let standby = Certs::default();
+    let leader = Certs::default();
     let spawn = |certs: &Certs, leadership: Leadership| {
         tokio::spawn(run(
             store.clone(),

@@ -96,7 +96,8 @@ pub async fn serve_https(
 /// Notifies `disconnect` after each response sent as a standby.
 fn disconnect_on_standby(router: Router, leadership: Leadership, disconnect: Arc<Notify>) -> Router {
     router.layer(middleware::from_fn(move |request: Request, next: Next| {
-        let (leadership, disconnect) = (leadership.clone(), Arc::clone(&disconnect));
+        let leadership = leadership.clone();
+        let disconnect = Arc::clone(&disconnect);
         async move {
             let response = next.run(request).await;
             if !leadership.is_leader() {

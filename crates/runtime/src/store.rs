@@ -39,7 +39,8 @@ pub struct Key {
 impl Key {
     /// Creates a key.
     pub fn new(group: impl Into<String>, item: impl Into<String>) -> Self {
-        let (group, item) = (group.into(), item.into());
+        let group = group.into();
+        let item = item.into();
         Self { group, item }
     }
 
@@ -117,7 +118,8 @@ impl<T: Record> Store<T> {
     /// # Errors
     /// [`Error::Conflict`] if the record was created, modified or deleted since it was read.
     pub async fn put(&self, key: &Key, previous: Option<&Stored<T>>, value: &T) -> Result<(), Error> {
-        let (api, map) = (self.api(), encode(&self.namespace, key, value, self.clock.now())?);
+        let api = self.api();
+        let map = encode(&self.namespace, key, value, self.clock.now())?;
         match previous.and_then(|stored| stored.metadata.resource_version.as_deref()) {
             Some(version) => {
                 self.writer

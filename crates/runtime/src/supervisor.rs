@@ -174,9 +174,11 @@ pub async fn supervise<S: LeaseStore + 'static>(
 ) -> Result<(), Exit> {
     let leadership = candidate.leadership().clone();
     // The candidate outlives its task, so that the Lease is also released if the election itself panics.
-    let (candidate, resign) = (Arc::new(Mutex::new(candidate)), CancellationToken::new());
+    let candidate = Arc::new(Mutex::new(candidate));
+    let resign = CancellationToken::new();
     tasks.service("leader election", {
-        let (candidate, resign) = (Arc::clone(&candidate), resign.clone());
+        let candidate = Arc::clone(&candidate);
+        let resign = resign.clone();
         async move { candidate.lock().await.campaign(&resign).await }
     });
     let result = tokio::select! {

@@ -24,13 +24,16 @@ impl Process {
     async fn run(mut self) -> Result<(), Exit> {
         let (sender, mut steps) = mpsc::unbounded_channel();
         let finish = |step: &'static str| {
-            let (sender, lease, end) = (sender.clone(), self.lease.clone(), self.end.clone());
+            let sender = sender.clone();
+            let lease = self.lease.clone();
+            let end = self.end.clone();
             async move {
                 sleep(STEP).await;
                 sender.send((step, end.is_cancelled(), lease.holder())).unwrap();
             }
         };
-        let (end, reconcile) = (self.end.clone(), finish("worker"));
+        let end = self.end.clone();
+        let reconcile = finish("worker");
         self.tasks
             .worker("worker", end.cancelled_owned().then(|()| reconcile));
         self.tasks.service("watch", pending::<()>());
@@ -71,7 +74,8 @@ async fn lease_is_released_when_a_task_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn lease_is_released_when_a_task_panics() {
-    let (mut process, mut quota) = (Process::default(), Tasks::default());
+    let mut process = Process::default();
+    let mut quota = Tasks::default();
     quota.worker("quota resync", sleep(STARTUP).map(bug));
     process.tasks.append(quota);
     let message = process.run().await.unwrap_err().to_string();
@@ -80,7 +84,8 @@ async fn lease_is_released_when_a_task_panics() {
 
 #[tokio::test(start_paused = true)]
 async fn lease_is_released_when_a_task_returns() {
-    let (mut process, mut watches) = (Process::default(), Tasks::default());
+    let mut process = Process::default();
+    let mut watches = Tasks::default();
     watches.service("Snapshot watch", sleep(STARTUP));
     process.tasks.append(watches);
     let message = process.run().await.unwrap_err().to_string();

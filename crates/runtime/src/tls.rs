@@ -294,7 +294,8 @@ fn leaf(authority: &Authority, names: &[String], now: Timestamp) -> Result<Leaf,
         authority_parameters(&authority.name, authority.made, authority.not_after)?,
         KeyPair::from_pem(&authority_key.0)?,
     );
-    let (not_before, not_after) = (now - CLOCK_SKEW, (now + LEAF_VALIDITY).min(authority.not_after));
+    let not_before = now - CLOCK_SKEW;
+    let not_after = (now + LEAF_VALIDITY).min(authority.not_after);
     let mut parameters = parameters(names.to_vec(), not_before, not_after)?;
     let common_name = names.first().map_or("holdfast", String::as_str);
     // A common name is at most 64 characters; clients look at the alternative names only.

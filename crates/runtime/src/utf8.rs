@@ -58,7 +58,8 @@ mod tests {
         list.push(0xff);
         list.extend_from_slice(br#"":{}}}]}},{"metadata":{"name":"good"}}]}"#);
         let router = axum::Router::new().fallback(move || async move { list });
-        let (client, params) = (Client::new(router, "a"), ListParams::default());
+        let client = Client::new(router, "a");
+        let params = ListParams::default();
 
         let strict: Api<Lease> = Api::all(client.clone());
         assert!(read::list(&strict, &params).await.is_err());
@@ -70,7 +71,8 @@ mod tests {
     fn result_does_not_depend_on_chunk_boundaries() {
         let input = b"a\xc3\xa9\xff\xfe\xf0\x9f\x92\xbe\xe2\x82z\n";
         for size in 1..=input.len() {
-            let (mut tail, mut output) = (Vec::new(), Vec::new());
+            let mut tail = Vec::new();
+            let mut output = Vec::new();
             for chunk in input.chunks(size) {
                 output.extend_from_slice(&repair(&mut tail, Bytes::copy_from_slice(chunk)));
             }

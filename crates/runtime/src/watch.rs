@@ -73,7 +73,8 @@ impl Warnings {
             format!("Holdfast {error}. The object is ignored until you correct it or upgrade Holdfast.");
         tracing::warn!(kind = object.kind, "{note}");
         if let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() {
-            let (events, leadership) = (self.events.clone(), self.leadership.clone());
+            let events = self.events.clone();
+            let leadership = self.leadership.clone();
             tokio::spawn(async move {
                 // After a restart, the initial list arrives before leader election ends.
                 if timeout(ELECTION_TIMEOUT, worker::wait_for(&leadership))

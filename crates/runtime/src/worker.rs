@@ -118,11 +118,14 @@ mod tests {
         let subscriber = subscriber.with_ansi(false).without_time().with_target(false);
         let subscriber = subscriber.with_writer(Arc::new(log.reopen().unwrap()));
         let _default = tracing::subscriber::set_default(subscriber.finish());
-        let (queue, end, calls) = (Queue::new(), CancellationToken::new(), AtomicU32::new(0));
+        let queue = Queue::new();
+        let end = CancellationToken::new();
+        let calls = AtomicU32::new(0);
         queue.add("a");
         queue.add("b");
         let reconcile = |_| {
-            let (call, end) = (calls.fetch_add(1, Ordering::Relaxed), &end);
+            let call = calls.fetch_add(1, Ordering::Relaxed);
+            let end = &end;
             assert!(call != 0, "before the future");
             async move {
                 tokio::task::yield_now().await;
@@ -134,13 +137,12 @@ mod tests {
                 Ok(Next::Settled)
             }
         };
-        let (leadership, metrics) = (Leadership::always(), Metrics::new());
+        let leadership = Leadership::always();
+        let metrics = Metrics::new();
         work(&leadership, &metrics, Kind::Snapshot, &queue, reconcile, &end).await;
 
-        let (a, b) = (
-            r#"reconcile{kind="Snapshot" key=a}:"#,
-            r#"reconcile{kind="Snapshot" key=b}:"#,
-        );
+        let a = r#"reconcile{kind="Snapshot" key=a}:"#;
+        let b = r#"reconcile{kind="Snapshot" key=b}:"#;
         let panicked = "reconcile panicked; retrying. Please report this bug error=panicked:";
         let log = std::fs::read_to_string(log.path()).unwrap();
         let expected = [

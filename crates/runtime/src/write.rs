@@ -141,7 +141,8 @@ impl Writer {
         manager: &str,
         object: Value,
     ) -> Result<K> {
-        let (params, patch) = (PatchParams::apply(manager).force(), Patch::Apply(object));
+        let params = PatchParams::apply(manager).force();
+        let patch = Patch::Apply(object);
         self.send_fenced(api, |url| url.patch_subresource("status", name, &params, &patch))
             .await
     }
@@ -183,7 +184,8 @@ impl Writer {
     /// Deletes `object` with background propagation, provided that it was not modified since it was read.
     pub async fn delete_unchanged<K: Namespaced>(&self, object: &K) -> Result<()> {
         let (api, name, version) = self.locate(object);
-        let (uid, background) = (object.uid().unwrap_or_default(), PropagationPolicy::Background);
+        let uid = object.uid().unwrap_or_default();
+        let background = PropagationPolicy::Background;
         self.delete(&api, &name, &uid, Some(&version), background).await
     }
 

@@ -16,7 +16,8 @@ fn with(base: &Value, path: &str, value: Value) -> Value {
     let mut object = base.clone();
     let mut node = &mut object;
     for part in path.split('.').skip(1) {
-        let (name, item) = (part.trim_end_matches("[]"), part.ends_with("[]"));
+        let name = part.trim_end_matches("[]");
+        let item = part.ends_with("[]");
         if node.get(name).is_none() || node[name].is_null() {
             node[name] = if item { json!([{}]) } else { json!({}) };
         }

@@ -67,7 +67,8 @@ impl Index {
 
     pub(crate) fn remove(&mut self, key: &ObjectKey) -> Option<Arc<DeletedSnapshot>> {
         let entry = self.entries.remove(key)?.view();
-        let (unique_id, source) = (&entry.spec.snapshot.unique_id, SourceKey::of(&entry));
+        let unique_id = &entry.spec.snapshot.unique_id;
+        let source = SourceKey::of(&entry);
         self.touch(unique_id, &source);
         let sources = self.by_unique_id.get_mut(unique_id)?;
         let keys = &mut sources.get_mut(&source)?.keys;

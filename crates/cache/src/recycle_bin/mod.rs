@@ -78,7 +78,8 @@ pub fn entry(
     window: SignedDuration,
     now: Timestamp,
 ) -> Option<DeletedSnapshot> {
-    let (key, status) = (view.key(), view.status.as_ref()?);
+    let key = view.key();
+    let status = view.status.as_ref()?;
     let recorded = status.snapshot.as_ref()?;
     let deleted_at = Timestamp::from_second(now.as_second()).ok()?;
     let snapshot = BinnedSnapshot {
@@ -127,7 +128,8 @@ pub fn entry_of(
     operator_namespace: &str,
     view: &SnapshotView,
 ) -> Option<Arc<DeletedSnapshot>> {
-    let (own, name) = (view.key().namespace, entry_name(view));
+    let own = view.key().namespace;
+    let name = entry_name(view);
     [own.as_str(), operator_namespace]
         .into_iter()
         .filter_map(|namespace| cache.bin_entry(&ObjectKey::new(namespace, &name)))
@@ -162,7 +164,8 @@ fn recorded_status(snapshot: &BinnedSnapshot) -> SnapshotStatusView {
 /// rules of their own for it. The view has the entry's UID and resourceVersion, and `spec.bin_entry` directs writes.
 #[must_use]
 pub fn as_snapshot(entry: &DeletedSnapshot) -> SnapshotView {
-    let (snapshot, status) = (&entry.spec.snapshot, entry.status.clone().unwrap_or_default());
+    let snapshot = &entry.spec.snapshot;
+    let status = entry.status.clone().unwrap_or_default();
     let annotations = [
         (names::PRUNED_BY.to_owned(), "retention".to_owned()),
         (names::PRUNED_AT.to_owned(), snapshot.deleted_at.to_string()),
@@ -217,7 +220,8 @@ pub fn with_entries(
     repository: &RepositoryView,
     read: impl FnOnce() -> Vec<Arc<SnapshotView>>,
 ) -> Vec<Arc<SnapshotView>> {
-    let (unique_id, storage) = (repository.unique_id().unwrap_or_default(), storage_id(repository));
+    let unique_id = repository.unique_id().unwrap_or_default();
+    let storage = storage_id(repository);
     let before = cache.read().bin.of_repository(unique_id);
     let mut all = read();
     let after = cache.read().bin.of_repository(unique_id);
@@ -237,7 +241,8 @@ pub fn with_entries(
 /// The IDs of a source's snapshots in the bin of this repository object, newest first.
 #[must_use]
 pub fn ids_of(cache: &Cache, repository: &RepositoryView, namespace: &str, source: Source) -> Vec<String> {
-    let (unique_id, storage) = (repository.unique_id().unwrap_or_default(), storage_id(repository));
+    let unique_id = repository.unique_id().unwrap_or_default();
+    let storage = storage_id(repository);
     let namespace = namespace.to_owned();
     let stored = cache
         .read()

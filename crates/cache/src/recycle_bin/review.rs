@@ -228,7 +228,8 @@ impl Review {
     }
 
     fn pass(&mut self, cache: &Cache, inputs: &Inputs<'_>, shared: &Shared) -> Findings {
-        let (mut findings, mut before) = (Findings::default(), std::mem::take(&mut self.sources));
+        let mut findings = Findings::default();
+        let mut before = std::mem::take(&mut self.sources);
         let sources = cache.read().bin.sources(inputs.unique_id);
         for (key, version) in sources {
             let has_room = findings.actions.len() < LIMIT && findings.expired.len() < LIMIT;
@@ -277,7 +278,8 @@ struct SourceReview<'a> {
 
 impl<'a> SourceReview<'a> {
     fn observe(cache: &'a Cache, inputs: &'a Inputs<'a>, shared: &'a Shared, key: &'a SourceKey) -> Self {
-        let (queue, source) = (QueueKey::Physical(inputs.unique_id.to_owned()), &key.source);
+        let queue = QueueKey::Physical(inputs.unique_id.to_owned());
+        let source = &key.source;
         let term = Term::Source([
             key.namespace.as_str(),
             source.username.as_str(),
@@ -311,7 +313,8 @@ impl<'a> SourceReview<'a> {
             let moved = ObjectKey::of(&**entry).namespace == inputs.operator_namespace;
             std::cmp::Reverse((entry.is_undelete_requested(), entry.spec.expires_at, moved))
         });
-        let (mut binned, mut used) = (HashSet::new(), HashSet::new());
+        let mut binned = HashSet::new();
+        let mut used = HashSet::new();
         for entry in entries {
             let id = &entry.spec.snapshot.id;
             let replaced = !binned.insert(id.clone()) || live.contains(id);
@@ -333,7 +336,8 @@ impl<'a> SourceReview<'a> {
 
     /// Adds an entry to `entries` or `leaving`. `replaced` means that another object stands for the same snapshot.
     fn sort(&mut self, entry: Arc<DeletedSnapshot>, replaced: bool) {
-        let (snapshot, namespace) = (&entry.spec.snapshot, &self.key.namespace);
+        let snapshot = &entry.spec.snapshot;
+        let namespace = &self.key.namespace;
         let recorded = keys::resolve(&snapshot.repository, namespace);
         let is_recorded = |repository: &&Repository| Some(&repository.key) == recorded.as_ref();
         let holds_data = |repository: &&Repository| {
@@ -437,7 +441,8 @@ impl<'a> SourceReview<'a> {
                     let ids = kept_ids.entry(partial);
                     ids.or_insert_with(|| self.kept_ids(partial, &assessed)).clone()
                 };
-                let (key, repository) = (ObjectKey::of(&**entry), repository.clone());
+                let key = ObjectKey::of(&**entry);
+                let repository = repository.clone();
                 findings.expired.push(Expired {
                     key,
                     repository,
@@ -468,7 +473,8 @@ impl<'a> SourceReview<'a> {
 
     /// The entry's status with the assessed hold and approval.
     fn status(&self, entry: &DeletedSnapshot, core: &bin::Entry) -> DeletedSnapshotStatus {
-        let (mut status, now) = (entry.status.clone().unwrap_or_default(), self.inputs.now);
+        let mut status = entry.status.clone().unwrap_or_default();
+        let now = self.inputs.now;
         if core.approved && !entry.is_delete_now_requested() {
             status.approved_at.get_or_insert(now);
         }

@@ -93,7 +93,8 @@ fn status(entry: &DeletedSnapshot, has_policy: bool, now: Timestamp) -> Snapshot
         ..PinStatus::default()
     });
     if snapshot.partial {
-        let (list, kind) = (&mut status.conditions, conditions::SECURITY_CONTEXT_COMPATIBLE);
+        let list = &mut status.conditions;
+        let kind = conditions::SECURITY_CONTEXT_COMPATIBLE;
         let message = "The snapshot is incomplete: some files could not be read during the backup.";
         conditions::set(
             list,

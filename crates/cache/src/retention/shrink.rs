@@ -64,7 +64,8 @@ pub(super) fn exempt(facts: &Facts, decision: &mut Decision, now: Timestamp) -> 
             .or_default()
             .push(view);
     }
-    let (stored, mut exempt) = (std::mem::take(&mut decision.sizes), BTreeMap::new());
+    let stored = std::mem::take(&mut decision.sizes);
+    let mut exempt = BTreeMap::new();
     for (source, mut views) in groups {
         let known = stored.iter().find(|sizes| sizes.source == source);
         let mut history = known.map(load).unwrap_or_default();

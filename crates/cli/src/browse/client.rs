@@ -82,7 +82,8 @@ impl Client {
         recursive: bool,
         mut keep: impl FnMut(&File) -> bool,
     ) -> Result<Vec<File>> {
-        let (backup, path) = (backup.id.clone(), path.to_owned());
+        let backup = backup.id.clone();
+        let path = path.to_owned();
         self.request(&Request::List {
             backup,
             path,
@@ -103,7 +104,8 @@ impl Client {
 
     /// Searches every backup of the source for a path.
     pub async fn find(&mut self, path: &str) -> Result<Versions> {
-        let (path, mut versions) = (path.to_owned(), Versions::default());
+        let path = path.to_owned();
+        let mut versions = Versions::default();
         for response in self.collect(Request::Find { path }).await? {
             if let Response::Version(backup, file) = response {
                 versions.found.push((backup, file));
@@ -116,7 +118,9 @@ impl Client {
 
     /// The differences at or below a path, sorted by path.
     pub async fn diff(&mut self, from: &Backup, to: &Backup, path: &str) -> Result<Vec<Change>> {
-        let (from, to, path) = (from.id.clone(), to.id.clone(), path.to_owned());
+        let from = from.id.clone();
+        let to = to.id.clone();
+        let path = path.to_owned();
         let mut changes = Vec::new();
         for response in self.collect(Request::Diff { from, to, path }).await? {
             if let Response::Change(change) = response {
@@ -130,9 +134,11 @@ impl Client {
     /// Streams a path and everything below it, parents first. The last entry is complete only on success.
     pub async fn read(&mut self, backup: &Backup, path: &str, sink: &mut impl Sink) -> Result<()> {
         const WRONG_SIZE: &str = "the session sent a file whose size differs from the backup's";
-        let (backup, path) = (backup.id.clone(), path.to_owned());
+        let backup = backup.id.clone();
+        let path = path.to_owned();
         self.request(&Request::Read { backup, path }).await?;
-        let (mut left, mut buffer) = (0_u64, Vec::new());
+        let mut left = 0_u64;
+        let mut buffer = Vec::new();
         while let Some(response) = self.next_response().await? {
             if let Response::File(file) = &response {
                 ensure!(left == 0, WRONG_SIZE);

@@ -175,7 +175,8 @@ async fn no_backup(connection: &Connection, client: &mut Client, description: &s
 
 /// The argument that selects each snapshot, by ID.
 async fn names(connection: &Connection) -> Result<Names> {
-    let (namespace, mut names) = (Some(connection.namespace.as_str()), Names::new());
+    let namespace = Some(connection.namespace.as_str());
+    let mut names = Names::new();
     for entry in objects::list::<DeletedSnapshot>(connection, namespace, None).await? {
         names.insert(
             entry.spec.snapshot.id.clone(),
@@ -219,7 +220,8 @@ struct Cat {
 
 impl Sink for Cat {
     fn begin(&mut self, file: &File) -> Result<()> {
-        let (path, kind) = (&file.path, render::kind(file));
+        let path = &file.path;
+        let kind = render::kind(file);
         ensure!(
             file.kind == Kind::File,
             "{path:?} has the type {kind}, not file: use `ls` or `download`"
@@ -240,7 +242,8 @@ impl Sink for Cat {
 /// Runs `cat`.
 pub async fn cat(connection: &Connection, args: &CatArgs) -> Result<String> {
     let mut opened = Opened::new(connection, &args.common).await?;
-    let (backup, mut sink) = (opened.backup(connection).await?, Cat::default());
+    let backup = opened.backup(connection).await?;
+    let mut sink = Cat::default();
     let read = opened.client.read(&backup, &args.path, &mut sink).await;
     // A closed pipe, as with `head`, is not an error.
     if !sink.pipe_closed {
@@ -261,10 +264,8 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
         "{shown} already exists, and `download` overwrites nothing: name a new destination"
     );
     let mut opened = Opened::new(connection, &args.common).await?;
-    let (backup, mut sink) = (
-        opened.backup(connection).await?,
-        Download::new(destination.clone()),
-    );
+    let backup = opened.backup(connection).await?;
+    let mut sink = Download::new(destination.clone());
     let read = tokio::select! {
         read = opened.client.read(&backup, &args.path, &mut sink) => read,
         _ = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
@@ -300,7 +301,8 @@ pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
     let text = render::versions(&versions.found, &names, args.output)?;
     if let Some((backup, cause)) = versions.unreadable.last() {
         crate::print(&text)?;
-        let (count, time) = (versions.unreadable.len(), backup.started);
+        let count = versions.unreadable.len();
+        let time = backup.started;
         let message = format!("{count} backups could not be searched. The newest is of {time:.0}: {cause}");
         return Err(failure(Code::Partial, printable(&message)));
     }

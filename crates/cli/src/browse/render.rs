@@ -149,7 +149,8 @@ pub fn versions(found: &[(Backup, File)], names: &Names, output: Output) -> Resu
 
 /// The type of a change, the property before and after it, and the path.
 pub fn change_row(change: &Change) -> [String; 4] {
-    let (before, after) = (change.before.as_ref(), change.after.as_ref());
+    let before = change.before.as_ref();
+    let after = change.after.as_ref();
     let (what, show) = match (before, after) {
         (None, _) => ("added", size as Column),
         (_, None) => ("removed", size as Column),

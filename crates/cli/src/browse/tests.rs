@@ -155,7 +155,8 @@ fn versions_and_missing_paths_name_the_newest_backup() {
 
 #[test]
 fn missing_backup_names_the_oldest_one_or_the_recycle_bin() {
-    let (all, binned) = ([1, 2].map(backup), ["id-1", "id-2"].map(str::to_owned));
+    let all = [1, 2].map(backup);
+    let binned = ["id-1", "id-2"].map(str::to_owned);
     for (count, expected) in [
         (0, "oldest backup is of 1970-01-01T00:00:01Z"),
         (1, "00:00:02Z"),

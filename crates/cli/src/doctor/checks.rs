@@ -286,8 +286,10 @@ fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -
 
 /// Identifies the volume of a finished backup or restore. A later success for it supersedes a failure.
 fn run_target(kind: &Kind, object: &DynamicObject) -> Option<String> {
-    let (spec, status) = (&object.data["spec"], &object.data["status"]);
-    let (resolved, target) = (&status["resolved"], &spec["target"]);
+    let spec = &object.data["spec"];
+    let status = &object.data["status"];
+    let resolved = &status["resolved"];
+    let target = &spec["target"];
     let key = match (kind.name.as_str(), status["phase"].as_str()?) {
         ("Snapshot", "Succeeded" | "Failed") => {
             json!([

@@ -71,7 +71,8 @@ impl<'a> Fixes<'a> {
         finding.commands = if finding.reason == c::DELETION_BLOCKED {
             vec![format!("kubectl holdfast why {}", finding.object)]
         } else if finding.reason == c::DELETION_JOBS_FAILING {
-            let (label, value) = (names::OP_LABEL, names::OP_DELETE_BATCH);
+            let label = names::OP_LABEL;
+            let value = names::OP_DELETE_BATCH;
             vec![format!(
                 "kubectl describe jobs -A -l {label}={value}  # shows why the delete Jobs fail"
             )]
@@ -149,7 +150,8 @@ struct Problem<'a> {
 impl Problem<'_> {
     /// The remedy and, after a failed run, the next step, because failed runs are not retried.
     fn commands(&self, reason: Option<Reason>) -> Vec<String> {
-        let (this, status) = (self.this, &self.object.data["status"]);
+        let this = self.this;
+        let status = &self.object.data["status"];
         let class = status["failure"]["kopiaErrorClass"]
             .as_str()
             .and_then(Reason::parse);
@@ -171,7 +173,8 @@ impl Problem<'_> {
 
     /// The commands of a remedy. If a user can resolve the problem in several ways, the first command loses no data.
     fn remedy(&self, remedy: Remedy) -> Vec<String> {
-        let (this, namespace) = (self.this, self.namespace);
+        let this = self.this;
+        let namespace = self.namespace;
         let upgrade = |flags: &str, note: &str| helm(self.fixes.operator_namespace, flags, note);
         let grant = |approval: Approval, prefix: &str| {
             format!(

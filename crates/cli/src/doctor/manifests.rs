@@ -233,7 +233,8 @@ mod tests {
             ]
         );
         assert_eq!(checker.objects, 3);
-        let (unknown_field, unknown_kind) = (&checker.findings[0].commands, &checker.findings[1].commands);
+        let unknown_field = &checker.findings[0].commands;
+        let unknown_kind = &checker.findings[1].commands;
         assert_eq!(unknown_field[0], "${EDITOR:-vi} a.yaml");
         assert!(unknown_field[1].starts_with("kubectl explain snapshots.spec --api-version="));
         assert!(unknown_kind[1].starts_with("kubectl api-resources "));

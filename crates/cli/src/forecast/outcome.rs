@@ -77,7 +77,8 @@ impl DecisionSummary {
         prediction: &Prediction,
         partial_view: bool,
     ) -> Self {
-        let (outcome, plan) = (outcome(decision, partial_view), prediction.plan_of(decision));
+        let outcome = outcome(decision, partial_view);
+        let plan = prediction.plan_of(decision);
         let message = match (outcome, plan) {
             (Outcome::Unknown, Some(plan)) if partial_view && is_below_threshold(decision) => {
                 uncertain_message(plan)

@@ -187,7 +187,8 @@ impl<'a> SummaryBuilder<'a> {
                 (summary.outcome, summary.reason) = (Outcome::Deleted, Reason::ReclaimPolicyDelete.as_str());
                 summary.message = Reason::ReclaimPolicyDelete.message();
             }
-            let (outcome, reason) = (summary.outcome, summary.reason);
+            let outcome = summary.outcome;
+            let reason = summary.reason;
             let asked = self.after.asked.contains(&decision.uid);
             // Show already terminating Snapshots only if this deletion affects them.
             if !asked && !touched && self.baseline.get(&decision.uid) == Some(&(outcome, reason)) {
@@ -233,7 +234,8 @@ impl<'a> SummaryBuilder<'a> {
             .into_iter()
             .map(|(key, sums)| {
                 let rows = |rows: BTreeMap<Group, Row>| -> Vec<Row> { rows.into_values().collect() };
-                let (asked, already) = (rows(sums.asked), rows(sums.already));
+                let asked = rows(sums.asked);
+                let already = rows(sums.already);
                 let holds = asked
                     .iter()
                     .chain(&already)

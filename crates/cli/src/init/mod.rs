@@ -87,7 +87,8 @@ impl Run for Repository {
 
 /// Runs `init`.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    let (namespace, flags) = (connection.namespace.as_str(), &args.flags);
+    let namespace = connection.namespace.as_str();
+    let flags = &args.flags;
     let name = flags.name.as_deref().unwrap_or(DEFAULT_NAME);
     let old: Option<Repository> = objects::find(connection, name).await?;
     let manifest = manifest(args, namespace, name, old.as_ref())?;
@@ -243,7 +244,8 @@ fn address(spec: &RepositorySpec) -> String {
 }
 
 fn ensure_same_storage(old: &Repository, wanted: &RepositorySpec) -> Result<()> {
-    let (current, wanted) = (address(&old.spec), address(wanted));
+    let current = address(&old.spec);
+    let wanted = address(wanted);
     ensure!(
         current == wanted,
         "Repository {} already stores backups at {current}, so nothing was changed. To add a repository at \
@@ -371,7 +373,8 @@ async fn retry(
     wanted: &RepositorySpec,
     wait: bool,
 ) -> Result<Repository> {
-    let (name, namespace) = (old.name_any(), Some(connection.namespace.as_str()));
+    let name = old.name_any();
+    let namespace = Some(connection.namespace.as_str());
     let mut current: Repository = objects::get(connection, &name).await?;
     if !has_connected(&current) {
         current.spec.engine = wanted.engine;
@@ -402,7 +405,8 @@ async fn retry(
 }
 
 fn failure(repository: &Repository) -> String {
-    let (name, namespace) = (repository.name_any(), repository.namespace().unwrap_or_default());
+    let name = repository.name_any();
+    let namespace = repository.namespace().unwrap_or_default();
     let reason = submit::obstacle(repository.conditions()).and_then(|ready| Reason::parse(&ready.reason));
     let at = address(&repository.spec);
     if reason == Some(Reason::InvalidPassword) {
@@ -430,7 +434,8 @@ fn failure(repository: &Repository) -> String {
 }
 
 fn summary(repository: &Repository) -> String {
-    let (name, namespace) = (repository.name_any(), repository.namespace().unwrap_or_default());
+    let name = repository.name_any();
+    let namespace = repository.namespace().unwrap_or_default();
     let state = if repository.outcome() == Some(true) {
         "is ready"
     } else {

@@ -109,7 +109,8 @@ pub fn retention(keep: &[String], schedule: &str) -> Result<(Value, String)> {
         rules = vec!["latest=3", "hourly=24", "daily=14", "weekly=8", "monthly=6"];
         rules.retain(|rule| !(is_daily_at_most && rule.starts_with("hourly")));
     }
-    let (mut retention, mut parts) = (json!({}), Vec::new());
+    let mut retention = json!({});
+    let mut parts = Vec::new();
     for rule in rules {
         let parsed = rule.split_once('=').and_then(|(period, count)| {
             Some((

@@ -113,7 +113,8 @@ pub fn describe_schedule(cron: &str) -> &str {
 
 /// Runs `protect`.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    let (flags, namespace) = (&args.flags, &connection.namespace);
+    let flags = &args.flags;
+    let namespace = &connection.namespace;
     ensure!(
         flags.name.is_none() || args.targets.len() == 1,
         "--name needs exactly one PVC or workload"
@@ -243,10 +244,14 @@ impl Facts {
 
     /// Returns the plans, and a note for each PVC that is skipped.
     fn plan(&self, args: &Args, groups: Vec<Group>) -> Result<(Vec<Plan>, Vec<String>)> {
-        let (namespace, policies) = (&self.namespace, self.inventory.typed::<SnapshotPolicy>());
-        let (mut plans, mut notes, mut open) = (Vec::new(), Vec::new(), self.unprotected());
+        let namespace = &self.namespace;
+        let policies = self.inventory.typed::<SnapshotPolicy>();
+        let mut plans = Vec::new();
+        let mut notes = Vec::new();
+        let mut open = self.unprotected();
         for mut group in groups {
-            let (mut pvcs, mut protected) = (Vec::new(), Vec::new());
+            let mut pvcs = Vec::new();
+            let mut protected = Vec::new();
             for name in &group.pvcs {
                 let found = self.inventory.pvcs.iter().find(|pvc| pvc.name_any() == *name);
                 let pvc = found.with_context(|| {
@@ -308,7 +313,8 @@ impl Facts {
 
     /// Describes the first setting in which the policy differs from the flags, with the command that changes it.
     fn difference(&self, args: &Args, policy: &SnapshotPolicy) -> Result<Option<String>> {
-        let (name, namespace) = (policy.name_any(), &self.namespace);
+        let name = policy.name_any();
+        let namespace = &self.namespace;
         let patch = |spec: Value| {
             let patch = json!({ "spec": spec });
             format!("kubectl patch kopiasp/{name} -n {namespace} --type=merge -p '{patch}'")
@@ -379,7 +385,8 @@ impl Facts {
     }
 
     fn plan_group(&self, args: &Args, group: &Group, pvcs: &[&PersistentVolumeClaim]) -> Result<Plan> {
-        let (name, namespace) = (&group.name, &self.namespace);
+        let name = &group.name;
+        let namespace = &self.namespace;
         let is_taken = self.inventory.objects.iter().any(|(kind, object)| {
             ["SnapshotPolicy", "SnapshotSchedule"].contains(&kind.name.as_str()) && object.name_any() == *name
         });

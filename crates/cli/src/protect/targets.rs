@@ -41,7 +41,8 @@ impl Group {
     }
 
     fn of_stateful_set(set: StatefulSet, all: &[PersistentVolumeClaim]) -> Self {
-        let (name, spec) = (set.name_any(), set.spec.unwrap_or_default());
+        let name = set.name_any();
+        let spec = set.spec.unwrap_or_default();
         let mut group = Self::of_pod(&name, spec.template.spec);
         for template in spec.volume_claim_templates.unwrap_or_default() {
             let is_own = |pvc: &String| is_from_claim_template(pvc, &template.name_any(), &name);

@@ -329,7 +329,8 @@ impl Namespace {
                 .filter_map(|(_, value)| amount::units(value).ok())
                 .max()
         };
-        let (size, count) = (used(Dimension::Size), used(Dimension::Count));
+        let size = used(Dimension::Size);
+        let count = used(Dimension::Count);
         self.used_bytes = size.unwrap_or(0);
         self.used_count = count.unwrap_or(0);
         if let Some(text) = quotas

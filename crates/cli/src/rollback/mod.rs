@@ -291,7 +291,8 @@ async fn plan(
         base.trim_end_matches(['-', '.']),
         Timestamp::now().strftime("%y%m%d-%H%M%S%3f")
     );
-    let (mut spec, requested_at) = (source.spec.clone(), Timestamp::now());
+    let mut spec = source.spec.clone();
+    let requested_at = Timestamp::now();
     if args.privileged {
         spec["mover"]["privilegedMode"] = json!(true);
     }
@@ -419,7 +420,8 @@ fn confirm(
     excluded: Option<&str>,
     yes: bool,
 ) -> Result<()> {
-    let (pvc, time) = (&plan.pvc, plan.backup_time);
+    let pvc = &plan.pvc;
+    let time = plan.backup_time;
     let effect = if block {
         "The whole block volume is OVERWRITTEN."
     } else {
@@ -470,7 +472,8 @@ struct Rollback<'a> {
 
 impl Rollback<'_> {
     async fn run(&self) -> Result<String> {
-        let (connection, plan) = (self.connection, &self.plan);
+        let connection = self.connection;
+        let plan = &self.plan;
         if has_ended::<Restore>(connection, &plan.restore).await? != Some(true) {
             for workload in &self.workloads {
                 tell!("Stopping {}.", workload.title());

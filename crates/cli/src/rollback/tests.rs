@@ -167,7 +167,8 @@ impl Test {
         }
         change(&mut cluster);
         let cluster = Arc::new(Mutex::new(cluster));
-        let (listener, shared) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::clone(&cluster));
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let shared = Arc::clone(&cluster);
         let config = kube::Config::new(
             format!("http://{}", listener.local_addr().unwrap())
                 .parse()
@@ -179,7 +180,8 @@ impl Test {
                 .flatten()
                 .for_each(|stream| serve(&stream, &shared))
         });
-        let (client, namespace) = (config.try_into().unwrap(), "shop".to_owned());
+        let client = config.try_into().unwrap();
+        let namespace = "shop".to_owned();
         Self(cluster, Connection { client, namespace })
     }
 
@@ -218,7 +220,8 @@ async fn restores_the_resolved_snapshot_while_the_workload_is_stopped() {
     )
     .await;
     let cluster = test.cluster();
-    let (restore, snapshot) = (cluster.only("restores/"), cluster.only("snapshots/"));
+    let restore = cluster.only("restores/");
+    let snapshot = cluster.only("snapshots/");
     assert_eq!(restore["spec"]["source"]["identity"]["snapshotID"], "id");
     assert_eq!(restore["spec"]["options"]["enableFileDeletion"], true);
     assert_eq!(snapshot["metadata"]["annotations"][names::SAFETY_BACKUP], "true");
@@ -272,10 +275,8 @@ async fn excluded_files_that_a_rollback_deletes_are_named() {
 #[tokio::test]
 async fn yes_does_not_confirm_a_rollback_to_a_dump() {
     let hook = json!([{ "workloadExec": { "podSelector": {}, "command": ["true"] } }]);
-    let (dump, pause) = (
-        json!({ "beforeSnapshot": hook }),
-        json!({ "beforeSnapshot": hook, "afterSnapshot": hook }),
-    );
+    let dump = json!({ "beforeSnapshot": hook });
+    let pause = json!({ "beforeSnapshot": hook, "afterSnapshot": hook });
     let all = "lookup, scale 0, backup, restore, scale 2";
     for (hooks, rule, text, changes) in [
         (&dump, "/pgdata", "only a database dump", ""),

@@ -39,7 +39,8 @@ impl Unfinished {
     pub fn of(kind: &str, metadata: &ObjectMeta, replicas: Option<i32>) -> Option<Self> {
         let state = metadata.annotations.as_ref()?.get(names::ROLLBACK)?;
         let Stopped { plan, .. } = serde_json::from_str(state).ok().filter(|_| replicas == Some(0))?;
-        let (name, namespace) = (metadata.name.as_ref()?, metadata.namespace.as_ref()?);
+        let name = metadata.name.as_ref()?;
+        let namespace = metadata.namespace.as_ref()?;
         // Anyone who can edit the workload can write the annotation, and the command is pasted into a shell.
         let word = |text: &str| {
             let is_plain = |c: char| c.is_ascii_alphanumeric() || "-.:".contains(c);
@@ -95,10 +96,8 @@ pub async fn find(connection: &Connection, pvc: &str) -> Result<Vec<Workload>> {
         }
     }
     for StatefulSet { metadata, spec, .. } in objects::list(connection, namespace, None).await? {
-        let (name, spec) = (
-            metadata.name.clone().unwrap_or_default(),
-            spec.unwrap_or_default(),
-        );
+        let name = metadata.name.clone().unwrap_or_default();
+        let spec = spec.unwrap_or_default();
         let templates = spec.volume_claim_templates.unwrap_or_default();
         let is_from_template = templates
             .iter()

@@ -159,7 +159,8 @@ pub async fn activity(console: &Console, params: &Params) -> Page {
     let actions = console.actions.borrow();
     let newest_first = Vec::from_iter(actions.iter().rev());
     let rows = paged(&newest_first, params, |action| {
-        let (lines, result) = (action.task.lines(), action.task.result());
+        let lines = action.task.lines();
+        let result = action.task.result();
         let needs_quota = match &result {
             None => lines.last().is_some_and(|line| exceeds_backup_quota(line)),
             Some(Ok(_)) => false,
@@ -216,7 +217,9 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
         .find(|one| one.source == name)
         .and_then(|one| one.started);
     // These only inform the user. The commands check again, and report what they cannot read.
-    let (mut pods, mut workloads, mut block) = (Vec::new(), Vec::new(), false);
+    let mut pods = Vec::new();
+    let mut workloads = Vec::new();
+    let mut block = false;
     if let Some(pvc) = &source.pvc {
         let claim = objects::find::<PersistentVolumeClaim>(&connection, pvc).await;
         block = claim.ok().flatten().as_ref().is_some_and(is_block);

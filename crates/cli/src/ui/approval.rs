@@ -68,7 +68,8 @@ impl Current {
 
 /// The review, with the form if the user may approve.
 pub async fn review(console: &Console, params: &Params) -> Result<Page> {
-    let (connection, object) = (console.within(params.namespace()?), params.object("source")?);
+    let connection = console.within(params.namespace()?);
+    let object = params.object("source")?;
     let current = Current::read(&connection, object).await?;
     let denied = approve::require(&connection, &current.key, &VERBS).await.err();
     let [wave, binned] = current.losses();
@@ -84,7 +85,8 @@ pub async fn review(console: &Console, params: &Params) -> Result<Page> {
 /// Approves the review that the form's field `shown` identifies.
 pub async fn approve(console: &Console, params: &Params) -> Result<Reply> {
     params.confirmed()?;
-    let (connection, object) = (console.within(params.namespace()?), params.object("source")?);
+    let connection = console.within(params.namespace()?);
+    let object = params.object("source")?;
     let current = Current::read(&connection, object).await?;
     ensure!(
         params.get("shown") == Some(current.fingerprint().as_str()),

@@ -102,8 +102,11 @@ impl Data {
             );
             Some((key, url))
         });
-        let (locations, capacities) = (locations.collect(), capacities.collect());
-        let (policies, schedules, restores) = (inventory.typed(), inventory.typed(), inventory.typed());
+        let locations = locations.collect();
+        let capacities = capacities.collect();
+        let policies = inventory.typed();
+        let schedules = inventory.typed();
+        let restores = inventory.typed();
         let (status, findings) = status::report(inventory, Timestamp::now());
         Self {
             locations,

@@ -37,7 +37,9 @@ pub async fn load(console: &Rc<Console>, params: &Params) -> Result<Page> {
     let key = format!("{} {:?}", params.page, params.values);
     let existing = console.loading.borrow().get(&key).cloned();
     let task = existing.unwrap_or_else(|| {
-        let (console, params, key) = (Rc::clone(console), params.clone(), key.clone());
+        let console = Rc::clone(console);
+        let params = params.clone();
+        let key = key.clone();
         Task::start(async move {
             let page = build(&console, &params).await;
             // The user may have left, and must not get this result much later.

@@ -62,7 +62,8 @@ fn problems(data: &Data) -> Vec<Value> {
             .next()
             .and_then(|word| word.split_once('/'))
             .unwrap_or_default();
-        let (kind, namespace) = (kind.split('.').next().unwrap_or_default(), words.nth(1));
+        let kind = kind.split('.').next().unwrap_or_default();
+        let namespace = words.nth(1);
         let policy = match kind {
             "snapshotpolicy" => Some(name),
             "snapshot" => policies.get(&(namespace, Some(name))).copied().flatten(),
@@ -103,7 +104,8 @@ pub fn overview(data: &Data, params: &Params) -> Page {
     let volumes = paged(&rows, params, |row| {
         let times =
             |field: &str| serde_json::from_value::<Vec<Timestamp>>(row[field].clone()).unwrap_or_default();
-        let (good, failed) = (times("restorePoints"), times("failures"));
+        let good = times("restorePoints");
+        let failed = times("failures");
         let own = problems.iter().filter(|one| {
             !row["name"].is_null() && one["policy"] == row["name"] && one["namespace"] == row["namespace"]
         });
@@ -263,10 +265,8 @@ fn backup_row(snapshot: &Snapshot) -> Value {
         .and_then(|status| status.phase)
         .unwrap_or(SnapshotPhase::Pending);
     let usable = snapshots::is_restore_point(snapshot);
-    let (deletion, is_deleted) = (
-        Deletion::of_snapshot(snapshot),
-        snapshot.metadata.deletion_timestamp.is_some(),
-    );
+    let deletion = Deletion::of_snapshot(snapshot);
+    let is_deleted = snapshot.metadata.deletion_timestamp.is_some();
     let kept_until = snapshots::started(snapshot)
         .filter(|_| snapshot.annotations().contains_key(names::SAFETY_BACKUP))
         .and_then(|started| started.checked_add(SAFETY_BACKUP_RETENTION).ok());

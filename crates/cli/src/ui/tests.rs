@@ -287,7 +287,8 @@ async fn every_page_renders_for_an_administrator_and_a_tenant() {
 
 #[tokio::test(start_paused = true)]
 async fn approval_covers_only_what_the_page_showed() {
-    let (browser, page) = (Browser::new(false).await, "approve?ns=a&source=repository/main");
+    let browser = Browser::new(false).await;
+    let page = "approve?ns=a&source=repository/main";
     let shown = |text: String| {
         format!(
             "shown={}",

@@ -92,7 +92,8 @@ pub fn used_values(repository: &RepositoryFacts) -> impl Iterator<Item = Timesta
 #[must_use]
 pub fn parse(value: &str) -> Option<Timestamp> {
     let bytes = value.as_bytes();
-    let (head, rest) = (bytes.get(..19)?, bytes.get(19..)?);
+    let head = bytes.get(..19)?;
+    let rest = bytes.get(19..)?;
     let pattern = b"dddd-dd-ddTdd:dd:dd";
     let matches = |text: &[u8], pattern: &[u8]| {
         text.len() == pattern.len()

@@ -285,7 +285,8 @@ impl<'a> QueueFacts<'a> {
     /// (`docs/design/bin.md#entering-the-bin`). No Job is needed, so other Jobs and backoffs do not delay them.
     fn divert_to_bin(&self, evaluations: &mut [Evaluation<'a>], queue: &DeletionQueue, now: Timestamp) {
         let enabled = self.settings.recovery_window(&queue.repositories).is_positive();
-        let (mut waiting, mut candidates) = (Vec::new(), Vec::new());
+        let mut waiting = Vec::new();
+        let mut candidates = Vec::new();
         for evaluation in evaluations {
             let member = evaluation.member;
             let own = evaluation.repository.map(|index| self.repositories[index]);

@@ -209,7 +209,9 @@ fn count_in_operators(text: &str) -> usize {
 
 /// Upper bound on the nesting depth; brackets in string literals count too.
 fn depth(text: &str) -> usize {
-    let (mut open, mut conditionals, mut deepest) = (0usize, 0usize, 0usize);
+    let mut open = 0usize;
+    let mut conditionals = 0usize;
+    let mut deepest = 0usize;
     for c in text.chars() {
         match c {
             '(' | '[' | '{' => open += 1,

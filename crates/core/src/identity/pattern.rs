@@ -36,7 +36,8 @@ impl Pattern {
     /// policy `b-c` in namespace `a` cannot claim the snapshots of policy `c` in namespace `a-b`.
     pub fn namespace_of(&self, identity: &SourceIdentity, exists: impl Fn(&str) -> bool) -> Option<String> {
         let text = format!("{}@{}", identity.username, identity.hostname);
-        let (before, after) = (self.0.split(NAMESPACE).next()?, self.0.rsplit(NAMESPACE).next()?);
+        let before = self.0.split(NAMESPACE).next()?;
+        let after = self.0.rsplit(NAMESPACE).next()?;
         let candidate = |length: usize| match text.strip_prefix(before) {
             Some(rest) => rest.get(..length),
             None => {

@@ -28,7 +28,8 @@ mod tests {
 
     #[test]
     fn end_time_is_clamped_between_creation_and_recording() {
-        let (created, recorded) = (Some(at(100)), at(200));
+        let created = Some(at(100));
+        let recorded = at(200);
         for (reported, ended) in [
             (0, 100),
             (99, 100),

@@ -40,7 +40,8 @@ pub enum Justified {
 #[must_use]
 pub fn justify(annotated: &[&str], state_of: impl Fn(&str) -> KeptState, kept_now: Vec<String>) -> Justified {
     let mut kept = Vec::new();
-    let (mut vanished, mut in_doubt) = (Vec::new(), Vec::new());
+    let mut vanished = Vec::new();
+    let mut in_doubt = Vec::new();
     for id in annotated {
         match state_of(id) {
             KeptState::Kept => kept.push((*id).to_owned()),

@@ -263,7 +263,8 @@ fn no_input_combination_adopts_unsafely() {
             })
         })
         .chain([JournalEntry::Nothing, JournalEntry::Unreadable]);
-    let (mut all, mut adopted) = (0, 0);
+    let mut all = 0;
+    let mut adopted = 0;
     for journal_entry in journal_entry {
         for tagged in [Tagged::ThisCluster, Tagged::OtherCluster, Tagged::Untagged] {
             for recorded in [Recorded::Free, Recorded::ByObject, Recorded::Unknown] {

@@ -25,7 +25,8 @@ impl Source {
 
     fn backup(&mut self, minutes: i64, bytes: u64) {
         self.now += SignedDuration::from_mins(minutes);
-        let (id, ended_at) = (self.now.to_string(), self.now);
+        let id = self.now.to_string();
+        let ended_at = self.now;
         self.snapshots.push(Backup { id, ended_at, bytes });
         self.reconcile();
     }

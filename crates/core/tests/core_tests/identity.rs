@@ -176,7 +176,8 @@ fn shared_repository_rejects_hostname_of_other_namespace() {
 
 #[test]
 fn identity_change_requires_approval() {
-    let (old, new) = (named("web", "shop"), named("me", "shop"));
+    let old = named("web", "shop");
+    let new = named("me", "shop");
     let requested = |named: &SourceIdentity| Ok(named.clone());
     assert_eq!(
         in_force(requested(&new), None, false),

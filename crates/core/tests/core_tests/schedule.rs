@@ -518,10 +518,8 @@ fn selected_policies_get_distinct_snapshot_names() {
         "equal concatenations must not collide"
     );
     let long = "p".repeat(80);
-    let (one, two) = (
-        selected_name("s", &(long.clone() + "1"), slot),
-        selected_name("s", &(long + "2"), slot),
-    );
+    let one = selected_name("s", &(long.clone() + "1"), slot);
+    let two = selected_name("s", &(long + "2"), slot);
     assert!(one.len() == 63 && two.len() == 63 && one != two);
 }
 

@@ -4,7 +4,8 @@ use holdfast_core::server::{Facts, decide};
 
 #[test]
 fn previous_ui_is_removed_unless_feature_is_disabled() {
-    let (old, new) = (Some("old"), Some("new"));
+    let old = Some("old");
+    let new = Some("new");
     for (enabled, desired, expected) in [
         (true, old, (None, old, true)),
         (true, new, (old, new, true)),

@@ -13,8 +13,10 @@ use super::watch::{OBJECTS_OLD, REPOSITORIES_OLD, SCHEDULE_OLD};
 impl Model {
     /// Starts a reconcile, with stale caches for the kinds in `old`.
     pub fn begin(&self, state: &mut State, old: Mask) {
-        let (objects, repositories, schedule, clock) =
-            (state.objects, state.repositories, state.schedule, state.clock);
+        let objects = state.objects;
+        let repositories = state.repositories;
+        let schedule = state.schedule;
+        let clock = state.clock;
         let cache = &mut state.leader.cache;
         if old & OBJECTS_OLD == 0 {
             cache.deliver_objects(&objects, clock);

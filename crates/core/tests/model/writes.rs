@@ -34,7 +34,8 @@ impl Model {
     }
 
     pub fn record(&self, state: &mut State, reconcile: &mut Reconcile, index: usize) -> bool {
-        let (recording, raise) = (reconcile.recordings[index], reconcile.raise[index]);
+        let recording = reconcile.recordings[index];
+        let raise = reconcile.raise[index];
         let written = self.write_repository(state, reconcile, index, |repository| {
             match recording {
                 Recording::Keep => {}
@@ -61,7 +62,8 @@ impl Model {
             reconcile.conflict = true;
             return;
         }
-        let (hold, unassign) = (has(reconcile.mark, member), has(reconcile.unassign, member));
+        let hold = has(reconcile.mark, member);
+        let unassign = has(reconcile.unassign, member);
         if hold {
             let latch = state
                 .repositories
@@ -274,7 +276,8 @@ impl Model {
 
 /// Returns a process's cache. With `refresh`, its Snapshot watch catches up first.
 fn cache_of(state: &mut State, former: bool, refresh: bool) -> Option<Cache> {
-    let (objects, clock) = (state.objects, state.clock);
+    let objects = state.objects;
+    let clock = state.clock;
     let cache = &mut state.process(former)?.cache;
     if refresh {
         cache.deliver_objects(&objects, clock);

@@ -66,7 +66,8 @@ pub(crate) fn is_auth_error(text: &str) -> bool {
     ];
     known.into_iter().flatten().any(|&pattern| {
         text.match_indices(pattern).any(|(at, _)| {
-            let (before, after) = (&text[..at], &text[at + pattern.len()..]);
+            let before = &text[..at];
+            let after = &text[at + pattern.len()..];
             // A dot may end the sentence or start a file extension.
             let after = after.strip_prefix('.').unwrap_or(after);
             !before.ends_with(|c| is_name_char(c) || c == '.') && !after.starts_with(is_name_char)

@@ -212,7 +212,8 @@ impl MountedFiles<'_> {
     }
 
     fn invalid(&self, name: &str, why: &str) -> EngineError {
-        let (context, backend) = ("cannot load the backend's credentials or CA bundle", self.backend);
+        let context = "cannot load the backend's credentials or CA bundle";
+        let backend = self.backend;
         let advice = format!(
             "Check the repository's spec.backend.{backend} and the Secret and ConfigMap it references"
         );

@@ -71,7 +71,8 @@ impl Client<'_> {
     }
 
     async fn lock(&self, name: &str) -> Result<(), Error> {
-        let (mode, until) = (self.mode, self.until);
+        let mode = self.mode;
+        let until = self.until;
         let body = format!(
             "<Retention xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Mode>{mode}</Mode>\
              <RetainUntilDate>{until}</RetainUntilDate></Retention>"

@@ -154,7 +154,8 @@ impl Bucket {
 
     /// The key of any object under the exact prefix, other than the prefix's own directory marker.
     pub(super) fn any_key(&self) -> Result<Option<String>, Box<dyn std::error::Error>> {
-        let (store, mut page_token) = (self.store()?, None);
+        let store = self.store()?;
+        let mut page_token = None;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;

@@ -41,7 +41,8 @@ impl Connection {
         created: &SnapshotInfo,
         before: Option<&Listing>,
     ) -> Result<(SnapshotInfo, Listing), EngineError> {
-        let (id, source) = (&created.id, created.source.to_string());
+        let id = &created.id;
+        let source = created.source.to_string();
         let context = format!("cannot read the new snapshot {id} back");
         let list = || self.list_snapshots(&context, &["--all"]);
         let measure =
@@ -52,7 +53,8 @@ impl Connection {
         } else {
             memory::join(list, measure)
         };
-        let (after, measured) = (after?, measured?);
+        let after = after?;
+        let measured = measured?;
         // The snapshot is not among the latest two if another client wrote the same source, or if clocks differ.
         let Some(mut info) = measured.find(id).or_else(|| after.find(id)).cloned() else {
             let why = "kopia created it, but the repository does not list it";

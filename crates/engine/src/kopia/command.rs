@@ -425,7 +425,8 @@ impl Session {
             );
         }
         let mut child = KillOnDrop(command.args(&call.arguments).spawn().map_err(run_error)?);
-        let (out, stderr) = (child.0.stdout.take(), child.0.stderr.take());
+        let out = child.0.stdout.take();
+        let stderr = child.0.stderr.take();
         let (consumed, stderr) = thread::scope(|scope| {
             let stderr = scope.spawn(move || read_tail(stderr, STDERR_LIMIT, None));
             (out.map_or(Ok(()), consume), stderr.join())

@@ -44,7 +44,8 @@ impl Connection {
         {
             flags.push(format!("--epoch-min-duration={wanted}s"));
         }
-        let (format, epochs) = (&self.settings.format, &status.content_format.epoch_parameters);
+        let format = &self.settings.format;
+        let epochs = &status.content_format.epoch_parameters;
         let counts = [
             (
                 "advance-on-count",

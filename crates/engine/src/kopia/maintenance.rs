@@ -143,7 +143,8 @@ impl Connection {
         const CONTEXT: &str = "cannot run maintenance";
         self.writable(CONTEXT)?;
         self.verify_identity(CONTEXT)?;
-        let (wanted, info) = (maintainer.unwrap_or(CLIENT_NAME), self.info(CONTEXT)?);
+        let wanted = maintainer.unwrap_or(CLIENT_NAME);
+        let info = self.info(CONTEXT)?;
         if info.owner != wanted {
             let why = format!("the maintenance owner is {}, not {wanted}", info.owner);
             let advice = "Stop maintenance on the other client, then set spec.ownership.takeoverPolicy: \

@@ -16,7 +16,8 @@ impl Connection {
         snapshots: &[SnapshotInfo],
         deadline: Instant,
     ) -> BTreeMap<String, u64> {
-        let (listed, now) = (by_source(snapshots), Instant::now());
+        let listed = by_source(snapshots);
+        let now = Instant::now();
         // One command is fastest, but a missing object or a timeout loses all of its results.
         let halfway = now + deadline.saturating_duration_since(now) / 2;
         let together = (listed.len() > 1).then(|| self.storage_stats("--all", halfway));
@@ -74,9 +75,11 @@ impl Connection {
 /// The complete snapshots with their bytes. kopia counts data for the first manifest that has it, so the bytes of an
 /// interrupted backup's checkpoint go to the next complete snapshot of its source.
 fn shares(manifests: Vec<output::Manifest>) -> Option<Vec<(SnapshotInfo, u64)>> {
-    let (mut shares, mut carried) = (Vec::new(), BTreeMap::new());
+    let mut shares = Vec::new();
+    let mut carried = BTreeMap::new();
     for manifest in manifests {
-        let (bytes, complete) = (manifest.stored_bytes()?, manifest.complete());
+        let bytes = manifest.stored_bytes()?;
+        let complete = manifest.complete();
         let snapshot = manifest.info();
         let bytes = bytes.saturating_add(carried.remove(&snapshot.source).unwrap_or(0));
         if complete {

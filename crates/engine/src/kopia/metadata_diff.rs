@@ -318,10 +318,8 @@ mod tests {
     fn directory_mtime_is_that_of_newest_entry() {
         let dir = tempfile::tempdir().unwrap();
         let found = fs::metadata(dir.path()).unwrap();
-        let (now, old) = (
-            Timestamp::from_second(found.mtime()).unwrap(),
-            Timestamp::UNIX_EPOCH,
-        );
+        let now = Timestamp::from_second(found.mtime()).unwrap();
+        let old = Timestamp::UNIX_EPOCH;
         for (own, newest, differs) in [(old, now, false), (now, old, true)] {
             let text = format!(
                 r#"{{"name":"a","type":"d","mtime":"{own}","obj":"k","summ":{{"maxTime":"{newest}"}}}}"#

@@ -145,7 +145,8 @@ const NOT_EMPTY: &str = "found existing data in storage location";
 /// The prefix has objects but no repository. Only a user can tell an interrupted creation (kopia writes
 /// `kopia.blobcfg` first and `kopia.repository` last) from a repository that lost its format blob.
 fn prefix_not_empty(context: &str, at: &Location) -> EngineError {
-    let (why, prefix) = (format!("{at} already contains objects"), at.prefix());
+    let why = format!("{at} already contains objects");
+    let prefix = at.prefix();
     let advice = format!(
         "List the objects: if `{prefix}kopia.blobcfg` is the only one, an earlier creation was \
          interrupted and you can delete it. Otherwise delete nothing: restore \

@@ -129,7 +129,8 @@ impl EffectivePolicy {
         if !self.keeps_all() {
             flags.extend(KEEP_ALL.map(str::to_owned));
         }
-        let (errors, parent) = (&self.error_handling, &inherited.error_handling);
+        let errors = &self.error_handling;
+        let parent = &inherited.error_handling;
         // kopia skips cache directories by default.
         let caches = |files: &Files| files.ignore_cache_dirs.unwrap_or(true);
         for (flag, current, requested, parent) in [
@@ -165,12 +166,14 @@ impl EffectivePolicy {
         }
         let requested = ignore.as_deref().unwrap_or_default();
         flags.extend(rules(&self.files.ignore, requested, &inherited.files.ignore));
-        let (current, parent) = (&self.compression, &inherited.compression);
+        let current = &self.compression;
+        let parent = &inherited.compression;
         if current.compressor_name != *compressor.as_ref().unwrap_or(&parent.compressor_name) {
             let wanted = compressor.as_deref().unwrap_or(INHERIT);
             flags.push(format!("--compression={wanted}"));
         }
-        let (current, parent) = (&current.never_compress, &parent.never_compress);
+        let current = &current.never_compress;
+        let parent = &parent.never_compress;
         let missing = never_compress
             .iter()
             .filter(|extension| !current.contains(extension));
@@ -335,7 +338,8 @@ pub(super) fn apply_to_device(
 ) -> Result<Files, EngineError> {
     const SPLITTER: &str = "FIXED-1M";
     if current.own.splitter.algorithm != SPLITTER {
-        let (name, flag) = (source.to_string(), format!("--splitter={SPLITTER}"));
+        let name = source.to_string();
+        let flag = format!("--splitter={SPLITTER}");
         let arguments = ["policy", "set", name.as_str(), flag.as_str()];
         let context = "cannot set the kopia splitter of the source";
         session.run_checked(&Call::new(context, Access::ReadWrite, arguments))?;

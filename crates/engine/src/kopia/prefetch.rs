@@ -139,14 +139,16 @@ impl Prefetcher<'_> {
             thread::sleep(POLL_INTERVAL);
             !finished.load(Ordering::Relaxed)
         };
-        let (directory, batch_bytes) = (self.directory(), BATCH_BYTES.min(self.pack_bytes() / 2));
+        let directory = self.directory();
+        let batch_bytes = BATCH_BYTES.min(self.pack_bytes() / 2);
         let has_room = || {
             let volume = rustix::fs::statvfs(&self.session.cache);
             memory::is_available(COMMAND_MEMORY)
                 && volume
                     .is_ok_and(|volume| volume.f_bavail.saturating_mul(volume.f_frsize) >= 2 * batch_bytes)
         };
-        let (mut seen, mut missed) = (Vec::new(), 0);
+        let mut seen = Vec::new();
+        let mut missed = 0;
         // A restore of large files never needs the index.
         while missed < MISSES_PER_PACK || !has_room() {
             if !wait() {
@@ -255,9 +257,14 @@ impl Packs {
     /// lines are ignored.
     fn add(&mut self, line: &str) -> Option<()> {
         let mut words = line.split(' ');
-        let (id, date, time, name) = (words.next()?, words.nth(1)?, words.next()?, words.nth(1)?);
+        let id = words.next()?;
+        let date = words.nth(1)?;
+        let time = words.next()?;
+        let name = words.nth(1)?;
         let (offset, length) = words.next()?.split_once('+')?;
-        let (key, offset, length) = (key(id)?, offset.parse::<u64>().ok()?, length.parse::<u64>().ok()?);
+        let key = key(id)?;
+        let offset = offset.parse::<u64>().ok()?;
+        let length = length.parse::<u64>().ok()?;
         let position = match self.positions.get(name).copied() {
             Some(position) => position,
             None if self.all.len() < MAX_PACKS => {

@@ -50,10 +50,8 @@ impl Connection {
     /// Fails with [`ErrorClass::NotInitialized`] if [`Self::probe_is_empty`] finds the storage empty.
     pub(super) fn probe(&self, context: &str) -> Result<(), EngineError> {
         if self.probe_is_empty(context)? == Some(true) {
-            let (class, why) = (
-                ErrorClass::NotInitialized,
-                format!("{} contains no repository", self.at),
-            );
+            let class = ErrorClass::NotInitialized;
+            let why = format!("{} contains no repository", self.at);
             return Err(EngineError::new(class, context, why, classify::advice(class)));
         }
         Ok(())

@@ -65,7 +65,8 @@ impl Reader for Objects<'_> {
                         .ok_or_else(|| failed("kopia omitted a directory"))?;
                     let record = record.map_err(|cause| failed(&cause.to_string()))?;
                     let entries = record.entries.into_iter().flatten().map(|entry| {
-                        let (info, size) = (entry.info(), entry.bytes());
+                        let info = entry.info();
+                        let size = entry.bytes();
                         Entry::new(entry.name.into(), info, size, entry.obj.into())
                     });
                     visit(index, entries.collect())?;

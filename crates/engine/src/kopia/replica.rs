@@ -27,7 +27,8 @@ impl Connection {
             id: String,
             length: u64,
         }
-        let (context, mut blobs) = (format!("cannot list {}", self.at), Blobs::new());
+        let context = format!("cannot list {}", self.at);
+        let mut blobs = Blobs::new();
         for prefix in layout::listings(&self.at) {
             let arguments = ["blob", "list", "--json"].into_iter().chain(prefix);
             let listed = self

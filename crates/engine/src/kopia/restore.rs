@@ -359,7 +359,8 @@ impl Connection {
             }
         }
         selection.restore(&found, to, options, progress, |path, entry| {
-            let (name, target) = (format!("{id}/{}", path.display()), to.join(path));
+            let name = format!("{id}/{}", path.display());
+            let target = to.join(path);
             let source = Source {
                 name: &name,
                 files: entry.files(),

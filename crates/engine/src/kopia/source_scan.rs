@@ -153,7 +153,9 @@ struct Scan<'a> {
 impl Scan<'_> {
     /// Inspects a directory and those of its entries that the policy's rules and the ignore files include.
     fn directory(&self, mut directory: Directory) -> Findings {
-        let (root, path, mut found) = (self.root, directory.path.as_path(), Findings::default());
+        let root = self.root;
+        let path = directory.path.as_path();
+        let mut found = Findings::default();
         for file in self.policy.ignore_dot_files.iter().map(|name| path.join(name)) {
             if file.is_symlink() && !is_within(root, &file) {
                 found.outside_links.push(display(root, &file));
@@ -186,7 +188,8 @@ impl Scan<'_> {
             directory.rules.push(Arc::new(own));
         }
         for entry in fs::read_dir(path).into_iter().flatten().flatten() {
-            let (path, is_dir) = (entry.path(), entry.file_type().is_ok_and(|kind| kind.is_dir()));
+            let path = entry.path();
+            let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
             if is_placeholder(&entry) {
                 found.invalid.push(display(root, &path));
                 continue;
@@ -351,7 +354,8 @@ mod tests {
     /// Scans a volume whose root has the ignore file `rules`, and in which `link` points to `target`.
     fn is_rejected(rules: &str, link: &str, target: &str) -> bool {
         let volume = tempfile::tempdir().unwrap();
-        let (root, link) = (volume.path(), volume.path().join(link));
+        let root = volume.path();
+        let link = volume.path().join(link);
         fs::create_dir_all(link.parent().unwrap()).unwrap();
         fs::write(root.join(".kopiaignore"), rules).unwrap();
         std::os::unix::fs::symlink("/proc/self/root", root.join("outside")).unwrap();

@@ -184,7 +184,8 @@ fn failed_delete_removes_nothing() {
 
 #[test]
 fn pinning_changes_id_but_not_source_or_start() {
-    let (before, after) = (listing("list"), listing("list after pin"));
+    let before = listing("list");
+    let after = listing("list after pin");
     let old = before.find("0cc49d1e7f5e7d437fbe3d326630bc08").unwrap();
     let new = after.find("a1ba2cf5c9e4cf5846721b102ac32b08").unwrap();
     assert!(!after.contains(&old.id));

@@ -170,7 +170,8 @@ fn engine_error(context: &str, cause: &Error) -> EngineError {
     };
     // Only the innermost error says why a connection failed.
     let chain = std::iter::successors(std::error::Error::source(cause), |&inner| inner.source());
-    let (text, root) = (cause.to_string(), chain.last().map(|root| root.to_string()));
+    let text = cause.to_string();
+    let root = chain.last().map(|root| root.to_string());
     let why = match root {
         Some(root) if !text.contains(&root) => format!("{text}: {root}"),
         Some(_) | None => text,

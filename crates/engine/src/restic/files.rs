@@ -17,7 +17,8 @@ impl Connection {
             .to_indexed()?;
         // The target affects only `is_volume`, which a list does not need.
         let mut nodes = Root::find(&indexed, &file, Path::new(""))?.children;
-        let (mut directory, mut pending) = (PathBuf::new(), VecDeque::new());
+        let mut directory = PathBuf::new();
+        let mut pending = VecDeque::new();
         loop {
             for node in nodes {
                 let path = directory.join(node.name());

@@ -121,7 +121,8 @@ mod tests {
     #[test]
     fn marked_bytes_are_freed_after_safety_period() {
         let dir = tempfile::tempdir().unwrap();
-        let (root, source) = (dir.path().join("repository"), dir.path().join("source"));
+        let root = dir.path().join("repository");
+        let source = dir.path().join("source");
         fs::create_dir(&source).unwrap();
         fs::write(source.join("file"), "kept").unwrap();
         let password = Password::new("p");
@@ -147,7 +148,8 @@ mod tests {
     #[test]
     fn quick_deletes_unused_packs_and_full_repacks() {
         let dir = tempfile::tempdir().unwrap();
-        let (root, source) = (dir.path().join("repository"), dir.path().join("source"));
+        let root = dir.path().join("repository");
+        let source = dir.path().join("source");
         fs::create_dir(&source).unwrap();
         let password = Password::new("p");
         Restic.initialize(&root.as_path().into(), &password).unwrap();

@@ -39,7 +39,8 @@ impl Connection {
         if previous.is_some_and(|previous| previous.root == new.root) {
             return Some(0);
         }
-        let (indexed, deadline) = (self.full_index().ok()?, Instant::now() + ADDED_TIMEOUT);
+        let indexed = self.full_index().ok()?;
+        let deadline = Instant::now() + ADDED_TIMEOUT;
         let both = Vec::from_iter(previous.into_iter().chain([new]));
         let sizes = catch_panic(CONTEXT, || self.measure_source(&indexed, &both, deadline));
         sizes.ok()?.pop().map(|(_, bytes)| bytes)
@@ -62,11 +63,14 @@ impl Connection {
         snapshots: &[&SnapshotInfo],
         deadline: Instant,
     ) -> Result<Vec<(String, u64)>, EngineError> {
-        let (mut trees, mut blobs, mut sizes) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        let mut trees = BTreeSet::new();
+        let mut blobs = BTreeSet::new();
+        let mut sizes = Vec::new();
         for snapshot in snapshots {
             let id = parse_id(CONTEXT, &snapshot.id)?;
             let file: SnapshotFile = self.opened.get_file(&id).map_err(|e| failed(CONTEXT, &e))?;
-            let (mut bytes, mut pending) = (0, vec![file.tree]);
+            let mut bytes = 0;
+            let mut pending = vec![file.tree];
             while let Some(tree) = pending.pop() {
                 if Instant::now() >= deadline {
                     return Ok(Vec::new());

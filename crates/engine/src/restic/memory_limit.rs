@@ -155,7 +155,9 @@ mod tests {
     #[test]
     fn buffered_bytes_stay_within_budget() {
         const PACK: u64 = 32 << 20;
-        let (budget, now, peak) = (MemoryBudget::default(), AtomicU64::new(0), AtomicU64::new(0));
+        let budget = MemoryBudget::default();
+        let now = AtomicU64::new(0);
+        let peak = AtomicU64::new(0);
         std::thread::scope(|scope| {
             for _ in 0..20 {
                 scope.spawn(|| {

@@ -67,7 +67,9 @@ mod tests {
                 .map(|at| (at % 251) as u8)
                 .collect()
         };
-        let (cache, first, second) = (TreeCache::default(), Id::new([1; 32]), Id::new([2; 32]));
+        let cache = TreeCache::default();
+        let first = Id::new([1; 32]);
+        let second = Id::new([2; 32]);
         assert_eq!(cache.read(first, 0..1, |_| Err("outage")), Err("outage"));
         for (pack, range, expected) in [
             (first, 10..20, 1),

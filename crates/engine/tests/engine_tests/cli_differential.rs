@@ -109,12 +109,14 @@ fn create(root: &Path, directory: &Directory) {
 }
 
 fn assert_same(source: &Path, restored: &Path, direction: &str) {
-    let (expected, actual) = (tree(source), tree(restored));
+    let expected = tree(source);
+    let actual = tree(restored);
     for path in expected.keys().chain(actual.keys()).collect::<BTreeSet<_>>() {
         if path.starts_with(LIVE) {
             continue;
         }
-        let (expected, actual) = (expected.get(path), actual.get(path));
+        let expected = expected.get(path);
+        let actual = actual.get(path);
         assert_eq!(
             actual.map(|e| e.0),
             expected.map(|e| e.0),
@@ -146,11 +148,9 @@ fn with_live_files(source: &Path, snapshot: impl FnOnce() -> String) -> String {
 }
 
 fn assert_both_restore(setup: &Setup, id: &str, writer: &str) {
-    let (source, ours, theirs) = (
-        setup.fixture.source(),
-        setup.restore_fresh(id),
-        setup.cli_restore(id),
-    );
+    let source = setup.fixture.source();
+    let ours = setup.restore_fresh(id);
+    let theirs = setup.cli_restore(id);
     assert_same(&source, &ours, &format!("{writer} to Holdfast"));
     assert_same(&source, &theirs, &format!("{writer} to CLI"));
     assert_same(

@@ -496,7 +496,8 @@ fn default_omissions_are_reported(mut setup: Setup) {
 }
 
 fn selection_changes_only_selected_paths(mut setup: Setup) {
-    let (source, target) = (setup.fixture.source(), setup.target());
+    let source = setup.fixture.source();
+    let target = setup.target();
     setup.write("private/file", "file");
     for directory in ["private", "sub"] {
         fs::set_permissions(source.join(directory), fs::Permissions::from_mode(0o750)).unwrap();

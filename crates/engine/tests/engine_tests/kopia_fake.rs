@@ -231,7 +231,8 @@ fn unchanged_backup_shares_processes_between_its_checks() {
     });
     fake.responses("snapshot-create", &[created]);
     fake.responses("snapshot-list", &[listed]);
-    let (mut repository, request) = (fake.connect().unwrap(), fake.request());
+    let mut repository = fake.connect().unwrap();
+    let request = fake.request();
     assert_eq!(repository.unique_id(), "000aff");
     repository.list_before_backup(&request.source).unwrap();
     let mut added = None;

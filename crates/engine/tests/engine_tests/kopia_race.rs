@@ -60,7 +60,8 @@ fn no_deletion_is_lost_with_competing_backups() {
         let lock = RwLock::new(());
         let confirmed = thread::scope(|scope| {
             for (number, cli) in clients.iter().enumerate() {
-                let (lock, source) = (&lock, &sources[number]);
+                let lock = &lock;
+                let source = &sources[number];
                 scope.spawn(move || {
                     let _backing_up = lock.read().unwrap();
                     cli.ok(&["snapshot", "create", source]);

@@ -35,7 +35,8 @@ fn source_is_measured_as_if_alone(engine: &dyn Engine) {
     let added_units =
         |taken: &SnapshotInfo| (taken.sizes.unwrap().bytes_new.unwrap() as usize + unit / 2) / unit;
     for changing in [false, true] {
-        let (fixture, reference) = (Fixture::new(), Fixture::new());
+        let fixture = Fixture::new();
+        let reference = Fixture::new();
         let mut shared = engine.create(&fixture.repository(), &password()).unwrap();
         let mut alone = engine.create(&reference.repository(), &password()).unwrap();
         fs::write(fixture.source().join("fixed"), noise(1, 4 * unit)).unwrap();
@@ -72,7 +73,8 @@ fn source_is_measured_as_if_alone(engine: &dyn Engine) {
             repository.measure(&repository.list().unwrap().snapshots, timeout)
         };
         let measured = measure(shared.as_ref(), Duration::from_secs(600));
-        let (older, newest) = (measured[&kept[0].id], measured[&kept[1].id]);
+        let older = measured[&kept[0].id];
+        let newest = measured[&kept[1].id];
         let expected = alone.stored_bytes().unwrap();
         println!("changing: {changing}, measured {older} + {newest}, stored {expected}");
         assert!((older + newest).abs_diff(expected) < expected / 10);

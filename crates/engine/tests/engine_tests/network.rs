@@ -37,7 +37,8 @@ fn accept(handle: impl Fn(TcpStream) -> io::Result<()> + Copy + Send + 'static) 
 
 /// Reads one HTTP request, including its body.
 fn read_request(client: &TcpStream) -> io::Result<String> {
-    let (mut reader, mut request) = (BufReader::new(client), String::new());
+    let mut reader = BufReader::new(client);
+    let mut request = String::new();
     while reader.read_line(&mut request)? > 2 {}
     let length = request
         .to_lowercase()
@@ -64,7 +65,8 @@ pub fn http(respond: fn(&str) -> (u16, String)) -> SocketAddr {
 pub fn impersonate(host: &str, inner: SocketAddr) -> (String, String) {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let generated = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
-    let (certificate, key) = (generated.cert.pem(), generated.signing_key.serialize_pem());
+    let certificate = generated.cert.pem();
+    let key = generated.signing_key.serialize_pem();
     let secure = listen(async move |listener| {
         let _ = tls::serve(listener, &certificate, &key, inner).await;
     });

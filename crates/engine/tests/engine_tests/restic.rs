@@ -117,10 +117,8 @@ fn restic_cli_reads_holdfast_repository() {
     // After pruning, both implementations restore the same contents.
     repository.reclaim(Effort::Full, None).unwrap();
     run(&["check", "--read-data"]);
-    let (ours, theirs) = (
-        fixture.repository().join("../ours"),
-        fixture.repository().join("../theirs"),
-    );
+    let ours = fixture.repository().join("../ours");
+    let theirs = fixture.repository().join("../theirs");
     repository
         .restore(
             &taken[1].id,

@@ -79,7 +79,8 @@ impl View<'_> {
             Ok(OperationResult::Restore(RestoreResult::Resolved {
                 found: Some(found), ..
             })) => {
-                let (id, started) = (found.snapshot_id, found.start_time);
+                let id = found.snapshot_id;
+                let started = found.start_time;
                 emit(output, &Response::Backup(Backup { id, started }))?;
                 Ok(Response::Done)
             }
@@ -92,7 +93,8 @@ impl View<'_> {
         let Some(top) = self.entry(id, start)? else {
             return Ok(self.missing(start));
         };
-        let (mut skip_top, mut links) = (top.is_directory(), Vec::new());
+        let mut skip_top = top.is_directory();
+        let mut links = Vec::new();
         tree::walk(
             &*self.reader,
             (start.to_owned(), [None, Some(top)]),

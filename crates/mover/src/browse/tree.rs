@@ -97,7 +97,8 @@ pub(crate) fn walk(
     step(start.0, start.1, &mut next)?;
     while !next.is_empty() {
         let level = std::mem::take(&mut next);
-        let (mut directories, mut origins) = (Vec::new(), Vec::new());
+        let mut directories = Vec::new();
+        let mut origins = Vec::new();
         for (path, pair) in &level {
             for (side, directory) in pair.iter().enumerate() {
                 if let Some(directory) = directory {

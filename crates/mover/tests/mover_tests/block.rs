@@ -91,14 +91,16 @@ fn ext4_is_restored_exactly_and_small_changes_stay_small(engine: EngineKind) {
         tools => tools.unwrap(),
     };
     let fixture = Fixture::with(engine);
-    let (disk, data) = (fixture.path("disk"), noise(12 * MIB));
+    let disk = fixture.path("disk");
+    let data = noise(12 * MIB);
     fs::write(fixture.path("source/data"), &data).unwrap();
     let device = fixture.device("disk", SIZE);
     let mut mkfs = Command::new(tools.join("mke2fs"));
     mkfs.args(["-q", "-F", "-t", "ext4", "-b", "4096", "-d"]);
     succeed(mkfs.arg(fixture.path("source")).arg(&disk));
     let config = fs::read(fixture.path("repository/config")).ok();
-    let (first, original) = (fixture.image_of("first"), fs::read(&disk).unwrap());
+    let first = fixture.image_of("first");
+    let original = fs::read(&disk).unwrap();
     assert_eq!(first.size_bytes, SIZE as u64);
     assert_eq!(fs::read(fixture.path("repository/config")).ok(), config);
 
@@ -110,7 +112,8 @@ fn ext4_is_restored_exactly_and_small_changes_stay_small(engine: EngineKind) {
             .unwrap();
     }
     let before = fixture.repository_bytes();
-    let (second, changed) = (fixture.image_of("second"), fs::read(&disk).unwrap());
+    let second = fixture.image_of("second");
+    let changed = fs::read(&disk).unwrap();
     let added = fixture.repository_bytes() - before;
     assert!(added <= 4 << 20, "{added} bytes");
     assert!(second.bytes_new.is_some_and(|new| new <= 4 << 20), "{second:?}");
@@ -167,7 +170,8 @@ fn unsuitable_target_is_rejected_before_writing(engine: EngineKind) {
         .device("used", 2 * MIB)
         .write_all_at(b"data", 1 << 20)
         .unwrap();
-    let (unsuitable, not_empty) = (Rejection::TargetUnsuitable, Rejection::TargetNotEmpty);
+    let unsuitable = Rejection::TargetUnsuitable;
+    let not_empty = Rejection::TargetNotEmpty;
     for (taken, name, existing, why, text) in [
         (&image, "small", Existing::Replace, unsuitable, "needs 8192"),
         (&image, "used", Existing::Reject, not_empty, "overwriteFiles"),
@@ -200,7 +204,8 @@ fn unsuitable_target_is_rejected_before_writing(engine: EngineKind) {
 
 fn partly_restored_volume_is_not_backed_up_until_a_restore_completes(engine: EngineKind) {
     let fixture = Fixture::with(engine);
-    let (disk, original) = (fixture.path("disk"), noise(2 * BLOCK));
+    let disk = fixture.path("disk");
+    let original = noise(2 * BLOCK);
     fs::write(&disk, &original).unwrap();
     let image = fixture.image_of("image");
     let mut marked = original.clone();

@@ -61,7 +61,8 @@ impl Server {
             for stream in listener.incoming() {
                 let connection = ServerConnection::new(Arc::clone(&config)).unwrap();
                 let stream = StreamOwned::new(connection, stream.unwrap());
-                let (statuses, sender) = (Arc::clone(&statuses), sender.clone());
+                let statuses = Arc::clone(&statuses);
+                let sender = sender.clone();
                 std::thread::spawn(move || {
                     let mut stream = BufReader::new(stream);
                     while let Some(request) = read(&mut stream) {
@@ -103,7 +104,8 @@ fn read(stream: &mut impl BufRead) -> Option<Request> {
     if stream.read_line(&mut line).ok()? == 0 {
         return None;
     }
-    let (mut authorization, mut length) = (String::new(), 0);
+    let mut authorization = String::new();
+    let mut length = 0;
     loop {
         let mut header = String::new();
         stream.read_line(&mut header).ok()?;
@@ -255,7 +257,8 @@ fn permanent_error_is_not_retried() {
 #[test]
 fn nothing_is_sent_to_untrusted_endpoint() {
     let fixture = Fixture::new();
-    let (server, other) = (Server::start(&[307]), Server::start(&[]));
+    let server = Server::start(&[307]);
+    let other = Server::start(&[]);
     let run = |endpoint: ResultsEndpoint| {
         let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: false }, endpoint));
         assert_eq!(

@@ -76,7 +76,8 @@ struct Stored {
 impl Stored {
     fn new(engine: EngineKind) -> Self {
         let fixture = Fixture::with(engine);
-        let (older, root) = (fixture.back_up(0..1).remove(0), fixture.path("repository"));
+        let older = fixture.back_up(0..1).remove(0);
+        let root = fixture.path("repository");
         let before = walk(&root);
         add_random_file(&fixture, 200_000);
         let newest = fixture.back_up(1..2).remove(0);
@@ -128,7 +129,8 @@ impl Stored {
 
     /// Describes the operations that misbehave on the damaged repository.
     fn check(&self, object: &Path, damage: Damage) -> Vec<String> {
-        let (fixture, case) = (&self.fixture, format!("{damage:?} {}", object.display()));
+        let fixture = &self.fixture;
+        let case = format!("{damage:?} {}", object.display());
         let mut problems = Vec::new();
         self.copy("intact", "repository");
         damage.apply(&fixture.path("repository").join(object));

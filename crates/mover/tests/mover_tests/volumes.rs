@@ -402,7 +402,8 @@ fn unwritable_directory_is_reported_before_writing(fixture: &Fixture, taken: &Ta
 }
 
 fn overwrites_another_users_file_in_a_writable_directory(fixture: &Fixture, taken: &TakenSnapshot) {
-    let (source, target) = (fixture.path("source/a"), fixture.path("target/a"));
+    let source = fixture.path("source/a");
+    let target = fixture.path("target/a");
     let original = fs::read(&source).unwrap();
     let modified = fs::metadata(&source).unwrap().modified().unwrap();
     // The second file differs from the snapshot only in its contents.

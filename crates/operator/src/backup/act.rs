@@ -94,10 +94,8 @@ pub async fn apply(
         Step::Done {
             status_restored: true,
         } => {
-            let (reason, message) = (
-                Reason::AsExpected,
-                "The Snapshot's lost status has been restored.",
-            );
+            let reason = Reason::AsExpected;
+            let message = "The Snapshot's lost status has been restored.";
             update_conditions(ctx, view, now, |c| c.set(STATUS_LOST, false, reason, message)).await?;
         }
         Step::StatusLost => {
@@ -247,7 +245,9 @@ async fn start(
     inputs: &BackupInputs,
     now: Timestamp,
 ) -> Result<Next, StartError> {
-    let (repository, spec, policy) = (&inputs.repository, &inputs.snapshot.spec, &inputs.policy.spec);
+    let repository = &inputs.repository;
+    let spec = &inputs.snapshot.spec;
+    let policy = &inputs.policy.spec;
     let source = identity::source_of(&inputs.identity, &inputs.policy);
     let resolved = Resolved {
         repository: Some(keys::reference_to(&repository.key)),
@@ -287,7 +287,8 @@ async fn start(
         .await?;
         return Ok(Next::Settled);
     }
-    let (workloads, pvc) = (&inputs.workloads, inputs.source.pvc());
+    let workloads = &inputs.workloads;
+    let pvc = inputs.source.pvc();
     let application = workloads.usual_user(pvc).await.map_err(Error::from)?;
     let settings = jobs::security::as_application(application.as_ref(), view, &inputs.mover, repository);
     let mut metadata = jobs::security::metadata(application.as_ref(), view, pvc, &settings, repository);
@@ -306,7 +307,8 @@ async fn start(
         },
         default_user: jobs::security::default_user(view, &inputs.mover, repository),
     }];
-    let (owner, name) = (Owner::of(view), job_name(&view.key().name));
+    let owner = Owner::of(view);
+    let name = job_name(&view.key().name);
     let mut mover = Mover::new(ctx, repository, owner, name, Operation::Backup { items });
     let failure_policy = spec.failure_policy.as_ref();
     mover.configure(policy.mover.as_ref(), failure_policy, DEFAULT_DEADLINE_SECONDS);
@@ -376,7 +378,8 @@ fn set_running(
 
 /// Keeps the credentials of an unfinished Job current and reports why its pod has not started.
 async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
-    let (key, suspended) = (job.job.key(), job.job.is_suspended_for_batch());
+    let key = job.job.key();
+    let suspended = job.job.is_suspended_for_batch();
     if !suspended {
         backups::clear_stale_suspension(ctx, &job.job).await?;
     }

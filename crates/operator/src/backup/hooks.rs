@@ -362,7 +362,8 @@ async fn record(
     failures: &[String],
     now: Timestamp,
 ) -> Result<(), Error> {
-    let (failed, message) = (Reason::HookFailed, failures.join(" "));
+    let failed = Reason::HookFailed;
+    let message = failures.join(" ");
     update(ctx, view, |status| {
         let state = status.hooks.get_or_insert_default();
         if state.post_attempts == 0 {

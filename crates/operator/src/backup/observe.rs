@@ -57,7 +57,8 @@ pub struct BackupInputs {
 type Checked<T> = Result<T, StartError>;
 
 pub async fn facts(ctx: &Context, view: Arc<SnapshotView>) -> Result<Facts, Error> {
-    let (mut job, mut run) = (None, None);
+    let mut job = None;
+    let mut run = None;
     if let Some(SnapshotPhase::Pending | SnapshotPhase::Running) = view.phase() {
         job = backup::find(ctx, &view).await?;
         if job.is_none() && view.has_finalizer() {

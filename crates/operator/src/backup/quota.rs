@@ -128,7 +128,8 @@ fn advice(ctx: &Context, namespace: &str, repository: &RepositoryView, size_exce
 /// Requests a scan if the last one predates `since`. A tenant can falsify or suppress a backup's result, and periodic
 /// scans are optional.
 async fn request_scan(ctx: &Context, repository: &RepositoryView, since: Timestamp) {
-    let (now, catalog) = (ctx.clock.now(), repository.status.catalog.as_ref());
+    let now = ctx.clock.now();
+    let catalog = repository.status.catalog.as_ref();
     let last = catalog
         .filter(|c| c.scan_due.is_none())
         .and_then(|c| c.last_refresh_at);
@@ -151,7 +152,8 @@ fn replaced_snapshots(
     let Some((policy, key)) = policy.filter(|_| !ctx.settings.deletions_paused) else {
         return Default::default();
     };
-    let (now, mut facts) = (ctx.clock.now(), retention::observe(&ctx.cache, &key, policy));
+    let now = ctx.clock.now();
+    let mut facts = retention::observe(&ctx.cache, &key, policy);
     let before = retention::decide(&facts, now);
     let due: BTreeSet<&str> = before.prune.iter().map(|prune| prune.view.uid()).collect();
     facts

@@ -149,11 +149,15 @@ pub fn decide<'a>(
     for adopter in inputs.adopters {
         policies.entry(&adopter.source).or_default().push(adopter.key());
     }
-    let (mut adoptees, mut reports) = (Vec::new(), Vec::new());
+    let mut adoptees = Vec::new();
+    let mut reports = Vec::new();
     for adopter in inputs.adopters {
-        let (key, matching) = (adopter.key(), &policies[&adopter.source]);
+        let key = adopter.key();
+        let matching = &policies[&adopter.source];
         let ambiguity = ambiguities.about(&key, &adopter.source);
-        let (mut selected, mut contested, mut paused) = (Vec::new(), false, None);
+        let mut selected = Vec::new();
+        let mut contested = false;
+        let mut paused = None;
         for listed in candidates(
             inputs,
             by_source.get(&adopter.source).cloned().unwrap_or_default(),

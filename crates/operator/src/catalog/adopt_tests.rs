@@ -263,7 +263,8 @@ fn foreign_recorded_and_recently_deleted_snapshots_are_not_adopted() {
 #[test]
 fn policy_does_not_readopt_snapshots_deleted_during_its_lifetime() {
     // `since` was taken after the policy was created, and its object is gone for an unknown reason.
-    let (before, since) = (listed("before", 2), listed("since", 0));
+    let before = listed("before", 2);
+    let since = listed("since", 0);
     let listing = [before, since];
     assert_eq!(adopts(&listing, vec![adopter(|_| {})]), ["before"]);
     let recreated = adopter(|p| p["metadata"]["creationTimestamp"] = json!(at(STARTED + 1).to_string()));

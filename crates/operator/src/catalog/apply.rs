@@ -71,7 +71,8 @@ pub async fn apply(
             && !is_discovered(view)
     });
     progress.tolerate(journal.expire(ctx, scan.started, scan.listing, &managed).await)?;
-    let (failed, skipped) = (progress.errors.len(), progress.not_attempted);
+    let failed = progress.errors.len();
+    let skipped = progress.not_attempted;
     Ok(ScanSummary {
         discovered: progress.discovered,
         not_shown: plan.not_shown,
@@ -177,7 +178,9 @@ impl Progress {
         for (key, listed) in &plan.create {
             writes.push(write::create(ctx, view, key, listed).map(|r| (None, r)).boxed());
         }
-        let (total, mut done, earlier_errors) = (writes.len(), 0, self.errors.len());
+        let total = writes.len();
+        let mut done = 0;
+        let earlier_errors = self.errors.len();
         let mut results = stream::iter(writes).buffer_unordered(CONCURRENCY);
         while let Some((policy, result)) = results.next().await {
             done += 1;
@@ -188,7 +191,8 @@ impl Progress {
                 break;
             }
             if total > PROGRESS_INTERVAL && done % PROGRESS_INTERVAL == 0 {
-                let (done, total) = (done as i64, total as i64);
+                let done = done as i64;
+                let total = total as i64;
                 status::update_latest(ctx, view, |status| {
                     status.catalog.get_or_insert_default().progress = Some(ScanProgress { done, total });
                 })

@@ -174,7 +174,8 @@ impl<'a> Index<'a> {
 
     /// Indexes an object that records `id` in this repository or in an unknown one.
     fn add_recorded(&mut self, id: &'a str, view: &Arc<SnapshotView>) {
-        let (active, managed) = (view.metadata.deletion_timestamp.is_none(), !is_discovered(view));
+        let active = view.metadata.deletion_timestamp.is_none();
+        let managed = !is_discovered(view);
         *self.recorded.entry(id).or_default() |= active && managed;
         if managed {
             self.managed.insert(id);

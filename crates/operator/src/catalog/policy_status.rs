@@ -13,7 +13,8 @@ use kube::runtime::events::EventType;
 
 /// Updates the policy's status and emits events. `adopted` is the number of Snapshots created for it.
 pub async fn publish(ctx: &Context, report: &PolicyReport, adopted: usize) -> Result<(), Error> {
-    let (policy, now) = (&*report.policy, ctx.clock.now());
+    let policy = &*report.policy;
+    let now = ctx.clock.now();
     if adopted > 0 {
         let note =
             format!("{adopted} snapshots in the repository match this policy's source and were adopted.");
@@ -75,7 +76,8 @@ pub fn with_report(
     }
     let kind = conditions::ADOPTION_HELD;
     if let Some(paused) = &report.paused {
-        let (reason, message) = (Reason::AdoptionHeld, pause_message(paused));
+        let reason = Reason::AdoptionHeld;
+        let message = pause_message(paused);
         conditions::set(list, kind, true, reason, &message, generation, now);
     } else if conditions::is_true(list, kind) {
         let message = "Adoption of existing snapshots is not paused.";

@@ -51,7 +51,8 @@ pub async fn retain(
     reappeared: &[Reappeared<'_>],
     adopters: &[AdoptingPolicy],
 ) -> Result<(), Error> {
-    let (unique_id, now) = (view.unique_id().unwrap_or_default(), ctx.clock.now());
+    let unique_id = view.unique_id().unwrap_or_default();
+    let now = ctx.clock.now();
     // Before the journal write, so that a crash repeats the warning instead of losing it.
     let note = format!(
         "Deleted snapshots are in the repository again: {}. This is expected after switching to a replica or \

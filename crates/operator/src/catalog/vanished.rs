@@ -91,7 +91,10 @@ pub async fn mark(
         })
         .collect();
     let mut running = stream::iter(marks).buffer_unordered(CONCURRENCY);
-    let (mut reported, mut conflicts, mut failures, mut first) = (0, 0, 0, None);
+    let mut reported = 0;
+    let mut conflicts = 0;
+    let mut failures = 0;
+    let mut first = None;
     while let Some(marked) = running.next().await {
         match marked {
             Ok(()) => reported += 1,

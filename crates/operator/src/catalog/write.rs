@@ -65,7 +65,8 @@ pub async fn adopt(
     view: &RepositoryView,
     planned: &PlannedAdoption<'_>,
 ) -> Result<Change, Error> {
-    let (adoptee, key) = (&planned.adoptee, adopted::key(view, &planned.adoptee));
+    let adoptee = &planned.adoptee;
+    let key = adopted::key(view, &planned.adoptee);
     // A large scan takes minutes, during which the policy may change.
     let latest = ctx.cache.policy(&planned.policy());
     if !latest.is_some_and(|latest| adoption::is_unchanged(&adoptee.policy, &latest)) {

@@ -29,7 +29,8 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
     // Each row has a work queue, its kind in metrics, its variant of `Dirty`, and its reconciler.
     macro_rules! spawn {
         ($($queue:ident: $kind:ident, $dirty:ident => $reconcile:path;)+) => {$(
-            let (owned, stop) = (Arc::clone(ctx), end.clone());
+            let owned = Arc::clone(ctx);
+            let stop = end.clone();
             tasks.worker(concat!(stringify!($queue), " worker"), async move {
                 let ctx = &*owned;
                 let reconcile = |key| async move {
@@ -42,7 +43,8 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
                     }
                     $reconcile(ctx, &key).await
                 };
-                let (metrics, queue) = (&ctx.metrics.runtime, &ctx.queues.$queue);
+                let metrics = &ctx.metrics.runtime;
+                let queue = &ctx.queues.$queue;
                 work(&ctx.leadership, metrics, Kind::$kind, queue, reconcile, &stop).await;
             });
         )+};
@@ -111,7 +113,8 @@ async fn is_paused(ctx: &Context, kind: Kind, key: &Dirty) -> bool {
 
 /// Requeues everything when this replica becomes the leader or another operator stops.
 async fn resync(ctx: Arc<Context>, end: CancellationToken) {
-    let (mut role, mut other) = (ctx.leadership.changed(), ctx.foreign.changed());
+    let mut role = ctx.leadership.changed();
+    let mut other = ctx.foreign.changed();
     loop {
         tokio::select! {
             biased;

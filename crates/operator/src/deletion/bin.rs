@@ -72,7 +72,8 @@ impl Reconciler<'_> {
         };
         // An entry leads to a deletion, so it needs the same uncached reads as a delete Job.
         let uids = Vec::from_iter(planned().take(MOVES_PER_RECONCILE).map(|d| d.uid.clone()));
-        let (ctx, mut uncached) = (self.ctx, Uncached::default());
+        let ctx = self.ctx;
+        let mut uncached = Uncached::default();
         preflight::read_repositories(ctx, &self.observed, &mut uncached).await?;
         let (observed, confirmed) = self.replan(&repository, &uids, &mut uncached).await?;
         let window = settings(ctx).recovery_window(&observed.queue.repositories);
@@ -103,7 +104,8 @@ impl Reconciler<'_> {
             });
         }
 
-        let (mut created, mut blocked) = (Vec::new(), Vec::new());
+        let mut created = Vec::new();
+        let mut blocked = Vec::new();
         let mut stores = Vec::new();
         for (view, entry) in &moves {
             stores.push(async move { (*view, store_entry(ctx, view, entry).await) });
@@ -154,13 +156,15 @@ impl Reconciler<'_> {
 
     /// Carries out the actions of the review. One entry that cannot be written does not block the others.
     pub(super) async fn update_entries(&mut self) -> Result<(), Error> {
-        let (ctx, actions) = (self.ctx, std::mem::take(&mut self.bin.actions));
+        let ctx = self.ctx;
+        let actions = std::mem::take(&mut self.bin.actions);
         let mut by_policy: BTreeMap<ObjectKey, Vec<Arc<DeletedSnapshot>>> = BTreeMap::new();
         for (entry, _) in actions.iter().filter(|(_, action)| *action == Action::Undelete) {
             let key = policy_key(entry).into_iter();
             key.for_each(|key| by_policy.entry(key).or_default().push(Arc::clone(entry)));
         }
-        let (mut policies, mut pruned) = (BTreeSet::new(), BTreeSet::new());
+        let mut policies = BTreeSet::new();
+        let mut pruned = BTreeSet::new();
         for (key, entries) in by_policy {
             // Users restore the retention rules and undelete right afterwards.
             let policy = read::find(&ctx.api::<SnapshotPolicy>(&key.namespace), &key.name).await?;
@@ -203,7 +207,8 @@ fn policy_key(entry: &DeletedSnapshot) -> Option<ObjectKey> {
 /// Creates a Snapshot's entry, unless an interrupted move has left an equivalent one.
 async fn store_entry(ctx: &Context, view: &SnapshotView, entry: &DeletedSnapshot) -> Result<(), Error> {
     if let Some(existing) = recycle_bin::entry_of(&ctx.cache, &ctx.settings.namespace, view) {
-        let (old, new) = (&existing.spec.snapshot, &entry.spec.snapshot);
+        let old = &existing.spec.snapshot;
+        let new = &entry.spec.snapshot;
         if old.undelete == new.undelete && new.deleted_at.duration_since(old.deleted_at).abs() < MAX_ENTRY_AGE
         {
             return Ok(());
@@ -280,10 +285,8 @@ pub(super) async fn delete_entry(ctx: &Context, entry: &DeletedSnapshot) -> Resu
 }
 
 pub(super) async fn delete_by_uid(ctx: &Context, key: &ObjectKey, uid: &str) -> Result<(), Error> {
-    let (api, background) = (
-        ctx.api::<DeletedSnapshot>(&key.namespace),
-        PropagationPolicy::Background,
-    );
+    let api = ctx.api::<DeletedSnapshot>(&key.namespace);
+    let background = PropagationPolicy::Background;
     Ok(ctx.writer.delete(&api, &key.name, uid, None, background).await?)
 }
 
@@ -328,7 +331,8 @@ async fn undelete(ctx: &Context, entry: &DeletedSnapshot, has_policy: bool, pin:
     let snapshot = &entry.spec.snapshot;
     let mut undeleted = recycle_bin::undeleted(entry, has_policy, pin, ctx.clock.now());
     let api = ctx.api::<Snapshot>(&snapshot.namespace);
-    let (mut started, mut free) = (None, None);
+    let mut started = None;
+    let mut free = None;
     // An interrupted attempt may have used either name.
     for name in [&snapshot.name, &key.name] {
         match read::find(&api, name).await? {
@@ -371,7 +375,8 @@ async fn undelete(ctx: &Context, entry: &DeletedSnapshot, has_policy: bool, pin:
 
 /// A tenant can set the annotation, so an object that is or becomes another backup does not count.
 fn is_undeleted_from(object: &Snapshot, entry: &DeletedSnapshot) -> bool {
-    let (snapshot, status) = (&entry.spec.snapshot, object.status.clone().unwrap_or_default());
+    let snapshot = &entry.spec.snapshot;
+    let status = object.status.clone().unwrap_or_default();
     object.annotations().get(names::UNDELETED_FROM) == Some(&snapshot.uid)
         && object.metadata.deletion_timestamp.is_none()
         && status.snapshot.map_or(status.phase.is_none(), |recorded| {

@@ -22,7 +22,8 @@ const SCAN_SOON: SignedDuration = SignedDuration::from_mins(15);
 
 impl Reconciler<'_> {
     pub(super) async fn report_bin(&mut self) -> Result<(), Error> {
-        let (ctx, now) = (self.ctx, self.now);
+        let ctx = self.ctx;
+        let now = self.now;
         let window = settings(ctx).recovery_window(&self.observed.queue.repositories);
         if let Some(at) = self.bin.totals.next_attempt {
             self.requeue_at(at);
@@ -41,7 +42,8 @@ impl Reconciler<'_> {
                 ),
                 (HISTORY_AT_RISK, Reason::HistoryAtRisk, self.risk_message(&view)),
             ];
-            let (entries, at_risk) = (self.bin.totals.entries, self.bin.at_risk.len());
+            let entries = self.bin.totals.entries;
+            let at_risk = self.bin.at_risk.len();
             ctx.metrics
                 .bin(&view.key, entries, held.map_or(0, |(count, _)| count), at_risk);
             self.update_repository(&view, |status| {
@@ -56,7 +58,8 @@ impl Reconciler<'_> {
                         .deletion_protection
                         .take_if(|p| *p == DeletionProtectionStatus::default());
                 }
-                let (list, generation) = (&mut status.conditions, view.metadata.generation);
+                let list = &mut status.conditions;
+                let generation = view.metadata.generation;
                 for (kind, reason, message) in &reports {
                     if let Some(message) = message {
                         conditions::set(list, kind, true, *reason, message, generation, now);
@@ -79,8 +82,10 @@ impl Reconciler<'_> {
 
     /// The clock stands still while no delete Job can run, so that expiry pauses after a long outage.
     fn bin_status(&mut self, view: &RepositoryView, window: SignedDuration) -> Option<BinStatus> {
-        let (entries, bytes) = (self.bin.totals.entries, self.bin.totals.bytes);
-        let (next_expiry, mut clock) = (self.bin.totals.next_expiry, recycle_bin::clock(view));
+        let entries = self.bin.totals.entries;
+        let bytes = self.bin.totals.bytes;
+        let next_expiry = self.bin.totals.next_expiry;
+        let mut clock = recycle_bin::clock(view);
         if entries == 0 {
             return None;
         }

@@ -24,7 +24,8 @@ impl Reconciler<'_> {
         plan: &Plan,
         keep: &BTreeSet<String>,
     ) -> Result<(), Error> {
-        let (mut views, mut removals) = (Vec::new(), Vec::new());
+        let mut views = Vec::new();
+        let mut removals = Vec::new();
         for decision in &plan.decisions {
             if decision.finalizes()
                 && !bin::enters_bin(decision)
@@ -35,7 +36,8 @@ impl Reconciler<'_> {
                 removals.push(self.remove_with_event(plan, decision, view));
             }
         }
-        let (mut results, mut without_event) = (Vec::new(), BTreeMap::new());
+        let mut results = Vec::new();
+        let mut without_event = BTreeMap::new();
         for result in run_all(removals).await {
             let (written, decision, dropped_event) = result?;
             if let (Written::Yes, Some(key), Some(reason)) = (written, &decision.repository, dropped_event) {

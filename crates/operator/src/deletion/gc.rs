@@ -60,7 +60,8 @@ pub async fn collect_garbage(ctx: &Context, now: Timestamp) -> Result<(), Error>
 }
 
 async fn is_in_use(ctx: &Context, lease: &DeletionLease) -> Result<bool, Error> {
-    let (id, jobs) = (&lease.unique_id, ctx.cache.batch_jobs());
+    let id = &lease.unique_id;
+    let jobs = ctx.cache.batch_jobs();
     let in_use = lease.has_durable_state()
         || ctx.cache.has_bin_entries(id)
         || !ctx.cache.pending(&QueueKey::Physical(id.clone())).is_empty()

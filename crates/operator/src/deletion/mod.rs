@@ -231,7 +231,8 @@ pub fn preview(ctx: &Context, key: &QueueKey, now: Timestamp) -> Plan {
 }
 
 fn observe_cache(ctx: &Context, key: &QueueKey) -> Observed {
-    let (cache_misses, uncached) = (CacheMisses::default(), Uncached::default());
+    let cache_misses = CacheMisses::default();
+    let uncached = Uncached::default();
     queue(
         &ctx.cache,
         &ctx.settings.namespace,

@@ -189,7 +189,9 @@ async fn diagnose(ctx: &Context, job: Arc<JobView>) -> Result<(Arc<JobView>, Opt
 /// Asks the API server, once per object, for everything that the Snapshots refer to and the cache does not have.
 async fn confirm_absent(ctx: &Context, pending: &[Pending]) -> Result<CacheMisses, Error> {
     let mut cache_misses = CacheMisses::default();
-    let (mut repositories, mut policies, mut schedules) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut repositories = BTreeSet::new();
+    let mut policies = BTreeSet::new();
+    let mut schedules = BTreeSet::new();
     for Pending { snapshot, .. } in pending {
         if ctx.cache.resolve(snapshot) == ResolvedTo::Gone {
             match snapshot.recorded_repository() {

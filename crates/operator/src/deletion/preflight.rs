@@ -49,9 +49,11 @@ pub async fn read_related(
     let members: Vec<_> = uids.iter().filter_map(|uid| observed.views.get(uid)).collect();
     let job_namespace = repository.namespace().unwrap_or(&ctx.settings.namespace);
     let mut namespaces = BTreeSet::from([job_namespace.to_owned()]);
-    let (mut schedules, mut policies) = (BTreeSet::new(), BTreeSet::new());
+    let mut schedules = BTreeSet::new();
+    let mut policies = BTreeSet::new();
     for view in members {
-        let (namespace, owner) = (view.key().namespace, view.schedule_owner());
+        let namespace = view.key().namespace;
+        let owner = view.schedule_owner();
         schedules.extend(owner.map(|(_, name)| ObjectKey::new(&namespace, name)));
         policies.extend(view.policy().filter(|_| !view.has_recorded_repository()));
         namespaces.insert(namespace);
@@ -142,7 +144,8 @@ pub async fn read_snapshots(
         .filter_map(|view| Some(view.snapshot_id()?.to_owned()))
         .collect();
     let starts: HashSet<_> = members.iter().filter_map(|view| source_and_start(view)).collect();
-    let (mut sharing, mut terminating) = (Vec::new(), Vec::new());
+    let mut sharing = Vec::new();
+    let mut terminating = Vec::new();
     for_each(ctx, |item: Decoded<SnapshotView>| {
         let in_queue = could_belong_to(ctx, key, &item);
         terminating.extend(UnseenDeletion::of(item.meta()).filter(|_| in_queue));
@@ -189,6 +192,7 @@ pub async fn cache_has_all_deletions(ctx: &Context, key: &QueueKey) -> Result<bo
 }
 
 async fn for_each(ctx: &Context, visit: impl FnMut(Decoded<SnapshotView>)) -> Result<(), Error> {
-    let (api, params) = (Api::all(ctx.client.clone()), ListParams::default().limit(500));
+    let api = Api::all(ctx.client.clone());
+    let params = ListParams::default().limit(500);
     Ok(read::for_each(&api, &params, visit).await?)
 }

@@ -56,7 +56,8 @@ impl Justifications {
         reason: DeleteReason,
         bytes: usize,
     ) -> Admission {
-        let (mut index, mut new_group) = (None, None);
+        let mut index = None;
+        let mut new_group = None;
         let shorten = |id: &str| short_id(id).to_owned();
         let ids: Vec<String> = if view.spec.bin_entry.is_some() {
             // The review of the bin has just chosen these, and its holds protect the last snapshot.
@@ -158,7 +159,8 @@ pub async fn mark_missing(
 ) -> Result<BTreeMap<String, String>, Error> {
     let queue = QueueKey::Physical(unique_id.to_owned());
     let missing: BTreeSet<&str> = missing.iter().map(String::as_str).collect();
-    let (mut cancelled, mut vanished) = (BTreeMap::new(), BTreeMap::new());
+    let mut cancelled = BTreeMap::new();
+    let mut vanished = BTreeMap::new();
     let mut last_policy = LastPolicy::default();
     for view in skipped {
         let mut ids = BTreeSet::from_iter(last_policy.currently_kept(ctx, view));

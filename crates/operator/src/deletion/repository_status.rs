@@ -48,7 +48,8 @@ impl Reconciler<'_> {
             let Some(view) = self.repository(&planned.key) else {
                 continue;
             };
-            let (before, after) = (view.protection(), facts::recorded(view.protection(), planned));
+            let before = view.protection();
+            let after = facts::recorded(view.protection(), planned);
             if after != before {
                 self.update_repository(&view, |s| s.deletion_protection = Some(after.clone()))
                     .await?;
@@ -85,7 +86,8 @@ impl Reconciler<'_> {
         if let (true, None, Some(lease)) = (clear_lease, &plan.submit, &mut self.lease) {
             lease.set_latch(self.ctx, None).await?;
         }
-        let (kind, now) = (conditions::MASS_DELETION_HELD, self.now);
+        let kind = conditions::MASS_DELETION_HELD;
+        let now = self.now;
         for planned in &plan.repositories {
             let Some(view) = self.repository(&planned.key) else {
                 continue;
@@ -98,7 +100,8 @@ impl Reconciler<'_> {
                 }
                 let message = messages::mass_deletion(ANNOTATION_KEYS, planned);
                 if let (Some((held, reason)), Some(message)) = (planned.condition(), message) {
-                    let (list, generation) = (&mut status.conditions, view.metadata.generation);
+                    let list = &mut status.conditions;
+                    let generation = view.metadata.generation;
                     conditions::set(list, kind, held, reason, &message, generation, now);
                 }
             })
@@ -142,7 +145,8 @@ impl Reconciler<'_> {
         // Without a Job, retrying is cheap and should notice a user's fix quickly.
         let backoff_step = job_uid.map_or(failures.min(2), |_| failures);
         let crashes = after_crash.map_or_else(|| crash_history(&before), SplitStep::record);
-        let (kind, now) = (DELETION_JOBS_FAILING, self.now);
+        let kind = DELETION_JOBS_FAILING;
+        let now = self.now;
         self.update_repository(view, |status| {
             status.deletion_protection.get_or_insert_default().jobs = Some(DeletionJobsStatus {
                 failures,
@@ -151,7 +155,8 @@ impl Reconciler<'_> {
                 jobs_without_result: Some(crashes.times).filter(|times| *times > 0),
                 max_batch_size: crashes.max_batch_size,
             });
-            let (list, generation) = (&mut status.conditions, view.metadata.generation);
+            let list = &mut status.conditions;
+            let generation = view.metadata.generation;
             conditions::set(list, kind, true, reason, message, generation, now);
         })
         .await?;
@@ -169,7 +174,9 @@ impl Reconciler<'_> {
         job_uid: &str,
         deleted_any: bool,
     ) -> Result<(), Error> {
-        let (kind, now, generation) = (DELETION_JOBS_FAILING, self.now, view.metadata.generation);
+        let kind = DELETION_JOBS_FAILING;
+        let now = self.now;
+        let generation = view.metadata.generation;
         self.update_repository(view, |status| {
             if deleted_any {
                 let catalog = status.catalog.get_or_insert_default();

@@ -57,7 +57,8 @@ impl Reconciler<'_> {
     }
 
     async fn collect(&mut self, batch: &BatchJob) -> Result<(), Error> {
-        let (ctx, key) = (self.ctx, batch.job.key());
+        let ctx = self.ctx;
+        let key = batch.job.key();
         // The cache may still show a Job that was already collected; its missing pods are not a failure.
         let latest = lock::get_job(ctx, &key).await?;
         if latest.is_none_or(|job| job.uid() != batch.job.uid()) {
@@ -154,8 +155,10 @@ impl Reconciler<'_> {
         result: &MemberResult,
         cancelled: Option<&String>,
     ) -> Result<(), Error> {
-        let (ctx, namespace) = (self.ctx, view.key().namespace);
-        let (code, error) = (result.code, &result.explanation);
+        let ctx = self.ctx;
+        let namespace = view.key().namespace;
+        let code = result.code;
+        let error = &result.explanation;
         let update = StatusUpdate::new(view, self.now);
         if code.confirms() {
             let entry = view
@@ -225,7 +228,9 @@ impl Reconciler<'_> {
         let mut isolated = false;
         if let Some(repository) = self.repository(&batch.repository) {
             let jobs = repository.protection().jobs.unwrap_or_default();
-            let (history, uid, size) = (crash_history(&jobs), Some(batch.job.uid()), batch.members.len());
+            let history = crash_history(&jobs);
+            let uid = Some(batch.job.uid());
+            let size = batch.members.len();
             let crashed_before = views
                 .iter()
                 .any(|view| deletion_status(view).is_some_and(|d| d.outcome.as_deref() == Some(NO_RESULT)));

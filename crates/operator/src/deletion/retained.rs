@@ -36,7 +36,8 @@ impl Reconciler<'_> {
             .filter(|d| scan::keeps_data(d.verdict) || self.backup_was_stopped(d))
             .filter_map(|d| d.repository.as_ref())
             .collect();
-        let (ctx, now) = (self.ctx, self.now);
+        let ctx = self.ctx;
+        let now = self.now;
         for view in self.repositories() {
             if keys.contains(&view.key) {
                 self.update_repository(&view, |s| scan::schedule(ctx, s, now))
@@ -167,7 +168,9 @@ impl Reconciler<'_> {
 
     /// Reports the gap on the repository objects or, if there are none, on the Snapshots. Best effort.
     async fn report_gap(&mut self, views: &[(Arc<SnapshotView>, bool)]) -> Result<(), Error> {
-        let (kind, action, now) = (conditions::JOURNAL_INCOMPLETE, "RecordRetainedSnapshot", self.now);
+        let kind = conditions::JOURNAL_INCOMPLETE;
+        let action = "RecordRetainedSnapshot";
+        let now = self.now;
         for view in self.repositories() {
             let update = self.update_repository(&view, |s| journal::report_write_failure(s, &view, now));
             match update.await {

@@ -75,7 +75,8 @@ impl StatusUpdate {
     }
 
     pub fn condition(mut self, kind: &conditions::Type, value: bool, reason: Reason, message: &str) -> Self {
-        let (list, generation) = (&mut self.status.conditions, self.view.metadata.generation);
+        let list = &mut self.status.conditions;
+        let generation = self.view.metadata.generation;
         conditions::set(list, kind, value, reason, message, generation, self.now);
         self
     }

@@ -74,7 +74,8 @@ impl Reconciler<'_> {
             self.requeue_after(BLOCKED_DELAY);
             return Ok(());
         };
-        let (mut uncached, mut _limit_guard) = (Uncached::default(), None);
+        let mut uncached = Uncached::default();
+        let mut _limit_guard = None;
         if ctx.settings.max_concurrent_delete_jobs != 0 {
             _limit_guard = Some(ctx.locks.delete_job_limit.lock().await);
             let running = lock::unfinished_jobs(ctx, None, Operation::Delete).await?;
@@ -140,7 +141,8 @@ impl Reconciler<'_> {
     ) -> Result<(Observed, Plan), Error> {
         let ctx = self.ctx;
         preflight::read_related(ctx, &self.observed, repository, uids, uncached).await?;
-        let (namespace, jobs) = (&ctx.settings.namespace, &self.observed.jobs);
+        let namespace = &ctx.settings.namespace;
+        let jobs = &self.observed.jobs;
         let observed = queue(
             &ctx.cache,
             namespace,
@@ -159,7 +161,8 @@ impl Reconciler<'_> {
         submission: &mut Submission,
         uncached: &mut Uncached,
     ) -> Result<bool, Error> {
-        let (ctx, key) = (self.ctx, self.key);
+        let ctx = self.ctx;
+        let key = self.key;
         let first = submission.items.first().ok_or(Error::Conflict)?;
         let first = Arc::clone(&first.assignment.view);
         let assigned = match assign(ctx, std::mem::take(&mut submission.items)).await {
@@ -244,9 +247,11 @@ impl Reconciler<'_> {
         batch: Batch,
     ) -> Result<(Submission, Vec<StatusUpdate>), Error> {
         let repository = observed.repositories.get(&batch.repository);
-        let (repository, job_name) = (repository.cloned().ok_or(Error::Conflict)?, batch.job_name);
+        let repository = repository.cloned().ok_or(Error::Conflict)?;
+        let job_name = batch.job_name;
         let mut justifications = Justifications::default();
-        let (mut items, mut cancelled) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut cancelled = Vec::new();
         for uid in &batch.members {
             let verdict = plan.decision(uid).map(|decision| decision.verdict);
             let (Some(view), Some(member), Some(Verdict::Delete(reason))) =
@@ -314,7 +319,8 @@ impl Reconciler<'_> {
 
     /// Writes the intent ahead and creates the Job.
     async fn create_job(&mut self, mut submission: Submission, mut uncached: Uncached) -> Result<(), Error> {
-        let (ctx, repository) = (self.ctx, Arc::clone(&submission.repository));
+        let ctx = self.ctx;
+        let repository = Arc::clone(&submission.repository);
         let job = ObjectKey::new(
             repository.job_namespace(&ctx.settings.namespace),
             &submission.job_name,
@@ -445,7 +451,8 @@ async fn assign(ctx: &Context, items: Vec<Item>) -> Result<Assigned, Error> {
         let written = item.assignment.write_assignment(ctx).await;
         (item, written)
     };
-    let (mut assigned, mut rejected) = (Assigned::default(), false);
+    let mut assigned = Assigned::default();
+    let mut rejected = false;
     for (item, written) in run_all(items.into_iter().map(write).collect()).await {
         let (written, stored) = written?;
         if let Some(stored) = stored.map(Arc::new) {
@@ -472,7 +479,9 @@ async fn assign(ctx: &Context, items: Vec<Item>) -> Result<Assigned, Error> {
 
 /// `others` are similar snapshots that the Job must not delete.
 fn mover(ctx: &Context, submission: Submission, others: Vec<String>) -> Mover {
-    let (repository, items, kept) = (&submission.repository, submission.items, submission.kept);
+    let repository = &submission.repository;
+    let items = submission.items;
+    let kept = submission.kept;
     let members = items.iter().map(|item| item.spec.clone()).collect();
     let operation = work::Operation::DeleteBatch {
         members,

@@ -134,7 +134,8 @@ impl Reconciler<'_> {
 
     /// Writes the updates and requeues if any fails. Returns whether one was rejected.
     pub(super) async fn write_statuses(&mut self, updates: Vec<StatusUpdate>) -> Result<bool, Error> {
-        let (ctx, mut rejected) = (self.ctx, false);
+        let ctx = self.ctx;
+        let mut rejected = false;
         let mut without_event: BTreeMap<RepositoryKey, usize> = BTreeMap::new();
         for result in run_all(updates.into_iter().map(|u| write(ctx, u)).collect()).await {
             match result? {
@@ -161,7 +162,8 @@ impl Reconciler<'_> {
     /// Stops the running backup Jobs of terminating Snapshots and records the results of finished ones. Returns the UIDs
     /// of the Snapshots whose status may have been written.
     pub(super) async fn finish_backups(&self, plan: &Plan) -> Result<BTreeSet<String>, Error> {
-        let (ctx, mut updated) = (self.ctx, BTreeSet::new());
+        let ctx = self.ctx;
+        let mut updated = BTreeSet::new();
         for decision in &plan.decisions {
             let (Some(view), Some(wait @ (Wait::BackupJobRunning | Wait::BackupResultPending))) =
                 (self.observed.views.get(&decision.uid), decision.waits_for())

@@ -115,7 +115,8 @@ impl Workloads {
     }
 
     async fn list_templates(&self) -> Result<Vec<Template>, kube::Error> {
-        let (all, mut found) = (ListParams::default(), Vec::new());
+        let all = ListParams::default();
+        let mut found = Vec::new();
         for deployment in read::list(&self.deployments, &all).await? {
             found.extend(
                 deployment
@@ -124,7 +125,8 @@ impl Workloads {
             );
         }
         for set in read::list(&self.stateful_sets, &all).await? {
-            let (name, spec) = (set.name_any(), set.spec.unwrap_or_default());
+            let name = set.name_any();
+            let spec = set.spec.unwrap_or_default();
             let claims = spec.volume_claim_templates.iter().flatten();
             let claims = claims.map(|claim| (claim.name_any(), name.clone()));
             found.push(Template::new(spec.template, claims.collect()));

@@ -41,7 +41,8 @@ pub(super) async fn read(
     namespace: &str,
     fallback: Option<&str>,
 ) -> Result<Bundle, StartError> {
-    let (name, key) = (&reference.config_map_name, &reference.key);
+    let name = &reference.config_map_name;
+    let key = &reference.key;
     let candidates = [Some(namespace), fallback.filter(|other| *other != namespace)];
     for candidate in candidates.into_iter().flatten() {
         let map = find(&ctx.api::<ConfigMap>(candidate), name)

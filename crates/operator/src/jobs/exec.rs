@@ -102,7 +102,8 @@ impl HookRunner {
             leadership: ctx.leadership.clone(),
             after: id.post_attempt > 0,
         };
-        let (result, queue) = (Arc::new(OnceLock::new()), Arc::clone(&ctx.queues.snapshots));
+        let result = Arc::new(OnceLock::new());
+        let queue = Arc::clone(&ctx.queues.snapshots);
         self.runs.lock().insert(key.clone(), (id, Arc::clone(&result)));
         let run = async move {
             _ = result.set(task.run(&hooks).await);
@@ -139,7 +140,8 @@ impl Task {
         } else {
             "beforeSnapshot"
         };
-        let (mut failures, mut retries) = (Vec::new(), if self.after { RETRIES } else { 0 });
+        let mut failures = Vec::new();
+        let mut retries = if self.after { RETRIES } else { 0 };
         for (index, (hook, pod)) in hooks.iter().enumerate() {
             let result = loop {
                 if self.leadership.guard().is_err() {
@@ -216,7 +218,8 @@ async fn exec(api: Api<Pod>, command: Command) -> Result<(), ExecError> {
     };
     let closed = || ExecError::Unreachable("the connection closed before the command finished".into());
     let (status, mut stderr) = process.take_status().zip(process.stderr()).ok_or_else(closed)?;
-    let (mut status, mut tail) = (std::pin::pin!(status), Vec::new());
+    let mut status = std::pin::pin!(status);
+    let mut tail = Vec::new();
     // The command blocks unless its output is read, but the stream never ends if the connection breaks.
     let status = tokio::select! {
         status = &mut status => status,

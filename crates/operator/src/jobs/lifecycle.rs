@@ -114,7 +114,8 @@ async fn acquire_lock(ctx: &Context, mover: &Mover) -> Result<Option<lock::Guard
         lock::Operation::Pin => "another pin or unpin",
         lock::Operation::Backup => "a backup",
     };
-    let (repository, holder) = (&mover.repository.key, blocker.holder);
+    let repository = &mover.repository.key;
+    let holder = blocker.holder;
     let message = format!("Waiting for {activity} in {repository} to finish ({holder}).");
     Err(blocked(Reason::RepositoryBusy, message))
 }
@@ -254,7 +255,8 @@ pub async fn set_ttl(ctx: &Context, job: &JobView) -> Result<(), Error> {
 
 async fn patch(ctx: &Context, job: &JobView, change: Value) -> Result<(), Error> {
     let key = job.key();
-    let (api, patch) = (ctx.api::<Job>(&key.namespace), Patch::Merge(change));
+    let api = ctx.api::<Job>(&key.namespace);
+    let patch = Patch::Merge(change);
     let patched = ctx.writer.patch_unversioned(&api, &key.name, &patch).await;
     Ok(ignore_gone(patched)?)
 }

@@ -156,7 +156,8 @@ pub struct ReleaseOnDrop<'a>(pub &'a Context, pub &'a ObjectKey);
 
 impl Drop for ReleaseOnDrop<'_> {
     fn drop(&mut self) {
-        let (ctx, key) = (self.0, self.1);
+        let ctx = self.0;
+        let key = self.1;
         let mut state = state(ctx);
         let Some(waiter) = state.waiters.get_mut(key) else {
             return;
@@ -194,10 +195,8 @@ pub(super) async fn acquire<'a>(
     ctx: &'a Context,
     mover: &Mover,
 ) -> Result<Option<tokio::sync::MutexGuard<'a, ()>>, StartError> {
-    let (waits, is_central) = (
-        mover.profile.concurrency == Concurrency::Limited,
-        mover.central.is_some(),
-    );
+    let waits = mover.profile.concurrency == Concurrency::Limited;
+    let is_central = mover.central.is_some();
     let has_limit =
         waits && (repository_limit(&mover.repository) > 0 || ctx.settings.max_concurrent_jobs > 0);
     if !has_limit && !is_central {
@@ -243,7 +242,8 @@ pub(super) async fn acquire<'a>(
 
 /// Adds the backup to the wait list, and blocks unless it has been granted a slot.
 fn request_slot(ctx: &Context, mover: &Mover) -> Result<(), StartError> {
-    let (mut state, key) = (state(ctx), &mover.owner.key);
+    let mut state = state(ctx);
+    let key = &mover.owner.key;
     state.sequence += 1;
     let (arrival, granted) = state
         .waiters

@@ -268,7 +268,8 @@ impl Mover {
             on_exit_codes: None,
         };
         // An owner reference cannot cross namespaces.
-        let (key, is_owned) = (self.key(), self.owner.controls && self.central.is_none());
+        let key = self.key();
+        let is_owned = self.owner.controls && self.central.is_none();
         Ok(Job {
             metadata: ObjectMeta {
                 labels: Some(labels),

@@ -165,7 +165,8 @@ pub async fn observe(ctx: &Context, job: Arc<JobView>) -> Result<MoverJob, Error
 
 /// Like [`observe`], for a caller that has already listed the pods.
 pub async fn diagnose(ctx: &Context, job: Arc<JobView>, pods: Vec<Pod>) -> Result<MoverJob, Error> {
-    let (state, output) = (job.state(), newest_output(pods.clone()));
+    let state = job.state();
+    let output = newest_output(pods.clone());
     let mut observed = MoverJob { job, state, output };
     if !observed.is_finished()
         && observed.is_past_startup(ctx.clock.now())

@@ -27,7 +27,8 @@ pub async fn check_prerequisites(
         return Ok(Err(blocked));
     }
     let central = super::central::namespace(ctx, repository);
-    let (namespace, project) = (central.unwrap_or(namespace), project && central.is_none());
+    let namespace = central.unwrap_or(namespace);
+    let project = project && central.is_none();
     StartError::split(check(ctx, repository, namespace, project).await)
 }
 
@@ -176,10 +177,8 @@ impl Credentials {
         let data = self.load(api, name, secret.required_keys).await?;
         let has_value = |key: &&str| data.get(*key).is_some_and(|value| !value.0.is_empty());
         if secret.required_keys.is_empty() && !secret.optional_keys.iter().any(has_value) {
-            let (namespace, keys) = (
-                api.namespace().unwrap_or_default(),
-                secret.optional_keys.join(" or "),
-            );
+            let namespace = api.namespace().unwrap_or_default();
+            let keys = secret.optional_keys.join(" or ");
             let message = format!(
                 "Secret {namespace}/{name} has no valid value for key {keys}. Add one with a non-empty value."
             );

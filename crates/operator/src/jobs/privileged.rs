@@ -25,7 +25,8 @@ const RESTORE_CAPABILITIES: &[&str] = &["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSET
 
 /// Blocks with `reason` unless the namespace of the requesting object allows privileged movers.
 pub async fn check(ctx: &Context, kind: &str, key: &ObjectKey, reason: Reason) -> Result<(), StartError> {
-    let (namespace, annotation) = (&key.namespace, names::PRIVILEGED_MOVERS);
+    let namespace = &key.namespace;
+    let annotation = names::PRIVILEGED_MOVERS;
     let api: Api<PartialObjectMeta<Namespace>> = Api::all(ctx.client.clone());
     let found = find(&api, namespace).await?;
     let annotations = found.and_then(|n| n.metadata.annotations).unwrap_or_default();

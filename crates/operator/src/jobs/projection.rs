@@ -109,7 +109,8 @@ impl<'a> ProjectedSecret<'a> {
             && error.is_rejection()
             && let kube::Error::Api(status) = cause.as_ref()
         {
-            let (key, cause) = (&self.key, status.message.trim_end_matches('.'));
+            let key = &self.key;
+            let cause = status.message.trim_end_matches('.');
             let message = format!(
                 "Cannot copy the repository credentials to Secret {key}: {cause}. Check the \
                  operator's RBAC permissions, admission policies and the namespace's ResourceQuota."
@@ -174,7 +175,8 @@ impl<'a> ProjectedSecret<'a> {
         if !ctx.settings.credential_projection {
             return Ok(false);
         }
-        let (api, name) = (ctx.api::<Secret>(&self.key.namespace), &self.key.name);
+        let api = ctx.api::<Secret>(&self.key.namespace);
+        let name = &self.key.name;
         let found = match find(&api, name).await {
             Err(kube::Error::Api(status)) if status.code == 403 => None,
             other => other?,
@@ -182,7 +184,8 @@ impl<'a> ProjectedSecret<'a> {
         let Some(secret) = found.filter(|secret| self.is_managed(secret)) else {
             return Ok(false);
         };
-        let (uid, background) = (secret.uid().unwrap_or_default(), PropagationPolicy::Background);
+        let uid = secret.uid().unwrap_or_default();
+        let background = PropagationPolicy::Background;
         let error = match ctx.writer.delete(&api, name, &uid, None, background).await {
             Ok(()) | Err(WriteError::Conflict) => return Ok(true),
             Err(error) => Error::from(error),

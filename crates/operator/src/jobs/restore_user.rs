@@ -100,7 +100,8 @@ fn choose(inputs: &Inputs<'_>) -> Choice {
         consumer,
         mounted_fs_group,
     } = inputs;
-    let (found, privileged) = (findings(restore), own.requests_privileges());
+    let found = findings(restore);
+    let privileged = own.requests_privileges();
     let resolved = restore
         .status
         .as_ref()
@@ -424,7 +425,8 @@ mod tests {
 
     #[test]
     fn owners_of_the_files_stand_in_for_an_unknown_user_and_differences_are_announced() {
-        let (root, other) = (json!({ "uid": 0, "gid": 0 }), json!({ "uid": 30, "gid": 31 }));
+        let root = json!({ "uid": 0, "gid": 0 });
+        let other = json!({ "uid": 30, "gid": 31 });
         for (case, uid, warning) in [
             (json!({ "owners": [other] }), 30, ""),
             (json!({ "owners": [other], "pod": root }), 30, ""),

@@ -296,10 +296,8 @@ fn inherit(mut spec: MoverSpec, from: Option<PodSecurityContext>) -> Option<Move
     let Some(from) = from else {
         return spec.own.user().is_some().then_some(spec);
     };
-    let (user, group) = (
-        spec.own.user().or(from.run_as_user),
-        spec.own.group().or(from.run_as_group),
-    );
+    let user = spec.own.user().or(from.run_as_user);
+    let group = spec.own.group().or(from.run_as_group);
     let own = spec.own.security_context.get_or_insert_default();
     (own.run_as_user, own.run_as_group) = (user, group);
     let own = spec.own.pod_security_context.get_or_insert_default();

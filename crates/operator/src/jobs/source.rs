@@ -196,7 +196,8 @@ impl Source {
 /// Whether the Restore has yet to write to `pvc`, and is not itself waiting for the Snapshot. A populator's PVC cannot
 /// be read before it is populated.
 fn is_ahead(restore: &Restore, pvc: &str, snapshot: &str) -> bool {
-    let (source, target) = (&restore.spec.source, &restore.spec.target);
+    let source = &restore.spec.source;
+    let target = &restore.spec.target;
     let is_target =
         target.pvc.iter().any(|new| new.name == pvc) || target.pvc_ref.iter().any(|old| old.name == pvc);
     let is_unfinished = match restore.status.as_ref().and_then(|status| status.phase) {

@@ -73,7 +73,8 @@ impl CsiCopy {
     }
 
     fn unsupported(&self, cause: &str) -> StartError {
-        let (pvc, method) = (&self.pvc, self.method);
+        let pvc = &self.pvc;
+        let method = self.method;
         let message = format!(
             "Cannot back up PVC {pvc} with copyMethod {method:?}: {cause}. To read the live volume \
              instead, set copyMethod: Direct in the SnapshotPolicy."
@@ -194,7 +195,8 @@ impl CsiCopy {
         let source = json!({ "persistentVolumeClaimName": self.pvc });
         let spec = json!({ "source": source, "volumeSnapshotClassName": class });
         let snapshot = ensure(ctx, owner, &volume_snapshots(), spec).await?;
-        let (name, status) = (snapshot.name_any(), &snapshot.data["status"]);
+        let name = snapshot.name_any();
+        let status = &snapshot.data["status"];
         if status["readyToUse"] == true {
             // Now, because the garbage collector deletes the VolumeSnapshot if the Snapshot is deleted.
             stop_retaining_content_of(ctx, &snapshot).await?;
@@ -221,7 +223,8 @@ impl CsiCopy {
 
 /// Returns the owner's object of this kind, creating it if necessary.
 async fn ensure(ctx: &Context, owner: &Owner, resource: &ApiResource, spec: Value) -> Checked<DynamicObject> {
-    let (api, name) = (api(ctx, &owner.key.namespace, resource), name(owner));
+    let api = api(ctx, &owner.key.namespace, resource);
+    let name = name(owner);
     let cause = match find(&api, &name).await? {
         Some(old) if !is_owned(&old, owner) => "an unrelated object has that name. Delete it.".to_owned(),
         Some(old) if old.metadata.deletion_timestamp.is_some() => {
@@ -256,7 +259,8 @@ pub(super) async fn is_taken(ctx: &Context, owner: &Owner) -> Result<bool, Error
 /// Deletes the temporary PVC and then the VolumeSnapshot, whose deletion a pending PVC would block.
 pub async fn cleanup(ctx: &Context, owner: &Owner) -> Result<(), Error> {
     for resource in [pvcs(), volume_snapshots()] {
-        let (api, name) = (api(ctx, &owner.key.namespace, &resource), name(owner));
+        let api = api(ctx, &owner.key.namespace, &resource);
+        let name = name(owner);
         let Some(object) = find(&api, &name).await?.filter(|o| is_owned(o, owner)) else {
             continue;
         };
@@ -309,7 +313,8 @@ pub async fn reclaim_staged_volumes(ctx: &Context) -> Result<(), Error> {
                 .await?;
         }
         if snapshot.is_none_or(|snapshot| snapshot.uid().as_deref() != Some(uid)) {
-            let (name, uid) = (content.name_any(), content.uid().unwrap_or_default());
+            let name = content.name_any();
+            let uid = content.uid().unwrap_or_default();
             ctx.writer
                 .delete(&contents(ctx), &name, &uid, None, PropagationPolicy::Background)
                 .await?;
@@ -322,7 +327,9 @@ pub async fn reclaim_staged_volumes(ctx: &Context) -> Result<(), Error> {
 /// content is named after that UID, unlike an existing content that a look-alike VolumeSnapshot was bound to.
 fn temporary_snapshot_of(content: &DynamicObject) -> Option<(&str, &str, &str)> {
     let field = |key: &str| content.data["spec"]["volumeSnapshotRef"][key].as_str();
-    let (namespace, name, uid) = (field("namespace")?, field("name")?, field("uid")?);
+    let namespace = field("namespace")?;
+    let name = field("name")?;
+    let uid = field("uid")?;
     let temporary =
         name.starts_with(names::STAGE_PREFIX) && content.name_any() == format!("snapcontent-{uid}");
     temporary.then_some((namespace, name, uid))
@@ -340,7 +347,8 @@ async fn stop_retaining_content_of(ctx: &Context, snapshot: &DynamicObject) -> R
 /// Changes the deletion policy of a temporary VolumeSnapshotContent from Retain to Delete.
 async fn stop_retaining_content(ctx: &Context, content: &DynamicObject) -> Result<(), Error> {
     if temporary_snapshot_of(content).is_some() && content.data["spec"]["deletionPolicy"] == "Retain" {
-        let (name, version) = (content.name_any(), content.resource_version().unwrap_or_default());
+        let name = content.name_any();
+        let version = content.resource_version().unwrap_or_default();
         let patch = json!({ "spec": { "deletionPolicy": "Delete" } });
         ignore_gone(ctx.writer.patch(&contents(ctx), &name, &version, patch).await)?;
     }
@@ -350,7 +358,8 @@ async fn stop_retaining_content(ctx: &Context, content: &DynamicObject) -> Resul
 /// Changes the reclaim policy from Retain to Delete if the volume was provisioned for a temporary PVC. Such a volume
 /// is named after the PVC's UID, so a tenant cannot get an existing volume deleted by binding a look-alike PVC to it.
 pub(super) async fn stop_retaining(ctx: &Context, volume: &PersistentVolume) -> Result<(), Error> {
-    let (name, spec) = (volume.name_any(), volume.spec.clone().unwrap_or_default());
+    let name = volume.name_any();
+    let spec = volume.spec.clone().unwrap_or_default();
     let pvc = spec.claim_ref.unwrap_or_default();
     // A populator's volume keeps its policy while it can still be rebound to the target PVC.
     let is_released = volume

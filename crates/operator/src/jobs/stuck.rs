@@ -100,7 +100,8 @@ pub(super) fn startup_obstacle(job: &MoverJob) -> Option<String> {
 
 /// Fingerprints the settings that can keep a pod from starting.
 pub fn settings_hash(image: &str, repository: &RepositoryView, spec: Option<&MoverSpec>) -> String {
-    let (backend, encryption) = (&repository.spec.backend, &repository.spec.encryption);
+    let backend = &repository.spec.backend;
+    let encryption = &repository.spec.encryption;
     let settings = serde_json::json!([image, repository.mover_defaults(), backend, encryption, spec]);
     short_hash(&settings.to_string())
 }

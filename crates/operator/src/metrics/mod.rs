@@ -72,7 +72,8 @@ struct ByPolicy {
 
 impl ByPolicy {
     fn of(namespace: &str, policy: &str) -> Self {
-        let (namespace, policy) = (namespace.to_owned(), policy.to_owned());
+        let namespace = namespace.to_owned();
+        let policy = policy.to_owned();
         Self { namespace, policy }
     }
 }

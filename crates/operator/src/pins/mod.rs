@@ -112,7 +112,8 @@ async fn drive(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timestam
         "Job {} is {action} the snapshot in the repository.",
         job.job.key()
     );
-    let (reason, generation) = (PinReason::PinJobRunning, view.metadata.generation);
+    let reason = PinReason::PinJobRunning;
+    let generation = view.metadata.generation;
     update(ctx, view, |s| set_pinned(s, reason, &message, generation, now)).await?;
     Ok((POLL_INTERVAL * 2).into())
 }

@@ -52,7 +52,8 @@ async fn record_failure(
         scan::request(ctx, &repository, now).await?;
     }
     let attempts = pin_status(view).map_or(0, |pin| pin.attempts).saturating_add(1);
-    let (reason, next) = (PinReason::PinJobFailed, backoff::MEMBER.next(attempts, now));
+    let reason = PinReason::PinJobFailed;
+    let next = backoff::MEMBER.next(attempts, now);
     let message = format!("The pin Job failed: {cause} Retrying at {next}.");
     update(ctx, view, |status| {
         let pin = status.pin.get_or_insert_default();

@@ -78,7 +78,8 @@ fn usable_repository(ctx: &Context, view: &SnapshotView) -> Result<Arc<Repositor
 
 /// `<snapshot>-pin`, with a hash appended if another Job has that name or another Snapshot's backup needs it.
 fn name(ctx: &Context, view: &SnapshotView) -> String {
-    let (key, owner) = (view.key(), Owner::of(view));
+    let key = view.key();
+    let owner = Owner::of(view);
     let plain = ObjectKey::new(&key.namespace, job_name(&format!("{}-pin", key.name)));
     if ctx.cache.snapshot(&plain).is_none() && ctx.cache.job(&plain).is_none_or(|job| owner.owns(&job)) {
         return plain.name;

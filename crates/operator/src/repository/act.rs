@@ -140,8 +140,10 @@ async fn record_connection(
     connection: Connection,
     now: Timestamp,
 ) -> Result<(), Error> {
-    let (view, generation) = (&facts.view, facts.view.metadata.generation);
-    let (snapshots, changed) = (connection.snapshots, !facts.inputs_unchanged());
+    let view = &facts.view;
+    let generation = facts.view.metadata.generation;
+    let snapshots = connection.snapshots;
+    let changed = !facts.inputs_unchanged();
     let message = if connection.created {
         "The repository was created."
     } else {

@@ -278,10 +278,8 @@ fn never_started(facts: &Facts, job: &MoverJob, now: Timestamp) -> Option<(Repos
 /// Handles an exceeded deadline, which does not prove that the backend is down.
 fn timed_out(facts: &Facts, at: Timestamp) -> Step {
     let view = &facts.view;
-    let (seconds, longer) = (
-        deadline(view),
-        health::extended_deadline(deadline(view)).max(deadline(view)),
-    );
+    let seconds = deadline(view);
+    let longer = health::extended_deadline(deadline(view)).max(deadline(view));
     let message = format!(
         "Connecting to the repository timed out after {seconds} s. The backend may be \
      slow or unresponsive, or the node was still pulling the image. The next attempt has a deadline of \

@@ -30,7 +30,8 @@ pub fn reached(status: &mut RepositoryStatus, view: &RepositoryView, now: Timest
     health.first_failure_at = None;
     status.health = Some(health);
     let message = "The last probe reached the repository.";
-    let (kind, generation) = (conditions::BACKEND_REACHABLE, view.metadata.generation);
+    let kind = conditions::BACKEND_REACHABLE;
+    let generation = view.metadata.generation;
     let list = &mut status.conditions;
     conditions::set(list, kind, true, Reason::Reachable, message, generation, now);
 }
@@ -47,7 +48,8 @@ pub fn not_reached(
     if reason.is_unreachable() || reason == RepositoryReason::CredentialsRefused {
         health.consecutive_probe_failures = health.consecutive_probe_failures.saturating_add(1);
         health.first_failure_at = health.first_failure_at.or(Some(whole_seconds(now)));
-        let (kind, generation) = (conditions::BACKEND_REACHABLE, view.metadata.generation);
+        let kind = conditions::BACKEND_REACHABLE;
+        let generation = view.metadata.generation;
         let list = &mut status.conditions;
         conditions::set(list, kind, false, reason.reason(), message, generation, now);
     }

@@ -48,7 +48,8 @@ impl Facts {
     }
 
     pub fn overlap_message(&self) -> Option<String> {
-        let (others, backend) = (self.overlaps.join(", "), self.view.storage().name());
+        let others = self.overlaps.join(", ");
+        let backend = self.view.storage().name();
         let message = format!(
             "The prefix in spec.backend.{backend} overlaps with that of {others}. A repository nested \
              inside a kopia repository can make maintenance fail. Use prefixes that do not contain each \
@@ -120,7 +121,8 @@ async fn volume_at_risk(
 }
 
 fn inputs_hash(spec: &RepositorySpec, versions: &str) -> Result<String, Error> {
-    let (engine, backend) = (spec.engine, serde_json::to_string(&spec.backend)?);
+    let engine = spec.engine;
+    let backend = serde_json::to_string(&spec.backend)?;
     let secret = &spec.encryption.password_secret_ref;
     let mut inputs = format!("{engine:?}|{backend}|{}|{}|{versions}", secret.name, secret.key);
     // The bootstrap Job applies the parameters.

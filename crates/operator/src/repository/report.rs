@@ -69,7 +69,8 @@ pub fn expiring(
              --keep-daily=0 --keep-weekly=0 --keep-monthly=0 --keep-annual=0"
         ));
     }
-    let (kind, reason) = (conditions::KOPIA_RETENTION_ENABLED, Reason::KopiaRetentionEnabled);
+    let kind = conditions::KOPIA_RETENTION_ENABLED;
+    let reason = Reason::KopiaRetentionEnabled;
     conditions::set(list, kind, true, reason, &message, generation, now);
 }
 
@@ -80,7 +81,8 @@ pub fn parameters(
     generation: Option<i64>,
     now: Timestamp,
 ) {
-    let (list, kind) = (&mut status.conditions, conditions::PARAMETERS_REJECTED);
+    let list = &mut status.conditions;
+    let kind = conditions::PARAMETERS_REJECTED;
     let Some(cause) = error else {
         conditions::clear(list, kind);
         return;
@@ -99,7 +101,8 @@ fn fill(
     message: &str,
     now: Timestamp,
 ) {
-    let (connected, connected_before) = (reason == RepositoryReason::Connected, status.unique_id.is_some());
+    let connected = reason == RepositoryReason::Connected;
+    let connected_before = status.unique_id.is_some();
     status.phase = Some(phase(reason, connected_before));
     status.observed_generation = facts.view.metadata.generation;
     status.backend = Some(facts.view.storage().name().to_owned());
@@ -122,7 +125,8 @@ fn fill(
         list.set(BOOTSTRAPPED, connected, reason.reason(), message);
     }
     if connected_before {
-        let (maintenance, reason) = (&facts.maintenance, facts.maintenance.reason);
+        let maintenance = &facts.maintenance;
+        let reason = facts.maintenance.reason;
         let configured = maintenance.is_configured();
         list.set(MAINTENANCE_CONFIGURED, configured, reason, &maintenance.message);
     }

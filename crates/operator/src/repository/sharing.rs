@@ -24,7 +24,8 @@ pub async fn check(ctx: &Context, view: &RepositoryView, step: Step, now: Timest
     if !ctx.cache.is_outsider(&queue, namespace) {
         return Ok(step);
     }
-    let (own, remote) = (password(ctx, view).await?, view.storage().remote());
+    let own = password(ctx, view).await?;
+    let remote = view.storage().remote();
     for other in ctx.cache.repositories_of(&queue) {
         let same_location = remote.is_some() && remote == other.storage().remote();
         if same_location || (own.is_some() && own == password(ctx, &other).await?) {

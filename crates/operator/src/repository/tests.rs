@@ -311,7 +311,8 @@ fn nested_kopia_prefixes_block_the_first_connection() {
         ("a/", "ab/", false),
         ("a/", "a/", false),
     ] {
-        let (one, two) = (spec("Kopia", "b", outer), spec("Kopia", "b", inner));
+        let one = spec("Kopia", "b", outer);
+        let two = spec("Kopia", "b", inner);
         assert_eq!(overlap(&one, &two), overlaps, "{outer} {inner}");
         assert_eq!(overlap(&two, &one), overlaps, "{inner} {outer}");
         assert!(!overlap(&one, &spec("Kopia", "other", inner)), "{outer} {inner}");

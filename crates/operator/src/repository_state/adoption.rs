@@ -47,7 +47,8 @@ pub fn is_overdue(policy: &SnapshotPolicy, now: Timestamp) -> bool {
 /// Whether `latest` has the UID and generation of `planned` and is not terminating.
 #[must_use]
 pub fn is_unchanged(planned: &SnapshotPolicy, latest: &SnapshotPolicy) -> bool {
-    let (planned, latest) = (&planned.metadata, &latest.metadata);
+    let planned = &planned.metadata;
+    let latest = &latest.metadata;
     planned.uid == latest.uid
         && planned.generation == latest.generation
         && latest.deletion_timestamp.is_none()
@@ -81,7 +82,8 @@ pub async fn finish(
 ) -> Result<(), Error> {
     let resume = |status: &mut SnapshotPolicyStatus| {
         let adoption = status.adoption.get_or_insert_default();
-        let (was_paused, count) = (adoption.in_progress_since.is_some(), adoption.repositories.len());
+        let was_paused = adoption.in_progress_since.is_some();
+        let count = adoption.repositories.len();
         adoption
             .repositories
             .retain(|name| repository.is_some_and(|key| key.to_string() != *name));

@@ -75,7 +75,8 @@ impl<'a> Backups<'a> {
     /// Returns the number of Jobs that may be running, including those being stopped, and the Jobs that have not started.
     async fn classify(self, mut jobs: Vec<Arc<JobView>>) -> Result<(usize, Vec<Arc<JobView>>), Error> {
         jobs.retain(|job| !job.is_stopped());
-        let (mut running, mut not_started) = (0, Vec::new());
+        let mut running = 0;
+        let mut not_started = Vec::new();
         for job in jobs {
             let status = job.status.clone().unwrap_or_default();
             let has_run = status.ready > 0 || status.failed > 0 || status.succeeded > 0;

@@ -148,7 +148,8 @@ pub async fn confirm(
     backups: &[&str],
     now: Timestamp,
 ) -> Result<(), Error> {
-    let (store, key) = (ctx.store::<Batch>(), Key::new(unique_id, job.to_string()));
+    let store = ctx.store::<Batch>();
+    let key = Key::new(unique_id, job.to_string());
     let record = store.get(&key).await?;
     let Some(mut record) = record.filter(|r| r.value.confirmed_at.is_none()) else {
         return Ok(());

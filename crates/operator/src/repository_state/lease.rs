@@ -203,7 +203,8 @@ impl DeletionLease {
         ctx: &Context,
         changes: [(&str, Option<String>); N],
     ) -> Result<(), Error> {
-        let (identity, now) = (Some(identity(ctx)?), Some(MicroTime(ctx.clock.now())));
+        let identity = Some(identity(ctx)?);
+        let now = Some(MicroTime(ctx.clock.now()));
         let mut lease = self.object.clone();
         let labels = lease.labels_mut();
         labels.insert(names::MANAGED_BY_LABEL.to_owned(), names::MANAGED_BY.to_owned());

@@ -296,7 +296,8 @@ mod tests {
 
     #[test]
     fn burst_of_requests_is_debounced_into_one_scan() {
-        let (mut recorded, mut writes) = (None, 0);
+        let mut recorded = None;
+        let mut writes = 0;
         for n in 0..700 {
             if let Some(put) = debounce(recorded.as_ref(), MIN_DELAY, at(1_000 + n * 60 / 700)) {
                 recorded = Some(put);
@@ -311,7 +312,8 @@ mod tests {
 
     #[test]
     fn steady_requests_do_not_postpone_the_scan_forever() {
-        let (mut recorded, mut scans) = (None::<ScanDue>, 0);
+        let mut recorded = None::<ScanDue>;
+        let mut scans = 0;
         for second in (0..3_600).step_by(10) {
             if recorded.as_ref().is_some_and(|d| d.at <= at(second)) {
                 scans += 1;

@@ -164,10 +164,8 @@ pub async fn listed(
     let (Some(quota), Some(unique_id)) = (ctx.quota.get(), unique_id) else {
         return Ok(());
     };
-    let (queue, only_namespace) = (
-        ctx.cache.queue_of(&repository.key),
-        repository.key.namespace().map(str::to_owned),
-    );
+    let queue = ctx.cache.queue_of(&repository.key);
+    let only_namespace = repository.key.namespace().map(str::to_owned);
     let mut snapshots = std::collections::BTreeMap::new();
     for listed in listing {
         let owner = ctx
@@ -192,7 +190,8 @@ pub async fn listed(
         };
         snapshots.insert(location(unique_id, &listed.snapshot_id), entry);
     }
-    let (storage, repository) = (storage(repository), unique_id.to_owned());
+    let storage = storage(repository);
+    let repository = unique_id.to_owned();
     quota
         .listed(Listing {
             repository,

@@ -254,7 +254,8 @@ async fn start(
             return report_blocked(ctx, facts, blocked.reason.into(), &blocked.message, now).await;
         }
     };
-    let (key, status) = (mover.key(), facts.view.status.clone().unwrap_or_default());
+    let key = mover.key();
+    let status = facts.view.status.clone().unwrap_or_default();
     if status.job.is_none_or(|job| job.name != key.name) {
         report::write(ctx, facts, |s| set_started(s, facts, &mover, target, &user, now)).await?;
         return Ok(Next::Settled);

@@ -304,7 +304,8 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
         );
         return Step::Fail(RestoreReason::AmbiguousIdentity, message);
     }
-    let (user, host) = (&query.wanted.username, &query.wanted.hostname);
+    let user = &query.wanted.username;
+    let host = &query.wanted.hostname;
     let path = query.wanted.path.as_deref().unwrap_or("any path");
     let problem = match oldest {
         // The time keeps its fraction, so that it selects the snapshot as `asOf`.
@@ -483,7 +484,8 @@ fn start_restore(facts: &Facts, resolved: &ResolvedRestore, view: Arc<Repository
     if let Some(expected) = resolved.unique_id.as_deref()
         && view.unique_id() != Some(expected)
     {
-        let (key, actual) = (&view.key, view.unique_id().unwrap_or_default());
+        let key = &view.key;
+        let actual = view.unique_id().unwrap_or_default();
         let message = format!(
             "{key} was replaced: its unique ID is {actual}, but the snapshot is in {expected}. \
              Nothing was written."

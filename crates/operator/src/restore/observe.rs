@@ -201,7 +201,8 @@ pub async fn facts(ctx: &Context, view: Arc<Restore>) -> Result<Facts, Error> {
         .repositories_matching(stored_repository)
         .first()
         .map(|view| view.key.clone());
-    let (owner, name) = (Owner::of(&*facts.view), job::current(&facts.view));
+    let owner = Owner::of(&*facts.view);
+    let name = job::current(&facts.view);
     facts.job = owner.find(ctx, None, Some(&name)).await?;
     if facts.resolved().is_none() {
         facts.source = Some(source::source(ctx, &facts.view, now).await?);

@@ -79,7 +79,8 @@ pub fn namespace(restore: &Restore) -> String {
 /// Explains why the Restore may not read the backups of its source's namespace. The annotation is read uncached, so
 /// that a withdrawn consent stops the next Job.
 pub async fn missing_consent(ctx: &Context, restore: &Restore) -> Result<Option<String>, Error> {
-    let (from, to) = (namespace(restore), ObjectKey::of(restore).namespace);
+    let from = namespace(restore);
+    let to = ObjectKey::of(restore).namespace;
     if from == to {
         return Ok(None);
     }
@@ -121,7 +122,8 @@ pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<
             message,
         ));
     }
-    let (namespace, source) = (namespace(restore), &restore.spec.source);
+    let namespace = namespace(restore);
+    let source = &restore.spec.source;
     if let Some(reference) = &source.snapshot_ref {
         let found = snapshot(ctx, &ObjectKey::new(&namespace, &reference.name), now).await?;
         return Ok(query_for_user(restore, &namespace, &found).unwrap_or(found));
@@ -176,7 +178,8 @@ pub fn allows_empty(restore: &Restore) -> bool {
 #[must_use]
 pub fn only_binned_message(restore: &Restore) -> String {
     let from = restore.spec.source.from_policy.as_ref();
-    let (policy, key) = (from.map_or("", |from| from.name.as_str()), ObjectKey::of(restore));
+    let policy = from.map_or("", |from| from.name.as_str());
+    let key = ObjectKey::of(restore);
     format!(
         "All snapshots of the source are in the recycle bin. The Restore continues when they are back: kubectl \
          holdfast undelete policy/{policy} -n {}. To ignore them, run: {}",
@@ -451,7 +454,8 @@ pub(super) fn ownership_error(
     recorded: bool,
 ) -> Option<Source> {
     let cluster_scoped = matches!(view.key, RepositoryKey::ClusterRepository { .. });
-    let (hostname, owning_namespace) = (&named.hostname, &owning_namespace(cache, view, named, recorded));
+    let hostname = &named.hostname;
+    let owning_namespace = &owning_namespace(cache, view, named, recorded);
     (!may_restore(cluster_scoped, owning_namespace, namespace)).then(|| {
         // Namespace names cannot contain a dot.
         let message = if owning_namespace.contains('.') {

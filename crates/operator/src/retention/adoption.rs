@@ -106,7 +106,9 @@ pub async fn request_scan(
     if !holdfast_api::validate::policy(&policy.spec).is_empty() {
         return Ok(false);
     }
-    let (mut actions, mut initial_scan_target, mut to_scan) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut actions = Vec::new();
+    let mut initial_scan_target = Vec::new();
+    let mut to_scan = BTreeMap::new();
     for target in targets::of(&ctx.cache, policy) {
         let Some(repository) = repositories
             .iter()

@@ -13,10 +13,8 @@ pub(super) fn summarize(facts: &Facts) -> PolicySummary {
         all.filter(|view| view.phase() == Some(phase) && view.metadata.deletion_timestamp.is_none())
             .collect()
     };
-    let (succeeded, failed) = (
-        in_phase(SnapshotPhase::Succeeded),
-        in_phase(SnapshotPhase::Failed),
-    );
+    let succeeded = in_phase(SnapshotPhase::Succeeded);
+    let failed = in_phase(SnapshotPhase::Failed);
     let mut summary = PolicySummary {
         pending: in_phase(SnapshotPhase::Pending).len(),
         ..PolicySummary::default()
@@ -52,7 +50,8 @@ fn started(view: &SnapshotView) -> Option<Timestamp> {
 
 fn measure(view: &SnapshotView) -> Option<LastBackup> {
     let status = view.status.as_ref()?;
-    let (timing, stats) = (status.timing.as_ref()?, status.stats.clone().unwrap_or_default());
+    let timing = status.timing.as_ref()?;
+    let stats = status.stats.clone().unwrap_or_default();
     Some(LastBackup {
         ended_at: timing.end_time?.as_second(),
         seconds: timing.duration_seconds.unwrap_or_default(),

@@ -38,7 +38,8 @@ pub async fn check(ctx: &Context, policy: &Arc<SnapshotPolicy>) -> Sources {
     let key = ObjectKey::of(&**policy);
     let has_passed = reported(policy)
         .is_some_and(|c| c.status == "True" && c.observed_generation == policy.metadata.generation);
-    let (passed, mut seen) = (policy.reported_pvcs(), BTreeSet::new());
+    let passed = policy.reported_pvcs();
+    let mut seen = BTreeSet::new();
     for target in targets::of(&ctx.cache, policy) {
         let pvc = target.pvc_name();
         let can_copy = policy.spec.copy_method == CopyMethod::Direct || (has_passed && passed.contains(&pvc));

@@ -27,7 +27,8 @@ pub async fn snapshot(
     target: &Target,
     name: &str,
 ) -> Result<(), Error> {
-    let (schedule, policy) = (&observed.schedule, &target.policy);
+    let schedule = &observed.schedule;
+    let policy = &target.policy;
     let uid = schedule.metadata.uid.clone().unwrap_or_default();
     let policy_name = policy.metadata.name.clone().unwrap_or_default();
     let spec = SnapshotSpec {

@@ -72,7 +72,8 @@ pub fn problem(observed: &Observed, now: Timestamp) -> Option<(Reason, String)> 
         }
     }
     observed.ready.iter().find_map(|member| {
-        let (policy, since) = (&member.target, baseline(observed, member));
+        let policy = &member.target;
+        let since = baseline(observed, member);
         let failed = member
             .children
             .iter()

@@ -155,7 +155,8 @@ fn timetable(schedule: &SnapshotSchedule, effective: &Effective, uid: &str) -> R
             .join("; "));
     }
     let times = &schedule.spec.schedule;
-    let (timezone, jitter) = (effective.timezone.as_deref(), effective.jitter.as_deref());
+    let timezone = effective.timezone.as_deref();
+    let jitter = effective.jitter.as_deref();
     holdfast_api::shared::timetable(&times.cron, timezone, jitter, uid).map_err(|error| {
         if effective.inherited {
             format!("{error}. Unset fields are inherited from the repository's spec.scheduleDefaults")

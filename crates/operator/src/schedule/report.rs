@@ -23,7 +23,8 @@ pub async fn invalid(ctx: &Context, observed: &Observed, why: &str, now: Timesta
     let generation = observed.schedule.metadata.generation;
     write_status(ctx, observed, |status| {
         status.observed_generation = generation;
-        let (list, word) = (&mut status.conditions, Reason::InvalidSchedule);
+        let list = &mut status.conditions;
+        let word = Reason::InvalidSchedule;
         conditions::Kstatus {
             ready: false,
             reconciling: false,

@@ -69,7 +69,8 @@ pub async fn apply(ctx: &Context, view: &RepositoryView, plan: Plan<'_>) -> Resu
 
 /// Applies the spec, and returns whether the UI is available.
 async fn deploy(ui: &Ui<'_>, server: &Server) -> Checked<bool> {
-    let (ctx, view) = (ui.ctx, ui.repository);
+    let ctx = ui.ctx;
+    let view = ui.repository;
     if view.unique_id().is_none() || view.spec.suspend || !view.spec_errors.is_empty() {
         return Err(blocked(
             Reason::RepositoryNotReady,

@@ -180,7 +180,8 @@ impl<'a> Ui<'a> {
         metadata["annotations"][names::SERVER_SPEC_HASH] = json!(hash);
         metadata["ownerReferences"] = json!([Owner::repository(self.ctx, self.repository).reference()]);
         let mut desired: K = serde_json::from_value(object)?;
-        let (api, writer) = (self.ctx.api::<K>(self.namespace), &self.ctx.writer);
+        let api = self.ctx.api::<K>(self.namespace);
+        let writer = &self.ctx.writer;
         let context = format!("Cannot write {} {}/{name}", K::kind(&()), self.namespace);
         let written = match find(&api, name).await? {
             None => writer.create(&api, &desired).await,

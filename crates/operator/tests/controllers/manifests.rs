@@ -216,7 +216,8 @@ async fn populator_restores_as_root_with_projected_credentials() {
         }),
     );
     let mut documents = load("14-restore-populator-and-pvc");
-    let (mut pvc, mut object) = (documents.remove(1), documents.remove(0));
+    let mut pvc = documents.remove(1);
+    let mut object = documents.remove(0);
     for (object, uid) in [(&mut pvc, "claim-uid"), (&mut object, "restore-uid")] {
         merge(
             &mut object["metadata"],

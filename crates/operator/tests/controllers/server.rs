@@ -43,7 +43,8 @@ async fn apply(fixture: &Fixture, spec: &Value) -> String {
 async fn settings_reach_the_objects_and_the_password_is_stable() {
     let fixture = enabled(kopia_fixture());
     let service = json!({ "type": "NodePort", "port": 80, "annotations": { "a": "b" } });
-    let (mut spec, mut defaults) = (json!({ "service": service }), mover_settings());
+    let mut spec = json!({ "service": service });
+    let mut defaults = mover_settings();
     for field in ["securityContext", "podSecurityContext", "resources"] {
         spec[field] = defaults[field].take();
     }

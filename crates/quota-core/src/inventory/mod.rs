@@ -181,7 +181,8 @@ fn found(record: &Record, measured: Size, complete: &CompletedListing) -> Option
 
 /// The updated record when the listing lacks its data; `None` if the miss does not count.
 fn missed(record: &Record, complete: &CompletedListing) -> Option<Record> {
-    let (scope, started) = (&complete.scope, complete.started_at);
+    let scope = &complete.scope;
+    let started = complete.started_at;
     let before = match record.listing.as_deref() {
         Some(entry) if entry.last_started_at >= started => return None,
         Some(entry) if entry.store == scope.store => entry.consecutive_misses,

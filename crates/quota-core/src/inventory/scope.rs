@@ -197,7 +197,8 @@ impl Scope {
                 ..Search::default()
             })
         };
-        let (preset, declared) = (self.layout.cozystack, self.declares(record.namespace(), kind));
+        let preset = self.layout.cozystack;
+        let declared = self.declares(record.namespace(), kind);
         if let Some(at) = record.location() {
             match at.base_uri.split_once("://") {
                 // MariaDB's URI has the right directory, but not the name of the file.

@@ -93,7 +93,8 @@ type Row = (
 #[test]
 fn decision_table() {
     let allow = None;
-    let (size, count) = ("backups.cozystack.io/size", "backups.cozystack.io/count");
+    let size = "backups.cozystack.io/size";
+    let count = "backups.cozystack.io/count";
     let both = "backups.cozystack.io/count=1,backups.cozystack.io/size=unknown";
     let rows: &[Row] = &[
         (None, 50 * GI, None, 50, 7, allow),
@@ -301,7 +302,8 @@ fn dry_run_reserves_nothing() {
 #[test]
 fn parallel_creates_for_one_slot_admit_exactly_one() {
     let quotas = [quota("q", None, Some("5"))];
-    let (mut ledger, mut reservations) = (Ledger::default(), Reservations::default());
+    let mut ledger = Ledger::default();
+    let mut reservations = Reservations::default();
     for n in 0..4 {
         observe(&mut ledger, &backup(&format!("b{n}"), 0), 0);
     }
@@ -410,7 +412,8 @@ fn reservation_of_uncreated_job_expires_after_90_seconds() {
 
 #[test]
 fn run_is_counted_once_from_reservation_to_backup() {
-    let (mut ledger, mut reservations) = (Ledger::default(), Reservations::default());
+    let mut ledger = Ledger::default();
+    let mut reservations = Reservations::default();
     let fact = run("r", "Etcd");
     reservations.reserve(Reservation {
         uid: fact.job.uid.clone(),

@@ -172,7 +172,8 @@ fn unconfirmed_deletion_times_out_but_accepts_late_evidence() {
 #[test]
 fn missed_deletion_is_found_after_restart() {
     let mut ledger = Ledger::default();
-    let (kept, gone) = (backup("kept", GI), backup("gone", 2 * GI));
+    let kept = backup("kept", GI);
+    let gone = backup("gone", 2 * GI);
     observe(&mut ledger, &kept, 0);
     observe(&mut ledger, &gone, 0);
     let mut restarted = Ledger::of(ledger.records().cloned());
@@ -295,7 +296,8 @@ fn size_reported_after_release_is_never_charged() {
     old.size_bytes = Some(61);
     let mut new = backup("a", 41);
     new.uid = "uid-new".into();
-    let (mut first, mut last) = (ledger.clone(), ledger);
+    let mut first = ledger.clone();
+    let mut last = ledger;
     observe(&mut first, &old, 1);
     observe(&mut first, &new, 2);
     observe(&mut first, &old, 3);

@@ -789,7 +789,8 @@ fn check_history(steps: Vec<(u8, usize)>) {
     let mut scanned: Option<CompletedListing> = None;
     let size = |store: &Store, namespace| store.ledger.usage(namespace).used_size();
     for (step, n) in steps {
-        let (namespace, kind) = ([NS, OTHER][n % 2], kinds[n / 2 % kinds.len()]);
+        let namespace = [NS, OTHER][n % 2];
+        let kind = kinds[n / 2 % kinds.len()];
         let before = size(&store, namespace);
         store.now += 1;
         match step {

@@ -130,7 +130,8 @@ fn external_edit_is_detected_as_drift() {
 #[test]
 fn breakdown_lists_usage_components() {
     let mut ledger = Ledger::default();
-    let (a, b) = (backup("a", 3 * GI), backup("b", 2 * GI));
+    let a = backup("a", 3 * GI);
+    let b = backup("b", 2 * GI);
     for fact in [&a, &b, &backup("c", 0)] {
         observe(&mut ledger, fact, 0);
     }

@@ -119,7 +119,8 @@ impl World {
             hard: [(DIMENSIONS.count.into(), LIMIT.to_string())].into(),
             ..Quota::default()
         }];
-        let (uid, states) = (snapshot.uid.clone(), self.states(&quotas));
+        let uid = snapshot.uid.clone();
+        let states = self.states(&quotas);
         let run = Run {
             snapshot,
             replaces: replaces.iter().cloned().collect(),
@@ -290,7 +291,8 @@ impl World {
     }
 
     fn step(&mut self, step: Step, n: usize, bytes: i64) {
-        let (owned, any) = (pick(self.owned(), n), pick(self.repository.clone(), n));
+        let owned = pick(self.owned(), n);
+        let any = pick(self.repository.clone(), n);
         self.now += 1;
         match (step, owned, any) {
             (Step::Start, owned, _) => _ = self.start(owned.filter(|_| bytes % 2 == 0).map(|(_, at)| at)),
@@ -302,10 +304,8 @@ impl World {
             }
             (Step::Retain, Some((uid, _)), _) => self.objects.retain(|o| o.uid != uid),
             (Step::Pin, Some((uid, old)), _) => {
-                let (at, bytes) = (
-                    location("r", &self.unique()),
-                    self.repository.remove(&old).unwrap(),
-                );
+                let at = location("r", &self.unique());
+                let bytes = self.repository.remove(&old).unwrap();
                 self.repository.insert(at.clone(), bytes);
                 self.set_stage(&uid, Stage::Owns(stored(at, bytes)));
             }
@@ -335,7 +335,8 @@ impl World {
         self.restart();
         self.sync();
         self.now += 600;
-        let (listing, now) = (self.listing(), t(self.now));
+        let listing = self.listing();
+        let now = t(self.now);
         self.persist(snapshots::listed(&self.ledger, &listing, now));
         let mut expected = self.repository.clone();
         expected.retain(|at, _| !self.is_written_off(at));
@@ -427,7 +428,8 @@ fn each_pruned_snapshot_makes_room_for_one_run() {
 #[test]
 fn pinning_keeps_the_measured_size_and_the_count() {
     let mut world = World::with_snapshots(1);
-    let (uid, pinned) = (world.objects[0].uid.clone(), location("r", "pinned"));
+    let uid = world.objects[0].uid.clone();
+    let pinned = location("r", "pinned");
     world.repository = [(pinned.clone(), 100)].into();
     world.set_stage(&uid, Stage::Owns(stored(pinned, 1)));
     world.sync();
@@ -581,10 +583,8 @@ impl World {
             replaces: replaces.into_iter().cloned().collect(),
             previous: Some(previous.clone()),
         };
-        let (states, floor) = (
-            (DIMENSIONS, self.states(&quotas)),
-            SignedDuration::from_secs(1_000),
-        );
+        let states = (DIMENSIONS, self.states(&quotas));
+        let floor = SignedDuration::from_secs(1_000);
         let decision = Runs::default().admit(
             &self.ledger,
             tenant(&self.objects),
@@ -650,7 +650,8 @@ fn size_limit_binds_when_retention_keeps_one_snapshot() {
 #[test]
 fn source_above_its_limit_backs_up_occasionally_until_retention_has_pruned_enough() {
     let mut world = World::default();
-    let (small, large) = (world.back_up(10, 10), world.back_up(370, 360));
+    let small = world.back_up(10, 10);
+    let large = world.back_up(370, 360);
     assert!(!world.fits(80, Some(&small), &large));
     world.now += 1_000;
     assert!(!world.fits(80, None, &large), "the backup would prune nothing");
@@ -665,7 +666,8 @@ fn source_above_its_limit_backs_up_occasionally_until_retention_has_pruned_enoug
 #[test]
 fn deleting_the_newest_snapshot_does_not_repeat_the_floor() {
     let mut world = World::default();
-    let (oldest, older) = (world.back_up(200, 200), world.back_up(200, 0));
+    let oldest = world.back_up(200, 200);
+    let older = world.back_up(200, 0);
     world.now += 1_000;
     assert!(world.fits(80, Some(&oldest), &older));
     world.back_up(300, 100);

@@ -31,14 +31,16 @@ const UNLIMITED_WEBHOOK: &str = "unlimited.quota.holdfast.backups.cozystack.io";
 
 /// Keeps the configuration current until `end`.
 pub async fn publish(client: Client, certs: Certs, admission: Arc<AdmissionWebhook>, end: CancellationToken) {
-    let (leadership, source) = (&admission.leadership, &admission.source);
+    let leadership = &admission.leadership;
+    let source = &admission.source;
     let writer = Writer::new(client.clone(), leadership.clone());
     let configurations: Api<ValidatingWebhookConfiguration> = Api::all(client);
     // A Helm upgrade may clear the bundle and the selectors at any time.
     let only =
         watcher::Config::default().fields(&format!("metadata.name={}", names::QUOTA_WEBHOOK_CONFIGURATION));
     let mut events = watcher(configurations.clone(), only).default_backoff().boxed();
-    let (mut limits, mut role) = (source.limit_changes(), leadership.changed());
+    let mut limits = source.limit_changes();
+    let mut role = leadership.changed();
     let mut observed: Option<ValidatingWebhookConfiguration> = None;
     // The bundle of the last successful comparison, unless something has changed since.
     let mut published: Option<Arc<str>> = None;

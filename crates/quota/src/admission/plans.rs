@@ -206,10 +206,8 @@ impl TickTracker {
             else {
                 return Ok(());
             };
-            let (version, kind) = (
-                plan.resource_version().unwrap_or_default(),
-                conditions::BACKUP_REJECTED,
-            );
+            let version = plan.resource_version().unwrap_or_default();
+            let kind = conditions::BACKUP_REJECTED;
             let mut all = plan.status.unwrap_or_default().conditions;
             let changed = match rejected {
                 Some(rejected) => {

@@ -600,7 +600,8 @@ async fn application_of_started_job_cannot_change_under_a_limit() {
         // A tenant can keep a job terminating with a finalizer, so that is no exemption.
         for deleted_at in [Value::Null, json!(at)] {
             let fixture = fixture(limit, Server::default());
-            let (mut old, mut new) = (job("db"), job("other"));
+            let mut old = job("db");
+            let mut new = job("other");
             old["status"] = status.clone();
             new["metadata"]["deletionTimestamp"] = deleted_at;
             let (_, result) = post(&fixture.admission, review("UPDATE", new, old, false)).await;

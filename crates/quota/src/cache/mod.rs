@@ -51,7 +51,8 @@ impl Cache {
     pub fn apply(&self, change: Change) -> BTreeSet<Dirty> {
         let mut state = self.state.write();
         let dirty = state.apply(change);
-        let (complete, version) = (state.is_complete(), state.limits_version);
+        let complete = state.is_complete();
+        let version = state.limits_version;
         drop(state);
         self.limits_version
             .send_if_modified(|known| std::mem::replace(known, version) != version);

@@ -523,7 +523,8 @@ impl State {
     }
 
     fn set_quota(&mut self, view: QuotaView, dirty: &mut BTreeSet<Dirty>) {
-        let (namespace, name) = (view.namespace.clone(), view.quota.name.clone());
+        let namespace = view.namespace.clone();
+        let name = view.quota.name.clone();
         // The response to a status write may be newer than pending watch events.
         let newer = |known: &QuotaView| {
             known.uid == view.uid && is_older(&view.resource_version, &known.resource_version)

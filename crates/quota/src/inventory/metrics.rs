@@ -150,7 +150,8 @@ mod tests {
 
     #[test]
     fn listing_counters_start_at_zero_and_are_removed_with_the_store() {
-        let (metrics, stores) = (holdfast_runtime::metrics::Metrics::new(), StoreMetrics::default());
+        let metrics = holdfast_runtime::metrics::Metrics::new();
+        let stores = StoreMetrics::default();
         stores.register(&mut metrics.registry());
         stores.set_from_status("a", &BackupStoreStatus::default());
         let series = r#"listings_total{store="a",reason="OperationFailed"} 0"#;

@@ -101,7 +101,8 @@ async fn create(ctx: &QuotaContext, record: &Record) -> Result<Version, Error> {
     };
     // AlreadyExists is a conflict: the watch will deliver the existing object.
     let created = ctx.writer.create(&api(ctx), &object).await?;
-    let (name, version) = (&record.name, Version::of(&created));
+    let name = &record.name;
+    let version = Version::of(&created);
     let written = change(
         ctx,
         name,
@@ -159,7 +160,8 @@ pub async fn restore(ctx: &QuotaContext, record: Record) -> Result<(), Error> {
         None => create(ctx, &record).await?,
         // An earlier attempt failed between its two requests.
         Some(existing) if existing.status.is_none() => {
-            let (version, status) = (Version::of(&existing), convert::status(&record));
+            let version = Version::of(&existing);
+            let status = convert::status(&record);
             let written = change(ctx, &record.name, &version, &ArtifactStatus::default(), &status).await?;
             written.unwrap_or(version)
         }

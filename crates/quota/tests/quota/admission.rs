@@ -341,7 +341,8 @@ async fn unstarted_job_stops_counting_after_a_day_with_event() {
 
 /// The stages of a CA rotation, all currently valid: one CA; the next CA published; the next CA signing.
 fn rotation() -> [Material; 3] {
-    let (names, now) = (server_names(), Timestamp::now());
+    let names = server_names();
+    let now = Timestamp::now();
     // Backdate the rotation so that the next CA has just started signing.
     let promoted = now - SignedDuration::from_hours(1);
     let introduced = promoted - OVERLAP;
@@ -428,8 +429,10 @@ async fn limit_rendered_by_tenant_chart_is_published_and_enforced() {
     let Some(tenant) = Tenant::new("alias").await else {
         return;
     };
-    let (alias, twin) = (format!("limits.{COUNT}"), format!("requests.{COUNT}"));
-    let (alias, twin) = (alias.as_str(), twin.as_str());
+    let alias = format!("limits.{COUNT}");
+    let twin = format!("requests.{COUNT}");
+    let alias = alias.as_str();
+    let twin = twin.as_str();
     tenant
         .fixture
         .quota("tenant-quota", json!({ alias: "1", twin: "1" }))

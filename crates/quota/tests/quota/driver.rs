@@ -107,7 +107,8 @@ async fn processed(tenant: &Tenant, name: &str, errors: Value) {
 
 /// Applies the DataUpload of one volume of a Velero Backup.
 pub async fn data_upload(tenant: &Tenant, backup: &DynamicObject, volume: &str, bytes: usize) {
-    let (meta, version) = (&backup.metadata, "velero.io/v2alpha1");
+    let meta = &backup.metadata;
+    let version = "velero.io/v2alpha1";
     let name = format!("{}-{volume}", meta.name.as_deref().expect("a name"));
     let owner = json!({ "apiVersion": "velero.io/v1", "kind": "Backup", "name": meta.name, "uid": meta.uid });
     let upload = json!({
@@ -225,7 +226,8 @@ async fn strategy_crd_can_be_installed_and_removed_at_run_time() {
     // A kind that RBAC forbids must not block the sync.
     let locked = permissive(names::STRATEGY_GROUP, "v1alpha1", "Locked", "lockeds", "Cluster");
     install_crd(&tenant.fixture.client, locked).await;
-    let (kind, plural) = ("Tape", "tapes");
+    let kind = "Tape";
+    let plural = "tapes";
     grant_read(&tenant.fixture.client, plural).await;
     let crd = permissive(names::STRATEGY_GROUP, "v1alpha1", kind, plural, "Cluster");
     install_crd(&tenant.fixture.client, crd).await;

@@ -38,13 +38,15 @@ async fn usage_matches_recount_after_random_history() {
     let mut live: BTreeMap<String, usize> = BTreeMap::new();
     let mut charged: BTreeMap<usize, i64> = BTreeMap::new();
     let mut jobs = 0;
-    let (mut stopped, mut restarts) = (false, 0);
+    let mut stopped = false;
+    let mut restarts = 0;
     for step in 0..150 {
         match rng.below(12) {
             0..=4 => {
                 let name = format!("backup-{}", rng.below(12));
                 if let Entry::Vacant(free) = live.entry(name.clone()) {
-                    let (address, size) = (rng.below(8), i64::try_from(rng.below(50)).expect("small") + 1);
+                    let address = rng.below(8);
+                    let size = i64::try_from(rng.below(50)).expect("small") + 1;
                     let uri = tenant.uri(&format!("address-{address}"));
                     tenant
                         .backup(&name, super::operator::ETCD, Some(&uri), Some(size << 20))

@@ -80,14 +80,17 @@ async fn cozystack_manifests_are_applied_and_counted() {
         .await;
     }
     // A job that times out is charged only if its driver had started.
-    let (group, kind, runs) = ("etcd-operator.cozystack.io", "EtcdSnapshot", "etcdsnapshots");
+    let group = "etcd-operator.cozystack.io";
+    let kind = "EtcdSnapshot";
+    let runs = "etcdsnapshots";
     install_crd(&client, permissive(group, "v1alpha2", kind, runs, "Namespaced")).await;
     let version = format!("{group}/v1alpha2");
     let run = json!({ "apiVersion": version, "kind": kind, "metadata": {
         "name": "state-running", "namespace": "tenant-acme", "labels": { names::OWNED_BY_JOB: "state-running" },
     } });
     super::operator::apply(&client, kind, &version, runs, run).await;
-    let (mut applied, mut rejected) = (0, 0);
+    let mut applied = 0;
+    let mut rejected = 0;
     for (file, value) in documents() {
         let object: DynamicObject = serde_json::from_value(value.clone()).expect("an object");
         let response = api(&tenant, &value).create(&PostParams::default(), &object).await;

@@ -402,10 +402,8 @@ impl Tenant {
             .metadata
             .uid
             .expect("a UID");
-        let (ctx, item) = (
-            self.operator.ctx(),
-            holdfast_quota::ledger::Item::Backup(uid.as_str().into()),
-        );
+        let ctx = self.operator.ctx();
+        let item = holdfast_quota::ledger::Item::Backup(uid.as_str().into());
         let is_recorded = || ctx.ledger.read(|ledger| ledger.of_backup(&uid).next().is_some());
         self.fixture
             .until("the Backup to be recorded", async || {
@@ -417,7 +415,8 @@ impl Tenant {
 
     /// Deletes a Backup and waits until the deletion is recorded.
     pub async fn delete_recorded_backup(&self, name: &str) {
-        let (ctx, uid) = (self.operator.ctx(), self.until_recorded(name).await);
+        let ctx = self.operator.ctx();
+        let uid = self.until_recorded(name).await;
         self.delete_backup(name).await;
         self.fixture
             .until("the deletion to be recorded", async || {
@@ -544,7 +543,8 @@ impl Tenant {
 
     /// Total size and count of the charged Artifacts; `None` while any lacks a status.
     async fn counted(&self) -> Option<(i64, i64)> {
-        let (mut size, mut count) = (0, 0);
+        let mut size = 0;
+        let mut count = 0;
         for record in self.records().await {
             let size_only = holdfast_quota_core::convert::record(&record).is_size_only();
             let status = record.status?;

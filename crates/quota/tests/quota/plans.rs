@@ -34,7 +34,8 @@ impl Drop for HttpWebhook {
 impl HttpWebhook {
     async fn open(tenant: &Tenant, touch: bool) -> Self {
         let ctx = tenant.operator.ctx();
-        let (client, events) = (ctx.client.clone(), ctx.events.clone());
+        let client = ctx.client.clone();
+        let events = ctx.events.clone();
         let (plans, rejections) = PlanNotifier::new();
         let admission = AdmissionWebhook::new(
             ctx.clone(),
@@ -61,7 +62,8 @@ impl HttpWebhook {
             .await
             .expect("a port");
         let address = listener.local_addr().expect("an address");
-        let (router, until) = (admission.router(), end.clone());
+        let router = admission.router();
+        let until = end.clone();
         tokio::spawn(async move {
             let served = axum::serve(listener, router);
             served.with_graceful_shutdown(until.cancelled_owned()).await

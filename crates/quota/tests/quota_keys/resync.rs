@@ -233,7 +233,8 @@ async fn status_hard_lags_while_controller_manager_is_paused() {
         map.and_then(|map| map.get(SIZE).cloned())
             .map(|q: k8s_openapi::apimachinery::pkg::api::resource::Quantity| q.0)
     };
-    let (spec, status) = (quota.spec.expect("a spec"), quota.status.expect("a status"));
+    let spec = quota.spec.expect("a spec");
+    let status = quota.status.expect("a status");
     fixture.program("resume", CONTROLLER_MANAGER).await;
     assert_eq!(hard(spec.hard).as_deref(), Some("2Gi"));
     assert_eq!(hard(status.hard).as_deref(), Some("1Gi"));
@@ -253,7 +254,8 @@ async fn usage_under_limits_aliases_survives_resyncs_and_blocks_no_pod() {
         hard[format!("{prefix}.{COUNT}")] = json!("1");
     }
     fixture.quota("cap", hard).await;
-    let (size, count) = (format!("limits.{SIZE}"), format!("limits.{COUNT}"));
+    let size = format!("limits.{SIZE}");
+    let count = format!("limits.{COUNT}");
     let over_limit = json!({ size.as_str(): "3Gi", count.as_str(): "7" });
     fixture.publish("cap", over_limit).await.expect("published");
     for round in 0..3 {

@@ -428,7 +428,9 @@ async fn two_hundred_thousand_keys_are_listed_in_bounded_memory() {
     let mut walk = Listing::begin(&ledger, scope(&store).expect("a scope"), at(100));
     // The length of the `Debug` output approximates memory use.
     let held = |walk: &Listing| format!("{walk:?}").len();
-    let (mut steps, mut first, mut peak) = (0, 0, 0);
+    let mut steps = 0;
+    let mut first = 0;
+    let mut peak = 0;
     loop {
         let step = walk.step(&pages).await.expect("a page");
         steps += 1;

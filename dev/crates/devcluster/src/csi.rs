@@ -105,7 +105,8 @@ pub(crate) fn start_on(cluster: &mut Running, node: Node) -> Result<()> {
 fn mount_pool(cluster: &Running, node: Node) -> Result<PathBuf> {
     let keeper = cluster.keeper(node)?;
     let on_node = |program| processes::at(Namespaces::OfProcess(keeper), Path::new(program));
-    let (image, pool) = (cluster.paths.data.join("csi.img"), cluster.paths.data.join("csi"));
+    let image = cluster.paths.data.join("csi.img");
+    let pool = cluster.paths.data.join("csi");
     if !succeeds(on_node("mountpoint").arg(&pool)) {
         if node == Node::First {
             File::create(&image)?.set_len(POOL_BYTES)?;

@@ -68,7 +68,8 @@ fn shell(action: &str, namespace: &str, script: &str) -> Result<()> {
 
 /// Creates the second node's namespace and connects it to the first node's.
 pub fn create_second(paths: &ClusterPaths) -> Result<()> {
-    let (name, pods) = (Node::Second.netns(paths), Node::Second.pod_range());
+    let name = Node::Second.netns(paths);
+    let pods = Node::Second.pod_range();
     run(
         "create the second node's network namespace",
         &mut cmd("ip", ["netns", "add", &name]),

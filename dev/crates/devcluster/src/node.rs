@@ -154,8 +154,10 @@ fn keeper(running: &mut Running, node: Node) -> Result<()> {
 
 fn start_containerd(running: &mut Running, node: Node, programs: &Path) -> Result<()> {
     let paths = node.paths(&running.paths);
-    let (socket, pods) = (paths.containerd_socket(), node.pod_range());
-    let (data, run_dir) = (paths.data, paths.run);
+    let socket = paths.containerd_socket();
+    let pods = node.pod_range();
+    let data = paths.data;
+    let run_dir = paths.run;
     fs::create_dir_all(&run_dir)?;
     let cni = data.join("cni");
     fs::create_dir_all(&cni)?;

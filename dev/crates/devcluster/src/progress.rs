@@ -54,7 +54,8 @@ impl Step {
             Display::Bar(bar)
         } else {
             let (stop, stopped) = channel();
-            let (label, latest) = (name.clone(), Arc::clone(&note));
+            let label = name.clone();
+            let latest = Arc::clone(&note);
             let ticker = std::thread::spawn(move || {
                 while stopped.recv_timeout(PLAIN_EVERY) == Err(RecvTimeoutError::Timeout) {
                     let note = latest.lock().unwrap_or_else(PoisonError::into_inner).clone();

@@ -63,7 +63,8 @@ fn measure(size: usize) -> Result<Value> {
         .collect::<Result<Vec<_>>>()?
         .into_iter()
         .unzip();
-    let (mut events, mut decisions) = (Vec::new(), Vec::new());
+    let mut events = Vec::new();
+    let mut decisions = Vec::new();
     for _ in 0..WAVES {
         for view in &deleting {
             let change = Change::Set(Observed::Snapshot(Box::new(view.clone())));

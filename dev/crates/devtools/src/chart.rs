@@ -345,7 +345,9 @@ fn rule_is_narrow(kind: &str, rule: &Value) -> Result<()> {
             .filter_map(Value::as_str)
             .collect()
     };
-    let (groups, resources, verbs) = (strings("apiGroups"), strings("resources"), strings("verbs"));
+    let groups = strings("apiGroups");
+    let resources = strings("resources");
+    let verbs = strings("verbs");
     if [&groups, &resources, &verbs]
         .iter()
         .any(|list| list.is_empty() || list.contains(&"*"))

@@ -31,9 +31,11 @@ const SOURCES: [&str; 10] = [
 
 /// Builds the site.
 pub fn run(workspace: &Path) -> Result<()> {
-    let (mdbook, mermaid) = (tools::find("mdbook")?, tools::find("mdbook-mermaid")?);
+    let mdbook = tools::find("mdbook")?;
+    let mermaid = tools::find("mdbook-mermaid")?;
     let step = Step::start("building the site");
-    let (root, source) = (workspace.join("target/docs"), workspace.join("target/docs/src"));
+    let root = workspace.join("target/docs");
+    let source = workspace.join("target/docs/src");
     if root.exists() {
         fs::remove_dir_all(&root)?;
     }
@@ -130,7 +132,8 @@ fn summary(source: &Path, contents: &str) -> Result<String> {
             summary.push_str(&format!("- [{label}]({path})\n"));
             continue;
         };
-        let (mut index, indent) = (format!("# {label}\n\n"), if label.is_empty() { "" } else { "  " });
+        let mut index = format!("# {label}\n\n");
+        let indent = if label.is_empty() { "" } else { "  " };
         if !label.is_empty() {
             summary.push_str(&format!("- [{label}]({directory}index.md)\n"));
         }

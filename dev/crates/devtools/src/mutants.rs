@@ -206,7 +206,8 @@ fn read(outcomes: &Outcomes) -> Result<BTreeMap<String, FileResults>> {
             "MissedMutant" => {
                 // crates/…/ack.rs:112:28: replace || with && in parse
                 let mut parts = name.splitn(4, ':').skip(1);
-                let (line, change) = (parts.next(), parts.nth(1));
+                let line = parts.next();
+                let change = parts.nth(1);
                 results.survived.push(Survivor {
                     mutant: format!("{}:{}", line.unwrap_or("?"), change.unwrap_or(name)),
                     why: String::new(),

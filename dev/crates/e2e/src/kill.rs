@@ -56,7 +56,8 @@ impl Leaders {
     #[must_use]
     pub fn start(lab: &Lab) -> Self {
         let now: Arc<Mutex<Option<Leader>>> = Arc::default();
-        let (shared, lab) = (Arc::clone(&now), lab.clone());
+        let shared = Arc::clone(&now);
+        let lab = lab.clone();
         let task = tokio::spawn(async move {
             loop {
                 if let Ok(identity) = holder(&lab).await {
@@ -220,11 +221,9 @@ pub async fn rolled_out(lab: &Lab) -> Result<()> {
         let wanted = deployment.spec.and_then(|s| s.replicas).unwrap_or(1);
         let status = deployment.status.unwrap_or_default();
         let seen = status.observed_generation == deployment.metadata.generation;
-        let (updated, ready, all) = (
-            status.updated_replicas.unwrap_or(0),
-            status.ready_replicas.unwrap_or(0),
-            status.replicas.unwrap_or(0),
-        );
+        let updated = status.updated_replicas.unwrap_or(0);
+        let ready = status.ready_replicas.unwrap_or(0);
+        let all = status.replicas.unwrap_or(0);
         let done = seen && updated == wanted && ready == wanted && all == wanted;
         Ok(if done {
             Poll::Ready(())

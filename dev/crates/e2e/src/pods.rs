@@ -37,7 +37,8 @@ pub async fn run(lab: &Lab, job: Value, limit: Duration) -> Result<JobOutput> {
         if has("Complete") || has("Failed") {
             return Ok(Poll::Ready(has("Complete")));
         }
-        let (active, failed) = (status.active.unwrap_or(0), status.failed.unwrap_or(0));
+        let active = status.active.unwrap_or(0);
+        let failed = status.failed.unwrap_or(0);
         Ok(Poll::Pending(format!("{active} pods active, {failed} failed")))
     })
     .await?;

@@ -113,7 +113,8 @@ impl Wave {
     pub fn follow(lab: &Lab, namespace: &str, members: BTreeSet<String>) -> Self {
         let api: Api<Snapshot> = lab.api(namespace);
         let seen: Arc<Mutex<Observed>> = Arc::default();
-        let (shared, watched) = (Arc::clone(&seen), api.clone());
+        let shared = Arc::clone(&seen);
+        let watched = api.clone();
         let task = tokio::spawn(async move {
             let mut events = std::pin::pin!(watcher::watcher(watched, watcher::Config::default()));
             while let Some(event) = events.next().await {

@@ -138,7 +138,8 @@ impl Set {
 /// Creates `count` Snapshot objects without a status.
 pub async fn objects(lab: &Lab, set: &Set, count: usize) -> Result<Vec<Member>> {
     let api: Api<Snapshot> = lab.api(&set.namespace);
-    let (api, params) = (&api, &PostParams::default());
+    let api = &api;
+    let params = &PostParams::default();
     let mut members: Vec<Member> = stream::iter(0..count)
         .map(|n| async move {
             let name = format!("{}-{:04}", set.schedule, n + 1);
@@ -294,7 +295,8 @@ pub async fn record(lab: &Lab, set: &Set, members: &[Member], taken: &[TakenSnap
         .as_str()
         .map(str::to_owned);
     let api: Api<Snapshot> = lab.api(&set.namespace);
-    let (api, unique_id) = (&api, &unique_id);
+    let api = &api;
+    let unique_id = &unique_id;
     stream::iter(members.iter().zip(taken))
         .map(|(member, taken)| async move {
             let status = status(set, unique_id.as_deref(), taken);

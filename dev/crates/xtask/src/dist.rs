@@ -102,7 +102,8 @@ fn checksums(directory: &Path) -> Result<String> {
 
 /// A krew manifest with one platform for each plugin archive in `sums`, which is the output of `sha256sum`.
 fn krew_manifest(sums: &str, download_url: &str) -> Result<String> {
-    let (url, prefix) = (download_url.trim_end_matches('/'), format!("{PLUGIN}-{VERSION}-"));
+    let url = download_url.trim_end_matches('/');
+    let prefix = format!("{PLUGIN}-{VERSION}-");
     let platform = |line: &str| {
         let (sum, file) = line.split_once("  ")?;
         let (os, arch) = file
@@ -239,7 +240,8 @@ mod tests {
 
     #[test]
     fn merged_builds_give_a_krew_platform_for_each_plugin() -> Result<()> {
-        let (builds, out) = (tempfile::tempdir()?, tempfile::tempdir()?);
+        let builds = tempfile::tempdir()?;
+        let out = tempfile::tempdir()?;
         for platform in ["darwin-arm64", "linux-amd64"] {
             let build = builds.path().join(platform);
             fs::create_dir(&build)?;

@@ -213,7 +213,8 @@ fn crd_deletion_orphans_every_combination() {
 /// Adds the inputs that only `wave` reads: recorded repository, source, hold and threshold.
 #[test]
 fn full_decision_submits_only_certain_deletions() {
-    let (mut submitted_some, mut held_some) = (false, false);
+    let mut submitted_some = false;
+    let mut held_some = false;
     let base = member("a", 100);
     for owner in OWNERS {
         for mover in MOVERS {

@@ -9,8 +9,10 @@ use holdfast_core::deletion::*;
 fn simulate(count: usize, poison: usize) -> (u32, Vec<usize>) {
     let mut waiting: Vec<usize> = (0..count).collect();
     let mut record = SplitState::default();
-    let (mut crashes, mut sizes) = (0, Vec::new());
-    let (mut isolated, mut first) = (false, false);
+    let mut crashes = 0;
+    let mut sizes = Vec::new();
+    let mut isolated = false;
+    let mut first = false;
     while waiting != [poison] || !isolated {
         let limit = record.max_batch_size.map_or(200, |limit| limit as usize).min(200);
         // An isolated Snapshot no longer joins other batches.

@@ -33,7 +33,8 @@ fn batch_is_verified_after_ten_minutes_and_within_a_day() {
 
 #[test]
 fn first_scan_waits_for_concurrent_backups() {
-    let (batch, now) = (t(100), t(1_000));
+    let batch = t(100);
+    let now = t(1_000);
     assert_eq!(settled_at(batch, &[], now), batch);
     assert_eq!(
         settled_at(batch, &[ConcurrentWriter::Ended(t(50))], now),
@@ -75,7 +76,8 @@ fn first_scan_waits_for_concurrent_backups() {
 fn batches_share_about_one_scan_per_ten_minutes() {
     // One batch every 30 s for an hour; each scan runs when due.
     let mut confirmed: Vec<Timestamp> = Vec::new();
-    let (mut scans, mut due) = (Vec::new(), None::<Timestamp>);
+    let mut scans = Vec::new();
+    let mut due = None::<Timestamp>;
     for second in 0..(2 * HOUR) {
         let now = t(second);
         if second < HOUR && second % 30 == 0 {

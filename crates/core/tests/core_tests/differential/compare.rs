@@ -150,7 +150,8 @@ fn in_parallel<T: Send>(end: u64, each: impl Fn(u64, &mut T) + Sync, fresh: impl
     std::thread::scope(|scope| {
         let handles: Vec<_> = (0..workers)
             .map(|worker| {
-                let (each, fresh) = (&each, &fresh);
+                let each = &each;
+                let fresh = &fresh;
                 scope.spawn(move || {
                     let mut own = fresh();
                     let mut index = worker;

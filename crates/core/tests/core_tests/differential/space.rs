@@ -189,7 +189,8 @@ pub fn sample(index: u64) -> Point {
     let plain = next() % 10;
     let mut point = [0; AXES];
     for (axis, value) in point.iter_mut().enumerate() {
-        let (keep, pick) = (next() % 10, next());
+        let keep = next() % 10;
+        let pick = next();
         if keep >= plain {
             *value = u8::try_from(pick % u64::from(SIZES[axis])).unwrap();
         }

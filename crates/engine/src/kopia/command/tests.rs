@@ -41,7 +41,8 @@ fn password_is_only_in_child_environment() {
 #[test]
 fn copying_a_config_does_not_change_the_file_that_another_process_has_opened() {
     let dir = tempfile::tempdir().unwrap();
-    let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+    let from = dir.path().join("from");
+    let to = dir.path().join("to");
     fs::write(&from, "{}").unwrap();
     fs::write(&to, "in use").unwrap();
     let opened = fs::File::open(&to).unwrap();

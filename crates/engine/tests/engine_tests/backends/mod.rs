@@ -59,7 +59,8 @@ fn assert_fails<T>(server: &Server, result: Result<T, EngineError>, class: Error
 }
 
 fn failures_never_look_empty(server: &mut Server) {
-    let (kopia, at) = (server.kopia.clone(), server.location("main"));
+    let kopia = server.kopia.clone();
+    let at = server.location("main");
     assert_fails(
         server,
         kopia.open(&at, &password()),
@@ -103,7 +104,9 @@ fn failures_never_look_empty(server: &mut Server) {
 }
 
 fn replicates_in_both_directions(server: &mut Server) {
-    let (fixture, kopia, at) = (Fixture::new(), &server.kopia, server.location("copy"));
+    let fixture = Fixture::new();
+    let kopia = &server.kopia;
+    let at = server.location("copy");
     let mut local = kopia.create(&fixture.repository(), &password()).unwrap();
     let taken = back_up(&fixture, local.as_mut(), &["one"]);
     // A pack that the source loses after the first copy.

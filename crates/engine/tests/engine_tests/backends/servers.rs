@@ -108,7 +108,8 @@ impl Host {
             .current_dir(self.directory.path())
             .stdout(log.try_clone().unwrap())
             .stderr(log);
-        let (process, started) = (self.process.insert(command.spawn().unwrap()), Instant::now());
+        let process = self.process.insert(command.spawn().unwrap());
+        let started = Instant::now();
         while TcpStream::connect(self.address).is_err() {
             let is_starting = process.try_wait().unwrap().is_none() && started.elapsed().as_secs() < 240;
             assert!(
@@ -129,7 +130,8 @@ impl Host {
 
     /// Sends an HTTP request that must succeed. `target` is the method and the path.
     fn request(&self, target: &str, body: &str) {
-        let (mut server, mut response) = (TcpStream::connect(self.address).unwrap(), String::new());
+        let mut server = TcpStream::connect(self.address).unwrap();
+        let mut response = String::new();
         let headers = "Host: 127.0.0.1\r\nContent-Type: application/json\r\nConnection: close";
         let request = format!(
             "{target} HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}",
@@ -187,7 +189,8 @@ pub fn azure_key() -> Option<Server> {
 
 pub fn azure_sas() -> Option<Server> {
     // The Azure portal shows tokens with a leading question mark.
-    let (token, altered) = (format!("?{AZURE_SAS}"), AZURE_SAS.replace("2099", "2098"));
+    let token = format!("?{AZURE_SAS}");
+    let altered = AZURE_SAS.replace("2099", "2098");
     azure("AZURE_STORAGE_SAS_TOKEN", token, altered, "AYKKDKVqOwGkQg0Z3ndV")
 }
 
@@ -304,7 +307,8 @@ pub fn sftp() -> Option<Server> {
         command.uid(1).gid(1);
     }
     host.start(&mut command);
-    let (port, root) = (host.address.port(), host.path("data"));
+    let port = host.address.port();
+    let root = host.path("data");
     let read = |name: &str| fs::read_to_string(host.path(name)).unwrap();
     let keys = |private_key: &str, host_key: &str| {
         vec![
@@ -339,7 +343,8 @@ pub fn sftp() -> Option<Server> {
 pub fn web_dav() -> Option<Server> {
     const PASSWORD: &str = "not-to-be-seen";
     let mut host = Host::new("rclone")?;
-    let (address, root) = (host.address, host.path("data"));
+    let address = host.address;
+    let root = host.path("data");
     fs::create_dir(&root).unwrap();
     let mut command = Command::new(&host.program);
     command

@@ -202,7 +202,8 @@ pub fn listing_matches_backup_result(engine: &dyn Engine) {
         assert!(before <= info.start && info.start <= info.end.unwrap() && info.end.unwrap() <= after);
         assert_eq!(info.sizes.unwrap().size_bytes, 1500);
     }
-    let (first, second) = (taken[0].sizes.unwrap(), taken[1].sizes.unwrap());
+    let first = taken[0].sizes.unwrap();
+    let second = taken[1].sizes.unwrap();
     assert_eq!(
         (first.files_new, first.files_modified, first.files_unchanged),
         (2, 0, 0)

@@ -51,7 +51,8 @@ fn serve_with_errors(directory: &Path, inject: ErrorInjector) -> SocketAddr {
 /// Starts a TLS proxy and returns its address and CA certificate.
 fn with_tls(inner: SocketAddr) -> (SocketAddr, String) {
     let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let (certificate, key) = (generated.cert.pem(), generated.signing_key.serialize_pem());
+    let certificate = generated.cert.pem();
+    let key = generated.signing_key.serialize_pem();
     let outside = listen(async move |listener| {
         let _ = tls::serve(listener, &certificate, &key, inner).await;
     });
@@ -493,12 +494,14 @@ fn kopia_prefix_without_slash_is_used_as_written() {
 #[test]
 fn kopia_replicates_between_servers_with_different_credentials() {
     let Some(kopia) = kopia() else { return };
-    let (fixture, remote) = (Fixture::new(), tempfile::tempdir().unwrap());
+    let fixture = Fixture::new();
+    let remote = tempfile::tempdir().unwrap();
     let mut repository = InBuckets::new(&kopia)
         .create(&fixture.repository(), &password())
         .unwrap();
     back_up(&fixture, repository.as_mut(), &["one"]);
-    let (root, objects) = (remote.path().to_owned(), remote.path().join("copy"));
+    let root = remote.path().to_owned();
+    let objects = remote.path().join("copy");
     let (server, ca) = with_tls(listen(async move |listener| {
         let _ = s3::serve_with_errors(listener, &root, "far-id", "far-secret", Arc::new(|_| None)).await;
     }));

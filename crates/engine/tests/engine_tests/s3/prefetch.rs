@@ -41,7 +41,8 @@ fn wrap(kopia: &Path, directory: &Path) -> Kopia {
 #[test]
 fn packs_are_prefetched_only_for_many_files_and_a_failure_is_harmless() {
     let Some(kopia) = crate::cli::binary() else { return };
-    let (fixture, scratch) = (Fixture::new(), tempfile::tempdir().unwrap());
+    let fixture = Fixture::new();
+    let scratch = tempfile::tempdir().unwrap();
     let scratch = scratch.path();
     fs::create_dir(fixture.repository()).unwrap();
     fs::create_dir(fixture.source().join("many")).unwrap();
@@ -53,7 +54,8 @@ fn packs_are_prefetched_only_for_many_files_and_a_failure_is_harmless() {
         .unwrap();
     }
     let requests = Arc::new(AtomicUsize::new(0));
-    let (counter, failed) = (Arc::clone(&requests), scratch.join("failed"));
+    let counter = Arc::clone(&requests);
+    let failed = scratch.join("failed");
     let server = serve_with_errors(
         fixture.repository().parent().unwrap(),
         Arc::new(move |path| {

@@ -114,10 +114,8 @@ fn in_pod(token: &Path) {
     let Some(kopia) = kopia() else { return };
     let mut repository = kopia.initialize(&load("kopia/").unwrap(), &password()).unwrap();
     back_up(&fixture, repository.as_mut(), &["one"]);
-    let (source, copy) = (
-        &*repository.as_kopia().unwrap(),
-        fixture.repository().with_extension("copy"),
-    );
+    let source = &*repository.as_kopia().unwrap();
+    let copy = fixture.repository().with_extension("copy");
     let replica = Replica::open(source, &copy.as_path().into(), &password()).unwrap();
     replica.copy(1, false).unwrap();
     let copied = kopia.connect(&copy, &password()).unwrap().list().unwrap();

@@ -11,7 +11,8 @@ pub const SECRET: &str = "stolen-secret";
 pub struct Client(pub String);
 
 fn elements<'a>(xml: &'a str, name: &str) -> Vec<&'a str> {
-    let (start, end) = (format!("<{name}>"), format!("</{name}>"));
+    let start = format!("<{name}>");
+    let end = format!("</{name}>");
     xml.split(&start)
         .skip(1)
         .map(|rest| rest.split(&end).next().unwrap())
@@ -68,9 +69,11 @@ impl Client {
         let shorter = format!(
             "<Retention><Mode>GOVERNANCE</Mode><RetainUntilDate>{soon:.0}</RetainUntilDate></Retention>"
         );
-        let (mut deleted, mut denied) = (0, 0);
+        let mut deleted = 0;
+        let mut denied = 0;
         for version in elements(&listing, "Version") {
-            let (key, id) = (elements(version, "Key")[0], elements(version, "VersionId")[0]);
+            let key = elements(version, "Key")[0];
+            let id = elements(version, "VersionId")[0];
             let shortened = self.s3(
                 "PUT",
                 &format!("/{key}?retention=&versionId={id}"),

@@ -40,7 +40,8 @@ struct Failure {
 
 /// Observes the Snapshot's backup Job, if there is one.
 pub async fn find(ctx: &Context, view: &SnapshotView) -> Result<Option<MoverJob>, Error> {
-    let (owner, name) = (Owner::of(view), job_name(&view.key().name));
+    let owner = Owner::of(view);
+    let name = job_name(&view.key().name);
     owner.find(ctx, Some(names::OP_BACKUP), Some(&name)).await
 }
 
@@ -67,7 +68,8 @@ pub fn credential_consumer<'a>(ctx: &Context, view: &'a SnapshotView) -> Consume
 
 /// Releases the projected Secret and the source of a backup that has finished or cannot start.
 pub async fn cleanup(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
-    let (owner, name) = (Owner::of(view), job_name(&view.key().name));
+    let owner = Owner::of(view);
+    let name = job_name(&view.key().name);
     ProjectedSecret::new(&owner, &name).delete(ctx).await?;
     Source::cleanup(ctx, view).await
 }
@@ -350,7 +352,8 @@ fn interrupted(
         return None;
     }
     let before = view.status.as_ref().and_then(|s| s.interrupted.as_ref());
-    let (job_uid, attempts) = (job.uid().to_owned(), before.map_or(0, |run| run.attempts));
+    let job_uid = job.uid().to_owned();
+    let attempts = before.map_or(0, |run| run.attempts);
     if let Some(user) = needed_user(view, output) {
         return Some(Interrupted {
             job_uid,

@@ -171,7 +171,8 @@ pub(super) async fn occupied_slots(ctx: &Context, mover: &Mover) -> Result<usize
         names::OP_LABEL,
         mover.profile.label
     );
-    let (key, params) = (mover.key(), ListParams::default().labels(&selector));
+    let key = mover.key();
+    let params = ListParams::default().labels(&selector);
     let jobs: Vec<JobView> = read::list(&ctx.api(&key.namespace), &params).await?;
     let is_done =
         |job: &JobView| job.state() == JobState::Succeeded && job.spec.ttl_seconds_after_finished.is_some();

@@ -109,7 +109,8 @@ async fn verified_content(
     mover: &Mover,
     volume: &PersistentVolume,
 ) -> Result<DynamicObject, StartError> {
-    let (namespace, name) = (&mover.owner.key.namespace, staging::name(&mover.owner));
+    let namespace = &mover.owner.key.namespace;
+    let name = staging::name(&mover.owner);
     let snapshots = staging::api(ctx, namespace, &staging::volume_snapshots());
     let uid = find(&snapshots, &name)
         .await?

@@ -187,7 +187,8 @@ pub async fn record(ctx: &Context, observed: &Observed, job: &MoverJob, now: Tim
     if before.last_recorded_job_uid.as_deref() == Some(job.job.uid()) {
         return Ok(());
     }
-    let (parameters, run_result) = (RunParameters::of(job), parse_result(job));
+    let parameters = RunParameters::of(job);
+    let run_result = parse_result(job);
     let generation = observed.view.metadata.generation;
     let (reason, message, owned) = match &run_result {
         RunResult::Succeeded {

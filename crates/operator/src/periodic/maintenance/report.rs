@@ -77,7 +77,9 @@ pub fn not_owner_message(observed: &Observed, owner: &str) -> String {
     if not_owner_reason(observed) != MaintenanceReason::TakeoverRequired {
         return message;
     }
-    let (group, namespace, name) = (names::GROUP, &observed.key.namespace, &observed.key.name);
+    let group = names::GROUP;
+    let namespace = &observed.key.namespace;
+    let name = &observed.key.name;
     let patch = r#"{"spec":{"ownership":{"takeoverPolicy":"Force"}}}"#;
     format!(
         "{message} If that client no longer exists, take over with: kubectl patch maintenances.{group} \

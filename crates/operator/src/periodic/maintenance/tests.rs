@@ -41,7 +41,8 @@ fn succeeded(owner: Option<&str>) -> RunResult {
 fn full_run_includes_quick_run_but_not_the_reverse() {
     let mut status = scheduled();
     apply(&mut status, &parameters(Effort::Full), &succeeded(None), t(1_000));
-    let (quick, full) = (status.quick.unwrap(), status.full.unwrap());
+    let quick = status.quick.unwrap();
+    let full = status.full.unwrap();
     assert_eq!(
         (quick.last_handled_at, full.last_handled_at),
         (Some(t(900)), Some(t(950)))

@@ -62,7 +62,8 @@ async fn start(
     if let Some(obstacle) = obstacle {
         mover.annotate(names::DELETE_EXTRA_WITHHELD, obstacle);
     }
-    let (key, job) = (ObjectKey::of(replication), mover.key());
+    let key = ObjectKey::of(replication);
+    let job = mover.key();
     // The cache may not show the result of the previous Job yet.
     let is_current = async {
         let latest = find::<RepositoryReplication>(&ctx.api(&key.namespace), &key.name).await?;

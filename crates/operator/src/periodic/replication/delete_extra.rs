@@ -74,7 +74,8 @@ pub async fn record_deletions(
     if !replication.spec.sync.iter().any(|sync| sync.delete_extra) {
         return Ok(None);
     }
-    let (store, key) = (ctx.store::<Deletions>(), record_key(&ObjectKey::of(replication)));
+    let store = ctx.store::<Deletions>();
+    let key = record_key(&ObjectKey::of(replication));
     let record = match store.get(&key).await {
         // An error would also stop the copying. Without the entries, their deletions only need approval.
         Err(error @ Error::Corrupt { .. }) => {

@@ -40,7 +40,8 @@ pub async fn mover(
         max_download_speed_bytes_per_second: _,
         max_upload_speed_bytes_per_second: _,
     } = sync.clone().unwrap_or_default();
-    let (key, storage) = (ObjectKey::of(replication), destination.storage());
+    let key = ObjectKey::of(replication);
+    let storage = destination.storage();
     jobs::check_prerequisites(ctx, source, &key.namespace, false).await??;
     jobs::check_storage(ctx, storage, &key.namespace).await?;
     let (destination, mount) = jobs::second_storage(storage, "destination", DESTINATION_DIR)?;

@@ -26,7 +26,8 @@ pub fn facts(
     let since = since
         .or(replication.creation_timestamp().map(|t| t.0))
         .unwrap_or_default();
-    let (last, request) = (status.last_run.unwrap_or_default(), request(replication));
+    let last = status.last_run.unwrap_or_default();
+    let request = request(replication);
     Facts {
         suspended: replication.spec.suspend,
         job: job.map(|job| Job {
@@ -52,7 +53,8 @@ fn timetable(
         timezone,
     } = replication.spec.schedule.clone();
     let defaults = source.spec.schedule_defaults.clone().unwrap_or_default();
-    let (jitter, timezone) = (jitter.or(defaults.jitter), timezone.or(defaults.timezone));
+    let jitter = jitter.or(defaults.jitter);
+    let timezone = timezone.or(defaults.timezone);
     let uid = replication.uid().unwrap_or_default();
     shared::timetable(&cron, timezone.as_deref(), jitter.as_deref(), &uid)
 }

@@ -25,12 +25,14 @@ pub enum Activity {
 
 /// Records a finished Job, unless that was already done.
 pub async fn record(ctx: &Context, replication: &RepositoryReplication, job: &MoverJob) -> Result<(), Error> {
-    let (mut status, now) = (replication.status.clone().unwrap_or_default(), ctx.clock.now());
+    let mut status = replication.status.clone().unwrap_or_default();
+    let now = ctx.clock.now();
     let previous = status.last_run.take().unwrap_or_default();
     if previous.job_uid == job.job.uid() {
         return Ok(());
     }
-    let (result, mut failures) = (parse_result(job), previous.failures.saturating_add(1));
+    let result = parse_result(job);
+    let mut failures = previous.failures.saturating_add(1);
     let (reason, message) = describe(
         &ObjectKey::of(replication),
         &result,

@@ -13,10 +13,8 @@ use holdfast_core::reasons::Reason;
 use std::sync::Arc;
 
 pub fn resolve(ctx: &Context, replication: &RepositoryReplication) -> Checked<Arc<RepositoryView>> {
-    let (spec, namespace) = (
-        &replication.spec,
-        replication.metadata.namespace.as_deref().unwrap_or_default(),
-    );
+    let spec = &replication.spec;
+    let namespace = replication.metadata.namespace.as_deref().unwrap_or_default();
     if let Some(error) = validate::replication(spec, Some(namespace)).first() {
         return Err(blocked(Reason::InvalidSpec, error.to_string()));
     }

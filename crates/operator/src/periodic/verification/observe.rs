@@ -46,7 +46,8 @@ fn timetable(ctx: &Context, target: &Target, schedule: VerificationSchedule) -> 
         jitter,
         timezone,
     } = schedule;
-    let (jitter, timezone) = (jitter.or(defaults.jitter), timezone.or(defaults.timezone));
+    let jitter = jitter.or(defaults.jitter);
+    let timezone = timezone.or(defaults.timezone);
     let uid = target.policy.uid().unwrap_or_default();
     shared::timetable(&cron, timezone.as_deref(), jitter.as_deref(), &uid).map_err(describe)
 }

@@ -27,7 +27,8 @@ enum Verdict {
 
 /// Records a finished Job, unless that was already done.
 pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob) -> Result<(), Error> {
-    let (mut status, now) = (policy.status.clone().unwrap_or_default(), ctx.clock.now());
+    let mut status = policy.status.clone().unwrap_or_default();
+    let now = ctx.clock.now();
     let Some(target) = target_of(ctx, policy, job) else {
         return Ok(());
     };
@@ -152,7 +153,9 @@ pub async fn write(
 ) -> Result<(), Error> {
     let spec = policy.spec.verification.clone().unwrap_or_default();
     let modes = [spec.quick.map(|_| Mode::Quick), spec.deep.map(|_| Mode::Deep)];
-    let (mut runs, mut keys, mut successes) = (Vec::new(), Vec::new(), Vec::new());
+    let mut runs = Vec::new();
+    let mut keys = Vec::new();
+    let mut successes = Vec::new();
     for target in targets::of(&ctx.cache, policy) {
         let last_success = |mode| run_in(&status, &target, mode)?.last_success_at;
         successes.push(last_success(Mode::Quick).max(last_success(Mode::Deep)));

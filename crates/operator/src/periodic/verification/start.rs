@@ -35,7 +35,8 @@ pub(super) fn pod_settings(policy: &SnapshotPolicy) -> Option<MoverSpec> {
 
 pub(super) async fn start(ctx: &Context, target: &Target, spec: &Verification, mode: Mode) -> Checked<()> {
     let policy = &*target.reduced();
-    let (key, deep) = (ObjectKey::of(policy), mode == Mode::Deep);
+    let key = ObjectKey::of(policy);
+    let deep = mode == Mode::Deep;
     let repository = usable_repository(ctx, policy, &key)?;
     let resolved =
         identity::of(&ctx.cache, &key, policy).map_err(|error| blocked(error.reason(), error.message()))?;

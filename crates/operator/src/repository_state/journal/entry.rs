@@ -128,7 +128,8 @@ impl Entries {
     /// Indexes a repository's `shards` and the shards for snapshots whose repository is `unknown`.
     #[must_use]
     pub fn new(shards: Vec<Stored<Shard>>, unknown: Vec<Stored<Shard>>) -> Self {
-        let (mut entries, mut fingerprints) = (BTreeMap::new(), BTreeMap::new());
+        let mut entries = BTreeMap::new();
+        let mut fingerprints = BTreeMap::new();
         for (key, entry) in shards.iter().chain(&unknown).flat_map(|shard| &shard.value.0) {
             entry.clone().merge_into(&mut entries, key);
         }
@@ -395,7 +396,8 @@ mod tests {
         let decide = |missing, listed: &SnapshotSet, recorded: &SnapshotSet, started: i64| {
             expiry("x", &entry(missing), listed, recorded, at(started))
         };
-        let (same, renamed) = (of(&[listed("x", 1)]), of(&[listed("y", 1)]));
+        let same = of(&[listed("x", 1)]);
+        let renamed = of(&[listed("y", 1)]);
         let both = of(&[listed("x", 1), listed("y", 1)]);
         assert_eq!(
             decide(None, &none, &none, 10),

@@ -56,7 +56,8 @@ impl<'a> Journal<'a> {
         let write_failed = DeletionLease::read(ctx, unique_id).await?.journal_gap();
         let entries = store::load(ctx, unique_id).await?;
 
-        let (latest, found) = (latest.as_ref(), entries.names());
+        let latest = latest.as_ref();
+        let found = entries.names();
         let catalog = latest.and_then(|view| view.status.catalog.as_ref());
         let since = latest.and_then(|view| incomplete_since(&view.status));
         let token = latest.and_then(|view| Approval::IncompleteJournal.value(&view.metadata));
@@ -163,7 +164,8 @@ fn set_incomplete(status: &mut RepositoryStatus, view: &RepositoryView, cause: &
         Approval::IncompleteJournal.command(view.key.namespace(), &object, &time_value(at)),
     );
     // Re-created so that its time is that of the latest gap, which earlier scans and acceptances do not cover.
-    let (list, kind) = (&mut status.conditions, JOURNAL_INCOMPLETE);
+    let list = &mut status.conditions;
+    let kind = JOURNAL_INCOMPLETE;
     conditions::clear(list, kind);
     conditions::set(
         list,
@@ -184,7 +186,8 @@ fn set_complete(
     now: Timestamp,
 ) {
     if incomplete_since(status).is_some_and(|since| since < until) {
-        let (list, kind) = (&mut status.conditions, JOURNAL_INCOMPLETE);
+        let list = &mut status.conditions;
+        let kind = JOURNAL_INCOMPLETE;
         let generation = conditions::get(list, kind).and_then(|c| c.observed_generation);
         conditions::set(list, kind, false, reason, message, generation, now);
     }

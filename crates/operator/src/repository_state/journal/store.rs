@@ -98,10 +98,12 @@ async fn write_shard(
     number: u8,
     mut remaining: BTreeMap<String, Entry>,
 ) -> Result<Vec<String>, Error> {
-    let (store, mut used) = (ctx.store::<Shard>(), Vec::new());
+    let store = ctx.store::<Shard>();
+    let mut used = Vec::new();
     for part in 0..MAX_MAPS_PER_SHARD {
         let key = Key::new(unique_id, format!("{number:x}-{part}"));
-        let (existing, count) = (store.get(&key).await?, remaining.len());
+        let existing = store.get(&key).await?;
+        let count = remaining.len();
         let mut shard = existing.as_ref().map(|e| e.value.clone()).unwrap_or_default();
         remaining = insert(&mut shard, remaining)?;
         if existing.as_ref().is_none_or(|e| e.value != shard) {
@@ -149,7 +151,8 @@ pub async fn expire(
 /// Adds the entries that fit to the shard, and returns the others.
 fn insert(shard: &mut Shard, entries: BTreeMap<String, Entry>) -> Result<BTreeMap<String, Entry>, Error> {
     let size_of = |key: &str, entry: &Entry| serde_json::to_vec(&(key, entry)).map(|json| json.len());
-    let (mut size, mut overflow) = (serde_json::to_vec(shard)?.len(), BTreeMap::new());
+    let mut size = serde_json::to_vec(shard)?.len();
+    let mut overflow = BTreeMap::new();
     for (key, entry) in entries {
         let known = shard.0.get(&key);
         // The stored entry may include another object's settings for the same snapshot, even if this object wrote
@@ -194,7 +197,8 @@ mod tests {
 
     #[test]
     fn full_configmap_overflows_without_losing_entries() {
-        let (mut left, mut seen) = (entries(0..10_000), BTreeMap::new());
+        let mut left = entries(0..10_000);
+        let mut seen = BTreeMap::new();
         for _ in 0..4 {
             let mut shard = Shard::default();
             left = insert(&mut shard, left).unwrap();
@@ -215,7 +219,8 @@ mod tests {
         let mut full = Shard::default();
         insert(&mut full, entries(0..10_000)).unwrap();
         let write = |snapshot_uid: &str| {
-            let (mut shard, new) = (full.clone(), [(format!("{:064x}", 1), entry(snapshot_uid, 99))]);
+            let mut shard = full.clone();
+            let new = [(format!("{:064x}", 1), entry(snapshot_uid, 99))];
             let overflow = insert(&mut shard, new.into()).unwrap();
             (shard != full, overflow.len())
         };

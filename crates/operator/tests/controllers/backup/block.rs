@@ -11,7 +11,8 @@ const RESTORE_JOB: &str = "back-restore";
 /// Asserts that an unprivileged Job has the volume `name` only as a device at `path`, and returns its PVC source.
 fn device(job: &Value, name: &str, path: &Value) -> Value {
     let pod = &job["spec"]["template"]["spec"];
-    let (container, context) = (&pod["containers"][0], &pod["securityContext"]);
+    let container = &pod["containers"][0];
+    let context = &pod["securityContext"];
     let named = |list: &Value| {
         let mut items = list.as_array().unwrap().iter();
         items.find(|item| item["name"] == name).cloned()
@@ -144,7 +145,8 @@ async fn populator_restores_into_a_temporary_block_volume() {
 #[tokio::test]
 async fn existing_volume_is_restored_only_after_its_pod_has_ended() {
     const POD: &str = "/api/v1/namespaces/backup/pods/vm";
-    let (fixture, job) = (Fixture::new(10), format!("{JOBS}/{RESTORE_JOB}"));
+    let fixture = Fixture::new(10);
+    let job = format!("{JOBS}/{RESTORE_JOB}");
     fixture.restore_of(json!({}));
     fixture
         .server

@@ -46,7 +46,8 @@ async fn contended(backups: &[(&str, usize)]) -> Fixture {
 
 /// Finishes Jobs until none is left, reconciling only requeued Snapshots. Returns the Jobs in order.
 async fn drain(fixture: &Fixture) -> Vec<String> {
-    let (ctx, mut order) = (&fixture.ctx, Vec::new());
+    let ctx = &fixture.ctx;
+    let mut order = Vec::new();
     loop {
         while let Some(key) = ctx.queues.snapshots.take().now_or_never() {
             reconcile_snapshot(ctx, &key).await.unwrap();

@@ -387,7 +387,8 @@ async fn volume_snapshot_that_lost_its_owner_is_deleted() {
 /// Runs a backup in which write number `at` meets `fault`, with a new operator for each reconcile. Returns the number
 /// of writes.
 async fn back_up_with_fault(at: usize, fault: Handling, result: &str) -> usize {
-    let (mut fixture, writes) = (csi(json!({})), Arc::new(AtomicUsize::new(0)));
+    let mut fixture = csi(json!({}));
+    let writes = Arc::new(AtomicUsize::new(0));
     for _ in 0..9 {
         fixture = fixture.restarted();
         let counter = Arc::clone(&writes);

@@ -60,7 +60,8 @@ impl Test {
 
     fn restarted(self) -> Self {
         let clock = self.fixture.ctx.clock.clone();
-        let (mut fixture, log) = (self.fixture.restarted(), Arc::clone(&self.commands));
+        let mut fixture = self.fixture.restarted();
+        let log = Arc::clone(&self.commands);
         fixture.ctx.clock = clock;
         fixture.ctx.settings.hook_namespaces = vec!["backup".into()];
         fixture.ctx.hooks.exec = Arc::new(move |_, command| {
@@ -273,7 +274,8 @@ async fn after_hooks_run_when_the_job_fails_or_snapshot_and_policy_are_deleted()
 async fn snapshot_deleted_during_its_hooks_releases_its_slot() {
     let mut test = Test::new("Direct", hooks(&["hang"]), hooks(&["thaw"]));
     test.fixture.ctx.settings.max_concurrent_jobs = 1;
-    let (fixture, mut second) = (&test.fixture, test.snapshot());
+    let fixture = &test.fixture;
+    let mut second = test.snapshot();
     second["metadata"]["name"] = json!("b");
     second["metadata"]["uid"] = json!("u-b");
     fixture.server.put(&snapshot_path("b"), second);
@@ -413,7 +415,8 @@ async fn sources_of_a_policy_take_turns() {
 
 /// Runs a backup whose operator crashes at write number `at`. Returns the number of writes.
 async fn back_up_with_crash(method: &str, at: usize, fault: Handling) -> usize {
-    let (mut test, writes) = (Test::freezing(method), Arc::new(AtomicUsize::new(0)));
+    let mut test = Test::freezing(method);
+    let writes = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&writes);
     let client = test.fixture.server.client_with(Arc::new(move |method, _, _| {
         if method != Method::GET && counter.fetch_add(1, Ordering::SeqCst) == at {
@@ -458,7 +461,8 @@ async fn back_up_with_crash(method: &str, at: usize, fault: Handling) -> usize {
             );
         }
     }
-    let (log, snapshot) = (test.log(), test.snapshot());
+    let log = test.log();
+    let snapshot = test.snapshot();
     let case = format!("{method}, {fault:?} at {at}: {log}: {snapshot}");
     assert!(log.ends_with("thaw") && !log.contains("freeze freeze"), "{case}");
     assert_eq!(snapshot["status"]["phase"], "Succeeded", "{case}");

@@ -99,7 +99,8 @@ async fn manual_snapshot_backs_up_each_matching_pvc_of_the_namespace() {
 
 #[tokio::test]
 async fn schedule_picks_up_a_new_pvc_without_reporting_it_overdue() {
-    let (fixture, schedule) = (selecting(&["db-0"]), path("snapshotschedules", "nightly"));
+    let fixture = selecting(&["db-0"]);
+    let schedule = path("snapshotschedules", "nightly");
     fixture.server.remove(&snapshot_path("a"));
     fixture.due_schedule(
         json!({ "policyRef": { "name": "p" }, "schedule": { "cron": *crate::schedule::EVERY_TEN_MINUTES } }),

@@ -58,7 +58,8 @@ pub fn backups(fixture: &Fixture, repository: &str, pvc: &str, count: i64) {
         ("p", "id")
     };
     for n in 0..count {
-        let (name, path) = (format!("{repository}-{pvc}-{n}"), format!("/pvc/{pvc}"));
+        let name = format!("{repository}-{pvc}-{n}");
+        let path = format!("/pvc/{pvc}");
         fixture.kept(&name);
         let status = json!({
             "timing": { "endTime": Timestamp::now() - SignedDuration::from_secs(n + 1) },

@@ -75,7 +75,8 @@ async fn fake_server_matches_real_api_server() {
     script::play(&mut real).await;
     let mut differ = 0;
     for ((name, fake), (_, real)) in fake.log.iter().zip(&real.log) {
-        let (mut fake, mut real) = (fake.clone(), real.clone());
+        let mut fake = fake.clone();
+        let mut real = real.clone();
         if STORED_OR_NOT.contains(&name.as_str()) {
             for answer in [&mut fake, &mut real] {
                 answer["answer"]["metadata"]["resourceVersion"].take();

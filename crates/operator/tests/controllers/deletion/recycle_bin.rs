@@ -661,7 +661,8 @@ async fn review_of_thousands_of_entries_reads_only_the_sources_that_changed() {
     bin.delete(&["s1"]).await;
     let (path, template) = bin.entry("s1");
     let add = |source: usize, n: usize| {
-        let (mut entry, suffix) = (template.clone(), format!("-{source}-{n}"));
+        let mut entry = template.clone();
+        let suffix = format!("-{source}-{n}");
         entry["metadata"]["name"] = json!(path.rsplit('/').next().unwrap().to_owned() + &suffix);
         entry["metadata"]["uid"] = json!(suffix);
         entry["spec"]["snapshot"]["id"] = json!(suffix);

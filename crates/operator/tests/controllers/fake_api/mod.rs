@@ -131,7 +131,8 @@ impl Server {
     pub fn client_with(&self, interceptor: Interceptor) -> kube::Client {
         let server = self.clone();
         let router = axum::Router::new().fallback(move |request: Request<Body>| {
-            let (server, interceptor) = (server.clone(), Arc::clone(&interceptor));
+            let server = server.clone();
+            let interceptor = Arc::clone(&interceptor);
             async move { server.intercept(request, &interceptor).await }
         });
         kube::Client::new(router, "default")

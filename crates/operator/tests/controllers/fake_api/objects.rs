@@ -241,7 +241,8 @@ impl Objects {
         let uid = &new["metadata"]["uid"];
         if !uid.is_null() && *uid != old["metadata"]["uid"] {
             let why = format!("Invalid value: {uid}: field is immutable");
-            let (field, label) = ("metadata.uid", "FieldValueInvalid");
+            let field = "metadata.uid";
+            let label = "FieldValueInvalid";
             return Err(ApiError::invalid(kind(&old), &api_path, name, field, label, &why));
         }
         restore_read_only_fields(&api_path, is_status, &old, &mut new);
@@ -297,7 +298,8 @@ impl Objects {
             let wanted = &options["preconditions"][key];
             let found = &object["metadata"][key];
             if !wanted.is_null() && wanted != found {
-                let (wanted, found) = (text(wanted), text(found));
+                let wanted = text(wanted);
+                let found = text(found);
                 return Err(ApiError::precondition(
                     kind(&object),
                     &api_path,

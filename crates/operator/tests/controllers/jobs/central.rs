@@ -37,7 +37,8 @@ fn backup(mut policy: Value) -> Fixture {
     policy["repository"] = repository();
     let mut fixture = csi(policy);
     fixture.ctx.settings.central_movers = true;
-    let (server, other) = (&fixture.server, shared(10).server);
+    let server = &fixture.server;
+    let other = shared(10).server;
     server.remove(&repository_path());
     server.remove("/api/v1/namespaces/backup/secrets/key");
     for (path, object) in other.under("/api/v1/namespaces/holdfast-system") {
@@ -138,10 +139,8 @@ fn run_storage(fixture: &Fixture) {
     }
     let jobs = server.under(CENTRAL_JOBS);
     for (path, object) in [server.under(CENTRAL_PVCS), server.under(CENTRAL_SNAPSHOTS)].concat() {
-        let (owner, uid) = (
-            &object["metadata"]["ownerReferences"][0]["uid"],
-            &object["metadata"]["uid"],
-        );
+        let owner = &object["metadata"]["ownerReferences"][0]["uid"];
+        let uid = &object["metadata"]["uid"];
         if owner.is_string() && !jobs.iter().any(|(_, job)| job["metadata"]["uid"] == *owner) {
             server.remove(&path);
         } else if object["spec"]["resources"].is_object() && object["spec"]["volumeName"].is_null() {
@@ -297,10 +296,8 @@ async fn run_with_kill(number: usize, limit: usize) -> bool {
             fixture.ctx.settings.central_movers = true;
         }
     }
-    let (case, object) = (
-        format!("scenario {number}, {limit} writes"),
-        fixture.server.get(&path).unwrap(),
-    );
+    let case = format!("scenario {number}, {limit} writes");
+    let object = fixture.server.get(&path).unwrap();
     assert_eq!(object["status"]["phase"], phase, "{case}: {object}");
     if number > 0 {
         let pvc = fixture.server.get(&format!("{PVCS}/copy")).unwrap();
@@ -528,7 +525,8 @@ async fn tenant_at_its_limit_waits_but_delays_no_other_tenant() {
 async fn new_pvc_gets_its_volume_after_the_repository_has_left_central_mode() {
     for reconciles in 0..2 {
         let fixture = restoring(new_pvc());
-        let (server, target) = (&fixture.server, format!("{PVCS}/copy"));
+        let server = &fixture.server;
+        let target = format!("{PVCS}/copy");
         for _ in 0..ROUNDS {
             if server.get(&target).is_none() {
                 run(&fixture, 1).await;

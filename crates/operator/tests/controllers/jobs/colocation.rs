@@ -110,7 +110,8 @@ async fn source_colocation_can_be_disabled() {
 
 #[tokio::test]
 async fn pending_job_follows_its_volume() {
-    let (there, moved) = (Some("there"), Some("moved"));
+    let there = Some("there");
+    let moved = Some("moved");
     // Initial volume node, mover phase, mover node, new volume node, expected Job node.
     for case @ (was, phase, node, volume, job) in [
         (there, "Pending", None, there, there),
@@ -202,7 +203,8 @@ fn ago(seconds: i64) -> Timestamp {
 
 /// Gives the Job `name` a minute-old pod with this status, and returns the path of the pod.
 fn start_pod(fixture: &Fixture, name: &str, node: Option<&str>, status: Value) -> String {
-    let (job_path, path) = (format!("{JOBS}/{name}"), format!("{PODS}/{name}-x"));
+    let job_path = format!("{JOBS}/{name}");
+    let path = format!("{PODS}/{name}-x");
     fixture.end(&job_path, "", true);
     fixture
         .server

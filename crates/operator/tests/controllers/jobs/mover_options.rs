@@ -77,7 +77,8 @@ async fn elevated_security_contexts_wait_for_consent() {
         json!({ "podSecurityContext": { "supplementalGroups": [5, 0] } }),
         json!({ "podSecurityContext": { "seccompProfile": { "type": "Unconfined" } } }),
     ] {
-        let (fixture, spec) = (Fixture::new(10), json!({ "mover": settings }));
+        let fixture = Fixture::new(10);
+        let spec = json!({ "mover": settings });
         assert_eq!(fixture.maybe_backup_job(spec.clone(), json!({})).await, None);
         assert_eq!(reason(&fixture, "a"), "PrivilegedMoverNotPermitted", "{settings}");
         allow_privileges(&fixture);

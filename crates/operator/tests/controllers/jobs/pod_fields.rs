@@ -447,10 +447,8 @@ async fn restore_options_are_passed_to_mover() {
             fixture.restore_of(json!({ "options": options }));
             work(&fixture.writing_job().await)["operation"]["restore"]["item"]["options"].clone()
         };
-        let (without, with) = (
-            write_options(json!({})).await,
-            write_options(options.clone()).await,
-        );
+        let without = write_options(json!({})).await;
+        let with = write_options(options.clone()).await;
         assert_eq!(with[field], value, "{options}: {with}");
         assert_ne!(without[field], value, "{options} changes nothing: {without}");
     }

@@ -249,7 +249,8 @@ async fn stuck_retry_is_diagnosed_bounded_and_replaced() {
         if rejected {
             reject_pods(&fixture, &job, age);
         } else {
-            let (mut pod, path) = (fixture.server.get(failed).unwrap(), format!("{failed}2"));
+            let mut pod = fixture.server.get(failed).unwrap();
+            let path = format!("{failed}2");
             pod["metadata"]["name"] = json!("a-x2");
             let condition =
                 json!({ "type": "PodScheduled", "status": "False", "message": "Insufficient cpu" });

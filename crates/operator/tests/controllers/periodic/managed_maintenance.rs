@@ -301,12 +301,10 @@ async fn rejected_maintenance_is_reported_in_condition() {
 
 #[tokio::test]
 async fn maintenance_generated_by_kopiur_follows_the_repository_spec() {
-    let (fixture, key) = (
-        shared(10),
-        RepositoryKey::ClusterRepository {
-            name: "shared".into(),
-        },
-    );
+    let fixture = shared(10);
+    let key = RepositoryKey::ClusterRepository {
+        name: "shared".into(),
+    };
     fixture.server.edit(SHARED, |r| {
         r["spec"]["engine"] = json!("Kopia");
         r["spec"]["maintenance"] = json!({ "namespace": "backup", "schedule": { "timezone": "Asia/Tokyo" } });

@@ -309,7 +309,8 @@ async fn unusable_source_or_destination_starts_no_job() {
     let same = json!({ "filesystem": { "volume": { "pvc": { "name": "store" } } } });
     let foreign =
         json!({ "s3": { "bucket": "b", "auth": { "secretRef": { "name": "s", "namespace": "x" } } } });
-    let (restricted, degraded) = (shared(10), kopia_fixture());
+    let restricted = shared(10);
+    let degraded = kopia_fixture();
     restricted
         .server
         .edit(SHARED, |r| r["spec"]["allowedNamespaces"] = json!({ "list": [] }));
@@ -416,7 +417,8 @@ async fn missing_snapshots_and_damage_alert_until_a_run_succeeds() {
         reconcile(&fixture).await;
         assert_eq!(input(&fixture)["deleteExtra"]["approved"], reason);
         assert_eq!(finish(&fixture, result).await, reason);
-        let (status, failed) = (status(&fixture), reason != "Succeeded");
+        let status = status(&fixture);
+        let failed = reason != "Succeeded";
         assert_eq!(
             status["lastRun"]["approvalToken"] == "abc"
                 && status.to_string().contains("allow-destination-deletion"),

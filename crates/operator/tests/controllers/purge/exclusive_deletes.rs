@@ -201,7 +201,8 @@ async fn backup_started_after_planning_is_not_suspended() {
     let mut fixture = fixture(true);
     fixture.snapshot("a", json!({}));
     backup(&fixture, |_| {});
-    let (server, lists) = (fixture.server.clone(), AtomicUsize::new(0));
+    let server = fixture.server.clone();
+    let lists = AtomicUsize::new(0);
     fixture.ctx.client = fixture.server.client_with(Arc::new(move |method, path, query| {
         let writers = query.get("labelSelector").contains("snapshot-backup");
         if *method == Method::GET && path == "/apis/batch/v1/jobs" && writers {

@@ -283,7 +283,8 @@ async fn lost_deletion_never_removes_finalizer() {
 
     // Some snapshots reappear after their objects are gone.
     kopia.a_minute_later();
-    let (ids, deletions) = (kopia.ids(), kopia.0.lock().unwrap().deletions);
+    let ids = kopia.ids();
+    let deletions = kopia.0.lock().unwrap().deletions;
     let listing: Vec<ListedSnapshot> = ids.iter().map(|id| listed(id)).collect();
     scan_after(&fixture, &listing, SignedDuration::from_hours(1)).await;
     fixture.reconcile().await;

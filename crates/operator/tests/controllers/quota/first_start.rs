@@ -96,7 +96,8 @@ fn artifacts(fixture: &Fixture) -> Value {
         .server
         .under(&format!("/apis/{}/v1alpha1/artifacts", names::LEDGER_GROUP));
     let summary = |(_, artifact): &(String, Value)| {
-        let (key, status) = (artifact["spec"]["key"].as_str()?, artifact.get("status")?);
+        let key = artifact["spec"]["key"].as_str()?;
+        let status = artifact.get("status")?;
         Some((key.to_owned(), json!([status["state"], status["sizeBytes"]])))
     };
     all.iter().filter_map(summary).collect()

@@ -118,10 +118,8 @@ impl Cluster {
     }
 
     async fn request(&self, name: &str) -> String {
-        let (server, policy) = (
-            &self.fixture.server,
-            snapshot_path("p").replace("/snapshots/", "/snapshotpolicies/"),
-        );
+        let server = &self.fixture.server;
+        let policy = snapshot_path("p").replace("/snapshots/", "/snapshotpolicies/");
         let status = server.get(&policy).unwrap()["status"].clone();
         self.fixture.run(name);
         self.fixture.policy(self.keep, 1);
@@ -244,7 +242,8 @@ async fn size_limit_binds_with_keep_latest_one_and_the_waiting_backup_requests_a
 async fn prunes_that_delete_nothing_make_no_room() {
     for case in ["retained", "skipped", "pinned", "paused"] {
         let mut cluster = Cluster::new(5, json!({ QUOTA_COUNT: "5" })).await;
-        let (server, oldest) = (cluster.fixture.server.clone(), snapshot_path("s0"));
+        let server = cluster.fixture.server.clone();
+        let oldest = snapshot_path("s0");
         match case {
             "retained" => server.edit(&oldest, |s| s["spec"]["deletionPolicy"] = json!("Retain")),
             "skipped" => server.edit(&oldest, |s| {

@@ -25,7 +25,8 @@ fn with_application() -> Fixture {
 /// The Job's UID, GID, fsGroup and supplemental groups.
 fn ids(job: &Value) -> Value {
     let pod = &job["spec"]["template"]["spec"];
-    let (shared, own) = (&pod["securityContext"], &pod["containers"][0]["securityContext"]);
+    let shared = &pod["securityContext"];
+    let own = &pod["containers"][0]["securityContext"];
     json!([
         own["runAsUser"],
         own["runAsGroup"],

@@ -124,7 +124,9 @@ async fn written(other_operator: bool, contested: Option<(&str, &str)>) -> Vec<S
     if other_operator {
         fixture.foreign_lease_renewed(Timestamp::now());
     }
-    let (server, ctx, end) = (fixture.server, Arc::new(fixture.ctx), CancellationToken::new());
+    let server = fixture.server;
+    let ctx = Arc::new(fixture.ctx);
+    let end = CancellationToken::new();
     ctx.queues.add(ctx.cache.everything());
     let mut workers = controllers::start(&ctx, &end);
     // Long enough for each kind to have its turn.

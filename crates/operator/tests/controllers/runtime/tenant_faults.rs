@@ -132,7 +132,8 @@ async fn jobs_without_the_reserved_label_are_not_cached() {
 async fn writer_sends_nothing_after_leadership_is_lost() {
     let fixture = Fixture::new(10);
     fixture.snapshot("a", json!({}));
-    let (writer, api) = (&fixture.ctx.writer, fixture.ctx.api("backup"));
+    let writer = &fixture.ctx.writer;
+    let api = fixture.ctx.api("backup");
     let view = &*fixture
         .ctx
         .cache
@@ -221,7 +222,8 @@ async fn outsider_policy_cannot_take_an_identity() {
         p["spec"]["repository"]["namespace"] = json!("backup");
         p["status"] = json!({ "resolved": resolved });
     });
-    let (cache, key) = (&fixture.ctx.cache, ObjectKey::new("backup", "p"));
+    let cache = &fixture.ctx.cache;
+    let key = ObjectKey::new("backup", "p");
     holdfast_operator::cache::identity::of(cache, &key, &cache.policy(&key).unwrap()).unwrap();
 }
 

@@ -66,7 +66,8 @@ fn populates_cache(method: &Method, query: &Query) -> bool {
 
 fn interceptor(server: &Server, trace: &Arc<Trace>, fault: Fault) -> Interceptor {
     let server = server.clone();
-    let (trace, dead) = (Arc::clone(trace), AtomicBool::new(false));
+    let trace = Arc::clone(trace);
+    let dead = AtomicBool::new(false);
     Arc::new(move |method, _, query| {
         if dead.load(Ordering::SeqCst) {
             return Handling::Ignored;

@@ -214,10 +214,8 @@ impl Cozystack {
 
     /// Deletes a namespace's Backups and waits for Cozystack to remove its finalizers.
     pub async fn delete_backups(&self, namespace: &str) {
-        let (backups, all) = (
-            self.api((BACKUPS, "Backup"), namespace).await,
-            ListParams::default(),
-        );
+        let backups = self.api((BACKUPS, "Backup"), namespace).await;
+        let all = ListParams::default();
         backups
             .delete_collection(&DeleteParams::default(), &all)
             .await

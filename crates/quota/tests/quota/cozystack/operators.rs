@@ -190,11 +190,9 @@ impl Driver {
         let api = cozystack
             .api(self.run, &run.namespace().expect("namespaced"))
             .await;
-        let (name, params, patch) = (
-            run.name_any(),
-            PatchParams::default(),
-            Patch::Merge(json!({ "status": status })),
-        );
+        let name = run.name_any();
+        let params = PatchParams::default();
+        let patch = Patch::Merge(json!({ "status": status }));
         let patched = if self.run == POD {
             api.patch_status(&name, &params, &patch).await
         } else {
@@ -215,7 +213,8 @@ impl Driver {
         let below = |base: String, keys: &[&str]| -> Vec<String> {
             keys.iter().map(|key| format!("{base}{key}")).collect()
         };
-        let (application, name) = (self.name(), run.name_any());
+        let application = self.name();
+        let name = run.name_any();
         let directory = format!("{namespace}/{application}");
         let time = jiff::Timestamp::now().strftime("%FT%TZ").to_string();
         match self.strategy {

@@ -169,7 +169,8 @@ fn small_files(mut setup: Setup, s3: bool, count: u32, runs: usize, limits: &Lim
             ("Unchanged backup", Operation::Backup),
             ("Restore", Operation::Restore),
         ] {
-            let (mover, cli) = (ours.measure(operation)?, baseline.measure(operation)?);
+            let mover = ours.measure(operation)?;
+            let cli = baseline.measure(operation)?;
             sample_times(&mut report, name, mover.seconds, cli.seconds, limits);
             if s3 && setup.engine == EngineKind::Kopia && operation == Operation::Restore {
                 report
@@ -213,7 +214,8 @@ fn large_file(setup: &Setup, mebibytes: u32, runs: usize, limits: &Limits) -> Re
         let mut ours = Repository::create(setup, Client::Mover)?;
         let mut baseline = Repository::create(setup, Client::Cli)?;
         for operation in [Operation::Backup, Operation::Restore] {
-            let (mover, cli) = (ours.measure(operation)?, baseline.measure(operation)?);
+            let mover = ours.measure(operation)?;
+            let cli = baseline.measure(operation)?;
             report.sample(format!("{operation:?}: mover"), "s", mover.seconds);
             report.sample(format!("{operation:?}: CLI"), "s", cli.seconds);
             report.sample(

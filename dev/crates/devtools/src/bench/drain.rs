@@ -156,7 +156,8 @@ async fn drain(installation: &Installation<'_>, scenario: &Scenario, size: usize
     let mut jobs = watcher(scenario.lab.api::<Job>(&scenario.namespace), config)
         .applied_objects()
         .boxed();
-    let (mut recording, started) = (installation.record()?, Instant::now());
+    let mut recording = installation.record()?;
+    let started = Instant::now();
     scenario.approve().await?;
     let job = tokio::time::timeout(TIMEOUT, jobs.try_next())
         .await
@@ -219,7 +220,8 @@ async fn one_job_each(scenario: &Scenario, template: &PodTemplateSpec, size: usi
     let Scenario { lab, namespace } = scenario;
     let started = Instant::now();
     let all = stream::iter(jobs).map(|job| async move {
-        let (api, name) = (lab.api::<Job>(namespace), job.name_any());
+        let api = lab.api::<Job>(namespace);
+        let name = job.name_any();
         api.create(&Default::default(), &job).await?;
         await_condition(api, &name, conditions::is_job_completed()).await?;
         let patch = Patch::Merge(json!({ "metadata": { "finalizers": null } }));

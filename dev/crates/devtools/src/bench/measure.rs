@@ -48,7 +48,9 @@ pub struct RawList {
 /// operator do, and discards the bytes. No client that needs every object can start sooner with such pages.
 pub async fn raw_list(client: &Client, path: &str) -> Result<RawList> {
     let started = Instant::now();
-    let (mut params, mut bytes, mut page) = (ListParams::default().limit(500), 0, Vec::new());
+    let mut params = ListParams::default().limit(500);
+    let mut bytes = 0;
+    let mut page = Vec::new();
     loop {
         let mut body = Box::pin(client.request_stream(Request::new(path).list(&params)?).await?);
         page.clear();

@@ -102,7 +102,8 @@ fn series(report: &Report, name: &str) -> Option<Vec<[f64; 3]>> {
 }
 
 fn sizing(report: &Report) -> Option<String> {
-    let (memory, start) = (series(report, MEMORY)?, series(report, START)?);
+    let memory = series(report, MEMORY)?;
+    let start = series(report, START)?;
     let largest = *SIZES.last()?;
     let [.., peak] = report.metric(&scale::metric(RELIST_MEMORY, largest))?.spread();
     let [.., base] = memory[0];
@@ -168,7 +169,8 @@ fn chart(title: &str, spreads: &[[f64; 3]]) -> String {
         r#"<text x="110" y="-18" font-weight="bold">{title}</text>"#
     )];
     for value in (0..=4).map(|index| f64::from(index) * tick) {
-        let (y, label) = (y(value), number(value));
+        let y = y(value);
+        let label = number(value);
         elements.push(format!(r#"<path d="M0 {y}h220" stroke="gainsboro"/><text x="-8" y="{y}" dy="4" text-anchor="end">{label}</text>"#));
     }
     for size in [0, largest / 2, largest] {

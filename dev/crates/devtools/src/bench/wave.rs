@@ -105,7 +105,8 @@ fn show(all: &[Measured]) {
 
 fn check_limits(small: &Measured, large: &Measured, limits: &Limits) -> Result<()> {
     for result in [small, large] {
-        let (took, limit) = (result.decision_millis.median, limits.decision_median_millis);
+        let took = result.decision_millis.median;
+        let limit = limits.decision_median_millis;
         if took > limit {
             bail!(
                 "the decision about {} pending among {} Snapshots takes {took:.2} ms (median), the limit is {limit} ms",
@@ -114,7 +115,8 @@ fn check_limits(small: &Measured, large: &Measured, limits: &Limits) -> Result<(
             );
         }
     }
-    let (few, many) = (small.event_micros.median, large.event_micros.median);
+    let few = small.event_micros.median;
+    let many = large.event_micros.median;
     let limit = few * limits.event_median_ratio + limits.event_floor_micros;
     if many > limit {
         bail!(

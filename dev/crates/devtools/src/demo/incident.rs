@@ -77,7 +77,8 @@ impl Incident {
 
     /// Step 2: by default, the Snapshot objects are deleted and the backups stay.
     pub async fn keep_backups(&self) -> Result<()> {
-        let (started, count) = (Instant::now(), self.retained);
+        let started = Instant::now();
+        let count = self.retained;
         print_line(format!(
             "\n2. In namespace {}, a faulty controller deletes and re-creates a schedule that owns {count} Snapshots.",
             self.scenario.namespace
@@ -97,7 +98,8 @@ impl Incident {
 
     /// Step 3: with `onScheduleDelete: Delete`, the deletions are held, approved and then done in batches.
     pub async fn hold_and_approve(&self, terminal: &Terminal, prometheus: Option<&Prometheus>) -> Result<()> {
-        let (ns, count) = (&self.scenario.namespace, self.wave.len());
+        let ns = &self.scenario.namespace;
+        let count = self.wave.len();
         print_line(format!(
             "\n3. The same happens to a schedule with {count} Snapshots that opted in to onScheduleDelete: Delete."
         ));
@@ -115,7 +117,8 @@ impl Incident {
             let firing = prometheus.await_held_alert(true);
             self.progress.during("waiting for the alert", firing).await?;
         }
-        let (approved, started) = (Timestamp::now(), Instant::now());
+        let approved = Timestamp::now();
+        let started = Instant::now();
         let approve = format!("kubectl holdfast approve repository/{REPOSITORY} --yes -n {ns}");
         print_line(terminal.show(&approve).await?);
         self.progress
@@ -156,7 +159,8 @@ impl Incident {
     async fn ensure_nothing_deleted(&self) -> Result<usize> {
         let jobs = self.watch.all();
         ensure!(jobs.is_empty(), "delete Jobs ran without approval: {jobs:?}");
-        let (stored, seeded) = (self.scenario.count().await?, self.retained + self.wave.len());
+        let stored = self.scenario.count().await?;
+        let seeded = self.retained + self.wave.len();
         ensure!(
             stored == seeded as u64,
             "the repository has {stored} of {seeded} backups"

@@ -253,7 +253,8 @@ async fn back_up_and_rescue(
     args: &Args,
     prometheus: Option<&Prometheus>,
 ) -> Result<()> {
-    let (lab, count) = (&terminal.lab, usize::try_from(args.objects)?);
+    let lab = &terminal.lab;
+    let count = usize::try_from(args.objects)?;
     let other = incident_namespace(namespace);
     let protect = Box::pin(async {
         remove_namespace(lab, namespace).await?;

@@ -90,7 +90,8 @@ impl Prometheus {
                 "--output=jsonpath={.items[*].endpoints[*].targetRef.name}",
             ]),
         )?;
-        let (proxy, address) = (free_address()?, free_address()?);
+        let proxy = free_address()?;
+        let address = free_address()?;
         configure(workspace, &directory, proxy, &pods)?;
         let proxy = Process::spawn(
             kubectl()
@@ -140,7 +141,8 @@ impl Prometheus {
 
     /// Checks that every dashboard query is valid, and returned data during the demo if its feature was used.
     pub fn check_dashboards(&self) -> Result<()> {
-        let (mut answered, mut empty) = (0, Vec::new());
+        let mut answered = 0;
+        let mut empty = Vec::new();
         for entry in fs::read_dir(self.workspace.join(DASHBOARDS))? {
             let dashboard: Value = serde_json::from_slice(&fs::read(entry?.path())?)?;
             let targets = items(&dashboard["panels"]).flat_map(|panel| items(&panel["targets"]));

@@ -48,7 +48,8 @@ fn help(plugin: &Path, command: &[&str]) -> Result<String> {
 
 /// A page with every supported field of a CRD.
 pub fn crd(crd: &CustomResourceDefinition) -> String {
-    let (spec, version) = (&crd.spec, &crd.spec.versions[0]);
+    let spec = &crd.spec;
+    let version = &crd.spec.versions[0];
     let schema = json!(version.schema)["openAPIV3Schema"].take();
     let mut page = format!(
         "# {}\n\n`apiVersion: {}/{}`, scope: {}\n\n{}\n",

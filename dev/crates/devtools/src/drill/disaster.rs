@@ -40,7 +40,8 @@ pub fn run(context: &Context) -> Result<()> {
     let original = start("drill-original")?;
     storage.expose(&original)?;
     apply_in_random_order(context, &original)?;
-    let (committed, lost) = (back_up_under_load(&original)?, original.id()?);
+    let committed = back_up_under_load(&original)?;
+    let lost = original.id()?;
     drop(original);
     let kopia = Kopia::connect(context, &bucket)?;
     let inherited = kopia.ids(|cluster| cluster == lost)?;
@@ -186,10 +187,8 @@ fn settle(site: &Site<'_>, kopia: &Kopia<'_>) -> Result<()> {
 
 fn prunes_only_its_own(site: &Site<'_>, kopia: &Kopia<'_>) -> Result<()> {
     let id = site.id()?;
-    let (own, others) = (
-        kopia.ids(|cluster| cluster == id)?,
-        kopia.ids(|cluster| cluster != id)?,
-    );
+    let own = kopia.ids(|cluster| cluster == id)?;
+    let others = kopia.ids(|cluster| cluster != id)?;
     let request = site.request(NS, REPOSITORY, names::SCAN_REQUESTED_AT)?;
     site.wait(NS, REPOSITORY, "reports both other clusters", |s| {
         s["catalog"]["scanRequestHonored"] == request && items(&s["catalog"]["otherClusters"]).len() == 2
@@ -209,10 +208,8 @@ fn prunes_only_its_own(site: &Site<'_>, kopia: &Kopia<'_>) -> Result<()> {
 }
 
 fn acknowledge(site: &Site<'_>, kopia: &Kopia<'_>, lost: &str) -> Result<()> {
-    let (live, inherited) = (
-        kopia.ids(|cluster| cluster != lost)?,
-        kopia.ids(|cluster| cluster == lost)?,
-    );
+    let live = kopia.ids(|cluster| cluster != lost)?;
+    let inherited = kopia.ids(|cluster| cluster == lost)?;
     let annotation = format!("{}={lost}", names::REPLACES_CLUSTERS);
     site.kubectl(
         NS,

@@ -73,7 +73,8 @@ impl S3 {
         } else {
             "--disable-tls"
         };
-        let (bucket, endpoint) = (format!("--bucket={name}"), format!("--endpoint={}", self.address));
+        let bucket = format!("--bucket={name}");
+        let endpoint = format!("--endpoint={}", self.address);
         Ok(["s3", &bucket, &endpoint, tls, "--region=us-east-1"]
             .map(str::to_owned)
             .into())

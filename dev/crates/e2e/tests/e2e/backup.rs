@@ -43,10 +43,8 @@ async fn manual_snapshot_records_its_result() -> Result<()> {
     );
     assert_eq!((stats.files_new, stats.files_unchanged), (5, 0));
     let timing = status.timing.context("times")?;
-    let (start, end) = (
-        timing.start_time.context("a start")?,
-        timing.end_time.context("an end")?,
-    );
+    let start = timing.start_time.context("a start")?;
+    let end = timing.end_time.context("an end")?;
     assert!(start <= end && end <= jiff::Timestamp::now(), "{start} {end}");
     for (kind, wanted) in [
         (conditions::READY, "True"),

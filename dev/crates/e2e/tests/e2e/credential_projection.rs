@@ -97,7 +97,8 @@ impl Shared {
 
     /// Waits for a projected Secret.
     async fn wait_for_copy(&self) -> Result<Secret> {
-        let (interval, limit) = (Duration::from_millis(100), TIMEOUT);
+        let interval = Duration::from_millis(100);
+        let limit = TIMEOUT;
         until_every(interval, "a copy of the credentials", limit, || async {
             Ok(match self.copies().await?.pop() {
                 Some(copy) => Poll::Ready(copy),
@@ -125,7 +126,8 @@ impl Shared {
 
     /// Restores a policy's latest snapshot into a PVC named after the Restore.
     async fn restore(&self, name: &str, policy: &str) -> Result<()> {
-        let (lab, ns) = (&self.scenario.lab, &self.scenario.namespace);
+        let lab = &self.scenario.lab;
+        let ns = &self.scenario.namespace;
         lab.create(objects::pvc(ns, name)).await?;
         let source = json!({ "fromPolicy": { "name": policy } });
         let mut wanted = restore(ns, name, source, json!({ "pvcRef": { "name": name } }));
@@ -213,10 +215,8 @@ async fn projection_requires_every_opt_in_and_ends_with_the_job() -> Result<()> 
     let resolved = status.resolved.context("status.resolved")?;
     assert_eq!(resolved.kopia_snapshot_id, Some(recorded.kopia_snapshot_id));
     shared.no_copies().await?;
-    let (original, actual) = (
-        content(&lab, ns, DATA_PVC).await?,
-        content(&lab, ns, "back").await?,
-    );
+    let original = content(&lab, ns, DATA_PVC).await?;
+    let actual = content(&lab, ns, "back").await?;
     assert_eq!(actual.entries, original.in_a_snapshot());
 
     // Delete Jobs run in the Secret's namespace and need no projection.

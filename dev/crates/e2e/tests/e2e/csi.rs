@@ -78,7 +78,8 @@ pub fn policy(ns: &str, name: &str, before: &str, after: &str) -> Value {
 
 /// Restores a Snapshot to a new PVC and returns the output of `script` there.
 pub async fn restored(scenario: &Scenario, name: &str, script: &str) -> Result<String> {
-    let (lab, ns) = (&scenario.lab, &scenario.namespace);
+    let lab = &scenario.lab;
+    let ns = &scenario.namespace;
     lab.create(restores::restore(
         ns,
         name,
@@ -92,7 +93,9 @@ pub async fn restored(scenario: &Scenario, name: &str, script: &str) -> Result<S
 
 /// Waits until every temporary object is gone, and then removes the classes and the namespace.
 pub async fn end_without_leaks(scenario: Scenario) -> Result<()> {
-    let (lab, ns, all) = (&scenario.lab, &scenario.namespace, ListParams::default());
+    let lab = &scenario.lab;
+    let ns = &scenario.namespace;
+    let all = ListParams::default();
     until("the temporary copies to be deleted", TIMEOUT, || async {
         let pvcs = lab.api::<PersistentVolumeClaim>(ns).list(&all).await?;
         let mut left = Vec::from_iter(

@@ -71,7 +71,8 @@ async fn restores_into_a_new_namespace() -> Result<()> {
         .and_then(|s| s.snapshot)
         .context("recorded")?
         .kopia_snapshot_id;
-    let (host, ns) = (old.namespace.clone(), format!("{}-again", old.namespace));
+    let host = old.namespace.clone();
+    let ns = format!("{}-again", old.namespace);
     move_pvc(&lab, &host, &ns, VAULT_PVC).await?;
 
     lab.create(objects::secret(&ns, SECRET, objects::PASSWORD))

@@ -23,7 +23,8 @@ async fn backup_does_not_apply_fs_group_to_the_source() -> Result<()> {
         eprintln!("skipped: the cluster's volumes are not on this machine");
         return scenario.end().await;
     };
-    let (root, file) = (data.join("notes"), data.join("notes/1.txt"));
+    let root = data.join("notes");
+    let file = data.join("notes/1.txt");
     for (path, mode) in [(&root, 0o755), (&file, 0o644)] {
         chown(path, Some(999), Some(999))?;
         fs::set_permissions(path, Permissions::from_mode(mode))?;

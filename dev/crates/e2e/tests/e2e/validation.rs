@@ -727,7 +727,8 @@ async fn example_manifests_match_documented_validation() -> Result<()> {
         env!("CARGO_MANIFEST_DIR"),
         "/../../../crates/api/tests/fixtures/kopia"
     );
-    let (mut accepted, mut rejected) = (0, 0);
+    let mut accepted = 0;
+    let mut rejected = 0;
     for entry in std::fs::read_dir(directory)? {
         let path = entry?.path();
         for document in std::fs::read_to_string(&path)?.split("\n---\n") {

@@ -59,7 +59,8 @@ pub fn layers_are_respected(workspace: &Path) -> Result<()> {
 fn check_operator(workspace: &Path) -> Result<()> {
     let mut found = Vec::new();
     for (directory, prefix) in [("crates/operator/src", ""), ("crates/quota/src", "quota/")] {
-        let (root, mut files) = (workspace.join(directory), Vec::new());
+        let root = workspace.join(directory);
+        let mut files = Vec::new();
         sources(&root, &mut files)?;
         for file in files {
             let name = format!("{prefix}{}", file.strip_prefix(&root)?.display());
@@ -92,7 +93,8 @@ fn violations(file: &str, source: &str) -> Vec<String> {
 /// Returns every path in `code`, with `a::{b, c}` expanded.
 fn paths(code: &str) -> Vec<String> {
     let is_separator = |c: char| !c.is_alphanumeric() && c != '_' && c != ':';
-    let (mut prefixes, mut paths) = (Vec::<String>::new(), Vec::new());
+    let mut prefixes = Vec::<String>::new();
+    let mut paths = Vec::new();
     for token in code.split_inclusive(is_separator) {
         let name = token.trim_end_matches(is_separator);
         let path = prefixes.last().cloned().unwrap_or_default() + name;

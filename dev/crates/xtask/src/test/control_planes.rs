@@ -65,7 +65,8 @@ pub fn run(context: &Context) -> Result<Outcome> {
 /// Holds `set_up` until the suites start, because the versions download tools into the same cache.
 fn run_version(context: &Context, minor: &str, set_up: &Mutex<()>) -> Result<Outcome> {
     let setting_up = set_up.lock().unwrap_or_else(PoisonError::into_inner);
-    let (runner, name) = (context.runner()?, name(minor));
+    let runner = context.runner()?;
+    let name = name(minor);
     let cleanup = || Cleanup(&context.workspace, std::slice::from_ref(&name));
     // A killed run may have left a control plane behind.
     drop(cleanup());

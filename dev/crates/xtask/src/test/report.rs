@@ -132,7 +132,8 @@ impl Report {
 
     /// The tests that no stage ran, grouped by the last reason given.
     fn skipped(&self) -> BTreeMap<&str, Vec<&str>> {
-        let (mut ran, mut reasons) = (BTreeSet::new(), BTreeMap::new());
+        let mut ran = BTreeSet::new();
+        let mut reasons = BTreeMap::new();
         for (_, test) in self.tests() {
             if let Status::Skipped(reason) = &test.status {
                 reasons.insert(&test.name, reason);
@@ -164,7 +165,9 @@ impl Report {
         table
             .load_style(presets::NOTHING)
             .set_header(["stage", "result", "passed", "failed", "time"]);
-        let (mut passed, mut skipped, mut failures) = (0, 0, Vec::new());
+        let mut passed = 0;
+        let mut skipped = 0;
+        let mut failures = Vec::new();
         for (stage, outcome, time) in &self.stages {
             table.add_row([
                 *stage,

@@ -293,7 +293,8 @@ fn exhaustive_tests(context: &Context, profile: &str, filterset: &str) -> Result
 }
 
 fn install(context: &Context) -> Result<Outcome> {
-    let (args, workspace) = (context.args, &context.workspace);
+    let args = context.args;
+    let workspace = &context.workspace;
     if let Some((_, prefix)) = args.external() {
         for image in [
             image::tools(&workspace.join("target/images"), prefix)?,
@@ -415,7 +416,8 @@ fn two_nodes(context: &Context) -> Result<Outcome> {
     if !sh::available("go") {
         return Ok(Outcome::skip(NAME, "no Go, which builds the CSI driver"));
     }
-    let (runner, names) = (context.runner()?, [NAME.to_owned()]);
+    let runner = context.runner()?;
+    let names = [NAME.to_owned()];
     // A killed run may have left the cluster behind.
     drop(Cleanup(&context.workspace, &names));
     let _cleanup = (!context.args.keep).then(|| Cleanup(&context.workspace, &names));

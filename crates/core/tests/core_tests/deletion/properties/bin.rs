@@ -147,7 +147,8 @@ fn expire(
 
 /// `accidents` adds random deletions and retention edits. An approver accepts all holds every ten days.
 fn simulate(accidents: bool) -> Outcome {
-    let (mut random, mut outcome) = (Random(1), Outcome::default());
+    let mut random = Random(1);
+    let mut outcome = Outcome::default();
     let source = |n| Source {
         keep: random.keep(),
         interval: match n % 100 {
@@ -161,7 +162,9 @@ fn simulate(accidents: bool) -> Outcome {
     };
     let mut sources: Vec<Source> = (0..source_count()).map(source).collect();
     let start: Timestamp = "2027-06-01T00:00:00Z".parse().unwrap();
-    let (mut clock, mut tripped, mut down_until) = (None, false, 0);
+    let mut clock = None;
+    let mut tripped = false;
+    let mut down_until = 0;
     for hour in 0..366 * 24 {
         if random.below(1_500) == 0 {
             down_until = hour + random.below(5 * 24);

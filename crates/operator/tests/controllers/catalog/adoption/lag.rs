@@ -83,7 +83,8 @@ async fn retention_resumes_only_when_adopted_snapshots_are_cached() {
     let fixture = Fixture::new(10);
     fixture.full_policy();
     let hidden = Arc::new(Mutex::new(true));
-    let (hides, cache) = (Arc::clone(&hidden), Arc::clone(&fixture.ctx.cache));
+    let hides = Arc::clone(&hidden);
+    let cache = Arc::clone(&fixture.ctx.cache);
     fixture.server.after_write(move |write, objects| {
         if !*hides.lock().unwrap() || !write.path.starts_with(SNAPSHOTS) {
             return;

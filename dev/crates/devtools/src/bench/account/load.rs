@@ -46,7 +46,8 @@ pub async fn change_one_in_each(cluster: &Cluster, usage: &Usage, growth: i64) -
 /// Sets every Backup of one namespace to `SIZE + growth` bytes and returns the API writes per change.
 pub async fn change_many_in_one(cluster: &Cluster, usage: &Usage, growth: i64) -> Result<f64> {
     let before = cluster.writes().await?;
-    let (namespace, each) = (Cluster::namespace(0), cluster.each());
+    let namespace = Cluster::namespace(0);
+    let each = cluster.each();
     let work = (0..each).map(|n| cluster.resize(&namespace, n * cluster.namespaces, SIZE + growth));
     run_all(work, "Backups changed", each).await?;
     let size = each as i64 * (SIZE + growth);
@@ -198,12 +199,10 @@ pub async fn measure_conflicts(
     time: Duration,
     run: usize,
 ) -> Result<usize> {
-    let (end, conflicts, other, created) = (
-        AtomicBool::new(false),
-        AtomicUsize::new(0),
-        AtomicUsize::new(0),
-        AtomicUsize::new(0),
-    );
+    let end = AtomicBool::new(false);
+    let conflicts = AtomicUsize::new(0);
+    let other = AtomicUsize::new(0);
+    let created = AtomicUsize::new(0);
     let seen = |answer: Result<(), kube::Error>| match answer {
         Ok(()) => _ = created.fetch_add(1, Ordering::Relaxed),
         Err(kube::Error::Api(status)) if status.code == 409 => _ = conflicts.fetch_add(1, Ordering::Relaxed),

@@ -34,7 +34,8 @@ pub struct Operator {
 impl Operator {
     /// Starts the operator with quota enforcement.
     pub fn start(args: &Launch) -> Result<Self> {
-        let (http, https) = (free_port()?, free_port()?);
+        let http = free_port()?;
+        let https = free_port()?;
         let program = &args.program;
         let log = std::fs::File::options()
             .create(true)

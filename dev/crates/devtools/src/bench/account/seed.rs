@@ -126,12 +126,14 @@ pub async fn artifacts(cluster: &Cluster, etcd: &Etcd, mut model: Artifact) -> R
         .context("the Artifact names no Backup")?;
     let n = backup.name.trim_start_matches("backup-").parse()?;
     model.metadata.uid = Some(uid('a', n));
-    let (template, directory) = (Template::new(model, &values(n).1)?, artifact_directory());
+    let template = Template::new(model, &values(n).1)?;
+    let directory = artifact_directory();
     delete_ledger(cluster, etcd).await?;
     let all = (0..cluster.backups).map(values);
     etcd.put_all(all.map(|(name, values)| (format!("{directory}/{name}"), template.fill(&values))))
         .await?;
-    let (api, last) = (Api::<Artifact>::all(cluster.client.clone()), cluster.backups - 1);
+    let api = Api::<Artifact>::all(cluster.client.clone());
+    let last = cluster.backups - 1;
     wait_for("the API server to cache the Artifacts", TIMEOUT, async || {
         let cached = api.get_with(&values(last).0, &GetParams::any()).await;
         Ok(cached.is_ok_and(|artifact| artifact.uid() == Some(uid('a', last))))

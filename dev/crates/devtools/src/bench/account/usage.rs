@@ -48,7 +48,8 @@ impl Usage {
     fn observe(&self, quota: ResourceQuota) {
         let used = quota.status.and_then(|status| status.used).unwrap_or_default();
         let value = |key: &str| used.get(key).map(|value| value.0.clone());
-        let (size, count) = (value(names::QUOTA_SIZE), value(names::QUOTA_COUNT));
+        let size = value(names::QUOTA_SIZE);
+        let count = value(names::QUOTA_COUNT);
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let published = all
             .entry(quota.metadata.namespace.unwrap_or_default())

@@ -12,7 +12,8 @@ const RANDOM: &str = "/dev/urandom";
 
 /// Writes `count` files of up to 4 KiB, 100 per directory.
 pub fn write_small(root: &Path, count: u32) -> Result<()> {
-    let (mut random, mut buffer) = (File::open(RANDOM)?, [0; 4096]);
+    let mut random = File::open(RANDOM)?;
+    let mut buffer = [0; 4096];
     for number in 0..count as usize {
         let directory = root.join(format!("{:04}", number / 100));
         if number % 100 == 0 {
@@ -52,8 +53,10 @@ mod tests {
 
     #[test]
     fn comparison_detects_a_missing_file_and_a_changed_byte() -> Result<()> {
-        let (source, restored) = (tempfile::tempdir()?, tempfile::tempdir()?);
-        let (source, restored) = (source.path(), restored.path());
+        let source = tempfile::tempdir()?;
+        let restored = tempfile::tempdir()?;
+        let source = source.path();
+        let restored = restored.path();
         write_small(source, 1)?;
         fs::create_dir(restored.join("0000"))?;
         assert!(compare(source, restored).is_err());

@@ -25,7 +25,8 @@ pub fn measure(commands: Vec<Command>) -> Result<Usage> {
         fs::exists("/proc/thread-self/children")?,
         "cannot measure child processes: the kernel lacks CONFIG_PROC_CHILDREN"
     );
-    let (started, mut mebibytes) = (Instant::now(), 0.0_f64);
+    let started = Instant::now();
+    let mut mebibytes = 0.0_f64;
     for mut command in commands {
         let program = command.get_program().display().to_string();
         command

@@ -85,7 +85,8 @@ impl<'a> Repository<'a> {
     /// Runs an operation. Fails if the client fails or the restored files differ from the source.
     pub fn measure(&mut self, operation: Operation) -> Result<Usage> {
         let home = TempDir::new_in(&self.setup.directory)?;
-        let (home, target) = (home.path(), home.path().join("target"));
+        let target = home.path().join("target");
+        let home = home.path();
         fs::create_dir(&target)?;
         let usage = match (self.client, self.setup.engine) {
             (Client::Mover, _) => self.run_mover(home, self.mover_operation(operation, &target)),
@@ -183,7 +184,8 @@ impl<'a> Repository<'a> {
             kopia.args(["--no-progress", "--no-auto-maintenance", "--disable-file-logging"]);
             kopia
         };
-        let (mut connect, mut transfer) = (kopia(), kopia());
+        let mut connect = kopia();
+        let mut transfer = kopia();
         connect.args(["repository", "connect"]);
         match &self.setup.s3 {
             Some(server) => connect

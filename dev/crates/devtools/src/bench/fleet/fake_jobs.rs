@@ -14,11 +14,9 @@ use serde_json::json;
 
 /// Gives the Job a pod that reports a successful backup, and marks the Job as complete.
 pub async fn complete(lab: &Lab, job: &Job) -> Result<()> {
-    let (namespace, name, now) = (
-        job.namespace().unwrap_or_default(),
-        job.name_any(),
-        Timestamp::now(),
-    );
+    let namespace = job.namespace().unwrap_or_default();
+    let name = job.name_any();
+    let now = Timestamp::now();
     let mut pod = serde_json::to_value(&job.spec.as_ref().context("the Job has no spec")?.template)?;
     pod["metadata"]["name"] = json!(name);
     pod["metadata"]["ownerReferences"] = json!([job.controller_owner_ref(&())]);

@@ -89,7 +89,8 @@ pub async fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> 
         sizes: &args.snapshots,
     };
     benchmark.stop_operator().await?;
-    let (mut stored, deletions_per_run) = (0, MIN_DELETIONS.div_ceil(harness.runs));
+    let mut stored = 0;
+    let deletions_per_run = MIN_DELETIONS.div_ceil(harness.runs);
     for &size in &args.snapshots {
         benchmark.grow(stored, size, args.tenants).await?;
         stored = size;
@@ -179,7 +180,8 @@ impl Benchmark<'_> {
             return Ok(());
         }
 
-        let (limits, smallest) = (self.limits, self.sizes[0]);
+        let limits = self.limits;
+        let smallest = self.sizes[0];
         let [_, baseline, _] = self
             .report
             .metric(&metric(DELETE, smallest))
@@ -200,7 +202,8 @@ impl Benchmark<'_> {
             .goal(Goal::AtMost(limits.delete_cluster_wide_lists));
 
         // The operator has nothing to do during the raw LIST, which therefore counts as idle time.
-        let (mut recording, idle_since) = (self.installation.record()?, Instant::now());
+        let mut recording = self.installation.record()?;
+        let idle_since = Instant::now();
         let raw = measure::raw_list(
             &self.installation.lab.client,
             &format!("/apis/{}/snapshots", names::API_VERSION),
@@ -249,7 +252,8 @@ impl Benchmark<'_> {
             .seeded("binned", "Retain", 2 * runs + 1)
             .await?;
         // The last Snapshot stays, so that no entry is held as the last of its source.
-        let (first, second) = (&members[..runs], &members[runs..2 * runs]);
+        let first = &members[..runs];
+        let second = &members[runs..2 * runs];
         self.installation.start_operator(size).await?;
         for member in first {
             let seconds = self.delete(member).await?;

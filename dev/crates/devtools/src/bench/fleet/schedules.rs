@@ -126,7 +126,8 @@ pub async fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> 
 
 impl Benchmark<'_> {
     async fn measure(&self, limits: &Limits, args: &Args, report: &mut Report, step: &Step) -> Result<()> {
-        let (lab, count) = (&self.installation.lab, args.schedules);
+        let lab = &self.installation.lab;
+        let count = args.schedules;
         let due = self.schedule_all().await?;
         step.note(format!("due at {due}"));
         let wait = Duration::try_from(due.duration_since(Timestamp::now())).unwrap_or_default();
@@ -266,8 +267,10 @@ async fn run_jobs(lab: &Lab, count: usize, released: watch::Receiver<bool>, step
     let mut events = watcher(Api::<Job>::all(lab.client.clone()), config)
         .applied_objects()
         .boxed();
-    let (mut jobs, mut tasks) = (Jobs::default(), JoinSet::<Result<()>>::new());
-    let (mut running, mut recorded) = (BTreeSet::new(), BTreeSet::new());
+    let mut jobs = Jobs::default();
+    let mut tasks = JoinSet::<Result<()>>::new();
+    let mut running = BTreeSet::new();
+    let mut recorded = BTreeSet::new();
     while recorded.len() < count {
         let job = tokio::select! {
             job = events.try_next() => job?.context("the watch of Jobs ended")?,
@@ -293,7 +296,8 @@ async fn run_jobs(lab: &Lab, count: usize, released: watch::Receiver<bool>, step
         } else if running.insert(job.uid()) {
             jobs.started.push(job.namespace().unwrap_or_default());
             jobs.peak = jobs.peak.max(running.len());
-            let (lab, mut released) = (lab.clone(), released.clone());
+            let lab = lab.clone();
+            let mut released = released.clone();
             tasks.spawn(async move {
                 tokio::time::sleep(JOB_DURATION).await;
                 released.wait_for(|released| *released).await?;

@@ -55,10 +55,8 @@ impl Application {
 impl Tenants {
     /// Creates the namespaces and takes the real backup.
     pub async fn create(installation: &Installation<'_>, count: usize) -> Result<Self> {
-        let (lab, step) = (
-            &installation.lab,
-            Step::start(format!("creating {count} repositories")),
-        );
+        let lab = &installation.lab;
+        let step = Step::start(format!("creating {count} repositories"));
         let all: Vec<_> = stream::iter(0..count)
             .map(|_| Box::pin(tenant(lab)))
             .buffered(10)
@@ -130,7 +128,8 @@ impl Tenants {
     /// The variables of an application's Snapshot that is `age` days old.
     fn values(&self, application: Application, age: usize) -> [String; 9] {
         let (tenant, unique_id) = &self.all[application.tenant];
-        let (name, number) = (application.name(), application.number);
+        let name = application.name();
+        let number = application.number;
         let date = self.date - (age as i64).days();
         let uid = |kind: u8, age: usize| format!("{number:08x}-{age:04x}-4000-8000-{kind:012x}");
         [

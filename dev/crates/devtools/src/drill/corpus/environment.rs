@@ -29,7 +29,8 @@ pub struct Environment<'a> {
 
 impl<'a> Environment<'a> {
     pub fn start(context: &'a Context, site: &Site<'_>, setups: &[Setup]) -> Result<Self> {
-        let (plain, tls) = (S3::start(context, false)?, S3::start(context, true)?);
+        let plain = S3::start(context, false)?;
+        let tls = S3::start(context, true)?;
         plain.expose(site)?;
         tls.expose(site)?;
         let selectors = setups
@@ -52,17 +53,16 @@ impl<'a> Environment<'a> {
     pub fn substitute(&self, setup: &Setup) -> Result<Vec<Value>> {
         let mut namespaces = setup.namespaces();
         namespaces.insert(deploy::NAMESPACE.to_owned());
-        let (mut provided, mut manifests) = (secrets(setup), setup.objects.clone());
+        let mut provided = secrets(setup);
+        let mut manifests = setup.objects.clone();
         for object in &mut manifests {
             visit(object, &mut |key, value| {
                 if ["storageClassName", "volumeSnapshotClassName"].contains(&key) && value.is_string() {
                     *value = json!(CLASS);
                 }
             });
-            let (name, exists) = (
-                name(object).to_owned(),
-                object["spec"]["create"]["enabled"] != true,
-            );
+            let name = name(object).to_owned();
+            let exists = object["spec"]["create"]["enabled"] != true;
             for (path, exists) in [("/spec/backend/s3", exists), ("/spec/destination/s3", false)] {
                 if let Some(bucket) = object.pointer_mut(path) {
                     provided.extend(self.bucket(&name, bucket, exists, &namespaces)?);
@@ -139,7 +139,9 @@ impl<'a> Environment<'a> {
 
 /// Creates each Secret where its references point, and where Jobs run without credential projection.
 fn secrets(setup: &Setup) -> Vec<Value> {
-    let (mut names, mut keys, mut namespaces) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut keys = BTreeSet::new();
+    let mut namespaces = BTreeSet::new();
     for object in &setup.objects {
         let runs_jobs = !["ClusterRepository", "SnapshotSchedule"].contains(&text(&object["kind"]));
         if runs_jobs && object["spec"]["credentialProjection"]["enabled"] != true {

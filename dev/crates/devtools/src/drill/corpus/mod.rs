@@ -167,7 +167,8 @@ fn exercise(site: &Site<'_>, environment: &Environment<'_>, setup: &Setup) -> Re
         round_trip(site, setup, policy).with_context(|| address(policy))?;
     }
     for replication in setup.of_kind("RepositoryReplication") {
-        let (ns, object) = (namespace(replication), address(replication));
+        let ns = namespace(replication);
+        let object = address(replication);
         site.request(ns, &object, names::RUN_REQUESTED)?;
         site.wait_phase(ns, &object, "Succeeded")?;
     }
@@ -188,10 +189,8 @@ fn exercise(site: &Site<'_>, environment: &Environment<'_>, setup: &Setup) -> Re
 
 fn round_trip(site: &Site<'_>, setup: &Setup, policy: &Value) -> Result<()> {
     const CHECKSUMS: &str = "cd /data; find . -type f | sort | xargs sha256sum";
-    let (ns, pvc) = (
-        namespace(policy),
-        text(&policy["spec"]["sources"][0]["pvc"]["name"]),
-    );
+    let ns = namespace(policy);
+    let pvc = text(&policy["spec"]["sources"][0]["pvc"]["name"]);
     site.apply(&workload::source(setup, policy, pvc))?;
     site.wait_phase(ns, &format!("pod/{pvc}"), "Running")?;
     let write =
@@ -203,10 +202,8 @@ fn round_trip(site: &Site<'_>, setup: &Setup, policy: &Value) -> Result<()> {
     if verification.is_object() {
         site.request(ns, &address(policy), names::RUN_REQUESTED)?;
     }
-    let (restore, restored) = (
-        populator(site, setup, policy)?,
-        format!("{}-restored", name(policy)),
-    );
+    let restore = populator(site, setup, policy)?;
+    let restored = format!("{}-restored", name(policy));
     site.apply(&workload::restored(&restore, &restored))?;
     site.wait_phase(ns, &address(&restore), "Completed")?;
     site.wait_phase(ns, &format!("pod/{restored}"), "Running")?;

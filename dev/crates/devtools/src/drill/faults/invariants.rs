@@ -36,7 +36,8 @@ pub fn check(workload: &mut Workload<'_>) -> Result<()> {
 
 /// Checks each repository and reads every backup with the engine's CLI. Returns all stored snapshot IDs.
 fn data_is_intact(workload: &Workload<'_>) -> Result<BTreeSet<String>> {
-    let (snapshots, mut stored) = (workload.list("kopiasnap")?, BTreeSet::new());
+    let snapshots = workload.list("kopiasnap")?;
+    let mut stored = BTreeSet::new();
     for bucket in REPOSITORIES {
         let repository = Repository::open(workload.env.context, &workload.env.storage, bucket)?;
         repository.check()?;
@@ -62,7 +63,8 @@ fn data_is_intact(workload: &Workload<'_>) -> Result<BTreeSet<String>> {
 /// Compares the ResourceQuota with `count` snapshots of 1 MiB. Only the repeated snapshot of a Job that lost its result
 /// shares its data within a source.
 fn usage_matches(workload: &Workload<'_>, count: usize) -> Result<()> {
-    let (site, namespace) = (&workload.env.site, &workload.namespace);
+    let site = &workload.env.site;
+    let namespace = &workload.namespace;
     let mut next_scan = Instant::now() + MINUTE / 4;
     eventually("quota usage equals a recount", || {
         // Only a scan finds the snapshot of a Job that lost its result
@@ -91,7 +93,8 @@ fn usage_matches(workload: &Workload<'_>, count: usize) -> Result<()> {
 fn nothing_leaked(workload: &Workload<'_>) -> Result<()> {
     let objects = workload.list("jobs,pods,pvc,secrets,configmaps,kopiasnap,kopiarepo")?;
     let is_expected = |object: &Value| {
-        let (metadata, status) = (&object["metadata"], &object["status"]);
+        let metadata = &object["metadata"];
+        let status = &object["status"];
         match text(&object["kind"]) {
             "Job" => {
                 object["spec"]["ttlSecondsAfterFinished"].is_number()
@@ -126,7 +129,8 @@ pub fn everything_restores(workload: &Workload<'_>) -> Result<()> {
 /// may interrupt earlier minutes.
 pub fn quiet_minute(env: &Environment<'_>) -> Result<()> {
     eventually("the operator writes only Leases for a minute", || {
-        let (mut recording, started) = (Recording::start(&env.audit)?, Instant::now());
+        let mut recording = Recording::start(&env.audit)?;
+        let started = Instant::now();
         while started.elapsed() < MINUTE {
             std::thread::sleep(Duration::from_secs(1));
             let write = recording.requests()?.iter().find(|request| {

@@ -156,7 +156,8 @@ impl<'a> Run<'a> {
 
     fn round(&mut self, fault: Fault) {
         print_line(format!("== {fault:?}"));
-        let (workload, started) = (&mut self.workload, Instant::now());
+        let workload = &mut self.workload;
+        let started = Instant::now();
         let injected = workload
             .start_round()
             .map(|round| (round, fault.inject(workload)));

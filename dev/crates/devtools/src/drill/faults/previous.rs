@@ -27,7 +27,8 @@ pub fn unavailable(workspace: &Path) -> Option<&'static str> {
 pub fn install(context: &Context, site: &Site<'_>) -> Result<()> {
     // Outside the checkout, so that cargo does not read the present configuration.
     let export = tempfile::tempdir()?;
-    let (source, archive) = (export.path(), export.path().join("source.tar"));
+    let source = export.path();
+    let archive = export.path().join("source.tar");
     let mut git = sh::cmd("git", ["archive", COMMIT, "--output"]);
     sh::run(
         "export the earlier release",

@@ -69,7 +69,8 @@ impl Proxy {
     /// Starts forwarding to `server` and returns the proxy's loopback address.
     pub fn listen(&self, server: SocketAddr) -> io::Result<SocketAddr> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
-        let (address, proxy) = (listener.local_addr()?, self.clone());
+        let address = listener.local_addr()?;
+        let proxy = self.clone();
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let proxy = proxy.clone();

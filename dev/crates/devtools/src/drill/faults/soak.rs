@@ -24,7 +24,9 @@ pub(in crate::drill) fn run(context: &Context, seed: u64, minutes: u64, keep: bo
     let upgrade = can_upgrade(context);
     let env = Environment::start(context, upgrade, keep)?;
     let mut run = Run::start(&env, upgrade)?;
-    let (started, mut memory, mut descriptors) = (Instant::now(), Vec::new(), Vec::new());
+    let started = Instant::now();
+    let mut memory = Vec::new();
+    let mut descriptors = Vec::new();
     // The stage injects every fault, however slow the machine is.
     let min_rounds = if minutes < STAGE_MINUTES {
         3
@@ -71,7 +73,8 @@ fn sequence(seed: u64) -> impl Iterator<Item = Fault> {
 
 /// Anonymous resident memory in MiB, and open file descriptors. Takes the maximum of the replicas, as the leader changes.
 fn sample(env: &Environment<'_>) -> Result<(f64, f64)> {
-    let (mut memory, mut descriptors) = (0.0_f64, 0);
+    let mut memory = 0.0_f64;
+    let mut descriptors = 0;
     for process in env.operators()? {
         memory = memory.max(proc_mebibytes(
             &format!("/proc/{}/status", process.pid),

@@ -100,7 +100,8 @@ impl<'a> Workload<'a> {
 
     /// Starts a round and returns once all its Jobs are running. They cannot finish until the proxy's mode changes.
     pub fn start_round(&mut self) -> Result<Round> {
-        let (writing, deleting) = (ACTIVE[self.rounds % 2], ACTIVE[(self.rounds + 1) % 2]);
+        let writing = ACTIVE[self.rounds % 2];
+        let deleting = ACTIVE[(self.rounds + 1) % 2];
         self.rounds += 1;
         print_line(format!(
             "backing up to {writing}, deleting from {deleting}, restoring from both"
@@ -119,7 +120,8 @@ impl<'a> Workload<'a> {
         self.approved.extend(ids);
         self.backups.retain(|name, _| !wave.contains(name));
         eventually("backups, restores and the deletion are in flight", || {
-            let (pods, stalled) = (self.movers()?, proxy.affected());
+            let pods = self.movers()?;
+            let stalled = proxy.affected();
             let running: Vec<&str> = pods.iter().map(name).collect();
             let has = |bucket: &str, write| {
                 stalled
@@ -244,7 +246,8 @@ impl<'a> Workload<'a> {
 
     /// Compares the restored data with the source, and deletes the Restores and their PVCs even after a failure.
     pub fn finish_restores(&self, snapshots: &[String]) -> Result<()> {
-        let (site, mut result) = (&self.env.site, Ok(()));
+        let site = &self.env.site;
+        let mut result = Ok(());
         for snapshot in snapshots {
             let name = format!("from-{snapshot}");
             let completed = site.wait_phase(&self.namespace, &format!("kopiarestore/{name}"), "Completed");

@@ -20,7 +20,8 @@ fn section_rows(page: &str, title: &str) -> Vec<Vec<String>> {
 fn plain(cell: &str) -> String {
     let mut text = cell.replace("**", "");
     while let Some((before, rest)) = text.split_once("](") {
-        let (word, after) = (before.rsplit_once('['), rest.split_once(')'));
+        let word = before.rsplit_once('[');
+        let after = rest.split_once(')');
         let ((start, word), (_, after)) = word.zip(after).expect("a link");
         text = format!("{start}{word}{after}");
     }

@@ -221,7 +221,8 @@ async fn write_off_requires_the_verb_and_the_callers_name() -> Result<()> {
             let response = accountant.patch_status("Artifact", &kept, wrong).await;
             rejected(description, response, &[&accountant.name, "nothing else may change"])?;
         }
-        let (from, to) = (status("Attributed", "ReferencedByBackup"), written_off(&accountant));
+        let from = status("Attributed", "ReferencedByBackup");
+        let to = written_off(&accountant);
         let response = fixture.change_status(&accountant, "Artifact", &live, &from, &to).await?;
         rejected("an Artifact with a Backup", response, &["it is Attributed"])?;
         let released = json!({ "state": "Released", "reason": "PurgeConfirmed" });

@@ -34,7 +34,8 @@ fn on_namespace_delete(policy: &str) -> Value {
 #[tokio::test]
 async fn prune_annotations_require_the_prune_verb() -> Result<()> {
     with("stamp", async |fixture| {
-        let (editor, admin) = (&fixture.editor, &fixture.admin);
+        let editor = &fixture.editor;
+        let admin = &fixture.admin;
         let command = format!(
             "kubectl auth can-i prune snapshots.{}/{NAME} -n {}",
             names::GROUP,
@@ -96,7 +97,8 @@ async fn prune_annotations_require_the_prune_verb() -> Result<()> {
 #[tokio::test]
 async fn approving_and_weakening_require_the_acknowledge_verb() -> Result<()> {
     with("release", async |fixture| {
-        let (editor, ns) = (&fixture.editor, fixture.namespace.as_str());
+        let editor = &fixture.editor;
+        let ns = fixture.namespace.as_str();
         for (kind, name) in [("Repository", NAME), ("ClusterRepository", ns)] {
             let command = match kind {
                 "Repository" => format!("can-i acknowledge repositories.{}/{name} -n {ns}", names::GROUP),
@@ -340,7 +342,8 @@ async fn approver_role_grants_acknowledge() -> Result<()> {
 async fn deleting_a_strict_repository_requires_the_acknowledge_verb() -> Result<()> {
     with("strict", async |fixture| {
         let editor = &fixture.editor;
-        let (repositories, dry_run) = (editor.api("Repository"), DeleteParams::default().dry_run());
+        let repositories = editor.api("Repository");
+        let dry_run = DeleteParams::default().dry_run();
         for strict in [threshold(json!(3)), window(json!("200h"))] {
             let deletion = repositories.delete(NAME, &dry_run).await;
             deletion.context("deleting a repository with the default settings")?;
@@ -371,7 +374,9 @@ async fn deleting_a_strict_repository_requires_the_acknowledge_verb() -> Result<
 #[tokio::test]
 async fn deletion_status_cannot_be_forged() -> Result<()> {
     with("records", async |fixture| {
-        let (editor, operator, ns) = (&fixture.editor, &fixture.operator, fixture.namespace.as_str());
+        let editor = &fixture.editor;
+        let operator = &fixture.operator;
+        let ns = fixture.namespace.as_str();
         let held = json!({ "deletionProtection": { "latestHeldDeletionAt": THEN } });
         let record = json!({ "deletionProtection": { "acknowledgement": {
             "value": THEN, "maxDeletionTimestamp": THEN, "seenAt": THEN } } });
@@ -443,7 +448,8 @@ async fn deletion_status_cannot_be_forged() -> Result<()> {
 #[tokio::test]
 async fn only_the_operator_manages_delete_jobs() -> Result<()> {
     with("jobs", async |fixture| {
-        let (editor, operator) = (&fixture.editor, &fixture.operator);
+        let editor = &fixture.editor;
+        let operator = &fixture.operator;
         for user in [editor, &fixture.admin] {
             let response = user.create(batch_job("forged")).await;
             rejected(
@@ -496,7 +502,8 @@ async fn only_the_operator_manages_delete_jobs() -> Result<()> {
 #[tokio::test]
 async fn unprotected_edits_and_deletions_are_allowed() -> Result<()> {
     with("rest", async |fixture| {
-        let (editor, ns) = (&fixture.editor, fixture.namespace.as_str());
+        let editor = &fixture.editor;
+        let ns = fixture.namespace.as_str();
         for (kind, name) in [("Repository", NAME), ("ClusterRepository", ns), ("Snapshot", NAME)] {
             let meta = json!({ "metadata": { "labels": { "team": "a" }, "annotations": { "example.org/note": "b" },
                 "finalizers": [FINALIZER, "holdfast.test/two"] } });
@@ -573,7 +580,8 @@ async fn policy_expressions_pass_type_checking() -> Result<()> {
 #[tokio::test]
 async fn policy_editor_cannot_allow_privileged_movers() -> Result<()> {
     with("agrees", async |fixture| {
-        let (editor, ns) = (&fixture.editor, fixture.namespace.as_str());
+        let editor = &fixture.editor;
+        let ns = fixture.namespace.as_str();
         let asks = json!({ "spec": { "mover": { "privilegedMode": true } } });
         allowed(
             "requesting privilegedMode",
@@ -605,10 +613,12 @@ async fn policy_editor_cannot_allow_privileged_movers() -> Result<()> {
 #[tokio::test]
 async fn cluster_repository_secrets_require_get() -> Result<()> {
     with("reference", async |fixture| {
-let (editor, ns) = (fixture.editor.dry(), &fixture.namespace);
+let editor = fixture.editor.dry();
+let ns = &fixture.namespace;
 let password = |reference: Value| json!({ "encryption": { "passwordSecretRef": reference } });
 let keys = |reference: Value| json!({ "backend": { "s3": { "bucket": "b", "auth": { "secretRef": reference } } } });
-let (local, remote) = (json!({ "name": "x" }), json!({ "name": "x", "namespace": "vault" }));
+let local = json!({ "name": "x" });
+let remote = json!({ "name": "x", "namespace": "vault" });
 for (spec, namespace) in [(password(local.clone()), names::OPERATOR_NAMESPACE), (password(remote.clone()), "vault"), (keys(local.clone()), ns.as_str()), (keys(remote), "vault")] {
 let response = editor.create(fixture.repository("ClusterRepository", "new", &spec)).await;
 rejected("an unreadable Secret", response, &[&format!("Secret {namespace}/x"), "verb get"])?;

@@ -11,7 +11,8 @@ use serde_json::json;
 async fn replication_needs_update_on_its_source() -> Result<()> {
     const KIND: &str = "RepositoryReplication";
     with("replicate", async |fixture| {
-        let (ns, user) = (&fixture.namespace, fixture.user_without_roles("copier").await?);
+        let ns = &fixture.namespace;
+        let user = fixture.user_without_roles("copier").await?;
         let rules = json!([
             { "apiGroups": [names::GROUP], "resources": ["repositoryreplications"], "verbs": ["*"] },
             { "apiGroups": [names::GROUP], "resources": ["repositories", "clusterrepositories"],
@@ -65,7 +66,8 @@ async fn replication_needs_update_on_its_source() -> Result<()> {
 #[tokio::test]
 async fn web_ui_is_confined() -> Result<()> {
     with("web-ui", async |fixture| {
-        let (operator, admin) = (&fixture.operator, &fixture.admin);
+        let operator = &fixture.operator;
+        let admin = &fixture.admin;
         for kind in ["Repository", "ClusterRepository"] {
             let repository = fixture.repository(kind, "ui", &json!({ "engine": "Kopia", "server": {} }));
             rejected(

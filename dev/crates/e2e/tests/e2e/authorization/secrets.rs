@@ -33,7 +33,8 @@ async fn delete(user: &User, name: &str) -> Response {
 #[tokio::test]
 async fn operator_writes_only_projected_secrets() -> Result<()> {
     with("secrets", async |fixture| {
-        let (operator, admin) = (&fixture.operator, &fixture.admin);
+        let operator = &fixture.operator;
+        let admin = &fixture.admin;
         // The policy is installed only with credential projection.
         let existing = admin
             .api("ValidatingAdmissionPolicyBinding")
@@ -52,7 +53,8 @@ async fn operator_writes_only_projected_secrets() -> Result<()> {
         let name = |description: &str| format!("{description} Secret {ns}/");
         for (managed, scoped) in [(false, false), (true, false), (false, true)] {
             let description = format!("managed: {managed}, scoped: {scoped}");
-            let (mine, theirs) = (secret("mine", managed, scoped), secret("theirs", managed, scoped));
+            let mine = secret("mine", managed, scoped);
+            let theirs = secret("theirs", managed, scoped);
             rejected(
                 &description,
                 operator.create(mine).await,

@@ -22,7 +22,8 @@ async fn tenant_cannot_forge_mover_jobs_or_pods() -> Result<()> {
     with("forge", async |fixture| {
         let tenant = user_with(fixture, "edit").await?;
         for op in [names::OP_BACKUP, names::OP_MAINTENANCE, names::OP_LIST] {
-            let (mut on_job, mut on_template) = (job("forged"), job("forged"));
+            let mut on_job = job("forged");
+            let mut on_template = job("forged");
             on_job["metadata"]["labels"][names::OP_LABEL] = json!(op);
             on_template["spec"]["template"]["metadata"]["labels"][names::OP_LABEL] = json!(op);
             for forged in [on_job, on_template] {
@@ -91,7 +92,8 @@ async fn tenant_cannot_postpone_the_deadline_of_a_pin_job() -> Result<()> {
 #[tokio::test]
 async fn operator_can_create_only_confined_jobs() -> Result<()> {
     with("confined", async |fixture| {
-        let (operator, valid) = (fixture.operator.dry(), fixture.mover_job("mover").await?);
+        let operator = fixture.operator.dry();
+        let valid = fixture.mover_job("mover").await?;
         allowed("a mover", operator.create(valid.clone()).await)?;
         let create = async |parent: &str, field: &str, value: &Value| {
             let mut job = valid.clone();
@@ -99,7 +101,8 @@ async fn operator_can_create_only_confined_jobs() -> Result<()> {
             pod.pointer_mut(parent).expect("a valid path")[field] = value.clone();
             operator.create(job).await
         };
-        let (container, context) = ("/containers/0", "/containers/0/securityContext");
+        let container = "/containers/0";
+        let context = "/containers/0/securityContext";
         let privileges = [
             (context, "runAsUser", json!(0)),
             (context, "runAsNonRoot", json!(false)),

@@ -13,7 +13,8 @@ async fn two_commands_protect_an_application() -> Result<()> {
     };
     let namespace = format!("first-use-{}", suffix());
     let scenario = Scenario { lab, namespace };
-    let (lab, ns) = (&scenario.lab, &scenario.namespace);
+    let lab = &scenario.lab;
+    let ns = &scenario.namespace;
     let kubectl = async |arguments: &str| {
         shell(
             lab,

@@ -79,7 +79,8 @@ async fn jobs_of(scenario: &Scenario, uid: &str) -> Result<Vec<Job>> {
 
 /// Writes the output of `command` to a file on the source PVC.
 async fn more_data(scenario: &Scenario, command: &str) -> Result<()> {
-    let (ns, image) = (&scenario.namespace, &scenario.lab.tools_image);
+    let ns = &scenario.namespace;
+    let image = &scenario.lab.tools_image;
     let script = format!("{command} > /volumes/{DATA_PVC}/more");
     let job = objects::shell_job(
         ns,

@@ -15,7 +15,8 @@ pub const COPY_PVC: &str = "off-site";
 
 /// Copies the repository to `backend`. Only Kopia repositories can be replicated, so the files are copied otherwise.
 pub async fn copy_repository(scenario: &Scenario, backend: &Value) -> Result<()> {
-    let (lab, ns) = (&scenario.lab, &scenario.namespace);
+    let lab = &scenario.lab;
+    let ns = &scenario.namespace;
     if objects::engine() != Engine::Kopia {
         let script = format!("cp -r /volumes/{VAULT_PVC}/* /volumes/{COPY_PVC}/");
         let pvcs = [VAULT_PVC, COPY_PVC].map(str::to_owned);
@@ -41,7 +42,8 @@ pub async fn copy_repository(scenario: &Scenario, backend: &Value) -> Result<()>
 #[tokio::test]
 async fn failover_keeps_the_snapshots_that_were_deleted_from_the_original() -> Result<()> {
     super::with("failover", None, async |scenario, watch| {
-        let (lab, ns) = (&scenario.lab, &scenario.namespace);
+        let lab = &scenario.lab;
+        let ns = &scenario.namespace;
         lab.create(objects::pvc(ns, COPY_PVC)).await?;
         tokio::try_join!(scenario.back_up("one", POLICY), scenario.back_up("two", POLICY))?;
         let backend = json!({ "filesystem": { "path": "/", "volume": { "pvc": { "name": COPY_PVC } } } });

@@ -69,8 +69,12 @@ async fn cascade_to_cluster_repository_is_opt_in() -> Result<()> {
     };
     let ns = &location.namespace;
     let id = suffix();
-    let (repository, vault, data) = (format!("all-{id}"), format!("vault-{id}"), format!("data-{id}"));
-    let (kept, few, many) = (format!("kept-{id}"), format!("few-{id}"), format!("many-{id}"));
+    let repository = format!("all-{id}");
+    let vault = format!("vault-{id}");
+    let data = format!("data-{id}");
+    let kept = format!("kept-{id}");
+    let few = format!("few-{id}");
+    let many = format!("many-{id}");
     for claim in [&vault, &data] {
         lab.create(objects::pvc(ns, claim)).await?;
     }

@@ -15,7 +15,8 @@ const MIB: u64 = 1 << 20;
 #[tokio::test]
 async fn restore_ignores_quota_and_held_deletions() -> Result<()> {
     with("over-its-quota", Some(2), async |scenario, _| {
-        let (lab, ns) = (&scenario.lab, scenario.namespace.as_str());
+        let lab = &scenario.lab;
+        let ns = scenario.namespace.as_str();
         cozystack::install(&lab.client).await?;
         cozystack::class(lab).await?;
         let original = content(lab, ns, DATA_PVC).await?;

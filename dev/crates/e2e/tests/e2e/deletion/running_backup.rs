@@ -35,7 +35,8 @@ async fn wait_running(scenario: &Scenario, uid: &str) -> Result<Job> {
 
 /// Runs a script with the source PVC mounted.
 async fn in_data(scenario: &Scenario, script: &str) -> Result<()> {
-    let (ns, image) = (&scenario.namespace, &scenario.lab.tools_image);
+    let ns = &scenario.namespace;
+    let image = &scenario.lab.tools_image;
     let job = objects::shell_job(
         ns,
         &format!("data-{}", suffix()),

@@ -36,7 +36,8 @@ mod serial {
         tenant.back_up("sized", SIZED, "control", 1 << 20).await?;
         tenant.until_used("1Mi", "2", TIMEOUT).await?;
 
-        let (stores, name) = (Api::<BackupStore>::all(lab.client.clone()), &tenant.namespace);
+        let stores = Api::<BackupStore>::all(lab.client.clone());
+        let name = &tenant.namespace;
         lab.create(json!({
                 "apiVersion": format!("{}/{}", names::LEDGER_GROUP, names::BACKUPS_VERSION),
                 "kind": "BackupStore", "metadata": { "name": name },

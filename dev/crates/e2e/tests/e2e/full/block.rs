@@ -48,11 +48,10 @@ impl Disks {
 
     /// Runs a script in PVC `data`, with the block volume `pvc` at `/dev/disk0`.
     async fn run(&self, pvc: &str, script: &str) -> Result<()> {
-        let (lab, name) = (&self.scenario.lab, format!("script-{}", scenario::suffix()));
-        let (script, mounted) = (
-            format!("cd /volumes/{DATA_PVC} && {script}"),
-            [DATA_PVC.to_owned()],
-        );
+        let lab = &self.scenario.lab;
+        let name = format!("script-{}", scenario::suffix());
+        let script = format!("cd /volumes/{DATA_PVC} && {script}");
+        let mounted = [DATA_PVC.to_owned()];
         let mut job = objects::shell_job(
             &self.scenario.namespace,
             &name,
@@ -112,7 +111,8 @@ impl Disks {
     }
 
     async fn assert_rejected(&self, name: &str, snapshot: &str, pvc: &str, text: &str) -> Result<()> {
-        let (lab, ns) = (&self.scenario.lab, &self.scenario.namespace);
+        let lab = &self.scenario.lab;
+        let ns = &self.scenario.namespace;
         lab.create(self.restore(name, snapshot, json!({ "pvcRef": { "name": pvc } })))
             .await?;
         let status = restores::ended(lab, ns, name).await?;
@@ -130,7 +130,8 @@ async fn every_copy_method_and_target_gives_the_same_bytes() -> Result<()> {
     let Some(disks) = Disks::start("block").await? else {
         return Ok(());
     };
-    let (lab, ns) = (&disks.scenario.lab, &disks.scenario.namespace);
+    let lab = &disks.scenario.lab;
+    let ns = &disks.scenario.namespace;
     disks.create_ext4().await?;
     for (name, method) in [("snapshot", "Snapshot"), ("clone", "Clone"), ("direct", "Direct")] {
         disks.policy(name, method, Value::Null).await?;
@@ -195,7 +196,8 @@ async fn device_that_only_root_can_open_needs_privileged_mode() -> Result<()> {
     let Some(disks) = Disks::start("block-root").await? else {
         return Ok(());
     };
-    let (lab, ns) = (&disks.scenario.lab, &disks.scenario.namespace);
+    let lab = &disks.scenario.lab;
+    let ns = &disks.scenario.namespace;
     let classes: Api<StorageClass> = Api::all(lab.client.clone());
     let mut class = classes.get(CLASS).await?;
     class.metadata = ObjectMeta {

@@ -221,7 +221,8 @@ impl Shared {
     }
 
     async fn set_execution(&self, execution: Value) -> Result<()> {
-        let (name, patch) = (&self.name, json!({ "spec": { "execution": execution } }));
+        let name = &self.name;
+        let patch = json!({ "spec": { "execution": execution } });
         run(
             &self.lab,
             &format!("kubectl patch clusterrepository {name} --type=merge -p '{patch}'"),
@@ -259,7 +260,9 @@ impl Shared {
     }
 
     async fn diagnose(&self) -> String {
-        let (name, a, b) = (&self.name, self.alice.ns(), self.bob.ns());
+        let name = &self.name;
+        let a = self.alice.ns();
+        let b = self.bob.ns();
         let kinds = "snapshots.kopiur.home-operations.com,restores.kopiur.home-operations.com";
         let status = "jsonpath={range .items[*]}{.metadata.name} {.status}{\"\\n\"}{end}";
         let line = format!(
@@ -276,7 +279,8 @@ impl Shared {
 
     /// Deletes the tenants' namespaces, waits until nothing of theirs is left, and deletes the repository.
     async fn end(&self) -> Result<()> {
-        let (lab, name) = (&self.lab, &self.name);
+        let lab = &self.lab;
+        let name = &self.name;
         tokio::try_join!(
             remove_namespace(lab, self.alice.ns()),
             remove_namespace(lab, self.bob.ns())
@@ -323,7 +327,8 @@ async fn with(name: &str, test: impl AsyncFnOnce(&Shared) -> Result<()>) -> Resu
 #[tokio::test]
 async fn restored_volume_is_handed_to_the_tenant() -> Result<()> {
     with("handover", async |shared| {
-        let (lab, alice) = (&shared.lab, &shared.alice);
+        let lab = &shared.lab;
+        let alice = &shared.alice;
         let selector = json!({ "matchLabels": { "app": "db" } });
         let hook = |script: &str| json!([{ "workloadExec": { "podSelector": selector, "command": ["sh", "-c", script] } }]);
         // The file exists only between the hooks, and only the application can read it.
@@ -347,7 +352,9 @@ async fn restored_volume_is_handed_to_the_tenant() -> Result<()> {
 #[tokio::test]
 async fn selected_paths_populator_pin_and_verification_work() -> Result<()> {
     with("daily", async |shared| {
-        let (lab, alice, bob) = (&shared.lab, &shared.alice, &shared.bob);
+        let lab = &shared.lab;
+        let alice = &shared.alice;
+        let bob = &shared.bob;
         tokio::try_join!(alice.back_up("one"), bob.back_up("one"))?;
         let restoring = async {
             let paths = |spec: &mut Value| spec["selection"] = json!({ "paths": ["notes"] });
@@ -404,7 +411,8 @@ async fn selected_paths_populator_pin_and_verification_work() -> Result<()> {
 #[tokio::test]
 async fn unsupported_requests_name_the_alternative() -> Result<()> {
     with("rejected", async |shared| {
-        let (alice, bob) = (&shared.alice, &shared.bob);
+        let alice = &shared.alice;
+        let bob = &shared.bob;
         bob.patch(
             "snapshotpolicy disk",
             json!({ "spec": { "copyMethod": "Direct" } }),
@@ -454,7 +462,9 @@ async fn unsupported_requests_name_the_alternative() -> Result<()> {
 #[tokio::test]
 async fn switching_keeps_history_and_a_deleted_namespace_leaks_nothing() -> Result<()> {
     with("switch", async |shared| {
-        let (lab, alice, bob) = (&shared.lab, &shared.alice, &shared.bob);
+        let lab = &shared.lab;
+        let alice = &shared.alice;
+        let bob = &shared.bob;
         shared.set_execution(json!(null)).await?;
         let projection = json!({ "spec": { "credentialProjection": { "enabled": true } } });
         alice.patch("snapshotpolicy disk", projection).await?;
@@ -515,7 +525,10 @@ async fn switching_keeps_history_and_a_deleted_namespace_leaks_nothing() -> Resu
 #[tokio::test]
 async fn tenant_reaches_neither_keys_nor_other_data_nor_extra_storage() -> Result<()> {
     with("attack", async |shared| {
-        let (lab, name, mallory, bob) = (&shared.lab, &shared.name, &shared.alice, &shared.bob);
+        let lab = &shared.lab;
+        let name = &shared.name;
+        let mallory = &shared.alice;
+        let bob = &shared.bob;
         let ns = mallory.ns();
         let links = "ln -s /proc/self/environ env; ln -s / root";
         mallory

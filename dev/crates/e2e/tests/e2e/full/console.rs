@@ -185,10 +185,8 @@ impl Browser {
 /// Backs up twice, and finds, downloads and restores a file of the first backup.
 async fn rescue_a_file(browser: &Browser, scenario: &Scenario, home: &str, downloads: &Path) -> Result<()> {
     let on_volume = |script| pods::run_on_pvc(&scenario.lab, &scenario.namespace, DATA_PVC, script);
-    let (create, remove) = (
-        format!("printf '{HOSTILE}' > '{HOSTILE}'"),
-        format!("rm '{HOSTILE}'"),
-    );
+    let create = format!("printf '{HOSTILE}' > '{HOSTILE}'");
+    let remove = format!("rm '{HOSTILE}'");
     for script in [create.as_str(), remove.as_str()] {
         on_volume(script).await?;
         browser.open(home)?;

@@ -60,7 +60,8 @@ async fn stored(scenario: &Scenario, count: u64) -> Result<()> {
 #[tokio::test]
 async fn failover_turns_binned_snapshots_into_discovered_ones() -> Result<()> {
     with("bin-failover", json!({}), async |scenario, _, _| {
-        let (lab, ns) = (&scenario.lab, &scenario.namespace);
+        let lab = &scenario.lab;
+        let ns = &scenario.namespace;
         let watch = Watch::start(&lab.client, ns).await?;
         lab.create(objects::pvc(ns, failover::COPY_PVC)).await?;
         tokio::try_join!(scenario.back_up("one", POLICY), scenario.back_up("two", POLICY))?;
@@ -87,7 +88,8 @@ async fn failover_turns_binned_snapshots_into_discovered_ones() -> Result<()> {
 #[tokio::test]
 async fn retention_edit_over_three_pvcs_is_held_and_comes_back_pinned() -> Result<()> {
     with("bin-edit", json!({}), async |scenario, _, editor| {
-        let (lab, ns) = (&scenario.lab, &scenario.namespace);
+        let lab = &scenario.lab;
+        let ns = &scenario.namespace;
         let claims = [DATA_PVC, "second", "third"];
         for claim in &claims[1..] {
             lab.create(objects::pvc(ns, claim)).await?;
@@ -195,8 +197,11 @@ async fn namespace_deletion_does_not_wait_for_the_recovery_window() -> Result<()
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
-    let (ns, id) = (names::OPERATOR_NAMESPACE, suffix());
-    let (name, data, tenant) = (format!("bin-{id}"), format!("data-{id}"), format!("leaves-{id}"));
+    let ns = names::OPERATOR_NAMESPACE;
+    let id = suffix();
+    let name = format!("bin-{id}");
+    let data = format!("data-{id}");
+    let tenant = format!("leaves-{id}");
     for claim in [&name, &data] {
         lab.create(objects::pvc(ns, claim)).await?;
     }
@@ -321,7 +326,8 @@ async fn held_wave_is_undeleted_to_its_policy() -> Result<()> {
 #[tokio::test]
 async fn restore_from_a_policy_waits_while_only_binned_data_exists() -> Result<()> {
     with("bin-only", json!({}), async |scenario, _, editor| {
-        let (lab, ns) = (&scenario.lab, &scenario.namespace);
+        let lab = &scenario.lab;
+        let ns = &scenario.namespace;
         scenario.back_up("only", POLICY).await?;
         scenario.delete("only").await?;
         scenario.binned_where(1, |entry| entry.hold().is_some()).await?;
@@ -382,7 +388,8 @@ async fn approver_can_purge_a_retained_snapshot() -> Result<()> {
 #[tokio::test]
 async fn snapshot_of_another_cluster_is_purged_only_once_that_cluster_is_replaced() -> Result<()> {
     with("bin-other", json!({}), async |scenario, admin, _| {
-        let (lab, ns) = (&scenario.lab, &scenario.namespace);
+        let lab = &scenario.lab;
+        let ns = &scenario.namespace;
         let mut other = lab.clone();
         other.cluster = "00000000-0000-4000-8000-000000000001".to_owned();
         // No policy of this cluster has the source, so nothing adopts the snapshot.

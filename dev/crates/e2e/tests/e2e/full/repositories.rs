@@ -58,7 +58,9 @@ fn has_reason(status: &Value, reason: &str) -> bool {
 
 /// Starts an S3 server. Returns its namespace and a Repository on it, whose prefix has no trailing slash.
 async fn bucket(scenario: &Scenario) -> Result<(String, Value)> {
-    let (lab, ns, store) = (&scenario.lab, &scenario.namespace, format!("s3-{}", suffix()));
+    let lab = &scenario.lab;
+    let ns = &scenario.namespace;
+    let store = format!("s3-{}", suffix());
     let endpoint = testkit::s3(lab, &store).await?;
     let mut secret = objects::secret(ns, "bucket", objects::PASSWORD);
     secret["stringData"]["AWS_ACCESS_KEY_ID"] = json!(testkit::KEYS.0);

@@ -17,7 +17,8 @@ async fn clone_keeps_owners_and_modes_despite_fs_group() -> Result<()> {
     let Some(scenario) = csi::start("clone").await? else {
         return Ok(());
     };
-    let (lab, ns) = (&scenario.lab, &scenario.namespace);
+    let lab = &scenario.lab;
+    let ns = &scenario.namespace;
     let mut policy = csi::policy(ns, "disk", "echo secret > key && chmod 600 key", "rm key");
     policy["spec"]["copyMethod"] = json!("Clone");
     policy["spec"]["mover"]["podSecurityContext"] = json!({ "fsGroup": 4321 });
@@ -49,7 +50,8 @@ async fn failed_hook_reports_its_error_and_the_after_hook_runs() -> Result<()> {
     let Some(scenario) = csi::start("hook").await? else {
         return Ok(());
     };
-    let (lab, ns) = (&scenario.lab, &scenario.namespace);
+    let lab = &scenario.lab;
+    let ns = &scenario.namespace;
     lab.create(csi::policy(
         ns,
         "disk",
@@ -155,7 +157,8 @@ mod serial {
         let Some(scenario) = csi::start("killed").await? else {
             return Ok(());
         };
-        let (lab, ns) = (&scenario.lab, &scenario.namespace);
+        let lab = &scenario.lab;
+        let ns = &scenario.namespace;
         let leaders = Leaders::start(lab);
         let leader = leaders.other_than(None).await?;
         let before = "echo freeze >> log; until grep -q thaw log; do sleep 1; done";

@@ -41,7 +41,8 @@ impl Wiki {
             scenario: Scenario { lab, namespace },
             kind,
         };
-        let (lab, ns) = (&this.scenario.lab, &this.scenario.namespace);
+        let lab = &this.scenario.lab;
+        let ns = &this.scenario.namespace;
         lab.create(objects::namespace(ns, "e2e")).await?;
         lab.create(this.pvc("vault")).await?;
         lab.create(objects::secret(ns, SECRET, objects::PASSWORD)).await?;
@@ -104,7 +105,8 @@ async fn application_keeps_its_owners_modes_and_write_access() -> Result<()> {
         return Ok(());
     };
     let scenario = &wiki.scenario;
-    let (lab, ns) = (&scenario.lab, &scenario.namespace);
+    let lab = &scenario.lab;
+    let ns = &scenario.namespace;
     lab.create(wiki.pvc("wiki")).await?;
     lab.create(objects::policy(ns, "wiki", REPOSITORY, "wiki", None))
         .await?;

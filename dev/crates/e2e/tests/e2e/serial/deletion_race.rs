@@ -91,7 +91,8 @@ async fn round(
     n: usize,
     kept: &mut BTreeSet<String>,
 ) -> Result<()> {
-    let (lab, ns) = (&scenario.lab, &scenario.namespace);
+    let lab = &scenario.lab;
+    let ns = &scenario.namespace;
     let (_, to_delete) = scenario
         .seeded(&format!("round-{n}"), "Retain", DELETIONS)
         .await?;

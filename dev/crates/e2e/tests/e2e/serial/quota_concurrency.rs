@@ -39,7 +39,8 @@ async fn concurrent_requests_never_exceed_the_quota() -> Result<()> {
         }
         let admitted = AtomicUsize::new(0);
         let unanswered = AtomicUsize::new(0);
-        let (sent, sent_after) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let sent = AtomicUsize::new(0);
+        let sent_after = AtomicUsize::new(0);
         // Each client sends at least one request after the kill.
         let dead = AtomicBool::new(false);
         let clients = labs.iter().enumerate().map(|(client, lab)| {
@@ -47,8 +48,11 @@ async fn concurrent_requests_never_exceed_the_quota() -> Result<()> {
                 lab: lab.clone(),
                 ..tenant.clone()
             };
-            let (admitted, unanswered, dead) = (&admitted, &unanswered, &dead);
-            let (sent, sent_after) = (&sent, &sent_after);
+            let admitted = &admitted;
+            let unanswered = &unanswered;
+            let dead = &dead;
+            let sent = &sent;
+            let sent_after = &sent_after;
             async move {
                 let (mut turn, mut after): (usize, usize) = (0, 0);
                 while turn < JOBS / CLIENTS || (round == KILLED && after == 0) {
@@ -88,7 +92,8 @@ async fn concurrent_requests_never_exceed_the_quota() -> Result<()> {
         }
         let count = admitted.load(Ordering::Relaxed);
         let lost = unanswered.load(Ordering::Relaxed);
-        let (sent, sent_after) = (sent.into_inner(), sent_after.into_inner());
+        let sent = sent.into_inner();
+        let sent_after = sent_after.into_inner();
         println!(
             "round {round}: {sent} requests, {count} admitted, {lost} errors, {sent_after} sent \
              after the kill"

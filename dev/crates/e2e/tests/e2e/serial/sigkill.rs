@@ -136,7 +136,8 @@ impl Run {
 
     async fn kill(&self, leader: &Leader) -> Result<KillMethod> {
         let method = leader.kill(&self.lab).await?;
-        let (lab, leader) = (self.lab.clone(), leader.clone());
+        let lab = self.lab.clone();
+        let leader = leader.clone();
         tokio::spawn(async move { leader.replace(&lab).await });
         Ok(method)
     }

@@ -78,7 +78,8 @@ impl App {
 
     /// Creates the PVC, and a Deployment of the same name that uses it and prefers the second node.
     async fn deploy(&self, mut pvc: Value, class: &str) -> Result<()> {
-        let (lab, ns) = (&self.s.lab, &self.s.namespace);
+        let lab = &self.s.lab;
+        let ns = &self.s.namespace;
         let name = pvc["metadata"]["name"].as_str().context("a name")?.to_owned();
         pvc["spec"]["storageClassName"] = json!(class);
         lab.create(pvc).await?;
@@ -115,7 +116,8 @@ impl App {
 
     /// Waits until the Deployment runs on `node`, and returns the output of `script` in its volume.
     async fn exec(&self, deployment: &str, node: &str, script: &str) -> Result<String> {
-        let (lab, ns) = (&self.s.lab, &self.s.namespace);
+        let lab = &self.s.lab;
+        let ns = &self.s.namespace;
         let running = ListParams::default()
             .labels(&format!("app={deployment}"))
             .fields(&format!("spec.nodeName={node},status.phase=Running"));
@@ -144,7 +146,8 @@ impl App {
 
     /// Waits until the Snapshot succeeds, and checks that it restores the original data to a new PVC.
     async fn verify(&self, snapshot: &str) -> Result<()> {
-        let (lab, ns) = (&self.s.lab, &self.s.namespace);
+        let lab = &self.s.lab;
+        let ns = &self.s.namespace;
         self.s.succeeded(snapshot).await?;
         lab.create(self.restore(snapshot, json!({ "pvc": { "name": snapshot } })))
             .await?;

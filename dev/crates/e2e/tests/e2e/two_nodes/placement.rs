@@ -48,7 +48,8 @@ async fn central_movers_follow_a_node_local_volume() -> Result<()> {
         return Ok(());
     };
     let app = App::start(&lab, "central", LOCAL).await?;
-    let (ns, central) = (&app.s.namespace, holdfast_api::names::OPERATOR_NAMESPACE);
+    let ns = &app.s.namespace;
+    let central = holdfast_api::names::OPERATOR_NAMESPACE;
     let mut secret = objects::secret(central, ns, objects::PASSWORD);
     secret["stringData"]["AWS_ACCESS_KEY_ID"] = json!(holdfast_e2e::testkit::KEYS.0);
     secret["stringData"]["AWS_SECRET_ACCESS_KEY"] = json!(holdfast_e2e::testkit::KEYS.1);

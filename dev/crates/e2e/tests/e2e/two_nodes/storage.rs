@@ -28,7 +28,8 @@ impl Storage {
     pub async fn start(lab: &Lab, namespace: &str) -> Result<Self> {
         let folder = TempDir::new()?;
         std::fs::create_dir(folder.path().join(BUCKET))?;
-        let (server, root) = (TcpListener::bind("127.0.0.1:0").await?, folder.path().to_owned());
+        let server = TcpListener::bind("127.0.0.1:0").await?;
+        let root = folder.path().to_owned();
         let upstream = server.local_addr()?;
         tokio::spawn(async move { holdfast_testkit::s3::serve(server, &root, KEYS.0, KEYS.1).await });
 
@@ -41,7 +42,8 @@ impl Storage {
         let probe = UdpSocket::bind("0.0.0.0:0")?;
         probe.connect((node.as_str(), 6443))?;
         let listener = TcpListener::bind((probe.local_addr()?.ip(), 0)).await?;
-        let (address, budget) = (listener.local_addr()?, Budget::new(None));
+        let address = listener.local_addr()?;
+        let budget = Budget::new(None);
         let shared = budget.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
@@ -94,7 +96,8 @@ async fn relay(mut client: TcpStream, upstream: SocketAddr, budget: Budget) -> R
 }
 
 async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, budget: &Budget) -> Result<()> {
-    let (mut buffer, mut changes) = (vec![0; 64 << 10], budget.subscribe());
+    let mut buffer = vec![0; 64 << 10];
+    let mut changes = budget.subscribe();
     loop {
         let length = from.read(&mut buffer).await?;
         if length == 0 {

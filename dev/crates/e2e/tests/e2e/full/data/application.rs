@@ -23,9 +23,11 @@ fn default_policy(namespace: &str, pvc: &str) -> Value {
 
 /// Runs a script as root in the root directory of a PVC.
 async fn as_root(s: &Scenario, pvc: &str, script: &str) -> Result<()> {
-    let (lab, ns) = (&s.lab, &s.namespace);
+    let lab = &s.lab;
+    let ns = &s.namespace;
     restores::admit(lab, ns, "privileged").await?;
-    let (name, script) = (format!("root-{}", suffix()), format!("cd /volumes/* && {script}"));
+    let name = format!("root-{}", suffix());
+    let script = format!("cd /volumes/* && {script}");
     let mut job = objects::shell_job(ns, &name, &lab.tools_image, &[pvc.to_owned()], &script);
     restores::as_root(&mut job);
     pods::run(lab, job, TIMEOUT).await?;
@@ -44,7 +46,8 @@ async fn stateful_set_is_rolled_back_and_the_rollback_is_undone() -> Result<()> 
         return Ok(());
     };
     let s = &wiki.scenario;
-    let (lab, ns) = (&s.lab, &s.namespace);
+    let lab = &s.lab;
+    let ns = &s.namespace;
     wiki.deploy("sleep 3600").await?;
     let original = wiki.exec(&format!("{FILL} && {PRIVATE} && {LIST}")).await?;
     as_root(
@@ -87,7 +90,8 @@ async fn deleted_pvc_comes_back_with_its_class_size_owners_and_modes() -> Result
         return Ok(());
     };
     let s = &wiki.scenario;
-    let (lab, ns) = (&s.lab, &s.namespace);
+    let lab = &s.lab;
+    let ns = &s.namespace;
     lab.create(wiki.pvc("wiki")).await?;
     lab.create(default_policy(ns, "wiki")).await?;
     wiki.deploy("sleep 3600").await?;
@@ -164,7 +168,8 @@ async fn backup_runs_as_the_user_that_has_the_permissions() -> Result<()> {
     let Some(s) = start("data-users").await? else {
         return Ok(());
     };
-    let (lab, ns) = (&s.lab, &s.namespace);
+    let lab = &s.lab;
+    let ns = &s.namespace;
     let script = "touch /volumes/data/started && sleep 3600";
     let mut app = objects::shell_job(ns, "app", &lab.tools_image, &[DATA_PVC.to_owned()], script);
     app["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(1);
@@ -256,7 +261,8 @@ async fn pvc_without_a_pod_does_not_delay_the_populators_other_pvc() -> Result<(
     let Some(s) = start("data-two-pvcs").await? else {
         return Ok(());
     };
-    let (lab, ns) = (&s.lab, &s.namespace);
+    let lab = &s.lab;
+    let ns = &s.namespace;
     let sources = json!([{ "pvc": { "name": "a" } }, { "pvc": { "name": DATA_PVC } }]);
     patch(
         &s,
@@ -290,7 +296,8 @@ async fn abandoned_populator_leaves_no_retained_volume() -> Result<()> {
     let Some(s) = csi::start("abandoned").await? else {
         return Ok(());
     };
-    let (lab, ns) = (&s.lab, &s.namespace);
+    let lab = &s.lab;
+    let ns = &s.namespace;
     s.back_up("one", POLICY).await?;
     // A privileged restore of a named Snapshot needs no Job before the one that cannot be scheduled.
     restores::admit(lab, ns, "baseline").await?;

@@ -17,7 +17,8 @@ async fn volume_that_awaits_its_restore_is_neither_backed_up_nor_restored() -> R
     let Some(s) = start("data-awaited").await? else {
         return Ok(());
     };
-    let (lab, ns) = (&s.lab, &s.namespace);
+    let lab = &s.lab;
+    let ns = &s.namespace;
     s.back_up("one", POLICY).await?;
     sh(&s, DATA_PVC, "rm -r blob notes").await?;
     let source = json!({ "fromPolicy": { "name": POLICY } });
@@ -76,7 +77,8 @@ async fn replication_fails_while_the_copy_has_a_truncated_pack() -> Result<()> {
     let Some(s) = start("data-replica").await? else {
         return Ok(());
     };
-    let (lab, ns) = (&s.lab, &s.namespace);
+    let lab = &s.lab;
+    let ns = &s.namespace;
     sh(&s, DATA_PVC, ADD_LARGE_FILE).await?;
     s.back_up("one", POLICY).await?;
     lab.create(objects::pvc(ns, "vault-copy")).await?;

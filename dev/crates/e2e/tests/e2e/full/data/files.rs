@@ -135,7 +135,8 @@ async fn damaged_blob_loses_only_the_named_file() -> Result<()> {
             "OperationFailed"
         ),
     )?;
-    let (all, restored) = (checksums(&s, DATA_PVC).await?, checksums(&s, "partial").await?);
+    let all = checksums(&s, DATA_PVC).await?;
+    let restored = checksums(&s, "partial").await?;
     let lost: Vec<&str> = all.lines().filter(|line| !restored.contains(line)).collect();
     assert_eq!((restored.lines().count(), lost.len()), (39, 1), "{partial}");
     let name = lost[0].rsplit('/').next().context("a path")?;

@@ -78,10 +78,8 @@ async fn status_with(s: &Scenario, kind: &str, name: &str, text: &str) -> Result
 /// Runs a Restore and checks the reason of its `Ready` condition, which is returned as text. Unless `spec` says otherwise, the
 /// Snapshot `one` is restored to a new PVC with the Restore's name.
 async fn restore(s: &Scenario, name: &str, spec: Value, reason: &str) -> Result<String> {
-    let (source, target) = (
-        json!({ "snapshotRef": { "name": "one" } }),
-        json!({ "pvc": { "name": name } }),
-    );
+    let source = json!({ "snapshotRef": { "name": "one" } });
+    let target = json!({ "pvc": { "name": name } });
     let mut object = restores::restore(&s.namespace, name, source, target);
     for (field, value) in spec.as_object().into_iter().flatten() {
         object["spec"][field] = value.clone();

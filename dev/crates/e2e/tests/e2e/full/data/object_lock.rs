@@ -93,7 +93,8 @@ async fn backups_survive_stolen_credentials() -> Result<()> {
     let Some(weed) = host_program(&s, "weed").await? else {
         return s.end().await;
     };
-    let (ns, client) = (&s.namespace, seaweed(&s, weed).await?);
+    let ns = &s.namespace;
+    let client = seaweed(&s, weed).await?;
     let mut live = repository(ns, REPOSITORY);
     live["spec"]["parameters"] = locks("24h");
     live["spec"]["deletionProtection"]["threshold"] = json!(1);

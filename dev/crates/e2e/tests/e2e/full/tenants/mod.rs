@@ -29,7 +29,8 @@ impl User {
 
     /// A user whose only permission is this ClusterRole in this namespace.
     async fn with_role(lab: &Lab, namespace: &str, role: &str) -> Result<Self> {
-        let (mut user, name) = (Self::admin(lab, namespace), format!("{role}-{namespace}"));
+        let mut user = Self::admin(lab, namespace);
+        let name = format!("{role}-{namespace}");
         user.run(&format!(
             "create rolebinding {role} --clusterrole={role} --user={name}"
         ))

@@ -10,7 +10,8 @@ use serde_json::json;
 
 /// Creates a Snapshot that cannot start, and a Job that reports a successful backup for it.
 async fn forge_backup(outsider: &User, name: &str, snapshot_id: &str) -> Result<()> {
-    let (namespace, now) = (&outsider.namespace, jiff::Timestamp::now());
+    let namespace = &outsider.namespace;
+    let now = jiff::Timestamp::now();
     let uid = outsider
         .create(&objects::snapshot(namespace, name, POLICY))
         .await?;

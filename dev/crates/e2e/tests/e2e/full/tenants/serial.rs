@@ -57,12 +57,14 @@ async fn create_lease_with_invalid_utf8(outsider: &User) -> Result<String> {
 #[tokio::test]
 async fn undecodable_objects_block_nothing_after_a_restart() -> Result<()> {
     with("decode", async |victim, tenant| {
-        let (lab, outsider) = (&victim.lab, User::outsider(&victim.lab).await?);
+        let lab = &victim.lab;
+        let outsider = User::outsider(&victim.lab).await?;
         let (_, members) = victim.seeded("nightly", "Retain", 4).await?;
         create_malformed_objects(&outsider).await?;
         create_lease_with_invalid_utf8(&outsider).await?;
         // Specs are bounded, so only a status can make a whole Snapshot undecodable.
-        let (admin, broken) = (User::admin(lab, &victim.namespace), &members[0]);
+        let admin = User::admin(lab, &victim.namespace);
+        let broken = &members[0];
         let status = format!("kopiasnap/{} --subresource=status", broken.name);
         let end_time = |time: Value| json!({ "status": { "timing": { "endTime": time } } });
         admin.patch(&status, end_time(json!(OUT_OF_RANGE))).await?;
