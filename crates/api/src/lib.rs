@@ -6,6 +6,7 @@
 //! descriptions.
 //!
 //! This crate performs no I/O.
+#![warn(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod approval;
