@@ -37,7 +37,7 @@ async fn stale_policy_makes_no_prune_after_an_adoption_routine() {
     fixture.scanned(&listing(12)).await;
     assert_eq!(fixture.of_origin("adopted").len(), 12);
     cache_policy(&fixture, &before);
-    let _ = policy::reconcile(&fixture.ctx, &ObjectKey::new("backup", "p")).await;
+    let _ = retention::reconcile(&fixture.ctx, &ObjectKey::new("backup", "p")).await;
     assert_eq!(fixture.pruned_as("Routine"), 0);
     fixture.server.edit(&policy_path(), |p| {
         p["metadata"]["labels"]["refresh"] = json!("true")
@@ -125,7 +125,7 @@ async fn retention_concurrent_with_adoption_prunes_nothing() {
         let mut reconciles = 0;
         while !done.get() {
             // The reconcile may conflict with the scan's writes.
-            let _ = policy::reconcile(&fixture.ctx, &ObjectKey::new("backup", "p")).await;
+            let _ = retention::reconcile(&fixture.ctx, &ObjectKey::new("backup", "p")).await;
             reconciles += 1;
             tokio::task::yield_now().await;
         }
