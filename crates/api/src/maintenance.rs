@@ -177,25 +177,22 @@ pub struct OwnershipStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RunStatus {
-    /// Time the last run finished.
+    /// Time the last successful run finished.
     pub last_run_at: Option<Timestamp>,
-    /// Scheduled time of the next run. In the past while the run waits.
+    /// Time of the next scheduled run or retry. In the past while the run waits.
     pub next_scheduled_at: Option<Timestamp>,
-    /// Last scheduled time that was handled.
+    /// Time the last run ended, even if it failed or was skipped. A full run that does not fail also counts as a
+    /// quick run.
     pub last_handled_at: Option<Timestamp>,
     /// Consecutive failed runs.
     #[serde(default)]
     pub consecutive_failures: u32,
     /// Error of the last run, if it failed.
     pub last_error: Option<String>,
-    /// Earliest time of the next retry.
-    pub next_attempt_at: Option<Timestamp>,
     /// Bytes of storage that the last run freed.
     pub last_content_reclaimed_bytes: Option<i64>,
     /// Unreferenced bytes that a later run will free after the engine's safety period.
     pub pending_reclaim_bytes: Option<i64>,
-    /// Cron expression, jitter and time zone used to compute `nextScheduledAt`.
-    pub observed_schedule: Option<String>,
 }
 
 /// A run requested by a user.

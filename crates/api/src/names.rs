@@ -157,15 +157,11 @@ pub const OP_MAINTENANCE: &str = "repository-maintenance";
 pub const MAINTENANCE_REPOSITORY_ID: &str = "kopiur.home-operations.com/maintenance-repository-id";
 /// Label on maintenance Jobs and their pods: repository name cut to 40 characters and a hash of its full key.
 pub const MAINTENANCE_REPO_LABEL: &str = "kopiur.home-operations.com/maintenance";
-/// Annotation on a maintenance Job: its scheduled time, RFC 3339.
-pub const MAINTENANCE_SLOT: &str = "kopiur.home-operations.com/maintenance-slot";
-/// Annotation on a maintenance Job: `quick` or `full`.
-pub const MAINTENANCE_MODE: &str = "kopiur.home-operations.com/maintenance-mode";
-/// Annotation on a manually requested maintenance Job: the value of [`RUN_REQUESTED`].
-pub const MAINTENANCE_REQUEST: &str = "kopiur.home-operations.com/maintenance-request";
-/// Annotation on a Maintenance: each new RFC 3339 time requests one run.
+/// Annotation on a Maintenance, SnapshotPolicy or RepositoryReplication: each new value requests one run. On their
+/// Jobs: the request that the Job handles.
 pub const RUN_REQUESTED: &str = "kopiur.home-operations.com/run-requested";
-/// Annotation on a Maintenance: mode of the requested run, `quick` or `full` (default).
+/// Annotation on a Maintenance: mode of the requested run, `quick` or `full` (default). On a maintenance or
+/// verification Job: its mode.
 pub const RUN_MODE: &str = "kopiur.home-operations.com/run-mode";
 /// Annotation on a PVC: UID of the Restore that created it.
 pub const CREATED_BY_RESTORE: &str = "kopiur.home-operations.com/created-by-restore";

@@ -2,8 +2,7 @@
 
 use crate::backend::Backend;
 use crate::mover::MoverSpec;
-use crate::shared::{RepositoryRef, UnsupportedValue};
-use crate::verification::VerificationSchedule;
+use crate::shared::{PeriodicSchedule, RepositoryRef, UnsupportedValue};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
@@ -39,7 +38,7 @@ pub struct RepositoryReplicationSpec {
     /// Not supported yet.
     pub destination_encryption: Option<UnsupportedValue>,
     /// When to copy.
-    pub schedule: VerificationSchedule,
+    pub schedule: PeriodicSchedule,
     /// How to copy.
     pub sync: Option<SyncOptions>,
     /// Pod settings for replication Jobs. Each field overrides the source's `moverDefaults`.

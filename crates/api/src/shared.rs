@@ -372,6 +372,22 @@ pub fn timetable(
     Timetable::new(cron, timezone, jitter.ok_or(ScheduleError::Jitter)?, uid)
 }
 
+/// A cron schedule. Time zone and jitter default to the repository's `scheduleDefaults`.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PeriodicSchedule {
+    /// Five-field cron expression, or a macro such as `@daily`. `H` is a stable value derived from the object's UID.
+    #[schemars(length(min = 1, max = 128))]
+    pub cron: String,
+    /// Maximum delay added to each run, such as `5m`. At most 24h.
+    #[schemars(length(max = 32))]
+    pub jitter: Option<String>,
+    /// IANA time zone.
+    #[schemars(length(max = 64))]
+    pub timezone: Option<String>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

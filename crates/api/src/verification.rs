@@ -1,6 +1,6 @@
 //! Settings and status of the checks that a SnapshotPolicy's backups are readable.
 
-use crate::shared::UnsupportedValue;
+use crate::shared::{PeriodicSchedule, UnsupportedValue};
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -30,7 +30,7 @@ pub struct Verification {
 #[serde(rename_all = "camelCase")]
 pub struct QuickVerification {
     /// When to run. If unset, only the `run-requested` annotation starts a run.
-    pub schedule: Option<VerificationSchedule>,
+    pub schedule: Option<PeriodicSchedule>,
     /// Not supported yet.
     pub cron: Option<UnsupportedValue>,
     /// Not supported yet.
@@ -55,7 +55,7 @@ pub struct QuickVerification {
 #[serde(rename_all = "camelCase")]
 pub struct DeepVerification {
     /// When to run. If unset, only the `run-requested` annotation starts a run.
-    pub schedule: Option<VerificationSchedule>,
+    pub schedule: Option<PeriodicSchedule>,
     /// Size of the temporary PVC, such as 20Gi. Without a size, an emptyDir is used.
     #[schemars(length(min = 1, max = 32))]
     pub capacity: Option<String>,
@@ -80,22 +80,6 @@ pub struct Scratch {
     pub storage_class_name: Option<String>,
 }
 
-/// A cron schedule. Time zone and jitter default to the repository's `scheduleDefaults`.
-#[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct VerificationSchedule {
-    /// Five-field cron expression, or a macro such as `@daily`. `H` is a stable value derived from the object's UID.
-    #[schemars(length(min = 1, max = 128))]
-    pub cron: String,
-    /// Maximum delay added to each run, such as `5m`. At most 24h.
-    #[schemars(length(max = 32))]
-    pub jitter: Option<String>,
-    /// IANA time zone.
-    #[schemars(length(max = 64))]
-    pub timezone: Option<String>,
-}
-
 /// The last verification of one mode.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -109,6 +93,9 @@ pub struct VerificationRun {
     pub job_uid: String,
     /// Value of the `run-requested` annotation when the run started.
     pub request: Option<String>,
+    /// Consecutive runs that could not complete, including this run. Such a run is retried with backoff.
+    #[serde(default)]
+    pub failures: u32,
     /// Damaged snapshots found by the last complete run.
     pub damage: Option<String>,
     /// Why the run could not complete or did not satisfy `successExpr`.

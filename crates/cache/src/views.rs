@@ -491,6 +491,13 @@ impl RepositoryView {
         self.spec.mode == Mode::ReadOnly || self.storage().point_in_time().is_some()
     }
 
+    /// Whether a mass deletion awaits approval.
+    #[must_use]
+    pub fn holds_mass_deletion(&self) -> bool {
+        self.protection().latest_held_deletion_at.is_some()
+            || conditions::is_true(&self.status.conditions, conditions::MASS_DELETION_HELD)
+    }
+
     /// Checks that Jobs may write through this object.
     ///
     /// # Errors

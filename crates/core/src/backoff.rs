@@ -1,4 +1,4 @@
-//! Exponential backoff for retrying failed deletions, repository connections and maintenance runs
+//! Exponential backoff for retrying failed deletions, repository connections and periodic Jobs
 //! (`docs/design/deletion.md#failures`).
 //!
 //! Each Snapshot and each repository object has its own failure counter.
@@ -24,10 +24,11 @@ pub const REPOSITORY: Backoff = Backoff {
     max: SignedDuration::from_mins(10),
 };
 
-/// Backoff of a failed maintenance run: 10 minutes to 6 hours.
-pub const MAINTENANCE: Backoff = Backoff {
-    initial: SignedDuration::from_mins(10),
-    max: SignedDuration::from_hours(6),
+/// Backoff of failed maintenance, verification and replication: 1 minute to 24 hours. The maximum is long because one
+/// attempt can download a whole backup.
+pub const PERIODIC: Backoff = Backoff {
+    initial: SignedDuration::from_mins(1),
+    max: SignedDuration::from_hours(24),
 };
 
 impl Backoff {

@@ -35,6 +35,17 @@ pub enum Next {
     Failed,
 }
 
+impl Next {
+    /// Combines the results of two reconcilers that share a key.
+    #[must_use]
+    pub fn sooner(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::After(a), Self::After(b)) => Self::After(a.min(b)),
+            (Self::Settled, next) | (next, _) => next,
+        }
+    }
+}
+
 impl From<jiff::SignedDuration> for Next {
     /// Requeues after the delay, but after at least 200 ms, so that a time in the past cannot cause a busy loop.
     fn from(delay: jiff::SignedDuration) -> Self {

@@ -8,17 +8,17 @@ use croner::Cron;
 use croner::parser::{CronParser, Seconds, Year};
 use std::fmt;
 
-/// Why a schedule cannot be used.
+/// Why a schedule cannot be used. The message starts with the field's name within the schedule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScheduleError {
     /// Not five fields.
     #[error(
-        "spec.schedule.cron needs five fields (minute, hour, day of month, month, day of week) or a macro such as @daily, found {0}"
+        "cron needs five fields (minute, hour, day of month, month, day of week) or a macro such as @daily, found {0}"
     )]
     Fields(usize),
     /// An `H` token is invalid.
     #[error(
-        "spec.schedule.cron: in the field {field}, {token:?} is not of the form H, H/n, H(a-b) or H(a-b)/n within {min} to {max}"
+        "cron: in the field {field}, {token:?} is not of the form H, H/n, H(a-b) or H(a-b)/n within {min} to {max}"
     )]
     Hash {
         /// The field that contains the token.
@@ -31,7 +31,7 @@ pub enum ScheduleError {
         max: u32,
     },
     /// The expression is not valid cron syntax.
-    #[error("spec.schedule.cron {pattern:?} is invalid: {reason}")]
+    #[error("cron {pattern:?} is invalid: {reason}")]
     Cron {
         /// The original expression.
         pattern: String,
@@ -39,14 +39,22 @@ pub enum ScheduleError {
         reason: String,
     },
     /// The pattern never matches.
-    #[error("spec.schedule.cron {0:?} never matches any date")]
+    #[error("cron {0:?} never matches any date")]
     Never(String),
     /// The time zone is not known.
-    #[error("spec.schedule.timezone {0:?} is not a known IANA time zone")]
+    #[error("timezone {0:?} is not a known IANA time zone")]
     TimeZone(String),
     /// The jitter is malformed or out of range.
-    #[error("spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m")]
+    #[error("jitter must be a duration of at most 24h, such as 90s or 1h30m")]
     Jitter,
+}
+
+impl ScheduleError {
+    /// The message with the full path of the field, for the schedule at `path`, such as `spec.schedule`.
+    #[must_use]
+    pub fn at(&self, path: &str) -> String {
+        format!("{path}.{self}")
+    }
 }
 
 /// The five fields.

@@ -111,7 +111,7 @@ fn invalid_cron_error_names_the_problem() {
         ("* * * *", "found 4"),
         ("0 0 3 * * *", "found 6"),
         ("61 * * * *", "61 * * * *"),
-        ("x * * * *", "spec.schedule.cron"),
+        ("x * * * *", "is invalid"),
         ("H(0-60) * * * *", "minute"),
         ("* H(5-2) * * *", "hour"),
         ("* * H(0-3) * *", "day of month"),

@@ -116,9 +116,10 @@ pub async fn apply(
             ctx.writer.update(view, patch).await?;
         }
         Step::Start(inputs) => {
-            next = match StartError::split(Box::pin(start(ctx, view, &inputs, now)).await)? {
+            next = match Box::pin(start(ctx, view, &inputs, now)).await {
                 Ok(next) => next,
-                Err(blocked) => report_blocked(ctx, view, blocked, now).await?,
+                Err(StartError::Blocked(blocked)) => report_blocked(ctx, view, blocked, now).await?,
+                Err(StartError::Failed(error)) => return Err(error),
             };
         }
         Step::Running(job) | Step::Record(job) if backup::is_untrusted(ctx, view, &job.job) => {
@@ -126,9 +127,10 @@ pub async fn apply(
             next = delete_job(ctx, &job).await?;
         }
         Step::Running(job) => {
-            next = match StartError::split(Box::pin(jobs::central::source::provide(ctx, &job.job)).await)? {
+            next = match Box::pin(jobs::central::source::provide(ctx, &job.job)).await {
                 Ok(()) => monitor(ctx, view, &job, now).await?,
-                Err(blocked) => report_blocked(ctx, view, blocked, now).await?,
+                Err(StartError::Blocked(blocked)) => report_blocked(ctx, view, blocked, now).await?,
+                Err(StartError::Failed(error)) => return Err(error),
             };
         }
         Step::Record(job) => {
@@ -330,7 +332,7 @@ async fn start(
     if metadata.volume.is_some_and(|volume| volume.is_block()) {
         jobs::block::read_device(&mut mover);
     }
-    jobs::start(ctx, mover).await??;
+    jobs::start(ctx, mover).await?;
     Ok(Next::Settled)
 }
 

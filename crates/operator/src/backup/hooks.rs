@@ -37,8 +37,6 @@ const START_DEADLINE: SignedDuration = SignedDuration::from_mins(2);
 /// After this many attempts, a backup reads its VolumeSnapshot although the application restarted, and then fails.
 const MAX_ATTEMPTS_AFTER_RESTART: u32 = 3;
 
-type Checked<T> = Result<T, StartError>;
-
 pub fn status(view: &SnapshotView) -> Option<&HooksStatus> {
     view.status.as_ref()?.hooks.as_deref()
 }
@@ -62,7 +60,7 @@ pub fn configured<'a>(
     ctx: &Context,
     view: &SnapshotView,
     policy: &'a SnapshotPolicySpec,
-) -> Checked<Option<&'a Hooks>> {
+) -> Result<Option<&'a Hooks>, StartError> {
     let namespace = &view.key().namespace;
     let hooks = policy
         .hooks
@@ -101,7 +99,7 @@ pub async fn before(
     hooks: &Hooks,
     mover: &Mover,
     now: Timestamp,
-) -> Checked<Option<Next>> {
+) -> Result<Option<Next>, StartError> {
     let previous = status(view).cloned().unwrap_or_default();
     // `reconcile` lets a Snapshot with unfinished hooks through only while the application is paused.
     if unfinished(view).is_some()
@@ -120,7 +118,7 @@ pub async fn before(
         return Ok(Some(remaining.into()));
     }
     if !Source::uses_volume_snapshot(view) {
-        jobs::check_capacity(ctx, mover).await??;
+        jobs::check_capacity(ctx, mover).await?;
     }
     let view = &take_turn(ctx, view).await?;
     let Hooks {
@@ -160,7 +158,7 @@ pub async fn before(
 }
 
 /// Adds the finalizer, or blocks if another Snapshot of the policy has it.
-async fn take_turn(ctx: &Context, view: &SnapshotView) -> Checked<SnapshotView> {
+async fn take_turn(ctx: &Context, view: &SnapshotView) -> Result<SnapshotView, StartError> {
     let policy = view.policy().ok_or(Error::Conflict)?;
     let mut last_started = ctx.hooks.last_started.lock().await;
     let mut others = ctx.cache.snapshots_of_policy(&policy);

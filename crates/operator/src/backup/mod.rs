@@ -21,10 +21,11 @@ use std::sync::Arc;
 /// Reconciles the backup of one Snapshot. Returns `None` if there is nothing left to do.
 pub async fn reconcile(ctx: &Context, view: Arc<SnapshotView>) -> Result<Option<Next>, Error> {
     let now = ctx.clock.now();
-    let step = match StartError::split(Box::pin(split::reconcile(ctx, &view)).await)? {
+    let step = match Box::pin(split::reconcile(ctx, &view)).await {
         Ok(true) => return Ok(Some(Next::Settled)),
         Ok(false) => decide::decide(&observe::facts(ctx, Arc::clone(&view)).await?, now),
-        Err(blocked) => decide::Step::Blocked(blocked),
+        Err(StartError::Blocked(blocked)) => decide::Step::Blocked(blocked),
+        Err(StartError::Failed(error)) => return Err(error),
     };
     Box::pin(act::apply(ctx, &view, step, now)).await
 }

@@ -54,15 +54,17 @@ pub struct BackupInputs {
     pub workloads: Workloads,
 }
 
-type Checked<T> = Result<T, StartError>;
-
 pub async fn facts(ctx: &Context, view: Arc<SnapshotView>) -> Result<Facts, Error> {
     let mut job = None;
     let mut run = None;
     if let Some(SnapshotPhase::Pending | SnapshotPhase::Running) = view.phase() {
         job = backup::find(ctx, &view).await?;
         if job.is_none() && view.has_finalizer() {
-            run = Some(StartError::split(Box::pin(admitted_inputs(ctx, &view)).await)?.map(Box::new));
+            run = Some(match Box::pin(admitted_inputs(ctx, &view)).await {
+                Ok(inputs) => Ok(Box::new(inputs)),
+                Err(StartError::Blocked(blocked)) => Err(blocked),
+                Err(StartError::Failed(error)) => return Err(error),
+            });
         }
     }
     let origin = view.label(names::ORIGIN_LABEL);
@@ -77,7 +79,7 @@ pub async fn facts(ctx: &Context, view: Arc<SnapshotView>) -> Result<Facts, Erro
 }
 
 /// Quota is checked last, so that a backup that cannot start anyway reserves none.
-async fn admitted_inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
+async fn admitted_inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, StartError> {
     let inputs = inputs(ctx, view).await?;
     super::quota::admit(ctx, view, &inputs).await?;
     Ok(inputs)
@@ -121,7 +123,7 @@ fn schedule_will_complete(ctx: &Context, view: &SnapshotView) -> bool {
         })
 }
 
-async fn inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
+async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, StartError> {
     let ObjectKey { namespace, name } = view.key();
     let snapshot = holdfast_runtime::read::find(&ctx.api::<Snapshot>(&namespace), &name).await?;
     let snapshot = snapshot.ok_or(Error::Conflict)?;
@@ -161,7 +163,7 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
     })?;
     let project_credentials =
         !repository.central && policy.spec.credential_projection.iter().any(|c| c.enabled);
-    jobs::check_prerequisites(ctx, &repository, &namespace, project_credentials).await??;
+    jobs::check_prerequisites(ctx, &repository, &namespace, project_credentials).await?;
     let source = Source::from_policy(&policy.spec);
     source.check(ctx, &view.key()).await?;
     if repository.central {
@@ -179,7 +181,7 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
     })
 }
 
-fn require_valid(reason: Reason, prefix: &str, errors: &[impl ToString]) -> Checked<()> {
+fn require_valid(reason: Reason, prefix: &str, errors: &[impl ToString]) -> Result<(), StartError> {
     if errors.is_empty() {
         return Ok(());
     }
@@ -187,7 +189,7 @@ fn require_valid(reason: Reason, prefix: &str, errors: &[impl ToString]) -> Chec
     Err(blocked(reason, format!("{prefix}{}", errors.join("; "))))
 }
 
-fn active_policy(ctx: &Context, view: &SnapshotView) -> Checked<(ObjectKey, Arc<SnapshotPolicy>)> {
+fn active_policy(ctx: &Context, view: &SnapshotView) -> Result<(ObjectKey, Arc<SnapshotPolicy>), StartError> {
     let Some(key) = view.policy() else {
         let message = "spec.policyRef is not set. Name the SnapshotPolicy that defines the backup.";
         return Err(blocked(Reason::InvalidSpec, message));
@@ -219,7 +221,7 @@ fn select_target(
     view: &SnapshotView,
     key: &ObjectKey,
     policy: &Arc<SnapshotPolicy>,
-) -> Checked<Arc<SnapshotPolicy>> {
+) -> Result<Arc<SnapshotPolicy>, StartError> {
     let all = targets::requested(&ctx.cache, policy, view);
     if all.len() > 1 && split::applies_to(view) {
         // The policy changed during this reconcile.
@@ -256,7 +258,7 @@ fn policy_repository(
     ctx: &Context,
     key: &ObjectKey,
     policy: &SnapshotPolicy,
-) -> Checked<Arc<RepositoryView>> {
+) -> Result<Arc<RepositoryView>, StartError> {
     let reference = policy.spec.repository.as_ref();
     let repository = access::find(
         &ctx.cache,
@@ -274,7 +276,7 @@ fn policy_repository(
     Ok(repository)
 }
 
-fn require_ready(view: &SnapshotView, repository: &RepositoryView) -> Checked<()> {
+fn require_ready(view: &SnapshotView, repository: &RepositoryView) -> Result<(), StartError> {
     let key = &repository.key;
     if repository.status.phase != Some(RepositoryPhase::Ready) || repository.unique_id().is_none() {
         let message = format!("Waiting for {key} to become ready. Check its conditions.");

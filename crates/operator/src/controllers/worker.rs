@@ -200,19 +200,12 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
 async fn reconcile_policy(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let retention = Box::pin(retention::reconcile(ctx, key)).await;
     let verification = Box::pin(crate::periodic::verification::reconcile(ctx, key)).await;
-    Ok(sooner(retention?, verification?))
+    Ok(retention?.sooner(verification?))
 }
 
 /// Reconciles a repository's connection and web UI. A failure of one does not skip the other.
 async fn reconcile_repository(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error> {
     let connection = Box::pin(repository::reconcile(ctx, key)).await;
     let server = Box::pin(crate::server::reconcile(ctx, key)).await;
-    Ok(sooner(connection?, server?))
-}
-
-fn sooner(first: Next, second: Next) -> Next {
-    match (first, second) {
-        (Next::After(a), Next::After(b)) => Next::After(a.min(b)),
-        (Next::Settled, next) | (next, _) => next,
-    }
+    Ok(connection?.sooner(server?))
 }

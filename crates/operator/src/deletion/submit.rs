@@ -17,7 +17,7 @@ use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::queue::{Observed, Uncached, UnseenDeletion, queue};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
-use crate::jobs::{self, Mover, Owner};
+use crate::jobs::{self, Mover, Owner, StartError};
 use crate::repository_state::access::slowness;
 use crate::repository_state::backups::Backups;
 use crate::repository_state::batch_log::{self, LogEntry};
@@ -302,10 +302,14 @@ impl Reconciler<'_> {
     /// Checks the Job's Secrets and volumes and suspends backups. Returns whether the Job may be created.
     async fn prepare(&mut self, repository: &RepositoryView, uncached: &Uncached) -> Result<bool, Error> {
         let namespace = repository.job_namespace(&self.ctx.settings.namespace);
-        if let Err(blocked) = jobs::check_prerequisites(self.ctx, repository, namespace, false).await? {
-            self.report_blocked(repository, blocked.reason, &blocked.message)
-                .await?;
-            return Ok(false);
+        match jobs::check_prerequisites(self.ctx, repository, namespace, false).await {
+            Ok(_) => {}
+            Err(StartError::Blocked(blocked)) => {
+                self.report_blocked(repository, blocked.reason, &blocked.message)
+                    .await?;
+                return Ok(false);
+            }
+            Err(StartError::Failed(error)) => return Err(error),
         }
         if let (Some(backups), Some(writers)) = (Backups::of(self.ctx, self.key), &uncached.writers)
             && !backups.suspend(writers, self.now).await?
@@ -340,20 +344,21 @@ impl Reconciler<'_> {
             }
             result => result?,
         }
-        match jobs::start(ctx, mover(ctx, submission, uncached.others)).await? {
+        match jobs::start(ctx, mover(ctx, submission, uncached.others)).await {
             Ok(uid) => {
                 tracing::info!(queue = %self.key, %job, "created a delete Job");
                 wait_until(2, || ctx.cache.job(&job).is_some_and(|j| j.uid() == uid)).await;
                 self.requeue_after(POLL_DELAY);
             }
             // The next plan handles the terminating namespace.
-            Err(blocked) if blocked.reason == Reason::JobNamespaceUnavailable => {
+            Err(StartError::Blocked(blocked)) if blocked.reason == Reason::JobNamespaceUnavailable => {
                 self.requeue_after(BLOCKED_DELAY)
             }
-            Err(blocked) => {
+            Err(StartError::Blocked(blocked)) => {
                 self.report_blocked(&repository, blocked.reason, &blocked.message)
                     .await?
             }
+            Err(StartError::Failed(error)) => return Err(error),
         }
         Ok(())
     }

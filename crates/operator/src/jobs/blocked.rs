@@ -18,26 +18,21 @@ impl Blocked {
         let message = message.into();
         Self { reason, message }
     }
+
+    /// Uses the reason's standard message.
+    #[must_use]
+    pub fn because(reason: Reason) -> Self {
+        Self::new(reason, reason.message())
+    }
 }
 
-/// Lets a sequence of checks return both obstacles and errors with `?`.
+/// Why a Job did not start. Checks pass it up with `?`, and the controller matches on it once.
 #[derive(Debug)]
 pub enum StartError {
     /// To be reported in a condition.
     Blocked(Blocked),
     /// Fails the reconcile.
     Failed(Error),
-}
-
-impl StartError {
-    /// Separates obstacles (inner result) from errors (outer result).
-    pub fn split<T>(result: Result<T, Self>) -> Result<Result<T, Blocked>, Error> {
-        match result {
-            Ok(value) => Ok(Ok(value)),
-            Err(Self::Blocked(blocked)) => Ok(Err(blocked)),
-            Err(Self::Failed(error)) => Err(error),
-        }
-    }
 }
 
 /// Creates a [`StartError::Blocked`].

@@ -34,8 +34,20 @@ pub struct Inputs<'a> {
     pub credentials: Option<Consumer<'a>>,
 }
 
-/// Monitors an unfinished Job and keeps its credentials current. For a finished Job, runs `record`, and cleans up only
-/// if that succeeds. `record` must be idempotent, because it runs again if the cleanup is interrupted.
+/// Advances an existing Job by one step. Call it in every reconcile that finds the Job.
+///
+/// # Flow
+/// 1. If `inputs.credentials` is set, a Job that a tenant could have forged for a central repository is deleted unread.
+/// 2. An unfinished Job gets current projected credentials, and [`monitor`] replaces it if it cannot start as it is.
+/// 3. For a finished Job, `record` stores the result. The projected Secret is then deleted, and the Job is deleted or
+///    given a TTL, as the table in `operation.rs` specifies.
+///
+/// # Guarantees
+/// The Job's pod holds the only copy of the result, so cleanup begins only after `record` succeeds. `record` runs again
+/// if the cleanup is interrupted or the cache lags, and must therefore be idempotent.
+///
+/// # Errors
+/// The error of `record` or of an API request. Calling `drive` again is safe.
 pub async fn drive(
     ctx: &Context,
     job: &MoverJob,

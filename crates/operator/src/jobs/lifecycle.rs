@@ -6,7 +6,7 @@ use super::operation::{Cleanup, Lock};
 use super::output::{self, Output};
 use super::projection::ProjectedSecret;
 use super::stuck;
-use super::{Blocked, BuildError, Mover, StartError, blocked};
+use super::{BuildError, Mover, StartError, blocked};
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::repository_state::lock;
@@ -24,7 +24,12 @@ const DEFAULT_TTL_SECONDS: i32 = 3600;
 
 /// Projects the credentials if requested, takes the repository lock and creates the Job. Returns the Job's UID,
 /// also if an earlier reconcile created it. The caller of a delete batch must already hold the lock.
-pub async fn start(ctx: &Context, mover: Mover) -> Result<Result<String, Blocked>, Error> {
+///
+/// # Errors
+/// - [`StartError::Blocked`] if a concurrency limit or the lock makes the Job wait, the namespace does not allow its
+///   privileges, an unrelated Job has its name, or the API server rejects it. No Job was created.
+/// - [`StartError::Failed`] if a request fails. The Job may exist, and the next reconcile finds it.
+pub async fn start(ctx: &Context, mover: Mover) -> Result<String, StartError> {
     Box::pin(start_if(ctx, mover, async { Ok(true) })).await
 }
 
@@ -33,14 +38,9 @@ pub async fn start_if(
     ctx: &Context,
     mut mover: Mover,
     precondition: impl Future<Output = Result<bool, Error>>,
-) -> Result<Result<String, Blocked>, Error> {
-    if let Err(blocked) = super::central::confine(ctx, &mut mover) {
-        return Ok(Err(blocked));
-    }
-    let slot = match StartError::split(super::limits::acquire(ctx, &mover).await)? {
-        Ok(slot) => slot,
-        Err(blocked) => return Ok(Err(blocked)),
-    };
+) -> Result<String, StartError> {
+    super::central::confine(ctx, &mut mover)?;
+    let slot = super::limits::acquire(ctx, &mover).await?;
     let create = async {
         let _guard = acquire_lock(ctx, &mover).await?;
         if !precondition.await? {
@@ -56,7 +56,7 @@ pub async fn start_if(
         let key = mover.key();
         wait_until(2, || ctx.cache.job(&key).is_some()).await;
     }
-    StartError::split(created)
+    created
 }
 
 /// Prepares the credentials and the ServiceAccount for a pod that no Job runs, and returns its template.
@@ -70,12 +70,12 @@ pub async fn pod_template(ctx: &Context, mover: &Mover) -> Result<PodTemplateSpe
 }
 
 /// Returns the concurrency limit or repository lock that would make [`start`] wait right now. Reserves nothing.
-pub async fn check_capacity(ctx: &Context, mover: &Mover) -> Result<Result<(), Blocked>, Error> {
+pub async fn check_capacity(ctx: &Context, mover: &Mover) -> Result<(), StartError> {
     let check = async {
         drop(super::limits::acquire(ctx, mover).await?);
         acquire_lock(ctx, mover).await.map(drop)
     };
-    StartError::split(Box::pin(check).await)
+    Box::pin(check).await
 }
 
 async fn with_credentials(

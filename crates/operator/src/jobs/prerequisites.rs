@@ -22,22 +22,11 @@ pub async fn check_prerequisites(
     repository: &RepositoryView,
     namespace: &str,
     project: bool,
-) -> Result<Result<String, Blocked>, Error> {
-    if let Err(blocked) = super::central::check_enabled(ctx, repository) {
-        return Ok(Err(blocked));
-    }
+) -> Result<String, StartError> {
+    super::central::check_enabled(ctx, repository)?;
     let central = super::central::namespace(ctx, repository);
     let namespace = central.unwrap_or(namespace);
     let project = project && central.is_none();
-    StartError::split(check(ctx, repository, namespace, project).await)
-}
-
-async fn check(
-    ctx: &Context,
-    repository: &RepositoryView,
-    namespace: &str,
-    project: bool,
-) -> Result<String, StartError> {
     let mut secret_namespace = namespace;
     if project {
         projection::check_allowed(ctx, repository)
@@ -240,8 +229,11 @@ mod tests {
         let router = axum::Router::new().fallback(move || async move { response });
         let api = Api::namespaced(kube::Client::new(router, "a"), "a");
         let mut credentials = Credentials::default();
-        let loaded = StartError::split(credentials.load(&api, "s", &["k"]).await)?;
-        Ok(loaded.map(|_| credentials.version).map_err(|b| b.reason))
+        match credentials.load(&api, "s", &["k"]).await {
+            Ok(_) => Ok(Ok(credentials.version)),
+            Err(StartError::Blocked(blocked)) => Ok(Err(blocked.reason)),
+            Err(StartError::Failed(error)) => Err(error),
+        }
     }
 
     #[tokio::test]

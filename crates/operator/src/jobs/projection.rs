@@ -163,11 +163,14 @@ impl<'a> ProjectedSecret<'a> {
         repository: &RepositoryView,
         job_uid: &str,
     ) -> Result<Option<Projection>, Error> {
-        if let Err(blocked) = StartError::split(self.apply(ctx, repository, Some(job_uid)).await)? {
-            tracing::warn!(secret = %self.key, "cannot update the projected Secret: {}", blocked.message);
-            return Ok(None);
+        match self.apply(ctx, repository, Some(job_uid)).await {
+            Ok(_) => Ok(Some(Projection::Current)),
+            Err(StartError::Blocked(blocked)) => {
+                tracing::warn!(secret = %self.key, "cannot update the projected Secret: {}", blocked.message);
+                Ok(None)
+            }
+            Err(StartError::Failed(error)) => Err(error),
         }
-        Ok(Some(Projection::Current))
     }
 
     /// Deletes the Secret and returns whether it did. A rejected request leaves it to garbage collection.

@@ -21,8 +21,6 @@ const GROUP: &str = "snapshot.storage.k8s.io";
 const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
 const DEFAULT_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
 
-type Checked<T> = Result<T, StartError>;
-
 /// A policy's settings for copying a PVC.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CsiCopy {
@@ -83,7 +81,11 @@ impl CsiCopy {
     }
 
     /// Checks that the cluster can copy the PVC. Returns the PVC and, unless it is cloned, the VolumeSnapshotClass.
-    pub(super) async fn inspect(&self, ctx: &Context, namespace: &str) -> Checked<(Value, Option<String>)> {
+    pub(super) async fn inspect(
+        &self,
+        ctx: &Context,
+        namespace: &str,
+    ) -> Result<(Value, Option<String>), StartError> {
         let source = api(ctx, namespace, &pvcs()).get(&self.pvc).await?.data;
         let Some(volume) = source["spec"]["volumeName"].as_str() else {
             return Err(self.unsupported("the PVC is not bound yet"));
@@ -115,7 +117,7 @@ impl CsiCopy {
     }
 
     /// The configured class, else the driver's only class, else its default class.
-    async fn choose_snapshot_class(&self, ctx: &Context, driver: &str) -> Checked<String> {
+    async fn choose_snapshot_class(&self, ctx: &Context, driver: &str) -> Result<String, StartError> {
         let resource = snapshot_resource("VolumeSnapshotClass", "volumesnapshotclasses");
         let api = Api::<DynamicObject>::all_with(ctx.client.clone(), &resource);
         let mut classes = match list(&api, &ListParams::default()).await {
@@ -144,13 +146,13 @@ impl CsiCopy {
     }
 
     /// Creates the temporary PVC. It may be unbound, because its StorageClass can wait for the backup pod.
-    pub(super) async fn stage(&self, ctx: &Context, owner: &Owner) -> Checked<()> {
+    pub(super) async fn stage(&self, ctx: &Context, owner: &Owner) -> Result<(), StartError> {
         let spec = self.claim_spec(ctx, owner).await?;
         ensure(ctx, owner, &pvcs(), spec).await.map(drop)
     }
 
     /// Takes the VolumeSnapshot, if any, and returns the spec of the temporary PVC.
-    pub(super) async fn claim_spec(&self, ctx: &Context, owner: &Owner) -> Checked<Value> {
+    pub(super) async fn claim_spec(&self, ctx: &Context, owner: &Owner) -> Result<Value, StartError> {
         let (source, snapshot_class) = self.inspect(ctx, &owner.key.namespace).await?;
         let mut spec = json!({
             "accessModes": source["spec"]["accessModes"],
@@ -191,7 +193,7 @@ impl CsiCopy {
     }
 
     /// Blocks until the VolumeSnapshot is ready, then returns its `restoreSize`.
-    async fn take_snapshot(&self, ctx: &Context, owner: &Owner, class: &str) -> Checked<Value> {
+    async fn take_snapshot(&self, ctx: &Context, owner: &Owner, class: &str) -> Result<Value, StartError> {
         let source = json!({ "persistentVolumeClaimName": self.pvc });
         let spec = json!({ "source": source, "volumeSnapshotClassName": class });
         let snapshot = ensure(ctx, owner, &volume_snapshots(), spec).await?;
@@ -222,7 +224,12 @@ impl CsiCopy {
 }
 
 /// Returns the owner's object of this kind, creating it if necessary.
-async fn ensure(ctx: &Context, owner: &Owner, resource: &ApiResource, spec: Value) -> Checked<DynamicObject> {
+async fn ensure(
+    ctx: &Context,
+    owner: &Owner,
+    resource: &ApiResource,
+    spec: Value,
+) -> Result<DynamicObject, StartError> {
     let api = api(ctx, &owner.key.namespace, resource);
     let name = name(owner);
     let cause = match find(&api, &name).await? {

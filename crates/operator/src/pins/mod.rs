@@ -12,7 +12,7 @@ mod start;
 use crate::cache::keys::{ObjectKey, QueueKey};
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
-use crate::jobs::{self, Blocked, Inputs, MoverJob, Owner, Progress, backup};
+use crate::jobs::{self, Blocked, Inputs, MoverJob, Owner, Progress, StartError, backup};
 use crate::repository_state::snapshot_status::{
     observed_pin, pin_status, set_pinned, update, update_conditions,
 };
@@ -37,9 +37,10 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Next, Error
         Step::Nothing => Ok(Next::Settled),
         Step::Settled(reason) => report_settled(ctx, view, reason, duplicate, now).await,
         Step::Wait(at) => Ok(at.duration_since(now).max(POLL_INTERVAL).into()),
-        Step::Job { on } => match jobs::StartError::split(start::start(ctx, view, on).await)? {
+        Step::Job { on } => match start::start(ctx, view, on).await {
             Ok(()) => Ok(Next::Settled),
-            Err(blocked) => report_blocked(ctx, view, blocked, now).await,
+            Err(StartError::Blocked(blocked)) => report_blocked(ctx, view, blocked, now).await,
+            Err(StartError::Failed(error)) => Err(error),
         },
     }
 }

@@ -20,7 +20,7 @@ const DEADLINE_SECONDS: i64 = 600;
 pub async fn start(ctx: &Context, view: &SnapshotView, on: bool) -> Result<(), StartError> {
     let repository = usable_repository(ctx, view)?;
     let project = backup::credential_consumer(ctx, view).requested;
-    jobs::check_prerequisites(ctx, &repository, &view.key().namespace, project).await??;
+    jobs::check_prerequisites(ctx, &repository, &view.key().namespace, project).await?;
     let name = name(ctx, view);
     if pin_status(view).and_then(|pin| pin.job.as_ref()) != Some(&name) {
         return Ok(update(ctx, view, |s| s.pin.get_or_insert_default().job = Some(name)).await?);
@@ -43,7 +43,7 @@ pub async fn start(ctx: &Context, view: &SnapshotView, on: bool) -> Result<(), S
         names::PIN_REPOSITORY_ID,
         repository.unique_id().unwrap_or_default(),
     );
-    jobs::start_if(ctx, mover, is_unchanged(ctx, view, on)).await??;
+    jobs::start_if(ctx, mover, is_unchanged(ctx, view, on)).await?;
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use super::{health, object_lock, report};
 use crate::cache::views::RepositoryView;
 use crate::catalog;
 use crate::context::{Context, Error};
-use crate::jobs::{self, Mover, MoverJob, Owner, UNEXPECTED_RESULT, short_hash};
+use crate::jobs::{self, Mover, MoverJob, Owner, StartError, UNEXPECTED_RESULT, short_hash};
 use crate::repository_state::scan::{self, ScanRequest};
 use crate::repository_state::{access, verification};
 use holdfast_api::format::{Ecc, Epoch, Parameters};
@@ -77,10 +77,11 @@ async fn connect(ctx: &Context, facts: &Facts, create: bool, now: Timestamp) -> 
         mover.active_deadline_seconds += i64::from(object_lock::EXTENSION_SECONDS);
     }
     let connecting = format!("Job {} is connecting to the repository.", mover.key());
-    let (mut reason, mut message) = match jobs::start(ctx, mover).await? {
+    let (mut reason, mut message) = match jobs::start(ctx, mover).await {
         Ok(_) if facts.is_probe() => return Ok(POLL),
         Ok(_) => (RepositoryReason::Connecting, connecting),
-        Err(blocked) => (blocked.reason.into(), blocked.message),
+        Err(StartError::Blocked(blocked)) => (blocked.reason.into(), blocked.message),
+        Err(StartError::Failed(error)) => return Err(error),
     };
     if let Some(earlier) = unresolved_error(view, reason) {
         reason = earlier;
@@ -258,9 +259,13 @@ async fn start_scan(
     if ctx.results.expect(&id, &facts.namespace).is_err() {
         return Ok(Next::After(Duration::from_secs(30)));
     }
-    if let Err(blocked) = jobs::start(ctx, mover).await? {
-        tracing::warn!(repository = %facts.view.key, "cannot scan the repository: {}", blocked.message);
-        return Ok(Next::Failed);
+    match jobs::start(ctx, mover).await {
+        Ok(_) => {}
+        Err(StartError::Blocked(blocked)) => {
+            tracing::warn!(repository = %facts.view.key, "cannot scan the repository: {}", blocked.message);
+            return Ok(Next::Failed);
+        }
+        Err(StartError::Failed(error)) => return Err(error),
     }
     Ok(POLL)
 }

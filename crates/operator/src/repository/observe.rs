@@ -3,7 +3,7 @@
 use super::managed_maintenance::MaintenanceCondition;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::jobs::{self, Blocked, MoverJob, Owner, short_hash};
+use crate::jobs::{self, Blocked, MoverJob, Owner, StartError, short_hash};
 use crate::repository_state::access::allows;
 use holdfast_api::names;
 use holdfast_api::repository::{Engine, RepositorySpec};
@@ -73,7 +73,11 @@ pub async fn facts(
     maintenance: MaintenanceCondition,
 ) -> Result<Facts, Error> {
     let namespace = view.job_namespace(&ctx.settings.namespace).to_owned();
-    let prerequisites = jobs::check_prerequisites(ctx, &view, &namespace, false).await?;
+    let (secret_versions, blocked) = match jobs::check_prerequisites(ctx, &view, &namespace, false).await {
+        Ok(versions) => (versions, None),
+        Err(StartError::Blocked(blocked)) => (String::new(), Some(blocked)),
+        Err(StartError::Failed(error)) => return Err(error),
+    };
     let mut shared = ctx.cache.repositories_of(&ctx.cache.queue_of(&view.key));
     // A read-only object deletes nothing, and is the usual way to restore into another namespace.
     shared.retain(|other| other.key != view.key && !other.is_read_only() && !view.is_read_only());
@@ -92,8 +96,8 @@ pub async fn facts(
         },
         bootstrap,
         list: find_job(ctx, &view, names::OP_LIST).await?,
-        inputs: inputs_hash(&view.spec, prerequisites.as_deref().unwrap_or_default())?,
-        blocked: prerequisites.err(),
+        inputs: inputs_hash(&view.spec, &secret_versions)?,
+        blocked,
         shared_with: shared.iter().map(|other| other.key.to_string()).collect(),
         maintenance,
         view,

@@ -46,15 +46,12 @@ pub async fn check(ctx: &Context, view: &RepositoryView, step: Step, now: Timest
 }
 
 async fn password(ctx: &Context, view: &RepositoryView) -> Result<Option<Vec<u8>>, Error> {
-    let read = Credentials::read(ctx, view, view.job_namespace(&ctx.settings.namespace)).await;
-    Ok(StartError::split(read)?.ok().and_then(|credentials| {
-        Some(
-            credentials
-                .data
-                .get(names::PASSWORD_KEY)?
-                .0
-                .trim_ascii_end()
-                .to_vec(),
-        )
-    }))
+    match Credentials::read(ctx, view, view.job_namespace(&ctx.settings.namespace)).await {
+        Ok(credentials) => {
+            let password = credentials.data.get(names::PASSWORD_KEY);
+            Ok(password.map(|bytes| bytes.0.trim_ascii_end().to_vec()))
+        }
+        Err(StartError::Blocked(_)) => Ok(None),
+        Err(StartError::Failed(error)) => Err(error),
+    }
 }

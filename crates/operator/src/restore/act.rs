@@ -248,11 +248,12 @@ async fn start(
         jobs::block::write_device(&mut mover, existing.is_none());
     }
     let workloads = Workloads::of(&ctx.client, &ObjectKey::of(&*facts.view).namespace);
-    let user = match StartError::split(set_user(ctx, facts, &workloads, &mut mover).await)? {
+    let user = match set_user(ctx, facts, &workloads, &mut mover).await {
         Ok(user) => user,
-        Err(blocked) => {
+        Err(StartError::Blocked(blocked)) => {
             return report_blocked(ctx, facts, blocked.reason.into(), &blocked.message, now).await;
         }
+        Err(StartError::Failed(error)) => return Err(error),
     };
     let key = mover.key();
     let status = facts.view.status.clone().unwrap_or_default();
@@ -269,9 +270,12 @@ async fn start(
     if let Some(pvc) = &existing {
         colocation::colocate(&ctx.client, &workloads, &mut mover, pvc).await?;
     }
-    match jobs::start(ctx, mover).await? {
+    match jobs::start(ctx, mover).await {
         Ok(_) => Ok(Next::After(PROGRESS_INTERVAL)),
-        Err(blocked) => report_blocked(ctx, facts, blocked.reason.into(), &blocked.message, now).await,
+        Err(StartError::Blocked(blocked)) => {
+            report_blocked(ctx, facts, blocked.reason.into(), &blocked.message, now).await
+        }
+        Err(StartError::Failed(error)) => Err(error),
     }
 }
 

@@ -221,7 +221,11 @@ async fn observe_repository(ctx: &Context, facts: &mut Facts) -> Result<(), Erro
     if !needed || facts.is_written() {
         return Ok(());
     }
-    let repository = StartError::split(usable_repository(ctx, facts).await)?;
+    let repository = match usable_repository(ctx, facts).await {
+        Ok(view) => Ok(view),
+        Err(StartError::Blocked(blocked)) => Err(blocked),
+        Err(StartError::Failed(error)) => return Err(error),
+    };
     if let (Ok(view), Some(identity)) = (&repository, facts.resolved().and_then(|r| r.identity.clone())) {
         let named = SourceIdentity {
             username: identity.username,
@@ -251,7 +255,7 @@ async fn usable_repository(ctx: &Context, facts: &Facts) -> Result<Arc<Repositor
         );
         return Err(blocked(Reason::RepositoryNotReady, message));
     }
-    jobs::check_prerequisites(ctx, &view, &key.namespace, job::projects_credentials(&facts.view)).await??;
+    jobs::check_prerequisites(ctx, &view, &key.namespace, job::projects_credentials(&facts.view)).await?;
     if job::is_privileged(&facts.view) {
         privileged::check(ctx, "Restore", &key, Reason::PrivilegedMoverNotPermitted).await?;
     }

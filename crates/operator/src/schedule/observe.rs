@@ -158,10 +158,11 @@ fn timetable(schedule: &SnapshotSchedule, effective: &Effective, uid: &str) -> R
     let timezone = effective.timezone.as_deref();
     let jitter = effective.jitter.as_deref();
     holdfast_api::shared::timetable(&times.cron, timezone, jitter, uid).map_err(|error| {
+        let message = error.at("spec.schedule");
         if effective.inherited {
-            format!("{error}. Unset fields are inherited from the repository's spec.scheduleDefaults")
+            format!("{message}. Unset fields are inherited from the repository's spec.scheduleDefaults")
         } else {
-            error.to_string()
+            message
         }
     })
 }

@@ -1,7 +1,7 @@
 //! Deploys or removes kopia's web UI, and reports its state in the repository's conditions.
 
+use super::has_finalizer;
 use super::objects::Ui;
-use super::{Checked, has_finalizer};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::{Blocked, StartError, blocked};
@@ -49,7 +49,7 @@ pub async fn apply(ctx: &Context, view: &RepositoryView, plan: Plan<'_>) -> Resu
         .await?;
         return Ok(Next::Settled);
     }
-    let obstacle = match StartError::split(Box::pin(deploy(&ui, server)).await)? {
+    let obstacle = match Box::pin(deploy(&ui, server)).await {
         Ok(true) => None,
         Ok(false) => Some(Blocked::new(
             Reason::PodNotStarted,
@@ -58,17 +58,18 @@ pub async fn apply(ctx: &Context, view: &RepositoryView, plan: Plan<'_>) -> Resu
                 ui.name
             ),
         )),
-        Err(obstacle) => {
+        Err(StartError::Blocked(obstacle)) => {
             ui.stop().await?;
             Some(obstacle)
         }
+        Err(StartError::Failed(error)) => return Err(error),
     };
     let next = if obstacle.is_some() { POLL } else { RESYNC };
     report(ctx, &view, server, obstacle).await.map(|()| next)
 }
 
 /// Applies the spec, and returns whether the UI is available.
-async fn deploy(ui: &Ui<'_>, server: &Server) -> Checked<bool> {
+async fn deploy(ui: &Ui<'_>, server: &Server) -> Result<bool, StartError> {
     let ctx = ui.ctx;
     let view = ui.repository;
     if view.unique_id().is_none() || view.spec.suspend || !view.spec_errors.is_empty() {
@@ -92,7 +93,7 @@ async fn deploy(ui: &Ui<'_>, server: &Server) -> Checked<bool> {
     }
     let login = Box::pin(ui.login(server)).await?;
     let template = super::pod::template(ctx, view, server, ui.namespace, login.as_ref());
-    let template = StartError::split(Box::pin(template).await)??;
+    let template = Box::pin(template).await?;
     Box::pin(ui.apply_service(server)).await?;
     Box::pin(ui.apply_deployment(&template)).await
 }

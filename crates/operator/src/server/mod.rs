@@ -16,8 +16,6 @@ use holdfast_api::names;
 use holdfast_core::server::{Facts, decide};
 use holdfast_runtime::queue::Next;
 
-type Checked<T> = Result<T, StartError>;
-
 /// Reconciles the web UI of one Repository or ClusterRepository.
 pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error> {
     let cached = ctx.cache.repository(key).filter(|_| ctx.cache.is_synced());

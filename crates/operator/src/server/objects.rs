@@ -3,11 +3,10 @@
 //! The names match Kopiur's, so that existing routes keep working. Kopiur's objects are taken over; any other object
 //! with the same name is left alone.
 
-use super::Checked;
 use super::pod::PORT;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::jobs::{Owner, blocked, job_name, short_hash};
+use crate::jobs::{Owner, StartError, blocked, job_name, short_hash};
 use holdfast_api::conditions::secret_forbidden;
 use holdfast_api::names;
 use holdfast_api::server::{GeneratedLogin, LoginSecretRef, Server, ServerAuth, ServerService, ServerStatus};
@@ -62,7 +61,7 @@ impl<'a> Ui<'a> {
     }
 
     /// Returns the Secret with the login, after generating it if necessary. An existing password is kept.
-    pub async fn login(&self, server: &Server) -> Checked<Option<LoginSecretRef>> {
+    pub async fn login(&self, server: &Server) -> Result<Option<LoginSecretRef>, StartError> {
         let ServerAuth {
             generate,
             secret_ref,
@@ -95,7 +94,7 @@ impl<'a> Ui<'a> {
         }))
     }
 
-    pub async fn apply_service(&self, server: &Server) -> Checked<()> {
+    pub async fn apply_service(&self, server: &Server) -> Result<(), StartError> {
         let ServerService {
             type_,
             annotations,
@@ -115,7 +114,7 @@ impl<'a> Ui<'a> {
     }
 
     /// Returns whether a pod with this template is available.
-    pub async fn apply_deployment(&self, template: &PodTemplateSpec) -> Checked<bool> {
+    pub async fn apply_deployment(&self, template: &PodTemplateSpec) -> Result<bool, StartError> {
         // Kopiur's Deployment has another selector, which is immutable.
         if let Some(old) = find::<Deployment>(&self.ctx.api(self.namespace), &self.name).await?
             && is_from_kopiur(&old)
@@ -172,7 +171,7 @@ impl<'a> Ui<'a> {
         name: &str,
         hash: &str,
         mut object: Value,
-    ) -> Checked<K> {
+    ) -> Result<K, StartError> {
         let metadata = &mut object["metadata"];
         metadata["name"] = json!(name);
         metadata["namespace"] = json!(self.namespace);

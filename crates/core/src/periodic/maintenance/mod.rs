@@ -1,16 +1,7 @@
-//! Scheduling and ownership of repository maintenance, which reclaims the space of deleted snapshots.
-//!
-//! Accidentally deleted data is recoverable until maintenance removes it. A run that reclaims space therefore
-//! waits while a mass deletion awaits approval or a scan that verifies recent deletions is due. Maintenance and
-//! delete Jobs never overlap, and a waiting delete Job goes first. A missed run is made up once.
+//! Decides when repository maintenance, which reclaims the space of deleted snapshots, must wait, and who owns it.
 
-pub mod decide;
 pub mod lease;
 pub mod managed;
-mod reason;
-
-pub use decide::{Choice, DeletionQueue, Facts, Plan, Repository, Request, Track, decide};
-pub use reason::{MaintenanceReason, ReasonClass};
 
 /// The maintenance mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -29,5 +20,51 @@ impl Effort {
             Self::Quick => "quick",
             Self::Full => "full",
         }
+    }
+}
+
+/// Other activity on the physical repository (`docs/design/deletion.md#deletion-queues`).
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RepositoryActivity {
+    /// The chart's `deletions.paused`.
+    pub deletions_paused: bool,
+    pub mass_deletion_held: bool,
+    /// A delete Job is active or waiting for exclusive access.
+    pub deleting: bool,
+}
+
+crate::causes! {
+    /// Why a due maintenance run does not start.
+    MaintenanceWait {
+        DeletionsPaused => DeletionsPaused,
+        MassDeletionHeld => MassDeletionHeld,
+        DeletionsRunning => RepositoryBusy,
+    }
+}
+
+impl MaintenanceWait {
+    #[must_use]
+    pub fn message(self) -> String {
+        match self {
+            Self::DeletionsPaused | Self::MassDeletionHeld => self.reason().message(),
+            Self::DeletionsRunning => {
+                "Maintenance waits for a delete Job that is running or pending.".to_owned()
+            }
+        }
+    }
+}
+
+/// Returns why a due run, scheduled or requested, must wait.
+///
+/// Accidentally deleted data is recoverable until maintenance removes it, so a run that `frees_space` waits while
+/// deletions are paused or held. A waiting delete Job goes before any run.
+#[must_use]
+pub fn wait(activity: RepositoryActivity, frees_space: bool) -> Option<MaintenanceWait> {
+    if frees_space && activity.deletions_paused {
+        Some(MaintenanceWait::DeletionsPaused)
+    } else if frees_space && activity.mass_deletion_held {
+        Some(MaintenanceWait::MassDeletionHeld)
+    } else {
+        activity.deleting.then_some(MaintenanceWait::DeletionsRunning)
     }
 }

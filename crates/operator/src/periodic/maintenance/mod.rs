@@ -1,30 +1,112 @@
 //! Reconciles Maintenance objects: runs scheduled Jobs that compact a repository and free unused storage.
 //!
-//! At most one maintenance Job runs per physical repository, and never concurrently with a delete Job. Each
-//! result is recorded exactly once, before the Job is deleted.
+//! At most one maintenance Job runs per physical repository, and never concurrently with a delete Job.
 
-mod act;
-mod decide;
-mod observe;
+mod checks;
+mod job;
 mod record;
 mod report;
+mod schedule;
 #[cfg(test)]
 mod tests;
 
-use crate::cache::keys::ObjectKey;
+use super::driver::{self, Activity, PeriodicJob};
+use crate::cache::keys::{self, ObjectKey};
+use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
+use crate::jobs::{Blocked, Inputs, Mover, MoverJob, StartError};
+use holdfast_api::{Maintenance, names};
+use holdfast_core::periodic::Recurrence;
+use holdfast_core::periodic::maintenance::Effort;
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::queue::Next;
+use std::sync::Arc;
 
 /// Reconciles one Maintenance.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
-    let Some(view) = ctx.cache.maintenance(key) else {
+    let maintenance = ctx.cache.maintenance(key).filter(|_| ctx.cache.is_synced());
+    let Some(maintenance) = maintenance.filter(|m| m.metadata.deletion_timestamp.is_none()) else {
         return Ok(Next::Settled);
     };
-    if view.metadata.deletion_timestamp.is_some() || !ctx.cache.is_synced() {
-        return Ok(Next::Settled);
+    if let Some(request) = schedule::invalid_request(&maintenance) {
+        report::reject_request(ctx, &maintenance, request).await?;
+        return Ok(MaintenanceJob::POLL.into());
     }
-    let now = ctx.clock.now();
-    let observed = observe::observe(ctx, key, view, now).await?;
-    let step = decide::decide(&observed, now);
-    Box::pin(act::apply(ctx, &observed, step, now)).await
+    let repository = keys::resolve(&maintenance.spec.repository, &key.namespace);
+    let periodic = MaintenanceJob {
+        repository: repository.and_then(|key| ctx.cache.repository(&key)),
+        tasks: schedule::tasks(&maintenance, ctx.clock.now()),
+        maintenance,
+    };
+    driver::reconcile(ctx, &periodic).await
+}
+
+struct MaintenanceJob {
+    maintenance: Arc<Maintenance>,
+    repository: Option<Arc<RepositoryView>>,
+    tasks: Result<Vec<(Effort, Recurrence)>, Blocked>,
+}
+
+impl MaintenanceJob {
+    fn repository(&self) -> Result<&RepositoryView, Blocked> {
+        self.repository
+            .as_deref()
+            .ok_or_else(|| Blocked::because(Reason::RepositoryNotFound))
+    }
+}
+
+impl PeriodicJob for MaintenanceJob {
+    type Object = Maintenance;
+    type Task = Effort;
+
+    const OPERATION: &'static str = names::OP_MAINTENANCE;
+    const ABBREVIATION: &'static str = "maint";
+
+    fn object(&self) -> &Maintenance {
+        &self.maintenance
+    }
+
+    async fn tasks(&self, ctx: &Context) -> Result<Vec<(Effort, Recurrence)>, StartError> {
+        checks::check_spec(&self.maintenance, self.repository.as_deref())?;
+        let tasks = self.tasks.clone()?;
+        checks::check_repository(ctx, &self.maintenance, self.repository()?).await?;
+        Ok(tasks)
+    }
+
+    async fn mover(&self, ctx: &Context, effort: Effort, name: String) -> Result<Mover, StartError> {
+        let repository = self.repository()?;
+        checks::check_deletions(ctx, repository, effort).await?;
+        Ok(job::mover(ctx, &self.maintenance, repository, effort, name))
+    }
+
+    fn inputs(&self, _: &Context, _: &MoverJob) -> Inputs<'_> {
+        Inputs {
+            repository: self.repository.clone(),
+            overrides: self.maintenance.spec.mover.as_ref(),
+            credentials: None,
+        }
+    }
+
+    fn is_recorded(&self, job_uid: &str) -> bool {
+        let status = self.maintenance.status.as_ref();
+        status.is_some_and(|status| status.last_recorded_job_uid.as_deref() == Some(job_uid))
+    }
+
+    async fn record(&self, ctx: &Context, job: &MoverJob) -> Result<(), Error> {
+        record::record(ctx, &self.maintenance, self.repository.as_deref(), job).await
+    }
+
+    async fn report(&self, ctx: &Context, activity: Activity) -> Result<(), Error> {
+        let mut status = self.maintenance.status.clone().unwrap_or_default();
+        for (effort, recurrence) in self.tasks.iter().flatten() {
+            record::run_mut(&mut status, *effort).next_scheduled_at = recurrence.next_at(ctx.clock.now());
+        }
+        let (reason, message) = match activity {
+            Activity::Idle(_) => report::idle(&self.maintenance, &status),
+            // A slow start does not make a Maintenance unready.
+            Activity::Running(_, message) => (Reason::Running, message),
+            Activity::Blocked(blocked) => (blocked.reason, blocked.message),
+        };
+        report::write(ctx, &self.maintenance, status, reason, &message).await
+    }
 }

@@ -1,19 +1,19 @@
 //! Records the result of a maintenance Job in the status, metrics and events.
 
-use super::observe::{Observed, run_status};
 use super::report;
+use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
 use crate::metrics::{MaintenanceMode, MaintenanceResult};
+use crate::periodic::driver::handled_request;
 use holdfast_api::maintenance::{MaintenanceStatus, ManualRun, OwnershipStatus, RunStatus};
-use holdfast_api::{conditions, names};
-use holdfast_core::backoff;
-use holdfast_core::periodic::maintenance::{Effort, MaintenanceReason};
+use holdfast_api::{Maintenance, conditions, names};
+use holdfast_core::periodic::maintenance::Effort;
 use holdfast_core::reasons::Reason;
 use holdfast_core::units;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
+use holdfast_runtime::condition_set::ConditionSet;
 use jiff::Timestamp;
-use kube::runtime::events::EventType;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RunResult {
@@ -29,11 +29,11 @@ pub enum RunResult {
     },
     /// Skipped because another client is the maintenance owner.
     NotOwner(String),
-    Failed(MaintenanceReason, String),
+    Failed(Reason, String),
 }
 
 fn parse_result(job: &MoverJob) -> RunResult {
-    let failed = |message| RunResult::Failed(MaintenanceReason::MaintenanceFailed, message);
+    let failed = |message| RunResult::Failed(Reason::OperationFailed, message);
     let outcome = match job.output.outcome() {
         Ok(outcome) => outcome,
         Err(cause) if job.job.exceeded_deadline() => {
@@ -45,7 +45,7 @@ fn parse_result(job: &MoverJob) -> RunResult {
     };
     match (outcome.error.clone(), outcome.result.clone()) {
         (Some(failure), _) if failure.class == FailureClass::RepositoryReplaced => {
-            RunResult::Failed(MaintenanceReason::RepositoryReplaced, failure.message)
+            RunResult::Failed(Reason::RepositoryReplaced, failure.message)
         }
         (Some(failure), _) => failed(failure.message),
         (
@@ -71,7 +71,7 @@ fn parse_result(job: &MoverJob) -> RunResult {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunParameters {
     pub effort: Effort,
-    /// The `run-requested` annotation value of a manual run.
+    /// The `run-requested` annotation value when the run started.
     pub request: Option<String>,
 }
 
@@ -79,11 +79,11 @@ impl RunParameters {
     #[must_use]
     pub fn of(job: &MoverJob) -> Self {
         Self {
-            effort: match job.job.annotation(names::MAINTENANCE_MODE) {
+            effort: match job.job.annotation(names::RUN_MODE) {
                 Some("quick") => Effort::Quick,
                 _ => Effort::Full,
             },
-            request: job.job.annotation(names::MAINTENANCE_REQUEST).map(str::to_owned),
+            request: handled_request(job),
         }
     }
 }
@@ -104,8 +104,13 @@ pub fn apply(
     now: Timestamp,
 ) {
     let bytes = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
-    let now_seconds = Timestamp::from_second(now.as_second()).unwrap_or(now);
-    if let Some(value) = &parameters.request {
+    let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
+    if let Some(value) = &parameters.request
+        && status
+            .manual_run
+            .as_ref()
+            .is_none_or(|run| run.requested_at != *value)
+    {
         status.manual_run = Some(ManualRun {
             requested_at: value.clone(),
             mode: parameters.effort.as_str().to_owned(),
@@ -133,7 +138,7 @@ pub fn apply(
             owner,
         } => {
             let run = run_mut(status, parameters.effort);
-            run.last_run_at = Some(now_seconds);
+            run.last_run_at = Some(now);
             run.last_content_reclaimed_bytes = Some(bytes(*freed));
             run.pending_reclaim_bytes = Some(bytes(*marked));
             status.stored_bytes = stored.map(bytes).or(status.stored_bytes);
@@ -143,7 +148,7 @@ pub fn apply(
                 .and_then(|o| o.claimed_at);
             status.ownership = owner.clone().map(|owner| OwnershipStatus {
                 owner,
-                claimed_at: since.or(Some(now_seconds)),
+                claimed_at: since.or(Some(now)),
             });
             mark_handled(status, parameters.effort, now);
         }
@@ -154,18 +159,16 @@ pub fn apply(
             });
             mark_handled(status, parameters.effort, now);
         }
-        // Manual runs are not retried.
-        RunResult::Failed(..) if parameters.request.is_some() => {}
         RunResult::Failed(_, cause) => {
             let run = run_mut(status, parameters.effort);
             run.consecutive_failures = run.consecutive_failures.saturating_add(1);
             run.last_error = Some(cause.clone());
-            run.next_attempt_at = Some(backoff::MAINTENANCE.next(run.consecutive_failures, now));
+            run.last_handled_at = Some(now);
         }
     }
 }
 
-/// Marks due schedule slots as handled. A full run includes a quick run.
+/// Records a run that needs no retry. A full run includes a quick run.
 fn mark_handled(status: &mut MaintenanceStatus, effort: Effort, now: Timestamp) {
     let included: &[Effort] = match effort {
         Effort::Quick => &[Effort::Quick],
@@ -175,21 +178,19 @@ fn mark_handled(status: &mut MaintenanceStatus, effort: Effort, now: Timestamp) 
         let run = run_mut(status, *effort);
         run.consecutive_failures = 0;
         run.last_error = None;
-        run.next_attempt_at = None;
-        if let Some(due) = run.next_scheduled_at.filter(|due| *due <= now) {
-            run.last_handled_at = Some(due);
-        }
+        run.last_handled_at = Some(now);
     }
 }
 
-pub async fn record(ctx: &Context, observed: &Observed, job: &MoverJob, now: Timestamp) -> Result<(), Error> {
-    let before = observed.view.status.clone().unwrap_or_default();
-    if before.last_recorded_job_uid.as_deref() == Some(job.job.uid()) {
-        return Ok(());
-    }
+pub async fn record(
+    ctx: &Context,
+    maintenance: &Maintenance,
+    repository: Option<&RepositoryView>,
+    job: &MoverJob,
+) -> Result<(), Error> {
+    let now = ctx.clock.now();
     let parameters = RunParameters::of(job);
     let run_result = parse_result(job);
-    let generation = observed.view.metadata.generation;
     let (reason, message, owned) = match &run_result {
         RunResult::Succeeded {
             freed, marked, owner, ..
@@ -200,71 +201,55 @@ pub async fn record(ctx: &Context, observed: &Observed, job: &MoverJob, now: Tim
                 units::bytes(*freed),
                 units::bytes(*marked)
             );
-            (
-                MaintenanceReason::Scheduled,
-                message,
-                owner.as_ref().map(|_| true),
-            )
+            (Reason::Scheduled, message, owner.as_ref().map(|_| true))
         }
         RunResult::NotOwner(owner) => (
-            report::not_owner_reason(observed),
-            report::not_owner_message(observed, owner),
+            report::not_owner_reason(maintenance),
+            report::not_owner_message(maintenance, owner),
             Some(false),
         ),
         RunResult::Failed(reason, cause) => (*reason, format!("The last run failed: {cause}"), None),
     };
-    let uid = job.job.uid().to_owned();
-    report::write(ctx, observed, reason, &message, now, |status| {
-        apply(status, &parameters, &run_result, now);
-        status.last_recorded_job_uid = Some(uid);
-        if let Some(ours) = owned {
-            let (owned_reason, text) = if ours {
-                (
-                    Reason::AsExpected,
-                    "This Maintenance is the repository's maintenance owner.",
-                )
-            } else {
-                (reason.reason(), message.as_str())
-            };
-            let list = &mut status.conditions;
-            conditions::set(
-                list,
-                conditions::LEASE_OWNED,
-                ours,
-                owned_reason,
-                text,
-                generation,
-                now,
-            );
+    let mut status = maintenance.status.clone().unwrap_or_default();
+    let failed_before = run_mut(&mut status, parameters.effort).consecutive_failures > 0;
+    let previous = conditions::get(&status.conditions, conditions::LEASE_OWNED).cloned();
+    apply(&mut status, &parameters, &run_result, now);
+    status.last_recorded_job_uid = Some(job.job.uid().to_owned());
+    let mut list = ConditionSet::new(&mut status.conditions, &maintenance.metadata, now);
+    match owned {
+        Some(true) => {
+            let text = "This Maintenance is the repository's maintenance owner.";
+            list.set(conditions::LEASE_OWNED, true, Reason::AsExpected, text);
         }
-    })
-    .await?;
-    record_metrics(ctx, observed, &parameters, &run_result);
-    let previous = conditions::get(&before.conditions, conditions::LEASE_OWNED);
-    let failed_before = run_status(&observed.view, parameters.effort).consecutive_failures > 0;
+        Some(false) => list.set(conditions::LEASE_OWNED, false, reason, &message),
+        None => {}
+    }
+    report::write(ctx, maintenance, status, reason, &message).await?;
+    if let Some(repository) = repository {
+        record_metrics(ctx, repository, &parameters, &run_result);
+    }
     let event_action = match &run_result {
         RunResult::Failed(..) if !failed_before => Some("ReadCondition"),
         RunResult::NotOwner(_)
-            if reason == MaintenanceReason::TakeoverRequired
-                && previous.is_none_or(|c| c.reason != MaintenanceReason::TakeoverRequired.reason()) =>
+            if reason == Reason::TakeoverRequired
+                && previous.is_none_or(|c| c.reason != Reason::TakeoverRequired) =>
         {
             Some("TakeOver")
         }
         RunResult::Succeeded { .. } | RunResult::NotOwner(_) | RunResult::Failed(..) => None,
     };
     if let Some(action) = event_action {
-        let kind = EventType::Warning;
-        ctx.events
-            .publish(&observed.view, kind, reason.reason(), &message, action)
-            .await;
+        ctx.events.warn(maintenance, reason, &message, action).await;
     }
     Ok(())
 }
 
-fn record_metrics(ctx: &Context, observed: &Observed, parameters: &RunParameters, run_result: &RunResult) {
-    let Some(repository) = &observed.repository else {
-        return;
-    };
+fn record_metrics(
+    ctx: &Context,
+    repository: &RepositoryView,
+    parameters: &RunParameters,
+    run_result: &RunResult,
+) {
     let mode = match parameters.effort {
         Effort::Quick => MaintenanceMode::Quick,
         Effort::Full => MaintenanceMode::Full,

@@ -1,85 +1,113 @@
 //! Writes the status and conditions of a Maintenance.
 
-use super::observe::{Observed, run_status};
+use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
-use holdfast_api::diff;
-use holdfast_api::maintenance::{MaintenanceStatus, TakeoverPolicy};
-use holdfast_api::{conditions, names};
-use holdfast_core::periodic::maintenance::{Effort, MaintenanceReason, ReasonClass};
+use holdfast_api::maintenance::{MaintenanceStatus, ManualRun, TakeoverPolicy};
+use holdfast_api::{Maintenance, conditions, diff, names};
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::condition_set::{ConditionSet, State};
-use jiff::Timestamp;
 
-/// Patches the status if it changes and returns whether it did. Returns a conflict if the object is stale.
+/// Reasons of normal operation, which includes short waits for other Jobs.
+const READY: &[Reason] = &[
+    Reason::Scheduled,
+    Reason::Running,
+    Reason::RepositoryBusy,
+    Reason::MaintainedElsewhere,
+];
+/// Reasons that only a user can resolve.
+const STALLED: &[Reason] = &[
+    Reason::InvalidSpec,
+    Reason::InvalidSchedule,
+    Reason::NamespaceNotAllowed,
+    Reason::DuplicateMaintenance,
+    Reason::TakeoverRequired,
+    Reason::RepositoryReplaced,
+];
+
+/// Sets the conditions in `status`, and writes it if it changed. Returns a conflict if the object is stale.
 pub async fn write(
     ctx: &Context,
-    observed: &Observed,
-    reason: MaintenanceReason,
+    maintenance: &Maintenance,
+    mut status: MaintenanceStatus,
+    reason: Reason,
     message: &str,
-    now: Timestamp,
-    change: impl FnOnce(&mut MaintenanceStatus),
-) -> Result<bool, Error> {
-    let view = &*observed.view;
-    let before = view.status.clone().unwrap_or_default();
-    let mut status = before.clone();
-    change(&mut status);
-    status.observed_generation = view.metadata.generation;
-    let state = match reason.class() {
-        ReasonClass::Ready => State::Ready,
-        ReasonClass::Reconciling => State::Reconciling,
-        ReasonClass::Stalled => State::Stalled,
+) -> Result<(), Error> {
+    let state = if READY.contains(&reason) {
+        State::Ready
+    } else if STALLED.contains(&reason) {
+        State::Stalled
+    } else {
+        State::Reconciling
     };
-    ConditionSet::new(&mut status.conditions, &view.metadata, now).set_state(state, reason.reason(), message);
-    let Some(patch) = diff::merge_patch(&before, &status) else {
-        return Ok(false);
-    };
-    ctx.writer.update_status(view, patch).await?;
-    Ok(true)
+    status.observed_generation = maintenance.metadata.generation;
+    ConditionSet::new(&mut status.conditions, &maintenance.metadata, ctx.clock.now())
+        .set_state(state, reason, message);
+    update(ctx, maintenance, &status).await
 }
 
-/// The reason and message while no Job runs. `wait` is the reason why a due run is delayed.
-pub fn idle(observed: &Observed, wait: Option<MaintenanceReason>) -> (MaintenanceReason, String) {
-    let status = observed.view.status.clone().unwrap_or_default();
-    let owned = conditions::get(&status.conditions, conditions::LEASE_OWNED);
-    let not_owner = owned
-        .is_some_and(|c| c.status == "False")
-        .then(|| not_owner_reason(observed));
-    let reason = wait.or(not_owner).unwrap_or(MaintenanceReason::Scheduled);
-    let failure = [Effort::Full, Effort::Quick].into_iter().find_map(|effort| {
-        let run = run_status(&observed.view, effort);
-        let next = run.next_attempt_at.map(|at| at.to_string()).unwrap_or_default();
-        Some(format!(
-            "The last run failed: {} Retrying at {next}.",
-            run.last_error?
-        ))
+async fn update(ctx: &Context, maintenance: &Maintenance, status: &MaintenanceStatus) -> Result<(), Error> {
+    if let Some(patch) = diff::merge_patch(&maintenance.status.clone().unwrap_or_default(), status) {
+        ctx.writer.update_status(maintenance, patch).await?;
+    }
+    Ok(())
+}
+
+/// Marks a request with an invalid mode as handled, so that it is reported only once.
+pub async fn reject_request(ctx: &Context, maintenance: &Maintenance, request: &str) -> Result<(), Error> {
+    let note = "The run-requested annotation is ignored, because the run-mode annotation is neither quick nor full. \
+        Correct the mode, and request another run.";
+    let mut status = maintenance.status.clone().unwrap_or_default();
+    status.manual_run = Some(ManualRun {
+        requested_at: request.to_owned(),
+        mode: String::new(),
+        succeeded: false,
+        message: note.to_owned(),
     });
-    let message = match (reason, failure, status.ownership) {
-        (MaintenanceReason::MaintenanceFailed, Some(failure), _) => failure,
-        (MaintenanceReason::MaintainedElsewhere | MaintenanceReason::TakeoverRequired, _, Some(o)) => {
-            not_owner_message(observed, &o.owner)
-        }
-        _ => reason.message(),
-    };
-    (reason, observed.message.clone().unwrap_or(message))
+    update(ctx, maintenance, &status).await?;
+    ctx.events
+        .warn(maintenance, Reason::InvalidRunRequest, note, "CorrectAnnotation")
+        .await;
+    Ok(())
 }
 
-pub fn not_owner_reason(observed: &Observed) -> MaintenanceReason {
-    let ownership = observed.view.spec.ownership.as_ref();
+/// The reason and message while no run is due.
+pub fn idle(maintenance: &Maintenance, status: &MaintenanceStatus) -> (Reason, String) {
+    for run in status.full.iter().chain(&status.quick) {
+        if let (Some(error), Some(next)) = (&run.last_error, run.next_scheduled_at) {
+            let message = format!("The last run failed: {error} Retrying at {next}.");
+            return (Reason::OperationFailed, message);
+        }
+    }
+    let owned = conditions::get(&status.conditions, conditions::LEASE_OWNED);
+    if let Some(ownership) = &status.ownership
+        && owned.is_some_and(|c| c.status == "False")
+    {
+        return (
+            not_owner_reason(maintenance),
+            not_owner_message(maintenance, &ownership.owner),
+        );
+    }
+    let message = "The next runs are in status.quick.nextScheduledAt and status.full.nextScheduledAt.";
+    (Reason::Scheduled, message.to_owned())
+}
+
+pub fn not_owner_reason(maintenance: &Maintenance) -> Reason {
+    let ownership = maintenance.spec.ownership.as_ref();
     match ownership.map(|o| o.takeover_policy).unwrap_or_default() {
-        TakeoverPolicy::PromptCondition => MaintenanceReason::TakeoverRequired,
+        TakeoverPolicy::PromptCondition => Reason::TakeoverRequired,
         TakeoverPolicy::Never | TakeoverPolicy::Force | TakeoverPolicy::Unknown => {
-            MaintenanceReason::MaintainedElsewhere
+            Reason::MaintainedElsewhere
         }
     }
 }
 
-pub fn not_owner_message(observed: &Observed, owner: &str) -> String {
+pub fn not_owner_message(maintenance: &Maintenance, owner: &str) -> String {
     let message = format!("Maintenance is skipped because {owner} is the repository's maintenance owner.");
-    if not_owner_reason(observed) != MaintenanceReason::TakeoverRequired {
+    if not_owner_reason(maintenance) != Reason::TakeoverRequired {
         return message;
     }
     let group = names::GROUP;
-    let namespace = &observed.key.namespace;
-    let name = &observed.key.name;
+    let ObjectKey { namespace, name } = ObjectKey::of(maintenance);
     let patch = r#"{"spec":{"ownership":{"takeoverPolicy":"Force"}}}"#;
     format!(
         "{message} If that client no longer exists, take over with: kubectl patch maintenances.{group} \

@@ -36,9 +36,7 @@ pub fn obstacle(ctx: &Context, source: &RepositoryView) -> Option<String> {
     }
     let queue = ctx.cache.queue_of(&source.key);
     for view in ctx.cache.repositories_of(&queue) {
-        if view.protection().latest_held_deletion_at.is_some()
-            || conditions::is_true(&view.status.conditions, conditions::MASS_DELETION_HELD)
-        {
+        if view.holds_mass_deletion() {
             return Some(format!("a mass deletion in {} awaits approval", view.key));
         }
     }

@@ -3,12 +3,11 @@
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
-use crate::jobs::{self, Mover, Owner, StartError, job_name, short_hash};
+use crate::jobs::{self, Mover, Owner, StartError};
 use holdfast_api::replication::SyncOptions;
 use holdfast_api::{RepositoryReplication, RepositoryReplicationSpec, names};
 use holdfast_protocol::replication::{DESTINATION_DIR, DeleteExtra, Replication};
 use holdfast_protocol::work::Operation;
-use kube::ResourceExt;
 
 /// A first copy that takes longer continues in the next Job.
 const DEADLINE_SECONDS: i64 = 48 * 3600;
@@ -19,12 +18,13 @@ pub async fn mover(
     replication: &RepositoryReplication,
     source: &RepositoryView,
     delete_extra: Option<DeleteExtra>,
+    name: String,
 ) -> Result<Mover, StartError> {
     let RepositoryReplicationSpec {
         destination,
         sync,
         mover: settings,
-        // Read by `observe`.
+        // Read by `tasks` and `source::resolve`.
         source_ref: _,
         schedule: _,
         suspend: _,
@@ -42,7 +42,7 @@ pub async fn mover(
     } = sync.clone().unwrap_or_default();
     let key = ObjectKey::of(replication);
     let storage = destination.storage();
-    jobs::check_prerequisites(ctx, source, &key.namespace, false).await??;
+    jobs::check_prerequisites(ctx, source, &key.namespace, false).await?;
     jobs::check_storage(ctx, storage, &key.namespace).await?;
     let (destination, mount) = jobs::second_storage(storage, "destination", DESTINATION_DIR)?;
     let operation = Operation::Replicate(Box::new(Replication {
@@ -53,8 +53,6 @@ pub async fn mover(
         must_exist: must_exist == Some(true),
         delete_extra,
     }));
-    let hash = short_hash(&replication.uid().unwrap_or_default());
-    let name = job_name(&format!("{}-repl-{hash}", key.name));
     let mut mover = Mover::new(ctx, source, Owner::of(replication), name, operation);
     mover.configure(settings.as_ref(), None, DEADLINE_SECONDS);
     // The operator retries with an up-to-date list of deletions.

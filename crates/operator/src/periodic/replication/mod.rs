@@ -1,93 +1,163 @@
 //! Reconciles RepositoryReplication objects: runs the Jobs that copy a kopia repository to a second location
 //! (ADR 17). The Jobs only read the source, so they take no repository lock.
 
-mod act;
 mod delete_extra;
 mod job;
-mod observe;
 mod report;
 mod source;
 
-use crate::cache::keys::{self, ObjectKey};
+use super::driver::{self, Activity, PeriodicJob};
+use super::timetable;
+use crate::cache::keys::ObjectKey;
+use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::jobs::{self, Inputs, MoverJob, Owner, Progress, StartError};
+use crate::jobs::{Blocked, Inputs, Mover, MoverJob, StartError, blocked};
 use holdfast_api::{RepositoryReplication, names};
-use holdfast_core::periodic::replication::decide;
+use holdfast_core::periodic::{LastRun, Recurrence};
+use holdfast_core::reasons::Reason;
+use holdfast_protocol::replication::DeleteExtra;
 use holdfast_runtime::queue::Next;
 use jiff::SignedDuration;
-use kube::api::PropagationPolicy;
-use report::Activity;
-use std::time::Duration;
+use kube::ResourceExt;
+use std::sync::Arc;
 
-const POLL: Next = Next::After(Duration::from_secs(15));
 /// Much shorter than the lifetime of the deletion log that [`delete_extra`] reads.
 const RESYNC: SignedDuration = SignedDuration::from_mins(10);
-
-type Checked<T> = Result<T, StartError>;
 
 /// Reconciles one RepositoryReplication.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     if !ctx.cache.is_synced() {
         return Ok(Next::Settled);
     }
-    let Some(replication) = ctx
-        .cache
-        .replication(key)
-        .filter(|r| r.metadata.deletion_timestamp.is_none())
-    else {
+    let replication = ctx.cache.replication(key);
+    let Some(replication) = replication.filter(|r| r.metadata.deletion_timestamp.is_none()) else {
         ctx.metrics.replication(&key.namespace, &key.name, None, false);
         return delete_extra::forget(ctx, key).await.map(|()| Next::Settled);
     };
-    let job = Owner::of(&*replication)
-        .find(ctx, Some(names::OP_REPLICATE), None)
-        .await?;
-    if let Some(job) = job
-        .as_ref()
-        .filter(|job| job.job.metadata.deletion_timestamp.is_none())
-    {
-        let source = keys::resolve(&replication.spec.source_ref, &key.namespace);
-        let inputs = Inputs {
-            repository: source.and_then(|key| ctx.cache.repository(&key)),
-            overrides: replication.spec.mover.as_ref(),
-            credentials: None,
-        };
-        match Box::pin(jobs::drive(
-            ctx,
-            job,
-            inputs,
-            report::record(ctx, &replication, job),
-        ))
-        .await?
-        {
-            Progress::Finished | Progress::Replaced => return Ok(POLL),
-            // The Job's progress message reports a rejected pod.
-            Progress::Running | Progress::Blocked(_) => {}
-        }
-    }
-    let advanced = Box::pin(advance(ctx, &replication, job.as_ref())).await;
-    let activity = StartError::split(advanced)?.unwrap_or_else(Activity::Blocked);
-    if let (Some(job), Activity::Blocked(_) | Activity::Suspended) = (&job, &activity) {
-        jobs::delete(ctx, &job.job, PropagationPolicy::Foreground).await?;
-    }
-    report::write(ctx, &replication, &activity).await?;
-    Ok(match activity {
-        Activity::Scheduled(at) => at
-            .duration_since(ctx.clock.now())
-            .clamp(SignedDuration::ZERO, RESYNC)
-            .into(),
-        Activity::Suspended => RESYNC.into(),
-        Activity::Running(..) | Activity::Blocked(_) => POLL,
-    })
+    let source = source::resolve(ctx, &replication);
+    let delete_extra = match &source {
+        Ok(source) => delete_extra::record_deletions(ctx, &replication, source).await?,
+        Err(_) => None,
+    };
+    let periodic = ReplicationJob {
+        replication,
+        source,
+        delete_extra,
+    };
+    Ok(driver::reconcile(ctx, &periodic).await?.sooner(RESYNC.into()))
 }
 
-async fn advance(
-    ctx: &Context,
-    replication: &RepositoryReplication,
-    job: Option<&MoverJob>,
-) -> Checked<Activity> {
-    let source = source::resolve(ctx, replication)?;
-    let rules = delete_extra::record_deletions(ctx, replication, &source).await?;
-    let facts = observe::facts(ctx, replication, &source, job, rules.is_some());
-    let step = decide(&facts, ctx.clock.now());
-    act::apply(ctx, replication, &source, job, rules, step).await
+struct ReplicationJob {
+    replication: Arc<RepositoryReplication>,
+    source: Result<Arc<RepositoryView>, Blocked>,
+    /// `None` without `spec.sync.deleteExtra`.
+    delete_extra: Option<DeleteExtra>,
+}
+
+impl ReplicationJob {
+    fn generation(&self) -> String {
+        self.replication
+            .metadata
+            .generation
+            .unwrap_or_default()
+            .to_string()
+    }
+
+    /// Combines the annotations whose change starts a run.
+    fn request(&self) -> Option<String> {
+        let values: Vec<_> = [names::RUN_REQUESTED, names::ALLOW_DESTINATION_DELETION]
+            .into_iter()
+            .filter_map(|key| self.replication.annotations().get(key).cloned())
+            .collect();
+        (!values.is_empty()).then(|| values.join(" "))
+    }
+
+    /// Why `deleteExtra` is set but must not be applied now.
+    fn deletion_obstacle(&self, ctx: &Context) -> Option<String> {
+        self.delete_extra.as_ref()?;
+        delete_extra::obstacle(ctx, self.source.as_ref().ok()?)
+    }
+}
+
+impl PeriodicJob for ReplicationJob {
+    type Object = RepositoryReplication;
+    type Task = ();
+
+    const OPERATION: &'static str = names::OP_REPLICATE;
+    const ABBREVIATION: &'static str = "repl";
+
+    fn object(&self) -> &RepositoryReplication {
+        &self.replication
+    }
+
+    async fn tasks(&self, ctx: &Context) -> Result<Vec<((), Recurrence)>, StartError> {
+        let replication = self.object();
+        let source = self.source.clone()?;
+        if replication.spec.suspend {
+            return Ok(Vec::new());
+        }
+        let schedule = replication.spec.schedule.clone();
+        let uid = replication.uid().unwrap_or_default();
+        let timetable = timetable::parse(schedule, Some(&source), &uid, ctx.clock.now())
+            .map_err(|error| blocked(Reason::InvalidSchedule, error.at("spec.schedule")))?;
+        let status = replication.status.clone().unwrap_or_default();
+        let run = status.last_run.as_ref();
+        let recurrence = Recurrence {
+            timetable: Some(timetable),
+            created_at: replication.creation_timestamp().map(|t| t.0).unwrap_or_default(),
+            request: self.request(),
+            last: LastRun {
+                // Kopiur records only `lastReplicated`.
+                finished_at: run.map(|run| run.finished_at).or(status.last_replicated),
+                failures: run.map_or(0, |run| run.failures),
+                request: run.map(|run| run.request.clone()),
+            },
+        };
+        Ok(vec![((), recurrence)])
+    }
+
+    async fn mover(&self, ctx: &Context, (): (), name: String) -> Result<Mover, StartError> {
+        let source = self.source.clone()?;
+        source::check_ready(&source)?;
+        let obstacle = self.deletion_obstacle(ctx);
+        let rules = self.delete_extra.clone().map(|rules| DeleteExtra {
+            withheld: obstacle.is_some(),
+            ..rules
+        });
+        let mut mover = job::mover(ctx, &self.replication, &source, rules, name).await?;
+        mover.annotate(names::REPLICATION_GENERATION, self.generation());
+        if let Some(obstacle) = obstacle {
+            mover.annotate(names::DELETE_EXTRA_WITHHELD, obstacle);
+        }
+        Ok(mover)
+    }
+
+    fn inputs(&self, _: &Context, _: &MoverJob) -> Inputs<'_> {
+        Inputs {
+            repository: self.source.clone().ok(),
+            overrides: self.replication.spec.mover.as_ref(),
+            credentials: None,
+        }
+    }
+
+    /// Stopping loses little, because the next Job continues the copy.
+    fn must_stop(&self, ctx: &Context, job: &MoverJob) -> bool {
+        let is_outdated = job.job.annotation(names::REPLICATION_GENERATION) != Some(&self.generation());
+        let deletes_unsafely = job.job.annotation(names::DELETE_EXTRA_WITHHELD).is_none()
+            && self.deletion_obstacle(ctx).is_some();
+        self.replication.spec.suspend || self.source.is_err() || is_outdated || deletes_unsafely
+    }
+
+    fn is_recorded(&self, job_uid: &str) -> bool {
+        let last = self.replication.status.as_ref().and_then(|s| s.last_run.as_ref());
+        last.is_some_and(|run| run.job_uid == job_uid)
+    }
+
+    async fn record(&self, ctx: &Context, job: &MoverJob) -> Result<(), Error> {
+        report::record(ctx, &self.replication, job).await
+    }
+
+    async fn report(&self, ctx: &Context, activity: Activity) -> Result<(), Error> {
+        report::write(ctx, &self.replication, &activity).await
+    }
 }

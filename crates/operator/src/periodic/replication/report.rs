@@ -3,6 +3,7 @@
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::{Blocked, MoverJob, UNEXPECTED_RESULT};
+use crate::periodic::driver::{Activity, handled_request};
 use holdfast_api::approval::Approval;
 use holdfast_api::diff;
 use holdfast_api::replication::{ReplicationRun, ReplicationStatus};
@@ -11,26 +12,12 @@ use holdfast_core::reasons::Reason;
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::replication::Replicated;
 use holdfast_runtime::condition_set::{ConditionSet, State};
-use jiff::Timestamp;
 
-/// The current state of a replication.
-pub enum Activity {
-    /// Waiting for the run at this time.
-    Scheduled(Timestamp),
-    /// A Job exists. Holds a description of its progress.
-    Running(Reason, String),
-    Blocked(Blocked),
-    Suspended,
-}
-
-/// Records a finished Job, unless that was already done.
+/// Records a finished Job.
 pub async fn record(ctx: &Context, replication: &RepositoryReplication, job: &MoverJob) -> Result<(), Error> {
     let mut status = replication.status.clone().unwrap_or_default();
     let now = ctx.clock.now();
     let previous = status.last_run.take().unwrap_or_default();
-    if previous.job_uid == job.job.uid() {
-        return Ok(());
-    }
     let result = parse_result(job);
     let mut failures = previous.failures.saturating_add(1);
     let (reason, message) = describe(
@@ -47,7 +34,8 @@ pub async fn record(ctx: &Context, replication: &RepositoryReplication, job: &Mo
     {
         failures = 0;
         status.last_replicated = Some(now);
-        (status.last_replicated_blobs, status.last_replicated_bytes) = (Some(blobs), Some(bytes));
+        status.last_replicated_blobs = Some(blobs);
+        status.last_replicated_bytes = Some(bytes);
     }
     if reason == Reason::Succeeded && replication.spec.sync.iter().any(|sync| sync.delete_extra) {
         status.last_delete_extra_at = job.job.metadata.creation_timestamp.as_ref().map(|t| t.0);
@@ -55,11 +43,7 @@ pub async fn record(ctx: &Context, replication: &RepositoryReplication, job: &Mo
     status.last_run = Some(ReplicationRun {
         finished_at: now,
         job_uid: job.job.uid().to_owned(),
-        request: job
-            .job
-            .annotation(names::RUN_REQUESTED)
-            .unwrap_or_default()
-            .to_owned(),
+        request: handled_request(job).unwrap_or_default(),
         failures,
         reason: reason.to_string(),
         approval_token: match result {
@@ -141,7 +125,7 @@ pub async fn write(
 ) -> Result<(), Error> {
     let mut status = replication.status.clone().unwrap_or_default();
     let (phase, state, reason, message): (_, _, _, &str) = match (activity, &status.last_run) {
-        (Activity::Suspended, _) => (
+        (Activity::Idle(_), _) if replication.spec.suspend => (
             "Suspended",
             State::Suspended,
             Reason::Suspended,
@@ -158,26 +142,24 @@ pub async fn write(
             }
         }
         (Activity::Running(reason, message), _) => ("Replicating", State::Reconciling, *reason, message),
-        (Activity::Scheduled(_), None) => (
+        (Activity::Idle(_), None) => (
             "Pending",
             State::Ready,
             Reason::Scheduled,
             "Waiting for the first scheduled replication.",
         ),
-        (Activity::Scheduled(_), Some(run)) if run.failures > 0 => {
+        (Activity::Idle(_), Some(run)) if run.failures > 0 => {
             ("Failed", State::Stalled, reason_of(run), &run.message)
         }
-        (Activity::Scheduled(_), Some(run)) => ("Succeeded", State::Ready, reason_of(run), &run.message),
+        (Activity::Idle(_), Some(run)) => ("Succeeded", State::Ready, reason_of(run), &run.message),
     };
     ConditionSet::new(&mut status.conditions, &replication.metadata, ctx.clock.now())
         .set_state(state, reason, message);
     status.phase = Some(phase.to_owned());
     status.observed_generation = replication.metadata.generation;
     status.destination_backend = Some(replication.spec.destination.storage().name().to_owned());
-    match activity {
-        Activity::Scheduled(at) => status.next_scheduled_at = Some(*at),
-        Activity::Suspended => status.next_scheduled_at = None,
-        Activity::Running(..) | Activity::Blocked(_) => {}
+    if let Activity::Idle(next) = activity {
+        status.next_scheduled_at = *next;
     }
     let failed =
         matches!(activity, Activity::Blocked(_)) || status.last_run.iter().any(|run| run.failures > 0);

@@ -1,10 +1,9 @@
 //! Finds the repository that a RepositoryReplication copies, and checks that the destination is separate storage.
 
-use super::Checked;
 use crate::cache::keys;
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
-use crate::jobs::blocked;
+use crate::jobs::Blocked;
 use crate::repository_state::access;
 use holdfast_api::backend::Storage;
 use holdfast_api::repository::{Engine, RepositoryPhase};
@@ -12,17 +11,17 @@ use holdfast_api::{RepositoryReplication, validate};
 use holdfast_core::reasons::Reason;
 use std::sync::Arc;
 
-pub fn resolve(ctx: &Context, replication: &RepositoryReplication) -> Checked<Arc<RepositoryView>> {
+pub fn resolve(ctx: &Context, replication: &RepositoryReplication) -> Result<Arc<RepositoryView>, Blocked> {
     let spec = &replication.spec;
     let namespace = replication.metadata.namespace.as_deref().unwrap_or_default();
     if let Some(error) = validate::replication(spec, Some(namespace)).first() {
-        return Err(blocked(Reason::InvalidSpec, error.to_string()));
+        return Err(Blocked::new(Reason::InvalidSpec, error.to_string()));
     }
     let source = access::find(&ctx.cache, keys::resolve(&spec.source_ref, namespace).as_ref())
-        .map_err(|message| blocked(Reason::RepositoryNotFound, message))?;
+        .map_err(|message| Blocked::new(Reason::RepositoryNotFound, message))?;
     if namespace != source.job_namespace(&ctx.settings.namespace) {
         access::check_namespace(&ctx.cache, &source, namespace)
-            .map_err(|message| blocked(Reason::NamespaceNotAllowed, message))?;
+            .map_err(|message| Blocked::new(Reason::NamespaceNotAllowed, message))?;
     }
     let problem = if source.spec.engine != Engine::Kopia {
         "spec.sourceRef: RepositoryReplication requires engine Kopia. Use spec.repositories in the \
@@ -37,7 +36,7 @@ pub fn resolve(ctx: &Context, replication: &RepositoryReplication) -> Checked<Ar
     } else {
         return Ok(source);
     };
-    Err(blocked(Reason::InvalidSpec, problem))
+    Err(Blocked::new(Reason::InvalidSpec, problem))
 }
 
 /// A pod has one ServiceAccount, and kopia would prefer the destination's S3 keys to the source's identity.
@@ -46,12 +45,12 @@ fn identities_conflict(source: Storage<'_>, destination: Storage<'_>) -> bool {
     account.is_some() && destination.s3().is_some() && account != destination.service_account()
 }
 
-pub fn check_ready(source: &RepositoryView) -> Checked<()> {
+pub fn check_ready(source: &RepositoryView) -> Result<(), Blocked> {
     let is_ready = source.status.phase == Some(RepositoryPhase::Ready);
     if is_ready && access::is_initialized(source) && !source.spec.suspend {
         return Ok(());
     }
-    Err(blocked(
+    Err(Blocked::new(
         Reason::RepositoryNotReady,
         format!("Waiting for {} to become Ready.", source.key),
     ))

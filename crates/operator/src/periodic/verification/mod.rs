@@ -4,28 +4,41 @@
 //! newest snapshot to a temporary volume. Both only read the repository, and a policy has at most one such Job.
 //! Each combination of a source and a repository is checked separately.
 
-mod act;
-mod observe;
+mod job;
 mod report;
-mod start;
 
+use super::driver::{self, Activity, PeriodicJob};
+use super::timetable;
 use crate::cache::keys::ObjectKey;
 use crate::cache::targets::{self, Target};
 use crate::context::{Context, Error};
-use crate::jobs::{MoverJob, Owner, StartError};
+use crate::jobs::projection::Consumer;
+use crate::jobs::{Inputs, Mover, MoverJob, Owner, StartError, blocked};
+use holdfast_api::mover::MoverSpec;
 use holdfast_api::policy::SnapshotPolicyStatus;
+use holdfast_api::shared::PeriodicSchedule;
 use holdfast_api::verification::VerificationRun;
 use holdfast_api::{SnapshotPolicy, names};
-use holdfast_core::periodic::verification::decide;
+use holdfast_core::periodic::{LastRun, Recurrence};
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::queue::Next;
+use jiff::SignedDuration;
+use kube::ResourceExt;
 use std::sync::Arc;
-
-type Checked<T> = Result<T, StartError>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Quick,
     Deep,
+}
+
+impl Mode {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Quick => "quick",
+            Self::Deep => "deep",
+        }
+    }
 }
 
 /// Reconciles the verification of one SnapshotPolicy.
@@ -35,10 +48,121 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         ctx.metrics.verification(&key.namespace, &key.name, None, false);
         return Ok(Next::Settled);
     };
-    let owner = Owner::of(&*policy);
-    let job = owner.find(ctx, Some(names::OP_VERIFY), None).await?;
-    let decision = decide(observe::checks(ctx, &policy), ctx.clock.now());
-    Box::pin(act::apply(ctx, &policy, job, decision)).await
+    let pod_settings = job::pod_settings(&policy);
+    driver::reconcile(ctx, &VerificationJob { policy, pod_settings }).await
+}
+
+struct VerificationJob {
+    policy: Arc<SnapshotPolicy>,
+    pod_settings: Option<MoverSpec>,
+}
+
+impl PeriodicJob for VerificationJob {
+    type Object = SnapshotPolicy;
+    type Task = (Target, Mode);
+
+    const OPERATION: &'static str = names::OP_VERIFY;
+    const ABBREVIATION: &'static str = "vfy";
+    /// Longer than the default, because each reconcile of a policy also evaluates its retention.
+    const POLL: SignedDuration = SignedDuration::from_secs(30);
+
+    fn object(&self) -> &SnapshotPolicy {
+        &self.policy
+    }
+
+    async fn tasks(&self, ctx: &Context) -> Result<Vec<(Self::Task, Recurrence)>, StartError> {
+        let policy = &self.policy;
+        let Some(spec) = policy.spec.verification.as_ref().filter(|_| !policy.spec.suspend) else {
+            return Ok(Vec::new());
+        };
+        let quick = spec.quick.as_ref().map(|quick| (Mode::Quick, &quick.schedule));
+        let deep = spec.deep.as_ref().map(|deep| (Mode::Deep, &deep.schedule));
+        let mut tasks = Vec::new();
+        for target in targets::of(&ctx.cache, policy) {
+            let has_backup = target.last_success(&ctx.cache).is_some();
+            for (mode, schedule) in quick.into_iter().chain(deep) {
+                // An invalid schedule is reported even before the first backup.
+                let recurrence = recurrence(ctx, &target, mode, schedule.clone())?;
+                if has_backup {
+                    tasks.push(((target.clone(), mode), recurrence));
+                }
+            }
+        }
+        Ok(tasks)
+    }
+
+    async fn mover(
+        &self,
+        ctx: &Context,
+        (target, mode): Self::Task,
+        name: String,
+    ) -> Result<Mover, StartError> {
+        job::mover(ctx, &target, mode, name).await
+    }
+
+    fn inputs(&self, ctx: &Context, job: &MoverJob) -> Inputs<'_> {
+        let repository = target_of(ctx, &self.policy, job).and_then(|target| target.repository_key());
+        Inputs {
+            repository: repository.as_ref().and_then(|key| ctx.cache.repository(key)),
+            overrides: self.pod_settings.as_ref(),
+            credentials: Some(Consumer {
+                owner: Owner::of(self.object()),
+                repository,
+                unique_id: None,
+                requested: projects_credentials(&self.policy),
+            }),
+        }
+    }
+
+    fn is_recorded(&self, job_uid: &str) -> bool {
+        self.policy.status.as_ref().is_some_and(|status| {
+            let whole_policy = status.quick_verification.iter().chain(&status.deep_verification);
+            whole_policy
+                .chain(status.verifications.values())
+                .any(|run| run.job_uid == job_uid)
+        })
+    }
+
+    async fn record(&self, ctx: &Context, job: &MoverJob) -> Result<(), Error> {
+        report::record(ctx, &self.policy, job).await
+    }
+
+    async fn report(&self, ctx: &Context, activity: Activity) -> Result<(), Error> {
+        let obstacle = match activity {
+            Activity::Blocked(blocked) => Some(blocked),
+            Activity::Idle(_) | Activity::Running(..) => None,
+        };
+        let status = self.policy.status.clone().unwrap_or_default();
+        report::write(ctx, &self.policy, status, obstacle).await
+    }
+}
+
+fn recurrence(
+    ctx: &Context,
+    target: &Target,
+    mode: Mode,
+    schedule: Option<PeriodicSchedule>,
+) -> Result<Recurrence, StartError> {
+    let policy = &*target.policy;
+    let repository = target.repository_key().and_then(|key| ctx.cache.repository(&key));
+    let uid = policy.uid().unwrap_or_default();
+    let timetable = schedule
+        .map(|schedule| timetable::parse(schedule, repository.as_deref(), &uid, ctx.clock.now()))
+        .transpose()
+        .map_err(|error| {
+            let path = format!("spec.verification.{}.schedule", mode.as_str());
+            blocked(Reason::InvalidSchedule, error.at(&path))
+        })?;
+    Ok(Recurrence {
+        timetable,
+        created_at: policy.creation_timestamp().map(|t| t.0).unwrap_or_default(),
+        request: policy.annotations().get(names::RUN_REQUESTED).cloned(),
+        last: last_run(target, mode).map_or_else(LastRun::default, |run| LastRun {
+            finished_at: Some(run.finished_at),
+            failures: run.failures,
+            request: run.request.clone(),
+        }),
+    })
 }
 
 /// The source and repository that a Job checks; `None` if the policy no longer lists them.
@@ -51,11 +175,7 @@ fn target_of(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob) -> Opt
 
 /// The key in `status.verifications`.
 fn run_key(target: &Target, mode: Mode) -> String {
-    format!(
-        "{}/{}",
-        if mode == Mode::Deep { "deep" } else { "quick" },
-        target.id()
-    )
+    format!("{}/{}", mode.as_str(), target.id())
 }
 
 fn projects_credentials(policy: &SnapshotPolicy) -> bool {

@@ -5,6 +5,7 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::targets;
 use crate::context::{Context, Error};
 use crate::jobs::{Blocked, MoverJob, UNEXPECTED_RESULT};
+use crate::periodic::driver::handled_request;
 use holdfast_api::conditions::VERIFIED;
 use holdfast_api::diff;
 use holdfast_api::policy::SnapshotPolicyStatus;
@@ -25,7 +26,7 @@ enum Verdict {
     Rejected(String),
 }
 
-/// Records a finished Job, unless that was already done.
+/// Records a finished Job.
 pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob) -> Result<(), Error> {
     let mut status = policy.status.clone().unwrap_or_default();
     let now = ctx.clock.now();
@@ -37,10 +38,13 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
         _ => Mode::Quick,
     };
     let last = last_run(&target, mode);
-    if last.is_some_and(|run| run.job_uid == job.job.uid()) {
-        return Ok(());
-    }
-    let (damage, error) = match parse_result(ctx, policy, job, mode) {
+    let verdict = parse_result(ctx, policy, job, mode);
+    // Only a run without a verdict is retried. Another attempt would find the same damage.
+    let failures = match verdict {
+        Ok(_) => 0,
+        Err(_) => last.map_or(0, |run| run.failures).saturating_add(1),
+    };
+    let (damage, error) = match verdict {
         Ok(Verdict::Passed) => (None, None),
         Ok(Verdict::Damaged(damage)) => (Some(damage), None),
         Ok(Verdict::Rejected(why)) => (
@@ -64,7 +68,8 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
             Some(_) => last.and_then(|run| run.last_success_at),
         },
         job_uid: job.job.uid().to_owned(),
-        request: job.job.annotation(names::RUN_REQUESTED).map(str::to_owned),
+        request: handled_request(job),
+        failures,
         damage,
         error,
     };

@@ -17,7 +17,7 @@ fn request_run(fixture: &Fixture, edit: impl FnOnce(&mut Value)) {
         "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "Maintenance",
         "metadata": {
             "name": "care", "namespace": "backup", "uid": "u-care", "generation": 1,
-            "creationTimestamp": "2026-01-01T00:00:00Z",
+            "creationTimestamp": jiff::Timestamp::now(),
             "annotations": { REQUESTED: "2026-01-31T12:00:00Z" },
         },
         "spec": { "repository": { "name": "nas" } },
@@ -27,8 +27,8 @@ fn request_run(fixture: &Fixture, edit: impl FnOnce(&mut Value)) {
 }
 
 async fn reconcile(fixture: &Fixture) {
-    // The first reconcile only records the next scheduled times.
-    for _ in 0..3 {
+    // A reconcile that records a result neither reports nor starts a Job.
+    for _ in 0..2 {
         maintenance::reconcile(&fixture.ctx, &ObjectKey::new("backup", "care"))
             .await
             .expect("reconcile");
@@ -82,7 +82,6 @@ async fn delete_job_waits_for_maintenance() {
     request_run(&fixture, |_| {});
     reconcile(&fixture).await;
     let (path, job) = run(&fixture.server).expect("it runs");
-    assert_eq!(job["metadata"]["name"], "care-f-20260131120000");
     assert_eq!(
         job["metadata"]["annotations"]["kopiur.home-operations.com/maintenance-repository-id"],
         "id"
@@ -132,12 +131,6 @@ async fn maintenance_waits_for_active_or_pending_delete_job() {
     assert_waits_for(&fixture, "delete Job");
     fixture.finish(&path, Some("D"), None);
     fixture.reconcile().await;
-    reconcile(&fixture).await;
-    // The verification scan comes first.
-    assert_waits_for(&fixture, "the scan");
-    fixture.server.edit(&repository_path(), |repository| {
-        repository["status"]["catalog"]["nextDeletionCheckAt"] = Value::Null;
-    });
     reconcile(&fixture).await;
     assert!(run(&fixture.server).is_some());
 
@@ -280,10 +273,10 @@ async fn kopia_ownership_follows_takeover_policy() {
 }
 
 #[tokio::test]
-async fn invalid_request_and_failed_manual_run_are_reported() {
-    let fixture = Fixture::new(10);
+async fn invalid_request_is_reported_and_failed_run_is_retried() {
+    let mut fixture = Fixture::new(10);
     request_run(&fixture, |maintenance_object| {
-        maintenance_object["metadata"]["annotations"][REQUESTED] = json!("soon")
+        maintenance_object["metadata"]["annotations"][holdfast_api::names::RUN_MODE] = json!("thorough")
     });
     reconcile(&fixture).await;
     assert!(run(&fixture.server).is_none());
@@ -300,7 +293,11 @@ async fn invalid_request_and_failed_manual_run_are_reported() {
     reconcile(&fixture).await;
     let object = fixture.server.get(PATH).unwrap();
     assert_eq!(object["status"]["manualRun"]["message"], "the disk is full");
-    assert!(run(&fixture.server).is_none(), "manual runs are not retried");
+    assert!(run(&fixture.server).is_none(), "the retry backs off");
+    assert_eq!(ready(&fixture), ("False".into(), "OperationFailed".into()));
+    super::advance_clock(&mut fixture, 1);
+    reconcile(&fixture).await;
+    assert!(run(&fixture.server).is_some());
 }
 
 #[tokio::test]

@@ -201,7 +201,10 @@ async fn cron_timezone_and_jitter_determine_the_next_run() {
         );
         enable(&fixture, json!({ mode: { "schedule": { "cron": "sometimes" } } }));
         reconcile(&fixture).await;
-        assert_eq!(verified(&fixture).1, "InvalidSchedule");
+        let (_, reason, message) = verified(&fixture);
+        assert_eq!(reason, "InvalidSchedule");
+        let field = format!("spec.verification.{mode}.schedule.cron");
+        assert!(message.starts_with(&field), "{message}");
     }
 }
 
@@ -331,4 +334,58 @@ async fn success_expr_can_only_fail_a_run() {
         run(&fixture, &result).await;
         assert_eq!(verified(&fixture).1, reason);
     }
+}
+
+#[tokio::test]
+async fn run_that_could_not_start_is_retried_before_the_next_scheduled_time() {
+    let mut fixture = verifying(json!({ "deep": yearly() }));
+    let secret_path = "/api/v1/namespaces/backup/secrets/key";
+    let secret = fixture.server.get(secret_path).unwrap();
+    fixture.server.remove(secret_path);
+    assert_eq!(reconcile(&fixture).await, SignedDuration::from_secs(30).into());
+    assert_eq!(verified(&fixture).1, "MissingCredentialsSecret");
+    fixture.server.put(secret_path, secret);
+
+    let error = json!({ "class": "BackendUnreachable", "message": "connection refused" });
+    let unreachable = json!({ "version": 1, "error": error, "result": "none" }).to_string();
+    for (result, minutes) in [("", 1), (unreachable.as_str(), 2), ("", 4)] {
+        run(&fixture, result).await;
+        super::advance_clock(&mut fixture, minutes - 1);
+        let next = reconcile(&fixture).await;
+        assert!(
+            matches!(next, Next::After(delay) if delay.as_secs() <= 60),
+            "{next:?}"
+        );
+        assert!(fixture.server.under(JOBS).is_empty(), "the retry backs off");
+        assert_eq!(verified(&fixture).1, "OperationFailed");
+        super::advance_clock(&mut fixture, 1);
+    }
+
+    run(&fixture, &checked(1, &["id"])).await;
+    super::advance_clock(&mut fixture, 10);
+    reconcile(&fixture).await;
+    assert_eq!(verified(&fixture).1, "SnapshotsDamaged");
+    assert!(
+        fixture.server.under(JOBS).is_empty(),
+        "a verdict ends the retries"
+    );
+}
+
+#[tokio::test]
+async fn result_is_recorded_once_if_the_job_cannot_be_deleted() {
+    let fixture = verifying(json!({ "quick": yearly() }));
+    reconcile(&fixture).await;
+    fixture.end(&fixture.only_job().0, "", false);
+    fixture.server.on_write(|write, _| {
+        write
+            .path
+            .starts_with(JOBS)
+            .then_some(axum::http::StatusCode::INTERNAL_SERVER_ERROR)
+    });
+    let key = ObjectKey::new("backup", "p");
+    for _ in 0..2 {
+        assert!(verification::reconcile(&fixture.ctx, &key).await.is_err());
+    }
+    let policy = fixture.server.get(&policy_path()).unwrap();
+    assert_eq!(policy["status"]["quickVerification"]["failures"], 1);
 }

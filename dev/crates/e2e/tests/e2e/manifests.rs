@@ -173,8 +173,9 @@ async fn external_maintenance_runs() -> Result<()> {
     })
     .await?;
     assert_eq!(status["full"]["lastRunAt"], Value::Null);
-    let now = jiff::Timestamp::now().to_string();
-    let patch = Patch::Merge(json!({ "status": { "quick": { "nextScheduledAt": now } } }));
+    // Makes the quick run overdue.
+    let long_ago = "2020-01-01T00:00:00Z";
+    let patch = Patch::Merge(json!({ "status": { "quick": { "lastHandledAt": long_ago } } }));
     api.patch_status(&name, &PatchParams::default(), &patch).await?;
     let status = until("a quick run", TIMEOUT, || async {
         let status = json(&api.get(&name).await?)?["status"].clone();

@@ -1,12 +1,12 @@
-//! Starts the Job that verifies a SnapshotPolicy's backups.
+//! Describes the Job that verifies a SnapshotPolicy's backups.
 
-use super::{Checked, Mode, last_run, projects_credentials};
+use super::{Mode, last_run, projects_credentials};
 use crate::cache::identity;
 use crate::cache::keys::ObjectKey;
 use crate::cache::targets::{self, Target};
 use crate::cache::views::RepositoryView;
-use crate::context::{Context, Error};
-use crate::jobs::{self, Mover, Owner, blocked, job_name, short_hash};
+use crate::context::Context;
+use crate::jobs::{self, Mover, Owner, StartError, blocked};
 use crate::repository_state::access;
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::snapshot::FailurePolicy;
@@ -15,9 +15,7 @@ use holdfast_api::{SnapshotPolicy, names, validate};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::RESTORE_DIR;
 use holdfast_protocol::work::{Operation, VerifyTuning};
-use holdfast_runtime::read::find;
 use k8s_openapi::api::core::v1::Volume;
-use kube::ResourceExt;
 use std::sync::Arc;
 
 const DEADLINE_SECONDS: i64 = 24 * 3600;
@@ -33,14 +31,20 @@ pub(super) fn pod_settings(policy: &SnapshotPolicy) -> Option<MoverSpec> {
     Some(spec)
 }
 
-pub(super) async fn start(ctx: &Context, target: &Target, spec: &Verification, mode: Mode) -> Checked<()> {
+pub(super) async fn mover(
+    ctx: &Context,
+    target: &Target,
+    mode: Mode,
+    name: String,
+) -> Result<Mover, StartError> {
     let policy = &*target.reduced();
+    let spec = &policy.spec.verification.clone().unwrap_or_default();
     let key = ObjectKey::of(policy);
     let deep = mode == Mode::Deep;
     let repository = usable_repository(ctx, policy, &key)?;
     let resolved =
         identity::of(&ctx.cache, &key, policy).map_err(|error| blocked(error.reason(), error.message()))?;
-    jobs::check_prerequisites(ctx, &repository, &key.namespace, projects_credentials(policy)).await??;
+    jobs::check_prerequisites(ctx, &repository, &key.namespace, projects_credentials(policy)).await?;
     // Another sample could miss known damage and clear the alert.
     let damaged = [Mode::Quick, Mode::Deep]
         .into_iter()
@@ -53,11 +57,6 @@ pub(super) async fn start(ctx: &Context, target: &Target, spec: &Verification, m
         restore_to: deep.then(|| RESTORE_DIR.to_owned()),
         tuning: tuning(spec),
     };
-    let name = job_name(&format!(
-        "{}-vfy-{}",
-        key.name,
-        short_hash(&policy.uid().unwrap_or_default())
-    ));
     let mut mover = Mover::new(ctx, &repository, Owner::of(policy), name, operation);
     let failure = FailurePolicy {
         pod_startup_deadline_seconds: Some(STARTUP_SECONDS),
@@ -66,22 +65,18 @@ pub(super) async fn start(ctx: &Context, target: &Target, spec: &Verification, m
     mover.configure(pod_settings(policy).as_ref(), Some(&failure), DEADLINE_SECONDS);
     mover.project_credentials = projects_credentials(policy);
     mover.annotate(names::VERIFICATION_TARGET, target.id());
-    mover.annotate(names::RUN_MODE, if deep { "deep" } else { "quick" });
-    if let Some(request) = policy.annotations().get(names::RUN_REQUESTED) {
-        mover.annotate(names::RUN_REQUESTED, request);
-    }
+    mover.annotate(names::RUN_MODE, mode.as_str());
     if deep {
         mover.scratch = Some(Box::new(scratch_volume(ctx, policy, spec, &repository).await));
     }
-    jobs::start_if(ctx, mover, is_current(ctx, policy, &key)).await??;
-    Ok(())
+    Ok(mover)
 }
 
 fn tuning(spec: &Verification) -> VerifyTuning {
     let Verification {
         quick,
         deep,
-        verify_files_percent: _, // Read by `start`.
+        verify_files_percent: _, // Read by `mover`.
         success_expr: _,         // Read by `report`.
     } = spec;
     let QuickVerification {
@@ -89,7 +84,7 @@ fn tuning(spec: &Verification) -> VerifyTuning {
         file_parallelism,
         file_queue_length,
         max_errors,
-        schedule: _, // Read by `observe`.
+        schedule: _, // Read by `tasks`.
         cron: _,     // Unsupported.
         jitter: _,   // Unsupported.
     } = quick.clone().unwrap_or_default();
@@ -102,17 +97,11 @@ fn tuning(spec: &Verification) -> VerifyTuning {
     }
 }
 
-/// The cache may not show the result of the previous Job yet.
-async fn is_current(ctx: &Context, policy: &SnapshotPolicy, key: &ObjectKey) -> Result<bool, Error> {
-    let latest = find::<SnapshotPolicy>(&ctx.api(&key.namespace), &key.name).await?;
-    Ok(latest.is_some_and(|latest| latest.resource_version() == policy.resource_version()))
-}
-
 fn usable_repository(
     ctx: &Context,
     policy: &SnapshotPolicy,
     key: &ObjectKey,
-) -> Checked<Arc<RepositoryView>> {
+) -> Result<Arc<RepositoryView>, StartError> {
     if let Some(error) = validate::policy(&policy.spec).first() {
         return Err(blocked(Reason::InvalidSpec, error.to_string()));
     }
@@ -140,7 +129,7 @@ async fn scratch_volume(
     let DeepVerification {
         capacity,
         storage_class_name,
-        schedule: _, // Read by `observe`.
+        schedule: _, // Read by `tasks`.
         parallel: _, // Read by `tuning`.
     } = spec.deep.clone().unwrap_or_default();
     // The tenant's ResourceQuota does not apply to a volume in the operator's namespace.

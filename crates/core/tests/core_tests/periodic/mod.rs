@@ -1,0 +1,4 @@
+//! Tests the rules for periodic Jobs.
+
+mod maintenance;
+mod recurrence;
