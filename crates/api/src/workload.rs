@@ -1,7 +1,10 @@
 //! Kubernetes' rules for workloads that both the operator and the plugin apply.
 
+use crate::names;
 use crate::restore::RecordedUser;
 use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaim, PodSpec, PodStatus};
+use kube::core::ObjectMeta;
+use std::collections::BTreeMap;
 
 /// Returns the user and groups of a container of `pod`. The container's security context overrides the pod's.
 ///
@@ -36,4 +39,26 @@ pub fn is_block(pvc: &PersistentVolumeClaim) -> bool {
 pub fn is_from_claim_template(pvc: &str, template: &str, stateful_set: &str) -> bool {
     let ordinal = pvc.strip_prefix(&format!("{template}-{stateful_set}-"));
     ordinal.is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
+}
+
+/// The PVC's labels, or `None` if it is terminating, ephemeral, or one of Holdfast's temporary or cache volumes.
+#[must_use]
+pub fn selectable(pvc: &ObjectMeta) -> Option<BTreeMap<String, String>> {
+    let labels = pvc.labels.clone().unwrap_or_default();
+    let is_ours = labels
+        .get(names::MANAGED_BY_LABEL)
+        .is_some_and(|by| by == names::MANAGED_BY);
+    // The PVC that a Restore creates has the label, but no owner.
+    let mut owners = pvc.owner_references.iter().flatten();
+    let is_temporary = owners.any(|owner| is_ours || owner.kind == "Pod");
+    (!is_temporary && pvc.deletion_timestamp.is_none()).then_some(labels)
+}
+
+/// The name of the Restore in the PVC's own namespace that `spec.dataSourceRef` refers to.
+#[must_use]
+pub fn populator(pvc: &PersistentVolumeClaim) -> Option<&str> {
+    let source = pvc.spec.as_ref()?.data_source_ref.as_ref()?;
+    let is_restore = source.api_group.as_deref() == Some(names::GROUP) && source.kind == "Restore";
+    let is_local = source.namespace.as_deref().is_none_or(str::is_empty);
+    (is_restore && is_local).then_some(source.name.as_str())
 }

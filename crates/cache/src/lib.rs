@@ -18,7 +18,7 @@ pub mod naming;
 pub mod queue;
 pub mod recycle_bin;
 pub mod retention;
-pub mod selection;
+mod selection;
 mod state;
 mod store;
 pub mod targets;
@@ -34,7 +34,7 @@ use jiff::Timestamp;
 use keys::{ObjectKey, QueueKey, RepositoryKey};
 use parking_lot::{RwLock, RwLockReadGuard};
 use state::State;
-pub use state::{Change, Kind, NamespaceView, Observed};
+pub use state::{Change, Kind, NamespaceView, Observed, PvcView};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 pub use store::Term;
@@ -258,7 +258,7 @@ impl Cache {
         self.read().restores.get(key).cloned()
     }
 
-    /// Whether the PVC exists and is [`selection::selectable`].
+    /// Whether the PVC exists and is [`holdfast_api::workload::selectable`].
     #[must_use]
     pub fn has_pvc(&self, key: &ObjectKey) -> bool {
         self.read().selection.has_pvc(key)

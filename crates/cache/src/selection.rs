@@ -3,26 +3,12 @@
 //! A PVC event is compared only with the selecting policies of its namespace, and only if the PVC's labels changed.
 
 use crate::keys::ObjectKey;
-use holdfast_api::{SnapshotPolicy, names};
-use kube::core::ObjectMeta;
+use holdfast_api::SnapshotPolicy;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The labels of a PVC.
 pub type Labels = BTreeMap<String, String>;
-
-/// The PVC's labels, or `None` if it is terminating, ephemeral, or one of Holdfast's temporary or cache volumes.
-#[must_use]
-pub fn selectable(pvc: &ObjectMeta) -> Option<Labels> {
-    let labels = pvc.labels.clone().unwrap_or_default();
-    let is_ours = labels
-        .get(names::MANAGED_BY_LABEL)
-        .is_some_and(|by| by == names::MANAGED_BY);
-    // The PVC that a Restore creates has the label, but no owner.
-    let mut owners = pvc.owner_references.iter().flatten();
-    let is_temporary = owners.any(|owner| is_ours || owner.kind == "Pod");
-    (!is_temporary && pvc.deletion_timestamp.is_none()).then_some(labels)
-}
 
 /// The PVCs that a policy lists by name.
 pub(crate) fn named(policy: &SnapshotPolicy) -> impl Iterator<Item = ObjectKey> {

@@ -9,9 +9,10 @@ use holdfast_api::repository::AllowedNamespaces;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{
     DeletedSnapshot, Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule,
-    conditions, names,
+    conditions, names, workload,
 };
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::core::ObjectMeta;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::Hash;
@@ -87,21 +88,34 @@ pub enum Observed {
     Job(Box<JobView>),
     /// A namespace by name.
     Namespace(String, NamespaceView),
-    /// A PVC with the result of [`selection::selectable`].
-    Pvc(ObjectKey, Option<selection::Labels>),
+    /// A PVC that is not being deleted.
+    Pvc(ObjectKey, PvcView),
     /// A PVC that has a deletion timestamp.
     TerminatingPvc(ObjectKey),
 }
 
 impl Observed {
-    /// Reduces a PVC's metadata to what the cache keeps.
+    /// Reduces a PVC to what the cache uses.
     #[must_use]
-    pub fn pvc(key: ObjectKey, metadata: &ObjectMeta) -> Self {
-        match metadata.deletion_timestamp {
-            Some(_) => Self::TerminatingPvc(key),
-            None => Self::Pvc(key, selection::selectable(metadata)),
+    pub fn pvc(key: ObjectKey, pvc: &PersistentVolumeClaim) -> Self {
+        if pvc.metadata.deletion_timestamp.is_some() {
+            return Self::TerminatingPvc(key);
         }
+        let view = PvcView {
+            labels: workload::selectable(&pvc.metadata),
+            populator: workload::populator(pvc).map(str::to_owned),
+        };
+        Self::Pvc(key, view)
     }
+}
+
+/// The fields of a PVC that decide which objects its events requeue.
+#[derive(Debug, Clone)]
+pub struct PvcView {
+    /// `None` if the PVC is not [`workload::selectable`].
+    labels: Option<selection::Labels>,
+    /// The Restore that `spec.dataSourceRef` names.
+    populator: Option<String>,
 }
 
 /// The cached fields of a namespace.
@@ -402,7 +416,11 @@ impl State {
                 self.replications.insert(key.clone(), Arc::new(*new));
                 dirty.insert(Dirty::Replication(key));
             }
-            Observed::Pvc(key, labels) => self.set_pvc(&key, labels, dirty),
+            Observed::Pvc(key, view) => {
+                self.set_pvc(&key, view.labels, dirty);
+                let populator = view.populator.map(|name| ObjectKey::new(&key.namespace, &name));
+                dirty.extend(populator.map(Dirty::Restore));
+            }
             Observed::TerminatingPvc(key) => {
                 self.set_pvc(&key, None, dirty);
                 self.terminating_pvcs.insert(key);

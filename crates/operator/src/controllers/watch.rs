@@ -50,9 +50,7 @@ pub fn start(ctx: &Arc<Context>, sink: Sink) -> Tasks {
         let view = NamespaceView::of(&o.metadata);
         Observed::Namespace(o.metadata.name.unwrap_or_default(), view)
     });
-    feed(Kind::Pvc).start::<PartialObjectMeta<PersistentVolumeClaim>>(&mut tasks, |o| {
-        Observed::pvc(ObjectKey::of(&*o), &o.metadata)
-    });
+    feed(Kind::Pvc).start::<PersistentVolumeClaim>(&mut tasks, |o| Observed::pvc(ObjectKey::of(&*o), &o));
     tasks
 }
 

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 /// Poll interval for missing prerequisites.
 const POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
-/// How often a volume populator checks for new PVCs.
+/// How often an unfinished volume populator checks its PVCs.
 const PVC_POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
 
 #[derive(Debug, Clone)]
@@ -155,7 +155,8 @@ fn next_pvc(facts: &Facts) -> Step {
         .min_by_key(|pvc| pvc.is_blocked())
     {
         Some(pvc) => Step::Begin(Box::new(pvc.clone())),
-        None => Step::Idle(Some(PVC_POLL_INTERVAL)),
+        // The PVC watch requeues the Restore when another PVC names it.
+        None => Step::Idle(None),
     }
 }
 

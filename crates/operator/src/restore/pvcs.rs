@@ -1,11 +1,11 @@
-//! Reads the target PVCs of a Restore from the API server. PVCs are not cached.
+//! Reads the target PVCs of a Restore from the API server. The cache keeps only their labels.
 
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::colocation::SELECTED_NODE;
 use holdfast_api::restore::{NewPvc, RecordedVolume, ResolvedRestore};
-use holdfast_api::{Restore, names};
+use holdfast_api::{Restore, names, workload};
 use holdfast_core::restore::pvc_size_for;
 use holdfast_quota_core::amount;
 use holdfast_runtime::read::find;
@@ -86,21 +86,11 @@ pub async fn requesting(ctx: &Context, restore: &Restore) -> Result<Vec<Pvc>, Er
     let all = holdfast_runtime::read::list(&api, &ListParams::default()).await?;
     let mut requesting: Vec<Pvc> = all
         .into_iter()
-        .filter(|pvc| pvc.metadata.deletion_timestamp.is_none() && names_restore(pvc, &name))
+        .filter(|pvc| pvc.metadata.deletion_timestamp.is_none() && workload::populator(pvc) == Some(&name))
         .map(Pvc::from)
         .collect();
     requesting.sort_by(|a, b| (a.created, &a.name).cmp(&(b.created, &b.name)));
     Ok(requesting)
-}
-
-fn names_restore(pvc: &PersistentVolumeClaim, name: &str) -> bool {
-    let source = pvc.spec.as_ref().and_then(|s| s.data_source_ref.as_ref());
-    source.is_some_and(|source| {
-        source.api_group.as_deref() == Some(names::GROUP)
-            && source.kind == "Restore"
-            && source.name == name
-            && source.namespace.as_deref().unwrap_or_default().is_empty()
-    })
 }
 
 /// Whether the PVC stores the repository. A ClusterRepository uses the PVC of that name in every namespace.

@@ -549,11 +549,11 @@ fn each_pvc_is_populated_once() {
     let done = json!({ "phase": "Completed", "observedGeneration": 1, "target": { "pvcRef": { "name": "app", "uid": "1" } } });
     assert!(matches!(
         decide(&populating(done.clone(), bound), at(9)),
-        Step::Idle(Some(_))
+        Step::Idle(None)
     ));
     assert!(matches!(
         decide(&populating(done.clone(), requesting), at(9)),
-        Step::Idle(Some(_))
+        Step::Idle(None)
     ));
     let again = Populate {
         unbound: vec![pvc("app", "2", None)],
@@ -736,7 +736,7 @@ fn each_pvc_is_attempted_once_per_generation() {
     assert_eq!(after.finished_pvc_uids, ["1", "2"]);
     let mut all = populating(status("Failed", "2", &["1", "2"]), both.clone());
     assert!(
-        matches!(decide(&all, at(9)), Step::Idle(Some(_))),
+        matches!(decide(&all, at(9)), Step::Idle(None)),
         "all PVCs were attempted"
     );
     let mut view = Restore::clone(&all.view);

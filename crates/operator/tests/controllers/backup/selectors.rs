@@ -241,7 +241,9 @@ async fn pvc_event_requeues_a_policy_only_if_its_selection_changes() {
     let fixture = selecting(&[]);
     let set = |namespace: &str, app: &str| {
         let labels = [("app".to_owned(), app.to_owned())].into();
-        let pvc = Observed::Pvc(ObjectKey::new(namespace, "db-0"), Some(labels));
+        let mut pvc = k8s_openapi::api::core::v1::PersistentVolumeClaim::default();
+        pvc.metadata.labels = Some(labels);
+        let pvc = Observed::pvc(ObjectKey::new(namespace, "db-0"), &pvc);
         fixture.ctx.cache.apply(Change::Set(pvc), Timestamp::now())
     };
     let policy = Dirty::Policy(ObjectKey::new("backup", "p"));
@@ -272,7 +274,7 @@ async fn unusable_source_is_reported_without_blocking_a_rollout() {
     fixture.server.remove(crate::backup::csi::SOURCE);
     expect("SourcePvcMissing", "PVC data does not exist").await;
 
-    let created = Observed::Pvc(ObjectKey::new("backup", "data"), Some(Default::default()));
+    let created = Observed::pvc(ObjectKey::new("backup", "data"), &Default::default());
     let dirty = fixture
         .ctx
         .cache

@@ -451,7 +451,7 @@ fn observe(path: &str, object: &Value) -> Option<Observed> {
         "jobs" => Observed::Job(Box::new(serde_json::from_value::<JobView>(object).unwrap())),
         "persistentvolumeclaims" => Observed::pvc(
             ObjectKey::new(parts[parts.len() - 3], parts[parts.len() - 1]),
-            &serde_json::from_value(object["metadata"].clone()).ok()?,
+            &serde_json::from_value(object).ok()?,
         ),
         "namespaces" => Observed::Namespace(
             parts[parts.len() - 1].to_owned(),

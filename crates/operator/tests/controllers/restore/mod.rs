@@ -1,5 +1,6 @@
 //! Tests of restores.
 
 pub mod identities;
+mod populator;
 pub mod progress;
 pub mod user;

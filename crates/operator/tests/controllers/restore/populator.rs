@@ -1,0 +1,59 @@
+//! Tests that a finished volume populator is driven by PVC events.
+
+use crate::fixture::Fixture;
+use holdfast_api::names;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::cache::{Change, Dirty, Observed};
+use holdfast_operator::restore;
+use holdfast_runtime::queue::Next;
+use jiff::Timestamp;
+use serde_json::json;
+
+const PVCS: &str = "/api/v1/namespaces/backup/persistentvolumeclaims";
+const RESTORE: &str = "/apis/kopiur.home-operations.com/v1alpha1/namespaces/backup/restores/back";
+
+/// Creates a PVC for the named Restore, and reconciles the Restores that its watch event requeues.
+async fn create_pvc(fixture: &Fixture, name: &str, restore: Option<&str>, phase: &str) {
+    let source = restore.map(|name| json!({ "apiGroup": names::GROUP, "kind": "Restore", "name": name }));
+    let pvc = json!({
+        "metadata": { "name": name, "namespace": "backup", "uid": name },
+        "spec": { "dataSourceRef": source, "volumeName": (phase == "Bound").then_some("pv") },
+        "status": { "phase": phase },
+    });
+    fixture.server.put(&format!("{PVCS}/{name}"), pvc.clone());
+    let event = Observed::pvc(
+        ObjectKey::new("backup", name),
+        &serde_json::from_value(pvc).unwrap(),
+    );
+    for dirty in fixture.ctx.cache.apply(Change::Set(event), Timestamp::now()) {
+        if let Dirty::Restore(key) = dirty {
+            restore::reconcile(&fixture.ctx, &key).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn finished_populator_lists_pvcs_only_when_a_pvc_names_it() {
+    let fixture = Fixture::new(10);
+    fixture.run("a");
+    let object = json!({
+        "apiVersion": names::API_VERSION, "kind": "Restore",
+        "metadata": { "name": "back", "namespace": "backup", "uid": "back", "generation": 1 },
+        "spec": { "source": { "fromPolicy": { "name": "p" } }, "target": { "populator": {} } },
+    });
+    fixture.server.put(RESTORE, object);
+    let status = || fixture.server.get(RESTORE).unwrap()["status"].take();
+    create_pvc(&fixture, "first", Some("back"), "Bound").await;
+    assert_eq!(status()["phase"], "Completed");
+    let next = restore::reconcile(&fixture.ctx, &ObjectKey::new("backup", "back")).await;
+    assert_eq!(next.unwrap(), Next::Settled, "no timer requeues the Restore");
+
+    let lists = fixture.server.reads(PVCS);
+    create_pvc(&fixture, "plain", None, "Pending").await;
+    create_pvc(&fixture, "unrelated", Some("other"), "Pending").await;
+    assert_eq!(fixture.server.reads(PVCS), lists);
+
+    create_pvc(&fixture, "second", Some("back"), "Pending").await;
+    assert_eq!(fixture.server.reads(PVCS), lists + 1);
+    assert_eq!(status()["target"]["pvcRef"]["uid"], "second");
+}
