@@ -1,5 +1,6 @@
 //! Keys that identify objects in the cache and in the operator's work queues.
 
+use holdfast_api::SnapshotPolicy;
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use std::fmt;
 
@@ -92,6 +93,64 @@ impl fmt::Display for QueueKey {
             Self::Physical(id) => write!(f, "repository {id}"),
             Self::Unconnected(key) => write!(f, "{key} (not connected)"),
             Self::Unresolved => write!(f, "Snapshots without a repository"),
+        }
+    }
+}
+
+/// The repositories that a policy references.
+pub fn repositories(policy: &SnapshotPolicy) -> impl Iterator<Item = RepositoryKey> {
+    let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
+    policy
+        .spec
+        .repository_refs()
+        .filter_map(move |reference| resolve(reference, namespace))
+}
+
+/// Formats a repository as `kind/namespace/name` for the `job-owner` annotation.
+#[must_use]
+pub fn name_repository(key: &RepositoryKey) -> String {
+    format!(
+        "{}/{}/{}",
+        key.kind(),
+        key.namespace().unwrap_or_default(),
+        key.name()
+    )
+}
+
+/// Parses the output of [`name_repository`].
+#[must_use]
+pub fn parse_repository(text: &str) -> Option<RepositoryKey> {
+    let mut parts = text.splitn(3, '/');
+    let kind = parts.next()?;
+    let namespace = parts.next()?;
+    let name = parts.next()?;
+    match kind {
+        "Repository" => Some(RepositoryKey::Repository {
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+        }),
+        "ClusterRepository" => Some(RepositoryKey::ClusterRepository {
+            name: name.to_owned(),
+        }),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repository_names_round_trip() {
+        let keys = [
+            RepositoryKey::Repository {
+                namespace: "a".into(),
+                name: "nas".into(),
+            },
+            RepositoryKey::ClusterRepository { name: "nas".into() },
+        ];
+        for key in keys {
+            assert_eq!(parse_repository(&name_repository(&key)), Some(key));
         }
     }
 }

@@ -1,9 +1,8 @@
 //! In-memory, indexed cache of the Kubernetes objects involved in backups, similar to a client-go informer
 //! cache.
 //!
-//! The operator fills the cache from watches and the kubectl plugin fills it from lists. Both derive
-//! retention and deletion decisions from it with the code in this crate, so the plugin's previews match the
-//! operator's behaviour. This crate performs no I/O, and the cache can always be rebuilt from the API server
+//! The operator fills the cache from watches. The kubectl plugin uses only the [`views`] and their conversions. This
+//! crate performs no I/O, and the cache can always be rebuilt from the API server
 //! (`docs/design/runtime.md#cache`).
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
@@ -12,16 +11,13 @@ pub mod dry_run;
 mod events;
 pub mod facts;
 pub mod foreign_writes;
-pub mod identity;
 pub mod keys;
-pub mod naming;
 pub mod queue;
 pub mod recycle_bin;
 pub mod retention;
 mod selection;
 mod state;
 mod store;
-pub mod targets;
 #[cfg(test)]
 mod tests;
 pub mod views;
@@ -262,6 +258,27 @@ impl Cache {
     #[must_use]
     pub fn has_pvc(&self, key: &ObjectKey) -> bool {
         self.read().selection.has_pvc(key)
+    }
+
+    /// Whether a `pvcSelector` of the policy matches the PVC.
+    #[must_use]
+    pub fn is_selected(&self, policy: &SnapshotPolicy, pvc: &str) -> bool {
+        self.read().selection.selector_of(policy, pvc).is_some()
+    }
+
+    /// The first `limit` PVCs, by name, that the policy selects, each with the index of its entry in `spec.sources`.
+    #[must_use]
+    pub fn selected_pvcs(&self, policy: &SnapshotPolicy, limit: usize) -> Vec<(usize, String)> {
+        let state = self.read();
+        let names = state
+            .selection
+            .matching(&ObjectKey::of(policy))
+            .into_iter()
+            .flatten();
+        names
+            .filter_map(|pvc| Some((state.selection.selector_of(policy, pvc)?, pvc.clone())))
+            .take(limit)
+            .collect()
     }
 
     /// The Restores in a namespace.

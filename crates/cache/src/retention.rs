@@ -1,404 +1,18 @@
-//! Decides which Snapshots a SnapshotPolicy prunes and which conditions it reports.
-//!
-//! This module applies the rules in `holdfast_core::retention` to cached objects. The policy controller
-//! carries out the decision, and the kubectl plugin previews it.
+//! Converts policies and Snapshots to the inputs of [`holdfast_core::retention`]. The operator and the plugin's
+//! retention preview share these conversions.
 
-mod shrink;
-
-use super::identity::{IdentityError, Resolved};
-use crate::facts::deletes_data;
-use crate::keys::ObjectKey;
-use crate::targets::{self, Target};
 use crate::views::SnapshotView;
-use crate::{Cache, identity};
-use holdfast_api::approval::Approval;
-use holdfast_api::bin::Cause;
-use holdfast_api::policy::{Retention, SourceSizes};
+use holdfast_api::policy::Retention;
 use holdfast_api::shared::{DeletionPolicy, Origin};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, conditions, names};
-use holdfast_core::identity::InForce;
 use holdfast_core::reasons::Reason;
-use holdfast_core::retention::{self, Completed, Keep, KeepReason, Retained, ended, justify, pruned_by};
+use holdfast_core::retention::{Completed, Keep, ended};
 use jiff::{SignedDuration, Timestamp};
-use std::cell::LazyCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// How long retention keeps the safety backup that a rollback takes first: one week.
 pub const SAFETY_BACKUP_RETENTION: SignedDuration = SignedDuration::from_hours(7 * 24);
-
-/// Facts about one policy.
-#[derive(Debug, Clone)]
-pub struct Facts {
-    /// The policy.
-    pub policy: Arc<SnapshotPolicy>,
-    /// One entry for each combination of a source and a repository.
-    pub targets: Vec<TargetFacts>,
-    /// The reason and message if the selectors give the policy no targets. `targets` then has placeholders.
-    pub selection_problem: Option<(Reason, String)>,
-    /// Every Snapshot that names this policy.
-    pub snapshots: Vec<Arc<SnapshotView>>,
-}
-
-/// Facts about one source of a policy in one repository.
-#[derive(Debug, Clone)]
-pub struct TargetFacts {
-    /// The source and repository.
-    pub target: Target,
-    /// Whether the repository object exists.
-    pub repository_exists: bool,
-    /// Whether the repository object does not allow the policy's namespace.
-    pub namespace_excluded: bool,
-    /// One message for each option that the repository's engine does not support.
-    pub unsupported: Vec<&'static str>,
-    /// The identity for new snapshots.
-    pub identity: Result<Resolved, IdentityError>,
-}
-
-impl TargetFacts {
-    fn observe(cache: &Cache, key: &ObjectKey, target: Target) -> Self {
-        let view = target.repository_key().and_then(|key| cache.repository(&key));
-        Self {
-            identity: identity::of(cache, key, &target.reduced()),
-            repository_exists: view.is_some(),
-            namespace_excluded: target
-                .repository_key()
-                .is_some_and(|repository| cache.excludes(&repository, &key.namespace)),
-            unsupported: view.map_or_else(Vec::new, |view| view.unsupported_options(&target.policy.spec)),
-            target,
-        }
-    }
-
-    /// The reason and message if this target cannot be backed up.
-    fn problem(&self) -> Option<(Reason, String)> {
-        Some(if !self.repository_exists {
-            let name = self
-                .target
-                .repository_key()
-                .map_or_else(|| "repository".to_owned(), |key| key.to_string());
-            let field = if self.target.repository.is_some() {
-                "repositories"
-            } else {
-                "repository"
-            };
-            let message = format!("The {name} does not exist. Create it, or change spec.{field}.");
-            (Reason::RepositoryNotFound, message)
-        } else if !self.unsupported.is_empty() {
-            (Reason::InvalidSpec, self.unsupported.join("; "))
-        } else {
-            let error = self.identity.as_ref().err()?;
-            (error.reason(), error.message())
-        })
-    }
-
-    /// Like [`Self::problem`], but a namespace that may not use the repository learns nothing else about it.
-    fn reported_problem(&self) -> Option<(Reason, String)> {
-        let Some(repository) = self.target.repository_key().filter(|_| self.namespace_excluded) else {
-            return self.problem();
-        };
-        let message = format!(
-            "This namespace may not use {repository}. Use a Repository in this namespace, or a ClusterRepository \
-             whose spec.allowedNamespaces includes this namespace."
-        );
-        Some((Reason::NamespaceNotAllowed, message))
-    }
-
-    /// An identity conflict blocks new backups, but retention of the existing ones continues.
-    fn pauses_retention(&self) -> bool {
-        self.problem()
-            .is_some_and(|(reason, _)| reason != Reason::IdentityConflict)
-    }
-}
-
-/// The outcome of evaluating a policy.
-#[derive(Debug, Clone)]
-pub struct Decision {
-    /// The `Ready` condition.
-    pub ready: bool,
-    /// The `Stalled` condition: a user must act.
-    pub stalled: bool,
-    /// The condition reason.
-    pub reason: Reason,
-    /// The condition message.
-    pub message: String,
-    /// The number of successful Snapshots that retention considers.
-    pub active: usize,
-    /// End of the newest successful run of the target that has gone longest without one.
-    pub last_success: Option<Timestamp>,
-    /// Snapshots to annotate as pruned and then delete.
-    pub prune: Vec<Prune>,
-    /// Terminating Snapshots that Kopiur pruned and that need Holdfast's prune annotations.
-    pub inherited_prunes: Vec<Prune>,
-    /// Whether retention was evaluated.
-    pub evaluated: bool,
-    /// The `IdentityChangeHeld` message, if the requested identity needs approval.
-    pub identity_held: Option<String>,
-    /// The `SourceShrank` message, if a Snapshot is kept because later backups are much smaller.
-    pub shrank: Option<String>,
-    /// The updated `status.retention.sizes`.
-    pub sizes: Vec<SourceSizes>,
-    /// Whether `prune` lacks some of the Snapshots that the rules no longer keep, because they have to wait.
-    pub postponed: bool,
-    /// The retention result for each Snapshot.
-    pub retained: Retained,
-    /// Snapshots whose stale prune annotations must be removed.
-    pub stale_prunes: Vec<Arc<SnapshotView>>,
-}
-
-/// A Snapshot to prune.
-#[derive(Debug, Clone)]
-pub struct Prune {
-    /// The Snapshot.
-    pub view: Arc<SnapshotView>,
-    /// Comma-separated IDs of the snapshots kept in its place. The delete Job verifies that they exist.
-    pub kept: String,
-    /// Decides how long the snapshot stays in the bin.
-    pub cause: Cause,
-}
-
-/// Collects the inputs of [`decide`] from the cache.
-#[must_use]
-pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> Facts {
-    let mut all = targets::of(cache, &policy);
-    let mut selection_problem = None;
-    if all.is_empty() {
-        all = targets::placeholders(&policy);
-        selection_problem = targets::selection_problem(cache, &policy);
-    }
-    Facts {
-        selection_problem,
-        targets: all
-            .into_iter()
-            .map(|target| TargetFacts::observe(cache, key, target))
-            .collect(),
-        snapshots: cache.snapshots_of_policy(key),
-        policy,
-    }
-}
-
-/// Evaluates the policy at `now`.
-#[must_use]
-pub fn decide(facts: &Facts, now: Timestamp) -> Decision {
-    let policy = &facts.policy;
-    let active: Vec<&Arc<SnapshotView>> = facts.snapshots.iter().filter(|s| counts(s)).collect();
-    let last_success = |facts: &TargetFacts| {
-        let own = active.iter().filter(|s| facts.target.covers(s));
-        own.filter_map(|s| ended_at(s, now)).max()
-    };
-    let stored = policy
-        .status
-        .as_ref()
-        .and_then(|status| status.retention.as_ref());
-    let mut decision = Decision {
-        ready: true,
-        stalled: false,
-        reason: Reason::AsExpected,
-        message: "The policy is active.".into(),
-        active: active.len(),
-        last_success: facts.targets.iter().filter_map(last_success).min(),
-        prune: Vec::new(),
-        inherited_prunes: Vec::new(),
-        evaluated: false,
-        identity_held: None,
-        shrank: None,
-        sizes: stored.map(|status| status.sizes.clone()).unwrap_or_default(),
-        postponed: false,
-        retained: Retained::default(),
-        stale_prunes: facts
-            .snapshots
-            .iter()
-            .filter(|s| has_stale_prune_annotation(s, now))
-            .cloned()
-            .collect(),
-    };
-    let inactive = inactive(policy);
-    let paused = inactive.is_some() || facts.targets.iter().all(TargetFacts::pauses_retention);
-    // Only `SourcesReady` reports missing PVCs, because a rollout that waits for `Ready` may create them later.
-    let selection_problem = facts.selection_problem.clone();
-    if let Some((reason, message)) = inactive
-        .or_else(|| selection_problem.filter(|(reason, _)| *reason != Reason::SourcePvcMissing))
-        .or_else(|| facts.targets.iter().find_map(TargetFacts::reported_problem))
-    {
-        decision.ready = false;
-        decision.stalled = !matches!(reason, Reason::Suspended | Reason::RepositoryNotFound);
-        (decision.reason, decision.message) = (reason, message);
-    }
-    if paused {
-        return decision;
-    }
-    decision.identity_held = facts
-        .targets
-        .iter()
-        .find_map(|t| identity_held(policy, t.identity.as_ref().ok()?));
-    plan_prunes(facts, &active, &mut decision, now);
-    decision
-}
-
-/// The reason and message if the policy cannot run backups.
-fn inactive(policy: &SnapshotPolicy) -> Option<(Reason, String)> {
-    let errors = holdfast_api::validate::policy(&policy.spec);
-    Some(if !errors.is_empty() {
-        let errors: Vec<_> = errors.iter().map(ToString::to_string).collect();
-        (Reason::InvalidSpec, errors.join("; "))
-    } else if policy.spec.suspend {
-        let message = "spec.suspend is true, so backups and pruning are paused. Set it to false to resume.";
-        (Reason::Suspended, message.into())
-    } else {
-        return None;
-    })
-}
-
-/// The deletion policy to write into a Snapshot that has none. An absent field already means Delete.
-#[must_use]
-pub fn missing_deletion_policy(policy: &SnapshotPolicy, view: &SnapshotView) -> Option<DeletionPolicy> {
-    let default = policy.spec.default_deletion_policy;
-    let keeps_data = matches!(default, DeletionPolicy::Retain | DeletionPolicy::Orphan);
-    (keeps_data && view.spec.deletion_policy.is_none()).then_some(default)
-}
-
-fn plan_prunes(facts: &Facts, active: &[&Arc<SnapshotView>], decision: &mut Decision, now: Timestamp) {
-    if is_adopting(&facts.policy) {
-        // Retention must see all adopted Snapshots at once.
-        decision.message =
-            "The policy is active. Retention is paused while existing snapshots are being adopted.".into();
-        return;
-    }
-    let keep = facts.policy.spec.retention.as_ref().map(keep);
-    let shrank = shrink::exempt(facts, decision, now).into_iter();
-    let safety_backups = active.iter().filter(|view| is_recent_safety_backup(view, now));
-    let exempt: BTreeMap<String, KeepReason> = shrank
-        .map(|uid| (uid, KeepReason::SourceShrank))
-        .chain(safety_backups.map(|view| (view.uid().to_owned(), KeepReason::SafetyBackup)))
-        .collect();
-    let mut completed: Vec<Completed> = active.iter().filter_map(|s| completed(s, now)).collect();
-    completed
-        .iter_mut()
-        .for_each(|s| s.pinned |= exempt.contains_key(&s.uid));
-    let mut retained = retention::retain(&completed, keep.as_ref());
-    for (view, exemption) in active
-        .iter()
-        .filter_map(|view| Some((view, exempt.get(view.uid())?)))
-    {
-        let reasons = retained.why.entry(view.uid().to_owned()).or_default();
-        reasons.retain(|reason| *reason != KeepReason::Pinned || view.is_kept_by_pin());
-        reasons.insert(*exemption);
-    }
-    let kept = justify::kept_ids(&completed, &retained);
-    // Evaluates retention a second time, so it is built only for a prune.
-    let causes = LazyCell::new(|| Causes::new(&facts.policy, &completed));
-    let by_uid: BTreeMap<&str, &Arc<SnapshotView>> = active.iter().map(|s| (s.uid(), *s)).collect();
-    decision.prune = retained
-        .prune
-        .iter()
-        .filter_map(|uid| by_uid.get(uid.as_str()))
-        .filter_map(|view| {
-            let kept = kept.get(&group(view)?)?.join(",");
-            let cause = causes.of(view);
-            let view = Arc::clone(view);
-            Some(Prune { view, kept, cause })
-        })
-        .collect();
-    decision.inherited_prunes = inherited_prunes(facts, &completed, keep.as_ref(), now);
-    decision.retained = retained;
-    decision.evaluated = true;
-    let paused = facts.targets.iter().filter(|t| t.pauses_retention());
-    let paused: BTreeSet<_> = paused.map(|t| t.target.repository_key()).collect();
-    for prunes in [&mut decision.prune, &mut decision.inherited_prunes] {
-        prunes.retain(|p| !paused.contains(&p.view.recorded_repository()));
-        // These are pruned once the controller has written their deletion policy.
-        prunes.retain(|p| missing_deletion_policy(&facts.policy, &p.view).is_none());
-    }
-    decision.postponed = decision.prune.len() < decision.retained.prune.len();
-}
-
-/// Whether the Snapshot is a safety backup that ended less than [`SAFETY_BACKUP_RETENTION`] ago.
-pub(crate) fn is_recent_safety_backup(view: &SnapshotView, now: Timestamp) -> bool {
-    view.is_safety_backup()
-        && ended_at(view, now).is_some_and(|at| now.duration_since(at) < SAFETY_BACKUP_RETENTION)
-}
-
-/// Tells routine prunes from those that follow a change (`docs/design/bin.md#causes`).
-struct Causes {
-    /// UIDs that the rules of the last complete run would prune too.
-    routine: BTreeSet<String>,
-    otherwise: Cause,
-    /// End of the policy's newest backup, in whole seconds like the time of a condition.
-    newest: Option<i64>,
-}
-
-impl Causes {
-    fn new(policy: &SnapshotPolicy, completed: &[Completed]) -> Self {
-        let status = policy.status.as_ref();
-        let stored = status.and_then(|status| status.retention.as_ref());
-        // An adoption clears the generation, because the earlier rules never kept the adopted snapshots.
-        let stored = stored.filter(|stored| stored.completed_generation.is_some());
-        let adopted =
-            status.is_some_and(|s| s.adoption.as_ref().is_some_and(|a| a.last_adopted_at.is_some()));
-        let applied = stored.and_then(|stored| stored.applied_rules.as_ref()).map(keep);
-        Self {
-            routine: retention::retain(completed, applied.as_ref())
-                .prune
-                .into_iter()
-                .collect(),
-            newest: completed.iter().map(|s| s.ended_at.as_second()).max(),
-            otherwise: if adopted && stored.is_none() {
-                Cause::Adoption
-            } else {
-                Cause::RetentionChange
-            },
-        }
-    }
-
-    fn of(&self, view: &SnapshotView) -> Cause {
-        // The pin kept the snapshot last, unless the rules have kept it from the unpinning until a later backup.
-        let list = view.status.as_ref().map(|status| status.conditions.as_slice());
-        let was_pinned = conditions::get(list.unwrap_or_default(), conditions::PINNED).is_some_and(|pin| {
-            pin.status != "False" || Some(pin.last_transition_time.0.as_second()) >= self.newest
-        });
-        if self.routine.contains(view.uid()) && !was_pinned {
-            Cause::Routine
-        } else {
-            self.otherwise
-        }
-    }
-}
-
-fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String> {
-    let InForce::Kept { named, requested } = &resolved.in_force else {
-        return None;
-    };
-    let requested = match requested {
-        Ok(requested) => requested,
-        Err(why) => {
-            return Some(format!(
-                "{why}. New snapshots keep using the existing identity {}@{}. Correct the error, or \
-                 set spec.identity to the existing identity.",
-                named.username, named.hostname
-            ));
-        }
-    };
-    let object = format!("kopiasp/{}", policy.metadata.name.as_deref().unwrap_or_default());
-    let command = Approval::IdentityChange.command(
-        policy.metadata.namespace.as_deref(),
-        &object,
-        "$(date -u +%FT%TZ)",
-    );
-    Some(format!(
-        "The requested snapshot identity (username@hostname) {}@{} differs from {}@{}, which this policy's \
-         snapshots use. Backups keep the existing identity, because a change starts a separate history: \
-         restores from this policy would not find older snapshots, and the next backup would read all \
-         files. To change it: {command}. To keep it, set spec.identity to the existing identity.",
-        requested.username, requested.hostname, named.username, named.hostname,
-    ))
-}
-
-/// Whether the policy is adopting existing snapshots, which pauses retention.
-#[must_use]
-pub fn is_adopting(policy: &SnapshotPolicy) -> bool {
-    let adoption = policy.status.as_ref().and_then(|s| s.adoption.as_ref());
-    adoption.is_some_and(|adoption| adoption.in_progress_since.is_some())
-}
 
 /// Converts `spec.retention`.
 #[must_use]
@@ -421,51 +35,84 @@ pub fn keep(retention: &Retention) -> Keep {
     }
 }
 
-/// After an upgrade from Kopiur, finds its unfinished prunes that this policy agrees with
-/// (`docs/design/retention.md#prune-annotations`). Only Snapshots that are not terminating can justify them.
-fn inherited_prunes(facts: &Facts, live: &[Completed], keep: Option<&Keep>, now: Timestamp) -> Vec<Prune> {
-    let inherited: Vec<&Arc<SnapshotView>> = facts
-        .snapshots
-        .iter()
-        .filter(|s| is_pruned_by_kopiur(s) && deletes_data(s))
-        .collect();
-    if inherited.is_empty() {
-        return Vec::new();
-    }
-    let mut all = live.to_vec();
-    all.extend(inherited.iter().filter_map(|s| completed(s, now)));
-    let retained = retention::retain(&all, keep);
-    let kept = justify::kept_ids(&all, &retained);
-    let is_live = |id: &&String| live.iter().any(|snapshot| snapshot.id == **id);
-    inherited
-        .into_iter()
-        .filter(|s| retained.prune.iter().any(|uid| uid == s.uid()))
-        .filter_map(|view| {
-            let ids: Vec<&str> = kept
-                .get(&group(view)?)?
-                .iter()
-                .filter(is_live)
-                .map(String::as_str)
-                .collect();
-            (!ids.is_empty()).then(|| Prune {
-                view: Arc::clone(view),
-                kept: ids.join(","),
-                cause: Cause::Adoption,
-            })
-        })
-        .collect()
+/// Converts the Snapshots that retention considers.
+#[must_use]
+pub fn counted(snapshots: &[Arc<SnapshotView>], now: Timestamp) -> Vec<Completed> {
+    let active = snapshots.iter().filter(|view| counts(view));
+    active.filter_map(|view| completed(view, now)).collect()
 }
 
-/// Whether Kopiur pruned the Snapshot and the deletion is not held. Unlike Holdfast, Kopiur sets no
-/// `pruned-at`.
-fn is_pruned_by_kopiur(view: &SnapshotView) -> bool {
-    let list = view.status.as_ref().map(|s| s.conditions.as_slice());
-    let held = conditions::get(list.unwrap_or_default(), conditions::DELETION_HELD);
+/// Converts a Snapshot for retention. `None` if it has no snapshot ID or end time.
+#[must_use]
+pub fn completed(view: &SnapshotView, now: Timestamp) -> Option<Completed> {
+    Some(Completed {
+        uid: view.uid().to_owned(),
+        id: view.snapshot_id()?.to_owned(),
+        group: group(view)?,
+        ended_at: ended_at(view, now)?,
+        pinned: view.is_kept_by_pin(),
+        supplementary: view.is_partial() || view.is_safety_backup(),
+        vanished: view.is_vanished(),
+    })
+}
+
+/// Whether retention considers the Snapshot.
+#[must_use]
+pub fn counts(view: &SnapshotView) -> bool {
     is_policy_managed(view)
-        && view.is_pending_deletion()
-        && view.annotation(names::PRUNED_BY) == Some("retention")
-        && view.annotation(names::PRUNED_AT).is_none()
-        && held.is_none_or(|held| held.status == "False")
+        && view.metadata.deletion_timestamp.is_none()
+        && view.phase() == Some(SnapshotPhase::Succeeded)
+        && view.snapshot_id().is_some()
+        && !view.is_vanished()
+}
+
+#[must_use]
+pub fn is_policy_managed(view: &SnapshotView) -> bool {
+    let origin = view
+        .label(names::ORIGIN_LABEL)
+        .map_or(Origin::Manual, Origin::parse);
+    match origin {
+        Origin::Scheduled | Origin::Manual | Origin::Adopted => true,
+        Origin::Discovered | Origin::Replicated | Origin::Unknown => false,
+    }
+}
+
+/// Retention applies per repository and path, so backups to a new repository never prune those in the old
+/// one.
+#[must_use]
+pub fn group(view: &SnapshotView) -> Option<String> {
+    let status = view.status.as_ref()?;
+    let source = status
+        .snapshot
+        .as_ref()?
+        .identity
+        .as_ref()
+        .map(|i| i.source_path.clone());
+    let repository = view
+        .recorded_repository()
+        .map(|k| k.to_string())
+        .unwrap_or_default();
+    // A re-created repository object may point to different storage.
+    let unique_id = status.resolved.as_ref().and_then(|r| r.unique_id.clone());
+    let unique_id = unique_id.unwrap_or_default();
+    Some(format!("{repository}|{unique_id}|{}", source.unwrap_or_default()))
+}
+
+/// The end time, clamped to when the result was recorded in case the node's clock was ahead.
+#[must_use]
+pub fn ended_at(view: &SnapshotView, now: Timestamp) -> Option<Timestamp> {
+    let status = view.status.as_ref()?;
+    let recorded = conditions::get(&status.conditions, conditions::READY)
+        .filter(|ready| ready.status == "True" && ready.reason == Reason::SnapshotCreated)
+        .map_or(now, |ready| ready.last_transition_time.0.min(now));
+    Some(ended::known(status.timing.as_ref()?.end_time?, recorded))
+}
+
+/// Whether the Snapshot is a safety backup that ended less than [`SAFETY_BACKUP_RETENTION`] ago.
+#[must_use]
+pub fn is_recent_safety_backup(view: &SnapshotView, now: Timestamp) -> bool {
+    view.is_safety_backup()
+        && ended_at(view, now).is_some_and(|at| now.duration_since(at) < SAFETY_BACKUP_RETENTION)
 }
 
 /// The IDs of the remaining snapshots of the same source, newest first. Partial snapshots cannot replace a
@@ -486,94 +133,17 @@ pub fn remaining_ids(pruned: &SnapshotView, snapshots: &[Arc<SnapshotView>], now
     remaining.into_iter().map(|s| s.id).collect()
 }
 
-/// Retention applies per repository and path, so backups to a new repository never prune those in the old
-/// one.
-fn group(view: &SnapshotView) -> Option<String> {
-    let status = view.status.as_ref()?;
-    let source = status
-        .snapshot
-        .as_ref()?
-        .identity
-        .as_ref()
-        .map(|i| i.source_path.clone());
-    let repository = view
-        .recorded_repository()
-        .map(|k| k.to_string())
-        .unwrap_or_default();
-    // A re-created repository object may point to different storage.
-    let unique_id = status.resolved.as_ref().and_then(|r| r.unique_id.clone());
-    let unique_id = unique_id.unwrap_or_default();
-    Some(format!("{repository}|{unique_id}|{}", source.unwrap_or_default()))
-}
-
-/// Converts a Snapshot for retention. `None` if it has no snapshot ID or end time.
+/// Whether the policy is adopting existing snapshots, which pauses retention.
 #[must_use]
-pub fn completed(view: &SnapshotView, now: Timestamp) -> Option<Completed> {
-    Some(Completed {
-        uid: view.uid().to_owned(),
-        id: view.snapshot_id()?.to_owned(),
-        group: group(view)?,
-        ended_at: ended_at(view, now)?,
-        pinned: view.is_kept_by_pin(),
-        supplementary: view.is_partial() || view.is_safety_backup(),
-        vanished: view.is_vanished(),
-    })
+pub fn is_adopting(policy: &SnapshotPolicy) -> bool {
+    let adoption = policy.status.as_ref().and_then(|s| s.adoption.as_ref());
+    adoption.is_some_and(|adoption| adoption.in_progress_since.is_some())
 }
 
-/// Converts the Snapshots that retention considers.
+/// The deletion policy to write into a Snapshot that has none. An absent field already means Delete.
 #[must_use]
-pub fn counted(snapshots: &[Arc<SnapshotView>], now: Timestamp) -> Vec<Completed> {
-    let active = snapshots.iter().filter(|view| counts(view));
-    active.filter_map(|view| completed(view, now)).collect()
+pub fn missing_deletion_policy(policy: &SnapshotPolicy, view: &SnapshotView) -> Option<DeletionPolicy> {
+    let default = policy.spec.default_deletion_policy;
+    let keeps_data = matches!(default, DeletionPolicy::Retain | DeletionPolicy::Orphan);
+    (keeps_data && view.spec.deletion_policy.is_none()).then_some(default)
 }
-
-/// The end time, clamped to when the result was recorded in case the node's clock was ahead.
-fn ended_at(view: &SnapshotView, now: Timestamp) -> Option<Timestamp> {
-    let status = view.status.as_ref()?;
-    let recorded = conditions::get(&status.conditions, conditions::READY)
-        .filter(|ready| ready.status == "True" && ready.reason == Reason::SnapshotCreated)
-        .map_or(now, |ready| ready.last_transition_time.0.min(now));
-    Some(ended::known(status.timing.as_ref()?.end_time?, recorded))
-}
-
-/// Whether retention considers the Snapshot.
-pub(crate) fn counts(view: &SnapshotView) -> bool {
-    is_policy_managed(view)
-        && view.metadata.deletion_timestamp.is_none()
-        && view.phase() == Some(SnapshotPhase::Succeeded)
-        && view.snapshot_id().is_some()
-        && !view.is_vanished()
-}
-
-pub(crate) fn is_policy_managed(view: &SnapshotView) -> bool {
-    let origin = view
-        .label(names::ORIGIN_LABEL)
-        .map_or(Origin::Manual, Origin::parse);
-    match origin {
-        Origin::Scheduled | Origin::Manual | Origin::Adopted => true,
-        Origin::Discovered | Origin::Replicated | Origin::Unknown => false,
-    }
-}
-
-/// Whether deleting the policy must delete this Snapshot object.
-#[must_use]
-pub fn is_child(view: &SnapshotView, policy: &ObjectKey) -> bool {
-    is_policy_managed(view)
-        && view.metadata.deletion_timestamp.is_none()
-        && view.policy().is_some_and(|named| named == *policy)
-}
-
-/// Whether the Snapshot was annotated as pruned but never deleted. A later deletion by a user must not pass
-/// as a prune.
-fn has_stale_prune_annotation(view: &SnapshotView, now: Timestamp) -> bool {
-    if view.metadata.deletion_timestamp.is_some() || view.annotation(names::PRUNED_BY).is_none() {
-        return false;
-    }
-    pruned_by::is_left_over(
-        view.annotation(names::PRUNED_AT).and_then(|t| t.parse().ok()),
-        now,
-    )
-}
-
-#[cfg(test)]
-mod tests;

@@ -4,7 +4,7 @@
 use super::keys::{self, ObjectKey, QueueKey, RepositoryKey};
 use super::store::{Store, Stored, Term};
 use super::views::{JobView, RepositoryView, SnapshotView, allows};
-use super::{Dirty, Pending, ResolvedTo, recycle_bin, selection, targets};
+use super::{Dirty, Pending, ResolvedTo, recycle_bin, selection};
 use holdfast_api::repository::AllowedNamespaces;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{
@@ -623,7 +623,7 @@ impl State {
         for pvc in selection::named(&new) {
             link(&mut self.policies_by_pvc, pvc, key.clone());
         }
-        for repository in targets::repositories(&new) {
+        for repository in keys::repositories(&new) {
             link(&mut self.policies_by_repository, repository, key.clone());
         }
         dirty.insert(Dirty::Policy(key.clone()));
@@ -648,7 +648,7 @@ impl State {
         for pvc in selection::named(old) {
             unlink(&mut self.policies_by_pvc, &pvc, key);
         }
-        for repository in targets::repositories(old) {
+        for repository in keys::repositories(old) {
             unlink(&mut self.policies_by_repository, &repository, key);
         }
     }
@@ -666,7 +666,7 @@ impl State {
                 .policies
                 .get(key)
                 .into_iter()
-                .flat_map(|p| targets::repositories(p))
+                .flat_map(|p| keys::repositories(p))
             {
                 dirty.insert(Dirty::DeletionQueue(self.queue_of(&repository)));
             }
@@ -887,7 +887,7 @@ impl State {
                 dirty.insert(Dirty::Restore(ObjectKey::new(&key.namespace, named)));
             }
             Some(names::OP_BOOTSTRAP | names::OP_LIST) => {
-                if let Some(repository) = crate::naming::parse_repository(named) {
+                if let Some(repository) = keys::parse_repository(named) {
                     dirty.insert(Dirty::Repository(repository));
                 }
             }
@@ -904,7 +904,7 @@ impl State {
                 }
             }
             Some(names::OP_DELETE_BATCH) => {
-                if let Some(repository) = crate::naming::parse_repository(named) {
+                if let Some(repository) = keys::parse_repository(named) {
                     dirty.insert(Dirty::DeletionQueue(self.queue_of(&repository)));
                     self.requeue_maintenances(&self.queue_of(&repository), dirty);
                 }

@@ -624,7 +624,8 @@ impl JobView {
             .label(names::TENANT_LABEL)
             .zip(self.label(names::OWNER_UID_LABEL));
         own == name
-            || owner.is_some_and(|(tenant, uid)| own == crate::naming::central_job_name(tenant, name, uid))
+            || owner
+                .is_some_and(|(tenant, uid)| own == holdfast_core::jobs::central_job_name(tenant, name, uid))
     }
 
     /// Whether this Holdfast object is the Job's controller owner. Labels are not trusted, because a tenant

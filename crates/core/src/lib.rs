@@ -7,14 +7,16 @@
 
 pub mod backoff;
 pub mod bin;
+pub mod catalog;
 pub mod deletion;
 pub mod hash;
-pub mod health;
 pub mod identity;
-pub mod lock;
+pub mod jobs;
 pub mod periodic;
 pub mod pins;
 pub mod reasons;
+pub mod repository;
+pub mod repository_state;
 pub mod restore;
 pub mod retention;
 pub mod schedule;

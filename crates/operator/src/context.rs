@@ -56,13 +56,13 @@ pub struct Context {
     /// Prevents conflicting Jobs from starting on the same repository.
     pub locks: Locks,
     /// The backups that wait for `maxConcurrentJobs`.
-    pub waiting_backups: crate::jobs::limits::WaitList,
+    pub waiting_backups: crate::jobs::driver::limits::WaitList,
     /// Quota accounting, if it is enabled.
     pub quota: OnceLock<Arc<dyn SnapshotQuota>>,
     /// What earlier reconciles found in each recycle bin, by the repository's unique ID.
     pub bin_reviews: Mutex<HashMap<String, Review>>,
     /// The backup hooks that this process is running.
-    pub hooks: crate::jobs::exec::HookRunner,
+    pub hooks: crate::backup::exec::HookRunner,
 }
 
 impl Context {

@@ -2,7 +2,6 @@
 
 use super::{policy_ref, recorded_status};
 use crate::keys::ObjectKey;
-use crate::naming::job_name;
 use crate::views::{SnapshotSpecView, SnapshotStatusView, SnapshotView};
 use crate::{Cache, retention};
 use holdfast_api::conditions::{self, Kstatus, Reason};
@@ -10,6 +9,7 @@ use holdfast_api::hooks::HooksStatus;
 use holdfast_api::shared::{DeletionPolicy, Origin};
 use holdfast_api::snapshot::{DisplayValues, PinStatus, SnapshotPhase, SnapshotSpec};
 use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, diff, names};
+use holdfast_core::jobs::job_name;
 use holdfast_core::retention::retain;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

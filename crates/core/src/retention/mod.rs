@@ -1,13 +1,10 @@
-//! Decides which Snapshots retention and the failed-run history limit prune
-//! (`docs/design/retention.md#pruning`).
+//! Decides which Snapshots retention prunes (`docs/design/retention.md#pruning`).
 //!
 //! Pinned snapshots are always kept. A missing or empty retention policy prunes nothing, so a mistake cannot
 //! empty a repository. Callers omit terminating and discovered Snapshots.
 
-pub mod adopt;
 pub mod ended;
 pub mod gfs;
-pub mod history;
 pub mod justify;
 pub mod pruned_by;
 pub mod recreated;

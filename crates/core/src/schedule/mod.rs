@@ -6,6 +6,7 @@
 
 pub mod cron;
 pub mod decide;
+pub mod history;
 pub mod naming;
 pub mod status;
 pub mod timetable;

@@ -7,17 +7,15 @@
 )]
 #![allow(clippy::unwrap_used)]
 
-mod adopt;
+mod backoff;
+mod catalog;
 mod deletion;
 mod differential;
-mod health;
-mod history;
 mod identity;
-mod maintenance_managed;
+mod jobs;
 mod periodic;
+mod repository;
 mod restore;
 mod retention;
-mod retention_matrix;
 mod schedule;
-mod schedule_clock;
 mod server;

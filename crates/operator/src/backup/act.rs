@@ -3,14 +3,15 @@
 use super::decide::Step;
 use super::hooks;
 use super::observe::BackupInputs;
+use crate::cache::keys;
 use crate::cache::retention::missing_deletion_policy;
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
-use crate::cache::{identity, keys};
 use crate::context::{Context, Error};
-use crate::jobs::projection::Projection;
-use crate::jobs::{
-    self, Blocked, Mover, MoverJob, Owner, Progress, Source, StartError, backup, job_name, privileged,
-};
+use crate::identity;
+use crate::jobs;
+use crate::jobs::credentials::projection::Projection;
+use crate::jobs::pod::privileged;
+use crate::jobs::{Blocked, Mover, MoverJob, Owner, Progress, Source, StartError, backup, job_name};
 use crate::repository_state::backups;
 use crate::repository_state::snapshot_status::{update, update_conditions};
 use holdfast_api::conditions::{
@@ -207,7 +208,8 @@ async fn report_blocked(
         return Ok(Next::Settled);
     }
     // Backups that cannot start pass a slot around. If each turn changed their status, the events would never end.
-    if reason == Reason::ConcurrencyLimitReached && jobs::limits::recently_released(ctx, &view.key()) {
+    if reason == Reason::ConcurrencyLimitReached && jobs::driver::limits::recently_released(ctx, &view.key())
+    {
         return Ok(Next::After(Duration::from_secs(10)));
     }
     let stalled = reason == Reason::InvalidSpec;
@@ -264,7 +266,7 @@ async fn start(
             source_path: source.path.clone(),
         }),
         description: spec.description.clone(),
-        fallback_user: jobs::security::choose_fallback_user(
+        fallback_user: jobs::pod::security::choose_fallback_user(
             &ctx.cache,
             view,
             inputs.source.pvc(),
@@ -292,8 +294,8 @@ async fn start(
     let workloads = &inputs.workloads;
     let pvc = inputs.source.pvc();
     let application = workloads.usual_user(pvc).await.map_err(Error::from)?;
-    let settings = jobs::security::as_application(application.as_ref(), view, &inputs.mover, repository);
-    let mut metadata = jobs::security::metadata(application.as_ref(), view, pvc, &settings, repository);
+    let settings = jobs::pod::security::as_application(application.as_ref(), view, &inputs.mover, repository);
+    let mut metadata = jobs::pod::security::metadata(application.as_ref(), view, pvc, &settings, repository);
     metadata.safety = view.is_safety_backup();
     metadata.inconsistent = view.restarted_pod().is_some();
     metadata.volume = inputs.source.volume(ctx, &view.key().namespace).await?;
@@ -307,7 +309,7 @@ async fn start(
             true => without_exclusions(backup_options(policy)),
             false => backup_options(policy),
         },
-        default_user: jobs::security::default_user(view, &inputs.mover, repository),
+        default_user: jobs::pod::security::default_user(view, &inputs.mover, repository),
     }];
     let owner = Owner::of(view);
     let name = job_name(&view.key().name);
@@ -330,7 +332,7 @@ async fn start(
     }
     inputs.source.prepare(ctx, workloads, &mut mover).await?;
     if metadata.volume.is_some_and(|volume| volume.is_block()) {
-        jobs::block::read_device(&mut mover);
+        jobs::volumes::block::read_device(&mut mover);
     }
     jobs::start(ctx, mover).await?;
     Ok(Next::Settled)

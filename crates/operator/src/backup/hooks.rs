@@ -9,10 +9,10 @@
 //! - A versioned status write precedes every run, so a stale cache never repeats a command.
 
 use super::act::has_reason;
+use super::exec::{Progress, RunId};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
-use crate::jobs::exec::{Progress, RunId};
 use crate::jobs::{self, Mover, Owner, Source, StartError, backup, blocked, job_name, short_hash};
 use crate::repository_state::lock::get_job;
 use crate::repository_state::snapshot_status::update;
@@ -153,7 +153,7 @@ pub async fn before(
     })
     .await?;
     ctx.hooks.spawn(ctx, view.key(), id, run);
-    jobs::limits::keep(ctx, &view.key());
+    jobs::driver::limits::keep(ctx, &view.key());
     Ok(Some(Next::Settled))
 }
 

@@ -5,6 +5,7 @@
 
 mod act;
 mod decide;
+pub mod exec;
 pub mod hooks;
 mod observe;
 mod quota;

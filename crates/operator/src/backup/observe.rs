@@ -1,14 +1,16 @@
 //! Gathers the state needed to reconcile a Snapshot. Only pending and running backups cause API reads.
 
 use super::{hooks, split};
-use crate::cache::identity::{self, IdentityError};
 use crate::cache::keys::{self, ObjectKey};
-use crate::cache::naming::{child_name, scheduled_name};
-use crate::cache::targets;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
-use crate::jobs::{self, Blocked, MoverJob, Source, StartError, Workloads, backup, blocked, privileged};
+use crate::identity::{self, IdentityError};
+use crate::jobs;
+use crate::jobs::pod::privileged;
+use crate::jobs::{Blocked, MoverJob, Source, StartError, Workloads, backup, blocked};
 use crate::repository_state::access;
+use crate::targets;
+use crate::targets::{child_name, scheduled_name};
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::repository::RepositoryPhase;
 use holdfast_api::shared::Origin;
@@ -149,7 +151,7 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, Star
         .check_writable()
         .map_err(|message| blocked(Reason::RepositoryReadOnly, message))?;
     let workloads = Workloads::of(&ctx.client, &namespace);
-    let mover = jobs::security::backup_settings(&workloads, view, &policy, &repository).await?;
+    let mover = jobs::pod::security::backup_settings(&workloads, view, &policy, &repository).await?;
     if mover.needs_consent() {
         privileged::check(ctx, "SnapshotPolicy", &key, Reason::PrivilegedMoverNotPermitted).await?;
     }

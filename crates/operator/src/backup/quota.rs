@@ -7,8 +7,9 @@
 use super::observe::BackupInputs;
 use crate::cache::facts::deletes_data;
 use crate::cache::views::{RepositoryView, SnapshotView};
-use crate::cache::{identity, keys, retention};
+use crate::cache::{keys, retention};
 use crate::context::Context;
+use crate::identity;
 use crate::jobs::{StartError, blocked};
 use crate::repository_state::{scan, usage};
 use holdfast_api::bin::Cause;

@@ -3,10 +3,10 @@
 //! The original keeps the first combination. Its spec records that last, so an interrupted split is repeated, and
 //! the names contain its UID, so the repetition creates no duplicates.
 
-use crate::cache::targets::{self, Target};
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::jobs::{StartError, blocked, job_name, short_hash};
+use crate::targets::{self, Target};
 use holdfast_api::shared::Origin;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Snapshot, names, validate};

@@ -1,7 +1,7 @@
 //! Decides which SnapshotPolicy adopts each snapshot that is in the repository but has no Snapshot object
 //! (other than a read-only `discovered` one). An adopted snapshot becomes subject to the policy's retention.
 //!
-//! The rule is `holdfast_core::retention::adopt`, applied to the policies with the same user, host and path
+//! The rule is `holdfast_core::catalog::adopt`, applied to the policies with the same user, host and path
 //! as the snapshot. A snapshot that retention would prune immediately is not adopted: adoption must neither
 //! cause a deletion nor loop between adopting and pruning. The exception is a snapshot of a cluster that a user has
 //! declared replaced.
@@ -10,16 +10,17 @@ use super::adopted;
 use super::index::{Ambiguities, Protection};
 use crate::cache::Cache;
 use crate::cache::keys::ObjectKey;
+use crate::cache::retention;
 use crate::cache::views::{RepositoryView, SnapshotView};
-use crate::cache::{retention, targets};
 use crate::repository_state::adoption;
 use crate::repository_state::journal::Entries;
+use crate::targets;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::shared::{AdoptionMode, DeletionPolicy};
-use holdfast_core::deletion::Policy;
-use holdfast_core::retention::adopt::{
+use holdfast_core::catalog::adopt::{
     Adopter, Adoption, Found, Identity, JournalEntry, Recorded, SkipReason, Tagged, adopt,
 };
+use holdfast_core::deletion::Policy;
 use holdfast_core::retention::retain;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
@@ -64,7 +65,7 @@ pub fn adopters(cache: &Cache, repository: &RepositoryView) -> Vec<AdoptingPolic
         .filter_map(|target| {
             let policy = Arc::clone(&target.policy);
             let key = ObjectKey::of(policy.as_ref());
-            let source = crate::cache::identity::source(cache, &key, &target.reduced())?;
+            let source = crate::identity::source(cache, &key, &target.reduced())?;
             Some(AdoptingPolicy {
                 source,
                 snapshots: cache.snapshots_of_policy(&key),

@@ -74,7 +74,7 @@ fn adopter(edit: impl FnOnce(&mut Value)) -> AdoptingPolicy {
     };
 
     AdoptingPolicy {
-        source: crate::cache::identity::source_of(&named, &policy),
+        source: crate::identity::source_of(&named, &policy),
         policy: Arc::new(policy),
         snapshots: Vec::new(),
     }

@@ -6,11 +6,11 @@
 use super::adopt::Adoptee;
 use super::discovered;
 use crate::cache::keys::ObjectKey;
-use crate::cache::naming::job_name;
 use crate::cache::views::{RepositoryView, SnapshotSpecView, SnapshotStatusView, SnapshotView};
 use holdfast_api::shared::{Origin, PolicyRef};
 use holdfast_api::snapshot::{PinStatus, ResolvedSource, Snapshot, SnapshotPhase, SnapshotSpec};
 use holdfast_api::{conditions, names};
+use holdfast_core::jobs::job_name;
 use holdfast_core::reasons::Reason;
 
 use holdfast_core::hash::hex_digest;

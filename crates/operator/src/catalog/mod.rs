@@ -25,8 +25,9 @@ mod write;
 
 use crate::cache::Term;
 use crate::cache::views::RepositoryView;
-use crate::cache::{CachedNamespace, identity, recycle_bin};
+use crate::cache::{CachedNamespace, recycle_bin};
 use crate::context::{Context, Error};
+use crate::identity;
 use crate::repository_state::access::allows;
 use crate::repository_state::batch_log::BatchLog;
 use crate::repository_state::journal::Journal;

@@ -80,7 +80,7 @@ impl Feed {
         let apply = |change| {
             sink(&ctx, update_cache(&ctx, change));
             if kind == Kind::Job {
-                crate::jobs::limits::grant_free_slots(&ctx);
+                crate::jobs::driver::limits::grant_free_slots(&ctx);
             }
         };
         let events = watch::stream::<K>(ctx.client.clone(), (), config, &ctx.events, &ctx.leadership);

@@ -4,7 +4,7 @@ use crate::cache::Dirty;
 use crate::cache::foreign_writes;
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::context::{Context, Error};
-use crate::jobs::limits;
+use crate::jobs::driver::limits;
 use crate::periodic::{maintenance, replication};
 use crate::{backup, deletion, repository, restore, retention, schedule};
 use holdfast_api::events;

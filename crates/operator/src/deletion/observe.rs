@@ -4,8 +4,8 @@
 use super::results::release_repository;
 use super::snapshot_status::assigned_job;
 use super::{Reconciler, bin};
+use crate::cache::keys::parse_repository;
 use crate::cache::keys::{ObjectKey, QueueKey};
-use crate::cache::naming::parse_repository;
 use crate::cache::queue::{BatchJob, CacheMisses, Uncached, missing_job, queue};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::cache::{Pending, ResolvedTo, facts};
@@ -176,7 +176,7 @@ async fn diagnose(ctx: &Context, job: Arc<JobView>) -> Result<(Arc<JobView>, Opt
     if started && pods.is_empty() {
         return Ok((job, None));
     }
-    let observed = jobs::output::diagnose(ctx, job, pods).await?;
+    let observed = jobs::driver::output::diagnose(ctx, job, pods).await?;
     let cause = observed
         .output
         .outcome()

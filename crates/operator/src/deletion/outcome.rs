@@ -4,7 +4,7 @@
 //! counts against the repository, not against individual Snapshots.
 
 use crate::jobs::Output;
-use crate::jobs::output::failure_reason;
+use crate::jobs::driver::output::failure_reason;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::result_codes::ResultCode;

@@ -64,7 +64,7 @@ impl Reconciler<'_> {
         if latest.is_none_or(|job| job.uid() != batch.job.uid()) {
             return Ok(());
         }
-        let output = jobs::output::read(&ctx.client, &batch.job).await?;
+        let output = jobs::driver::output::read(&ctx.client, &batch.job).await?;
         let mut outcome = BatchOutcome::Failed;
         match interpret(batch.members.len(), &batch.unique_id, &output) {
             JobOutcome::Repository { reason, message } => {

@@ -190,7 +190,7 @@ impl Reconciler<'_> {
                         jobs::suspend(ctx, &job).await?;
                     }
                 } else if job.is_terminal() && job.spec.ttl_seconds_after_finished.is_none() {
-                    let output = jobs::output::read(&ctx.client, &job).await?;
+                    let output = jobs::driver::output::read(&ctx.client, &job).await?;
                     match jobs::backup::record(ctx, view, &job, &output, self.now).await {
                         result @ (Ok(()) | Err(Error::NotLeader)) => result?,
                         // Only this Snapshot has to wait.

@@ -12,55 +12,38 @@
 //! What differs between the operations is in the table in `operation.rs`.
 //!
 //! Mover pods have no Kubernetes API access and a read-only root filesystem. They run as non-root without
-//! capabilities unless their namespace opts in (see [`privileged`]).
+//! capabilities unless their namespace opts in (see [`pod::privileged`]).
 
-mod application;
-mod backend;
 pub mod backup;
-pub mod block;
 mod blocked;
-mod ca_bundle;
-mod cache_volume;
 pub mod central;
-pub mod colocation;
-mod drive;
-pub mod exec;
-mod lifecycle;
-pub mod limits;
-mod lost_node;
-mod mirror;
+pub mod credentials;
+pub mod driver;
 mod mover;
 mod operation;
-pub mod output;
 mod owner;
-mod pod;
-mod prerequisites;
-pub mod privileged;
-pub mod projection;
-pub mod restore_user;
-pub mod security;
-mod source;
-mod staging;
-mod stuck;
-mod terminating_pvcs;
+pub mod pod;
+pub mod volumes;
 
-pub use crate::cache::naming::{job_name, name_repository, short_hash};
-pub use application::Workloads;
-pub use backend::second_storage;
+pub use crate::cache::keys::name_repository;
 pub use blocked::{Blocked, StartError, blocked};
-pub use cache_volume::{empty_dir, ephemeral};
-pub use drive::{Inputs, Progress, drive, monitor};
-pub use lifecycle::{check_capacity, delete, pod_template, set_ttl, start, start_if, suspend};
+pub(crate) use credentials::prerequisites::Credentials;
+pub use credentials::prerequisites::{check_prerequisites, check_storage, require_secret};
+pub use driver::lifecycle::{check_capacity, delete, pod_template, set_ttl, start, start_if, suspend};
+pub use driver::output::{MoverJob, NoResult, Output, UNEXPECTED_RESULT, observe};
+pub use driver::stuck::is_outdated;
+pub use driver::{Inputs, Progress, drive, monitor};
+pub use holdfast_core::jobs::{job_name, short_hash};
+pub(crate) use mover::MOVER_UID;
 pub use mover::{BuildError, Mover};
-pub use output::{MoverJob, NoResult, Output, UNEXPECTED_RESULT, observe};
 pub use owner::Owner;
+pub use pod::application::Workloads;
+pub use pod::backend::second_storage;
 pub use pod::{Mount, TOKEN_VOLUME};
-pub(crate) use prerequisites::Credentials;
-pub use prerequisites::{check_prerequisites, check_storage, require_secret};
-pub use source::Source;
-pub use staging::reclaim_staged_volumes;
-pub use stuck::is_outdated;
-pub use terminating_pvcs::{release_pvcs, release_terminating_pvcs};
+pub use volumes::cache_volume::{empty_dir, ephemeral};
+pub use volumes::source::Source;
+pub use volumes::staging::reclaim_staged_volumes;
+pub use volumes::terminating_pvcs::{release_pvcs, release_terminating_pvcs};
 
 use holdfast_api::names;
 use kube::api::ObjectMeta;

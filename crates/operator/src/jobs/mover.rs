@@ -1,8 +1,10 @@
 //! Builds the Kubernetes Job that runs a mover, the short-lived container that accesses a backup repository.
 
+use super::credentials::projection::ProjectedSecret;
 use super::operation::{Cleanup, Concurrency, Profile};
-use super::projection::ProjectedSecret;
-use super::{Mount, Owner, backend, cache_volume, managed_metadata, pod, privileged};
+use super::pod::{backend, privileged};
+use super::volumes::cache_volume;
+use super::{Mount, Owner, managed_metadata, pod};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
@@ -44,36 +46,36 @@ pub struct Mover {
     /// A volume source to mount in place of `target`, for a test restore.
     pub scratch: Option<Box<Volume>>,
     /// PVCs to mount read-only, each with its mount path.
-    pub(super) sources: Vec<(String, String)>,
+    pub(crate) sources: Vec<(String, String)>,
     /// Whether the kubelet may apply the pod's fsGroup to `sources`. Only for temporary copies.
-    pub(super) fs_group_changes_sources: bool,
-    /// Whether the source or target is a block volume. Set by [`super::block`].
-    pub(super) block: bool,
+    pub(crate) fs_group_changes_sources: bool,
+    /// Whether the source or target is a block volume. Set by [`super::volumes::block`].
+    pub(crate) block: bool,
     /// Further volumes.
     pub extra_mounts: Vec<Mount>,
     /// The ServiceAccount for workload identity. `None` uses the movers' own.
     pub service_account: Option<String>,
     /// The Secret that mirrors credentials from other namespaces, if the Job needs one.
-    pub(super) mirror: Option<String>,
+    pub(crate) mirror: Option<String>,
     /// The operator's namespace, if the Job runs there in place of its owner's.
-    pub(super) central: Option<String>,
-    pub(super) name: String,
-    pub(super) owner: Owner,
-    pub(super) repository: Box<RepositoryView>,
-    pub(super) profile: Profile,
+    pub(crate) central: Option<String>,
+    pub(crate) name: String,
+    pub(crate) owner: Owner,
+    pub(crate) repository: Box<RepositoryView>,
+    pub(crate) profile: Profile,
     /// The pod settings in effect.
     pub settings: MoverDefaults,
     /// The Job's `backoffLimit`.
     pub backoff_limit: i32,
     /// Whether the pod is never replaced, not even after an eviction.
     run_once: bool,
-    pub(super) startup_seconds: Option<i64>,
+    pub(crate) startup_seconds: Option<i64>,
     /// The object's own pod settings, without defaults or inherited values. Used to detect edits.
     pub overrides: Option<MoverSpec>,
     /// Container fields that come from the operator's settings.
-    pub(super) container: Box<Container>,
+    pub(crate) container: Box<Container>,
     /// Names of image pull Secrets in the pod's namespace. They are never copied, because tenants could read a copy.
-    pub(super) pull_secrets: Vec<String>,
+    pub(crate) pull_secrets: Vec<String>,
 }
 
 /// Why a Job cannot be built.
@@ -111,7 +113,7 @@ impl Mover {
             super::central::namespace(ctx, repository).filter(|_| super::central::applies_to(&operation));
         let mut mover = Self::base(repository, owner, name.into(), operation);
         mover.central = central.map(str::to_owned);
-        mover.mirror = super::mirror::name(ctx, repository, &mover.key().namespace);
+        mover.mirror = super::credentials::mirror::name(ctx, repository, &mover.key().namespace);
         mover.document.cluster.clone_from(&ctx.cluster);
         mover.container.image = Some(settings.mover_image.clone());
         mover.container.image_pull_policy = Some(settings.mover_pull_policy.clone());
@@ -198,7 +200,7 @@ impl Mover {
         (self.backoff_limit, self.run_once) = (0, true);
     }
 
-    /// Applies settings resolved by [`super::security`], which are not part of the settings hash.
+    /// Applies settings resolved by [`super::pod::security`], which are not part of the settings hash.
     pub fn apply_inherited(&mut self, resolved: &MoverSpec) {
         self.override_settings(resolved);
         self.privileged = resolved.requests_privileges();
@@ -238,7 +240,7 @@ impl Mover {
         endpoint.is_some()
     }
 
-    pub(super) fn job(&self) -> Result<Job, BuildError> {
+    pub(crate) fn job(&self) -> Result<Job, BuildError> {
         let mut labels = self.labels.clone();
         labels.insert(names::MANAGED_BY_LABEL.into(), names::MANAGED_BY.into());
         labels.insert(names::OP_LABEL.into(), self.profile.label.into());
@@ -322,7 +324,7 @@ impl Mover {
         Ok(text)
     }
 
-    pub(super) fn projected_secret(&self) -> Option<String> {
+    pub(crate) fn projected_secret(&self) -> Option<String> {
         let secret = ProjectedSecret::new(&self.owner, &self.name);
         self.project_credentials
             .then_some(secret.key.name)
@@ -330,7 +332,7 @@ impl Mover {
     }
 
     /// The name and key of the Secret that holds the repository password.
-    pub(super) fn password(&self) -> (String, &str) {
+    pub(crate) fn password(&self) -> (String, &str) {
         let original = &self.repository.spec.encryption.password_secret_ref;
         match self.projected_secret() {
             Some(name) => (name, names::PASSWORD_KEY),
@@ -339,7 +341,7 @@ impl Mover {
     }
 
     /// The cache settings, if the engine uses a local cache.
-    pub(super) fn cache(&self) -> Option<&MoverCache> {
+    pub(crate) fn cache(&self) -> Option<&MoverCache> {
         match self.document.repository.engine {
             EngineKind::Kopia => self.settings.cache.as_ref(),
             EngineKind::Restic => None,
@@ -348,9 +350,9 @@ impl Mover {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
+    use super::operation;
     use super::*;
-    use crate::jobs::operation;
     use holdfast_protocol::{BACKEND_CA, BACKEND_DIR, REPOSITORY_DIR, RESTORE_DIR, SOURCE_DIR};
     use serde_json::{Value, json};
     use std::path::Path;

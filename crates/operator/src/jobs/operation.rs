@@ -7,12 +7,12 @@ use holdfast_protocol::work::Operation;
 use {Access::*, Cleanup::*, Concurrency::*, Lock::*};
 
 /// Default `podStartupDeadlineSeconds` of the Jobs whose schedule starts another run.
-pub(super) const DEFAULT_STARTUP_SECONDS: i64 = 300;
+pub(crate) const DEFAULT_STARTUP_SECONDS: i64 = 300;
 const STARTUP: Option<i64> = Some(DEFAULT_STARTUP_SECONDS);
 
 /// The properties that all Jobs of an operation share.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Profile {
+pub(crate) struct Profile {
     /// The value of [`names::OP_LABEL`].
     pub label: &'static str,
     pub lock: Lock,
@@ -25,14 +25,14 @@ pub(super) struct Profile {
 
 /// How the repository's volume is mounted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Access {
+pub(crate) enum Access {
     ReadOnly,
     ReadWrite,
 }
 
 /// Who takes the repository lock. A Job that needs the lock is never created for a read-only repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Lock {
+pub(crate) enum Lock {
     NotNeeded,
     /// [`super::start`] takes it.
     OnStart(lock::Operation),
@@ -42,7 +42,7 @@ pub(super) enum Lock {
 
 /// How `maxConcurrentJobs` applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Concurrency {
+pub(crate) enum Concurrency {
     Exempt,
     /// The Job occupies a slot, but never waits for one.
     Counted,
@@ -52,7 +52,7 @@ pub(super) enum Concurrency {
 
 /// What happens to a Job after its result is recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cleanup {
+pub(crate) enum Cleanup {
     Delete,
     /// The Job also has no owner reference, so that deleting its repository object cannot stop it.
     DeleteUnowned,
@@ -65,11 +65,11 @@ pub(super) enum Cleanup {
 /// Defines one constant for each row, and [`ALL`].
 macro_rules! table {
     ($($name:ident: $label:ident, $lock:expr, $mount:expr, $concurrency:expr, $startup:expr, $cleanup:expr;)*) => {
-        $(pub(super) const $name: Profile = Profile {
+        $(pub(crate) const $name: Profile = Profile {
             label: names::$label, lock: $lock, mount: $mount,
             concurrency: $concurrency, startup_seconds: $startup, cleanup: $cleanup,
         };)*
-        pub(super) const ALL: &[Profile] = &[$($name),*];
+        pub(crate) const ALL: &[Profile] = &[$($name),*];
     };
 }
 

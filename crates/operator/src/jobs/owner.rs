@@ -15,14 +15,14 @@ use std::sync::Arc;
 /// The object that a Job runs for.
 #[derive(Debug, Clone)]
 pub struct Owner {
-    pub(super) kind: String,
+    pub(crate) kind: String,
     /// The namespace of the Jobs and the name of the object.
-    pub(super) key: ObjectKey,
-    pub(super) uid: String,
+    pub(crate) key: ObjectKey,
+    pub(crate) uid: String,
     /// Value of the `job-owner` annotation, which routes Job events to the object.
-    pub(super) works_for: String,
+    pub(crate) works_for: String,
     /// Whether the Jobs carry a controller reference.
-    pub(super) controls: bool,
+    pub(crate) controls: bool,
 }
 
 impl Owner {
@@ -84,8 +84,8 @@ impl Owner {
     }
 
     /// The name of the central Job that takes the place of the Job `name`.
-    pub(super) fn central_job_name(&self, name: &str) -> String {
-        crate::cache::naming::central_job_name(&self.key.namespace, name, &self.uid)
+    pub(crate) fn central_job_name(&self, name: &str) -> String {
+        holdfast_core::jobs::central_job_name(&self.key.namespace, name, &self.uid)
     }
 
     /// The object's Jobs, from the cache.

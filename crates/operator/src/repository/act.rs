@@ -14,7 +14,7 @@ use crate::repository_state::{access, verification};
 use holdfast_api::format::{Ecc, Epoch, Parameters};
 use holdfast_api::names;
 use holdfast_api::repository::{ConnectionStatus, Create, RepositoryPhase, StorageStats};
-use holdfast_core::health as core_health;
+use holdfast_core::repository::health as core_health;
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::work::{KopiaFormat, Operation};
 use holdfast_runtime::queue::Next;

@@ -10,7 +10,7 @@ use crate::repository_state::scan::{NextScan, ScanRequest, next_scan};
 use holdfast_api::names;
 use holdfast_api::repository::{Catalog, RepositoryPhase};
 use holdfast_core::backoff;
-use holdfast_core::health::{self, Due, Probe};
+use holdfast_core::repository::health::{self, Due, Probe};
 use holdfast_protocol::outcome::{Expiring, FailureClass, OperationResult};
 use jiff::{SignedDuration, Timestamp};
 

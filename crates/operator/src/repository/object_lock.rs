@@ -7,7 +7,7 @@ use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use holdfast_api::format::BlobRetentionStatus;
 use holdfast_api::repository::RepositoryStatus;
-use holdfast_core::health::Probe;
+use holdfast_core::repository::health::Probe;
 use jiff::{SignedDuration, Timestamp};
 
 /// Time limit of one extension, added to the probe's deadline.

@@ -7,7 +7,7 @@ pub use crate::cache::views::allows;
 use crate::context::{Context, Error};
 use holdfast_api::repository::{OnProbeFailure, RepositoryPhase};
 use holdfast_api::{ClusterRepository, Maintenance, Repository, names};
-use holdfast_core::health::{self, Probe};
+use holdfast_core::repository::health::{self, Probe};
 use holdfast_runtime::write::{WriteError, ignore_gone};
 use jiff::{SignedDuration, Timestamp};
 use kube::Api;

@@ -5,7 +5,7 @@
 //! its Job is created, and its result before any finalizer is removed.
 
 use crate::cache::keys::ObjectKey;
-use crate::cache::naming::name_repository;
+use crate::cache::keys::name_repository;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use holdfast_protocol::work::Source;

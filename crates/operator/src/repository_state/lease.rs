@@ -6,7 +6,7 @@
 //! conflict. If the named Job does not exist, no deletion is running.
 
 use crate::cache::keys::ObjectKey;
-use crate::cache::naming::{name_repository, parse_repository};
+use crate::cache::keys::{name_repository, parse_repository};
 use crate::context::{Context, Error};
 use holdfast_api::names;
 use holdfast_core::deletion::QueueLatch;

@@ -1,5 +1,5 @@
 //! Prevents conflicting Jobs (backup, pin, maintenance, delete) from starting on the same repository
-//! (`docs/design/deletion.md#repository-lock`). The table of conflicts is [`holdfast_core::lock::rule`].
+//! (`docs/design/deletion.md#repository-lock`). The table of conflicts is [`holdfast_core::repository_state::lock::rule`].
 //!
 //! A running Job is itself the durable lock. An in-process mutex per repository covers only the time between looking
 //! for conflicting Jobs on the API server and creating the new Job, so that of two contenders the second sees the first.
@@ -12,8 +12,8 @@ use holdfast_api::decode::Undecodable;
 use holdfast_api::names;
 use holdfast_api::repository::Engine;
 use holdfast_core::deletion::names::repository_label;
-pub use holdfast_core::lock::Operation;
-use holdfast_core::lock::{Rule, needs_lock, rule};
+pub use holdfast_core::repository_state::lock::Operation;
+use holdfast_core::repository_state::lock::{Rule, needs_lock, rule};
 use holdfast_runtime::read;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kube::ResourceExt;
@@ -197,7 +197,7 @@ async fn pin_of_pending_deletion(ctx: &Context, unique_id: &str) -> Result<Optio
         };
         let namespace = view.key().namespace;
         let central = ctx.settings.central_movers.then(|| {
-            let name = crate::cache::naming::central_job_name(&namespace, name, view.uid());
+            let name = holdfast_core::jobs::central_job_name(&namespace, name, view.uid());
             ObjectKey::new(&ctx.settings.namespace, name)
         });
         for key in [Some(ObjectKey::new(&namespace, name)), central]

@@ -3,13 +3,25 @@
 //! Mass-deletion protection uses the annotation to distinguish these deletions from external ones
 //! (`docs/design/retention.md#prune-annotations`).
 
-use crate::cache::retention::Prune;
 use crate::cache::views::SnapshotView;
 use crate::context::Context;
+use holdfast_api::bin::Cause;
 use holdfast_api::names::{KEPT_SNAPSHOT_IDS, PRUNE_CAUSE, PRUNED_AT, PRUNED_BY};
 use holdfast_runtime::write::WriteError;
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// A Snapshot to prune.
+#[derive(Debug, Clone)]
+pub struct Prune {
+    /// The Snapshot.
+    pub view: Arc<SnapshotView>,
+    /// Comma-separated IDs of the snapshots kept in its place. The delete Job verifies that they exist.
+    pub kept: String,
+    /// Decides how long the snapshot stays in the bin.
+    pub cause: Cause,
+}
 
 /// The patch that sets the prune annotations. `retention` has the details of a prune by retention.
 #[must_use]

@@ -3,7 +3,7 @@
 
 use super::batch_log::{Batch, BatchLog};
 use super::{lock, status};
-use crate::cache::naming::name_repository;
+use crate::cache::keys::name_repository;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use holdfast_core::deletion::verification::{self, ConcurrentWriter};

@@ -3,13 +3,14 @@
 use super::decide::Step;
 use super::observe::Facts;
 use super::pvcs::Pvc;
+use super::user;
 use super::{credentials, finish, job, pvcs, report, session};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
-use crate::jobs::{
-    self, Mover, MoverJob, Owner, StartError, Workloads, colocation, privileged, restore_user,
-};
+use crate::jobs;
+use crate::jobs::pod::{colocation, privileged};
+use crate::jobs::{Mover, MoverJob, Owner, StartError, Workloads};
 use holdfast_api::restore::{
     AccessFindings, PvcIdentity, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus,
 };
@@ -238,14 +239,14 @@ async fn start(
     }
     let mut mover = job::mover(ctx, &facts.view, repository, operation, target.clone());
     if let Some(pvc) = target.as_ref().filter(|_| facts.targets_block_volume()) {
-        if let Some(pod) = jobs::block::pod_using(ctx, &mover.key().namespace, pvc).await? {
+        if let Some(pod) = jobs::volumes::block::pod_using(ctx, &mover.key().namespace, pvc).await? {
             let message = format!(
                 "Waiting for pod {pod} to stop using PVC {pvc}, because a block volume that is restored while in use \
                  is corrupted. Stop the virtual machine or scale the workload to zero."
             );
             return report_blocked(ctx, facts, RestoreReason::WaitingForVolume, &message, now).await;
         }
-        jobs::block::write_device(&mut mover, existing.is_none());
+        jobs::volumes::block::write_device(&mut mover, existing.is_none());
     }
     let workloads = Workloads::of(&ctx.client, &ObjectKey::of(&*facts.view).namespace);
     let user = match set_user(ctx, facts, &workloads, &mut mover).await {
@@ -304,13 +305,13 @@ async fn set_user(
     if mover.target.is_none() {
         return Ok(String::new());
     }
-    let settings = jobs::security::restore_settings(workloads, &facts.view).await?;
+    let settings = jobs::pod::security::restore_settings(workloads, &facts.view).await?;
     if settings.needs_consent() {
         let key = ObjectKey::of(&*facts.view);
         privileged::check(ctx, "Restore", &key, Reason::PrivilegedMoverNotPermitted).await?;
     }
     mover.apply_inherited(&settings);
-    Ok(restore_user::apply(workloads, &facts.view, &settings, mover).await?)
+    Ok(user::apply(workloads, &facts.view, &settings, mover).await?)
 }
 
 fn set_started(

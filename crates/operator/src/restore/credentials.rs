@@ -5,7 +5,7 @@ use super::observe::Facts;
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::Owner;
-use crate::jobs::projection::{Consumer, ProjectedSecret, Projection};
+use crate::jobs::credentials::projection::{Consumer, ProjectedSecret, Projection};
 
 /// Syncs the Secret of a running Job. Returns a message if the permission was revoked.
 pub async fn sync(ctx: &Context, facts: &Facts, job: &JobView) -> Result<Option<String>, Error> {

@@ -4,9 +4,10 @@ use super::job;
 use super::observe::{Facts, Populate, Target, wait_start};
 use super::pvcs::Pvc;
 use super::source::{self, Query, Source};
+use super::user;
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
-use crate::jobs::{MoverJob, UNEXPECTED_RESULT, restore_user};
+use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
 use holdfast_api::approval::Approval;
 use holdfast_api::repository::Engine;
 use holdfast_api::restore::{AccessFindings, OnMissingSnapshot, Resolution, ResolvedRestore, RestorePhase};
@@ -447,12 +448,10 @@ fn write(facts: &Facts, resolved: &ResolvedRestore) -> Step {
     match job_result(job) {
         // A rejection is final, so the Job's retries are not awaited.
         Some((RestoreResult::Rejected { why }, error)) => rejected(why, error.unwrap_or_default(), resolved),
-        Some((RestoreResult::NoAccess(problem), error)) => {
-            match restore_user::next_findings(&facts.view, problem) {
-                Some(findings) => Step::ChangeUser(findings),
-                None => Step::Fail(RestoreReason::TargetUnsuitable, error.unwrap_or_default()),
-            }
-        }
+        Some((RestoreResult::NoAccess(problem), error)) => match user::next_findings(&facts.view, problem) {
+            Some(findings) => Step::ChangeUser(findings),
+            None => Step::Fail(RestoreReason::TargetUnsuitable, error.unwrap_or_default()),
+        },
         _ if !job.is_finished() => {
             // The Job owns the prime PVC and therefore has to exist first.
             if let Target::Populate(Populate { prime: None, .. }) = facts.target {
@@ -727,7 +726,7 @@ pub(super) fn done_message(facts: &Facts) -> String {
     let shrank = larger.map_or_else(String::new, |time| {
         format!(" The snapshot of {time} is more than ten times as large. Check that no data is missing.")
     });
-    let fallback = restore_user::fallbacks(&facts.view);
+    let fallback = user::fallbacks(&facts.view);
     format!(
         "Restored {restored} ({}).{shrank}{caveat}{fallback}",
         holdfast_core::units::bytes(progress.bytes_restored)

@@ -21,6 +21,7 @@ mod session;
 mod source;
 #[cfg(test)]
 mod tests;
+mod user;
 
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};

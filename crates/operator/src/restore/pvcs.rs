@@ -3,7 +3,7 @@
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::jobs::colocation::SELECTED_NODE;
+use crate::jobs::pod::colocation::SELECTED_NODE;
 use holdfast_api::restore::{NewPvc, RecordedVolume, ResolvedRestore};
 use holdfast_api::{Restore, names, workload};
 use holdfast_core::restore::pvc_size_for;

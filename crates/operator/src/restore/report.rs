@@ -3,7 +3,7 @@
 use super::observe::Facts;
 use super::{job, source};
 use crate::context::{Context, Error};
-use crate::jobs::privileged;
+use crate::jobs::pod::privileged;
 use holdfast_api::conditions::{MOVER_PERMITTED, RESTORE_REFERENT_AVAILABLE};
 use holdfast_api::diff;
 use holdfast_api::restore::{RestorePhase, RestoreStatus};

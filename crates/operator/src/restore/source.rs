@@ -2,11 +2,12 @@
 //! snapshot belongs to the Restore's namespace or to one that allows the restore.
 
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
-use crate::cache::targets::{self, Target};
+use crate::cache::recycle_bin;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{Cache, ResolvedTo};
-use crate::cache::{identity, recycle_bin};
 use crate::context::{Context, Error};
+use crate::identity;
+use crate::targets::{self, Target};
 use holdfast_api::approval::Approval;
 use holdfast_api::restore::{FromIdentity, FromPolicy, Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, LocalRef};

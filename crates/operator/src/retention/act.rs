@@ -1,12 +1,14 @@
 //! Carries out a SnapshotPolicy's retention decision by annotating and deleting Snapshot objects, one at a time.
 
+use super::decide::{Decision, Facts};
 use super::{REQUEUE_LATER, REQUEUE_SOON, report, sources};
 use crate::cache::foreign_writes;
 use crate::cache::keys::ObjectKey;
-use crate::cache::retention::{Decision, Facts, Prune, is_adopting, missing_deletion_policy};
+use crate::cache::retention::{is_adopting, missing_deletion_policy};
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::repository_state::prune;
+use crate::repository_state::prune::Prune;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::policy::PrunedName;
 use holdfast_core::retention::recreated::{self, Pruned};

@@ -4,13 +4,14 @@
 //! A policy requests one scan per identity and repository. The request is recorded in the policy's status
 //! last, so a crash can repeat a scan but never lose one.
 
-use crate::cache::identity::source;
+use crate::cache::keys;
 use crate::cache::keys::ObjectKey;
-use crate::cache::targets;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
+use crate::identity::source;
 use crate::repository_state::adoption::{self, Outcome, is_overdue};
 use crate::repository_state::{access, scan};
+use crate::targets;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::repository::CatalogStatus;
 use holdfast_api::shared::AdoptionMode;
@@ -88,7 +89,7 @@ pub async fn request_scan(
     policy: &Arc<SnapshotPolicy>,
     now: Timestamp,
 ) -> Result<bool, Error> {
-    let mut repositories: Vec<_> = targets::repositories(policy)
+    let mut repositories: Vec<_> = keys::repositories(policy)
         .filter_map(|key| ctx.cache.repository(&key))
         .collect();
     if is_abandoned(policy, &repositories, now) {

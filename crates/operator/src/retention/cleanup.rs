@@ -5,7 +5,7 @@
 //! annotation, so mass-deletion protection counts them. The policy does not wait for the deletions to finish.
 
 use crate::cache::keys::ObjectKey;
-use crate::cache::retention::is_child;
+use crate::cache::retention::is_policy_managed;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::repository_state::prune;
@@ -85,4 +85,11 @@ async fn delete_child(ctx: &Context, policy: &SnapshotPolicy, child: &SnapshotVi
         Some(CascadePolicy::Delete) => ctx.writer.delete_unchanged(child).await?,
     }
     Ok(())
+}
+
+/// Whether deleting the policy must delete this Snapshot object.
+fn is_child(view: &SnapshotView, policy: &ObjectKey) -> bool {
+    is_policy_managed(view)
+        && view.metadata.deletion_timestamp.is_none()
+        && view.policy().is_some_and(|named| named == *policy)
 }

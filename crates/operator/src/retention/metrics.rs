@@ -1,6 +1,6 @@
 //! Derives a SnapshotPolicy's gauges from its Snapshots, so that they survive a restart of the operator.
 
-use crate::cache::retention::Facts;
+use super::decide::Facts;
 use crate::cache::views::SnapshotView;
 use crate::metrics::{LastBackup, PolicySummary};
 use holdfast_api::snapshot::SnapshotPhase;

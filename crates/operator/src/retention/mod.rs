@@ -6,13 +6,17 @@
 mod act;
 mod adoption;
 mod cleanup;
+pub mod decide;
 mod metrics;
 mod report;
+mod shrink;
 mod sources;
+#[cfg(test)]
+mod tests;
 
 use crate::cache::keys::ObjectKey;
-use crate::cache::retention::{decide, observe};
 use crate::context::{Context, Error};
+use decide::{decide, observe};
 use holdfast_api::names::POLICY_FINALIZER;
 use holdfast_runtime::queue::Next;
 use kube::ResourceExt;

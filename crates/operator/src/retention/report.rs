@@ -1,9 +1,10 @@
 //! Updates a SnapshotPolicy's status after retention has run, and publishes a Warning when a change needs approval.
 
+use super::decide::{Decision, Facts, TargetFacts};
 use super::sources::Sources;
-use crate::cache::identity::Resolved;
-use crate::cache::retention::{Decision, Facts, TargetFacts, is_adopting};
+use crate::cache::retention::is_adopting;
 use crate::context::{Context, Error};
+use crate::identity::Resolved;
 use holdfast_api::conditions::{self, IDENTITY_CHANGE_HELD, Kstatus, SOURCE_SHRANK};
 use holdfast_api::diff;
 use holdfast_api::policy::{PolicyResolved, ResolvedIdentity, SnapshotPolicyStatus};

@@ -1,9 +1,9 @@
 //! Reports in the `SourcesReady` condition whether a policy's PVCs exist and support its copy method (ADR 44).
 
 use crate::cache::keys::ObjectKey;
-use crate::cache::targets;
 use crate::context::Context;
 use crate::jobs::{Blocked, Source, StartError};
+use crate::targets;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::conditions::{self, SOURCES_READY};
 use holdfast_api::policy::CopyMethod;

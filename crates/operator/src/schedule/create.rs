@@ -6,12 +6,12 @@
 use super::act;
 use super::observe::Observed;
 use crate::cache::keys::ObjectKey;
-use crate::cache::naming::job_name as label_value;
-use crate::cache::targets::Target;
 use crate::context::{Context, Error};
+use crate::targets::Target;
 use holdfast_api::shared::{Origin, PolicyRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase, SnapshotSpec};
 use holdfast_api::{SnapshotSchedule, names};
+use holdfast_core::jobs::job_name as label_value;
 use holdfast_runtime::read;
 use holdfast_runtime::write::WriteError;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;

@@ -4,8 +4,9 @@
 //! Conflicting defaults are ignored and reported. While no repository exists, the previous values stay, so
 //! that re-creating a repository does not move the next run.
 
-use crate::cache::targets;
+use crate::cache::keys;
 use crate::context::Context;
+use crate::targets;
 use holdfast_api::repository::ScheduleDefaults;
 use holdfast_api::schedule::{ScheduleTimes, Slot};
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
@@ -28,7 +29,7 @@ pub struct Effective {
 pub fn effective(ctx: &Context, schedule: &SnapshotSchedule, policies: &[Arc<SnapshotPolicy>]) -> Effective {
     let known = policies
         .iter()
-        .flat_map(|policy| targets::repositories(policy))
+        .flat_map(|policy| keys::repositories(policy))
         .filter_map(|key| {
             let view = ctx.cache.repository(&key)?;
             Some(view.spec.schedule_defaults.clone().unwrap_or_default())

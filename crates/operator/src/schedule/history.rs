@@ -5,7 +5,7 @@ use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::repository_state::prune;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_core::retention::history::{FailedRun, beyond_limit};
+use holdfast_core::schedule::history::{FailedRun, beyond_limit};
 use jiff::Timestamp;
 use std::sync::Arc;
 

@@ -3,10 +3,10 @@
 
 use super::defaults::{self, Effective};
 use crate::cache::keys::ObjectKey;
-use crate::cache::naming::scheduled_name;
-use crate::cache::targets::{self, Target};
 use crate::cache::views::SnapshotView;
 use crate::context::Context;
+use crate::targets::scheduled_name;
+use crate::targets::{self, Target};
 use holdfast_api::schedule::{ConcurrencyPolicy, ScheduleTimes, Slot, SnapshotScheduleSpec};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};

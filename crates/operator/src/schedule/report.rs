@@ -2,9 +2,9 @@
 
 use super::observe::Observed;
 use crate::cache::keys::ObjectKey;
-use crate::cache::naming::child_name;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
+use crate::targets::child_name;
 use holdfast_api::conditions;
 use holdfast_api::diff;
 use holdfast_api::schedule::{Slot, SnapshotScheduleStatus};

@@ -15,14 +15,12 @@ mod periodic;
 mod pins;
 mod purge;
 mod quota;
-mod regressions;
 mod repository;
 mod restore;
 mod retention;
 mod runtime;
 mod schedule;
 mod server;
-mod spec_fields;
 mod sweep;
 
 use axum::http::{Method, StatusCode};

@@ -1,7 +1,6 @@
 //! Decides when repository maintenance, which reclaims the space of deleted snapshots, must wait, and who owns it.
 
 pub mod lease;
-pub mod managed;
 
 /// The maintenance mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

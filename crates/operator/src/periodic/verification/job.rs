@@ -1,13 +1,14 @@
 //! Describes the Job that verifies a SnapshotPolicy's backups.
 
 use super::{Mode, last_run, projects_credentials};
-use crate::cache::identity;
+use crate::cache::keys;
 use crate::cache::keys::ObjectKey;
-use crate::cache::targets::{self, Target};
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
+use crate::identity;
 use crate::jobs::{self, Mover, Owner, StartError, blocked};
 use crate::repository_state::access;
+use crate::targets::{self, Target};
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::snapshot::FailurePolicy;
 use holdfast_api::verification::{DeepVerification, QuickVerification, Scratch, Verification};
@@ -105,7 +106,7 @@ fn usable_repository(
     if let Some(error) = validate::policy(&policy.spec).first() {
         return Err(blocked(Reason::InvalidSpec, error.to_string()));
     }
-    let repository = access::find(&ctx.cache, targets::repositories(policy).next().as_ref())
+    let repository = access::find(&ctx.cache, keys::repositories(policy).next().as_ref())
         .map_err(|message| blocked(Reason::RepositoryNotFound, message))?;
     access::check_namespace(&ctx.cache, &repository, &key.namespace)
         .map_err(|message| blocked(Reason::NamespaceNotAllowed, message))?;

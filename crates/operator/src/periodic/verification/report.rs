@@ -2,10 +2,10 @@
 
 use super::{Mode, last_run, run_in, run_key, target_of};
 use crate::cache::keys::ObjectKey;
-use crate::cache::targets;
 use crate::context::{Context, Error};
 use crate::jobs::{Blocked, MoverJob, UNEXPECTED_RESULT};
 use crate::periodic::driver::handled_request;
+use crate::targets;
 use holdfast_api::conditions::VERIFIED;
 use holdfast_api::diff;
 use holdfast_api::policy::SnapshotPolicyStatus;

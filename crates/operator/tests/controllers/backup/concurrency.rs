@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use futures::FutureExt;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::reconcile_snapshot;
-use holdfast_operator::jobs::limits;
+use holdfast_operator::jobs::driver::limits;
 use holdfast_runtime::queue::Next;
 use serde_json::json;
 use std::time::Duration;

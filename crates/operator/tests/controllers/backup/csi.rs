@@ -451,10 +451,7 @@ fn policy_with_defaults_stored_by_kopiur_is_valid() {
     };
     let single = policy(vec![source("data")]);
     assert_eq!(holdfast_api::validate::policy(&single.spec), []);
-    assert_eq!(
-        holdfast_operator::cache::identity::path(&single).unwrap(),
-        "/pvc/data"
-    );
+    assert_eq!(holdfast_operator::identity::path(&single).unwrap(), "/pvc/data");
     let errors = holdfast_api::validate::policy(&policy(vec![source("a"), source("b")]).spec);
     assert!(
         errors.iter().any(|e| e.0.starts_with("spec.groupBy")),

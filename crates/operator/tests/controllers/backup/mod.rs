@@ -8,4 +8,5 @@ pub mod identity;
 pub mod identity_migration;
 pub mod interrupted;
 pub mod selectors;
+mod spec_fields;
 pub mod targets;

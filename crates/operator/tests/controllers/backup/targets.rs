@@ -5,8 +5,8 @@ use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use crate::jobs::pod_fields::{merge, policy_path, work};
 use axum::http::{Method, StatusCode};
 use holdfast_api::names;
-use holdfast_operator::cache::identity;
 use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::identity;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -318,7 +318,7 @@ async fn restore_selects_source_and_repository_and_never_guesses() {
 async fn targets_share_one_copy_of_the_policy() {
     let cache = two_by_two().ctx.cache;
     let policy = cache.policy(&ObjectKey::new("backup", "p")).unwrap();
-    let targets = holdfast_operator::cache::targets::of(&cache, &policy);
+    let targets = holdfast_operator::targets::of(&cache, &policy);
     assert_eq!(
         targets
             .iter()

@@ -3,3 +3,4 @@
 pub mod adoption;
 pub mod reappeared;
 pub mod scans;
+mod vanished;

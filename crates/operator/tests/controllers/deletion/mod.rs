@@ -4,6 +4,7 @@ pub mod cache_barrier;
 pub mod cluster_repository;
 pub mod edge_cases;
 pub mod history;
+mod isolation;
 pub mod kopiur_jobs;
 pub mod policy_deleted;
 pub mod queue;

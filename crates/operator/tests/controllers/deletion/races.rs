@@ -7,7 +7,7 @@ use holdfast_api::SnapshotSchedule;
 use holdfast_operator::cache::keys::RepositoryKey;
 use holdfast_operator::cache::views::JobView;
 use holdfast_operator::cache::{Change, Observed};
-use holdfast_operator::jobs::output::{self, NoResult, Output};
+use holdfast_operator::jobs::driver::output::{self, NoResult, Output};
 use holdfast_operator::repository;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};

@@ -6,6 +6,7 @@ use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use axum::http::Method;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::periodic::maintenance;
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
 const PATH: &str = "/apis/kopiur.home-operations.com/v1alpha1/namespaces/backup/maintenances/care";
@@ -17,7 +18,7 @@ fn request_run(fixture: &Fixture, edit: impl FnOnce(&mut Value)) {
         "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "Maintenance",
         "metadata": {
             "name": "care", "namespace": "backup", "uid": "u-care", "generation": 1,
-            "creationTimestamp": jiff::Timestamp::now(),
+            "creationTimestamp": Timestamp::now(),
             "annotations": { REQUESTED: "2026-01-31T12:00:00Z" },
         },
         "spec": { "repository": { "name": "nas" } },
@@ -307,8 +308,7 @@ async fn rejected_pod_is_reported_with_the_admission_error() {
     reconcile(&fixture).await;
     let (path, job) = run(&fixture.server).unwrap();
     fixture.server.edit(&path, |job| {
-        job["metadata"]["creationTimestamp"] =
-            json!(jiff::Timestamp::now() - jiff::SignedDuration::from_secs(30));
+        job["metadata"]["creationTimestamp"] = json!(Timestamp::now() - jiff::SignedDuration::from_secs(30));
     });
     let event = json!({
         "metadata": { "name": "e", "namespace": "backup" },
@@ -352,4 +352,93 @@ async fn maintenance_succeeds_kopiur_and_replaced_clusters() {
             .contains(&format!(r#""takeOver":false,"predecessors":{expected}"#)),
         "{document}"
     );
+}
+
+#[tokio::test]
+async fn maintenance_schedule_fields_take_effect() {
+    let path = snapshot_path("care").replace("/snapshots/", "/maintenances/");
+    let slots = async |schedule: Value| {
+        let fixture = Fixture::new(10);
+        fixture.server.put(
+            &path,
+            json!({
+                "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "Maintenance",
+                "metadata": {
+                    "name": "care", "namespace": "backup", "uid": "u-care", "generation": 1,
+                    "creationTimestamp": Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+                },
+                "spec": { "repository": { "name": "nas" }, "schedule": schedule },
+            }),
+        );
+        for _ in 0..3 {
+            let key = ObjectKey::new("backup", "care");
+            maintenance::reconcile(&fixture.ctx, &key)
+                .await
+                .expect("reconcile");
+        }
+        assert!(fixture.server.under(JOBS).is_empty());
+        let status = fixture.server.get(&path).unwrap()["status"].clone();
+        let at = |effort: &str| status[effort]["nextScheduledAt"].as_str().unwrap().to_owned();
+        (at("quick"), at("full"))
+    };
+    let days = |quick: Value, full: Value| {
+        let mut both = json!({ "quick": { "cron": "0 3 1 * *" }, "full": { "cron": "0 4 2 * *" } });
+        crate::jobs::pod_fields::merge(&mut both["quick"], &quick);
+        crate::jobs::pod_fields::merge(&mut both["full"], &full);
+        both
+    };
+    let (quick, full) = slots(days(json!({}), json!({}))).await;
+    assert!(
+        quick.ends_with("-01T03:00:00Z") && full.ends_with("-02T04:00:00Z"),
+        "{quick} {full}"
+    );
+    let (quick, full) = slots(days(json!({ "jitter": "24h" }), json!({}))).await;
+    assert!(
+        !quick.ends_with("-01T03:00:00Z") && full.ends_with("-02T04:00:00Z"),
+        "{quick} {full}"
+    );
+    let (quick, full) = slots(days(json!({}), json!({ "jitter": "24h" }))).await;
+    assert!(
+        quick.ends_with("-01T03:00:00Z") && !full.ends_with("-02T04:00:00Z"),
+        "{quick} {full}"
+    );
+    let mut there = days(json!({}), json!({}));
+    there["timezone"] = json!("Asia/Kolkata");
+    let (quick, full) = slots(there).await;
+    assert!(
+        quick.ends_with("T21:30:00Z") && full.ends_with("T22:30:00Z"),
+        "{quick} {full}"
+    );
+}
+
+#[tokio::test]
+async fn maintenance_uses_referenced_repository() {
+    let path = snapshot_path("care").replace("/snapshots/", "/maintenances/");
+    for (repository, runs) in [
+        (json!({ "name": "nas" }), 1),
+        (json!({ "name": "other" }), 0),
+        (json!({ "name": "nas", "namespace": "elsewhere" }), 0),
+        (json!({ "name": "nas", "kind": "ClusterRepository" }), 0),
+    ] {
+        let fixture = Fixture::new(10);
+        fixture.server.put(
+            &path,
+            json!({
+                "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "Maintenance",
+                "metadata": {
+                    "name": "care", "namespace": "backup", "uid": "u-care", "generation": 1,
+                    "creationTimestamp": "2026-01-01T00:00:00Z",
+                    "annotations": { "kopiur.home-operations.com/run-requested": "2026-01-31T12:00:00Z" },
+                },
+                "spec": { "repository": repository },
+            }),
+        );
+        for _ in 0..3 {
+            let key = ObjectKey::new("backup", "care");
+            maintenance::reconcile(&fixture.ctx, &key)
+                .await
+                .expect("reconcile");
+        }
+        assert_eq!(fixture.server.under(JOBS).len(), runs, "{repository}");
+    }
 }

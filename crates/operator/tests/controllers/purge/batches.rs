@@ -4,7 +4,7 @@
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::views::JobView;
-use holdfast_operator::jobs::output::{self, NoResult, Output};
+use holdfast_operator::jobs::driver::output::{self, NoResult, Output};
 use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};

@@ -224,7 +224,7 @@ async fn outsider_policy_cannot_take_an_identity() {
     });
     let cache = &fixture.ctx.cache;
     let key = ObjectKey::new("backup", "p");
-    holdfast_operator::cache::identity::of(cache, &key, &cache.policy(&key).unwrap()).unwrap();
+    holdfast_operator::identity::of(cache, &key, &cache.policy(&key).unwrap()).unwrap();
 }
 
 #[tokio::test]

@@ -15,6 +15,8 @@ use super::purity::{no_such_dependency, sources};
 /// The backup layers, lowest first. Each may import those before it.
 const LAYERS: &[&str] = &[
     "cache",
+    "targets",
+    "identity",
     "metrics",
     "settings",
     "context",
@@ -41,8 +43,8 @@ const FEATURES: &[&str] = &[
 /// Imports from a higher layer, mostly for the fields of aggregate types.
 const EXCEPTIONS: &[(&str, &str)] = &[
     ("context", "repository_state::lock::Locks"),
-    ("context", "jobs::exec::HookRunner"),
-    ("context", "jobs::limits::WaitList"),
+    ("context", "backup::exec::HookRunner"),
+    ("context", "jobs::driver::limits::WaitList"),
     // The repository controller runs the scans and passes their listings to the catalog.
     ("repository", "catalog"),
     ("settings", "quota::settings"),

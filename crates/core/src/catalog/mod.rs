@@ -1,0 +1,3 @@
+//! Rules for the snapshots that a scan finds in a repository.
+
+pub mod adopt;

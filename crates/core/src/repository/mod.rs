@@ -1,0 +1,4 @@
+//! Rules of the Repository and ClusterRepository controller.
+
+pub mod health;
+pub mod managed_maintenance;

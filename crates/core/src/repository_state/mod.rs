@@ -1,0 +1,3 @@
+//! Rules for the state of a repository that several controllers share.
+
+pub mod lock;

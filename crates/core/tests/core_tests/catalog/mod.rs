@@ -1,0 +1,3 @@
+//! Tests of [`holdfast_core::catalog`].
+
+mod adopt;

@@ -1,0 +1,108 @@
+//! Tests when the operator creates, updates or deletes the Maintenance object that it manages for a
+//! repository.
+
+use holdfast_core::reasons::Reason;
+use holdfast_core::repository::managed_maintenance::{Facts, ManagedAction, ManagedState, decide};
+
+/// A connected kopia repository without `spec.maintenance`.
+const BASELINE: Facts = Facts {
+    enabled: None,
+    records_owner: true,
+    settled: true,
+    in_place: true,
+    overlaps: false,
+    other: false,
+    own: ManagedState::Absent,
+};
+
+type Change = fn(&mut Facts);
+
+fn with(change: Change) -> Facts {
+    let mut facts = BASELINE;
+    change(&mut facts);
+    facts
+}
+
+#[test]
+fn maintenance_is_created_by_default_if_format_records_owner() {
+    assert_eq!(
+        decide(&BASELINE),
+        (ManagedAction::Create, Reason::MaintenancePending)
+    );
+    let without: [(Change, Reason); 4] = [
+        (|f| f.enabled = Some(false), Reason::MaintenanceDisabled),
+        (|f| f.records_owner = false, Reason::MaintenanceNotConfigured),
+        (|f| f.in_place = false, Reason::MaintenanceNamespaceUnresolved),
+        (|f| f.other = true, Reason::MaintenanceConfigured),
+    ];
+    for (change, reason) in without {
+        let mut facts = with(change);
+        assert_eq!(decide(&facts), (ManagedAction::Keep, reason));
+        for own in [ManagedState::UpToDate, ManagedState::Differs] {
+            facts.own = own;
+            assert_eq!(
+                decide(&facts),
+                (ManagedAction::Remove, reason),
+                "the managed object is deleted"
+            );
+        }
+    }
+    let opted_in = with(|f| (f.records_owner, f.enabled) = (false, Some(true)));
+    assert_eq!(decide(&opted_in).0, ManagedAction::Create, "explicitly enabled");
+}
+
+#[test]
+fn managed_maintenance_is_updated_only_on_difference() {
+    let same = with(|f| f.own = ManagedState::UpToDate);
+    assert_eq!(
+        decide(&same),
+        (ManagedAction::Keep, Reason::MaintenanceConfigured)
+    );
+    let other = with(|f| f.own = ManagedState::Differs);
+    assert_eq!(
+        decide(&other),
+        (ManagedAction::Update, Reason::MaintenanceConfigured)
+    );
+}
+
+#[test]
+fn suspended_or_unconnected_repository_changes_nothing() {
+    let none = with(|f| f.settled = false);
+    assert_eq!(decide(&none), (ManagedAction::Keep, Reason::MaintenancePending));
+    for enabled in [None, Some(true), Some(false)] {
+        for own in [ManagedState::UpToDate, ManagedState::Differs] {
+            let facts = Facts { enabled, own, ..none };
+            assert_eq!(
+                decide(&facts),
+                (ManagedAction::Keep, Reason::MaintenanceConfigured)
+            );
+        }
+    }
+}
+
+#[test]
+fn overlapping_repository_has_no_managed_maintenance() {
+    for enabled in [None, Some(true)] {
+        for settled in [true, false] {
+            for own in [
+                ManagedState::Absent,
+                ManagedState::UpToDate,
+                ManagedState::Differs,
+            ] {
+                let facts = Facts {
+                    enabled,
+                    settled,
+                    own,
+                    overlaps: true,
+                    ..BASELINE
+                };
+                let act = if own == ManagedState::Absent {
+                    ManagedAction::Keep
+                } else {
+                    ManagedAction::Remove
+                };
+                assert_eq!(decide(&facts), (act, Reason::OverlappingPrefix));
+            }
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! Tests of [`holdfast_core::repository`].
+
+mod health;
+mod managed_maintenance;

@@ -1,0 +1,5 @@
+//! Tests of [`holdfast_core::retention`].
+
+mod matrix;
+mod rules;
+mod shrink;

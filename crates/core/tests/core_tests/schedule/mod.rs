@@ -1,0 +1,5 @@
+//! Tests of [`holdfast_core::schedule`].
+
+mod clock;
+mod decide;
+mod history;

@@ -1,0 +1,472 @@
+//! Resolves the `username@hostname` identity under which a SnapshotPolicy stores its snapshots in a
+//! repository.
+//!
+//! - Once a policy has snapshots in a repository, it keeps their identity until a user allows a change by
+//!   annotation.
+//! - In a repository shared between namespaces, a policy never keeps a hostname that belongs to another
+//!   namespace.
+//! - Two policies never use the same identity and path. The first to use them wins, and the older policy wins
+//!   a tie.
+//!
+//! Pass a policy with one source and one repository, as [`crate::targets::Target::reduced`] returns.
+
+use crate::cache::Cache;
+use crate::cache::keys::{self, ObjectKey, RepositoryKey};
+use crate::cache::retention::is_policy_managed;
+use crate::cache::views::{RepositoryView, SnapshotView};
+use holdfast_api::SnapshotPolicy;
+use holdfast_api::approval::Approval;
+use holdfast_api::policy::{PolicyIdentity, ResolvedIdentity};
+use holdfast_api::repository::IdentityDefaults;
+use holdfast_api::shared::Identity;
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_core::identity::{self, Defaults, InForce, Overrides, PolicyContext, SourceIdentity};
+use holdfast_core::reasons::Reason;
+use holdfast_protocol::work::Source;
+
+/// The identity of a policy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Resolved {
+    /// The effective identity, and the requested one if it differs.
+    pub in_force: InForce,
+    /// Unique ID of the repository, if known.
+    pub unique_id: Option<String>,
+    /// The source path recorded with the snapshots.
+    pub source_path: Option<String>,
+    /// The annotation values consumed by this identity change.
+    pub allowed_by: Option<Allowed>,
+    /// The current value of the repository's `allow-identity-change` annotation.
+    pub repository_annotation: Option<String>,
+}
+
+/// Values of the `allow-identity-change` annotation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Allowed {
+    /// On the policy.
+    pub policy: Option<String>,
+    /// On the repository.
+    pub repository: Option<String>,
+}
+
+/// Why a policy has no identity and therefore cannot run backups.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum IdentityError {
+    /// The policy and repository specs yield no valid identity. Contains the explanation.
+    Invalid(String),
+    /// Another policy uses the identity.
+    Taken {
+        /// The other policy.
+        by: ObjectKey,
+        /// The requested identity.
+        named: SourceIdentity,
+    },
+}
+
+impl IdentityError {
+    /// The condition reason.
+    #[must_use]
+    pub fn reason(&self) -> Reason {
+        match self {
+            Self::Invalid(_) => Reason::IdentityInvalid,
+            Self::Taken { by: _, named: _ } => Reason::IdentityConflict,
+        }
+    }
+
+    /// The condition message.
+    #[must_use]
+    pub fn message(&self) -> String {
+        match self {
+            Self::Invalid(error) => {
+                format!("{error}. Backups cannot run until this is corrected.")
+            }
+            Self::Taken { by, named } => format!(
+                "SnapshotPolicy {by} already backs up the same path to the same repository as {}@{}. \
+                 Backups cannot run because the two histories would be mixed. Set a different \
+                 spec.identity on one of the policies.",
+                named.username, named.hostname
+            ),
+        }
+    }
+}
+
+/// The namespace that owns the snapshots with this hostname.
+#[must_use]
+pub fn namespace_of<'a>(view: &'a RepositoryView, hostname: &'a str) -> &'a str {
+    match &view.key {
+        RepositoryKey::Repository { namespace, name: _ } => namespace,
+        RepositoryKey::ClusterRepository { name: _ } => identity::namespace_of(hostname, cluster(view)),
+    }
+}
+
+/// The namespace to which a ClusterRepository's own naming scheme assigns the identity. Takes precedence over
+/// [`namespace_of`].
+#[must_use]
+pub fn assigned_namespace(cache: &Cache, view: &RepositoryView, named: &SourceIdentity) -> Option<String> {
+    view.identity_pattern
+        .as_ref()?
+        .namespace_of(named, |name| cache.namespace_view(name).is_some())
+}
+
+/// Like [`namespace_of`] for a hostname that the operator recorded, ignoring the current identity defaults.
+#[must_use]
+pub fn recorded_namespace_of<'a>(view: &'a RepositoryView, hostname: &'a str) -> &'a str {
+    match &view.key {
+        RepositoryKey::Repository { namespace, name: _ } => namespace,
+        RepositoryKey::ClusterRepository { name: _ } => identity::recorded_namespace(hostname),
+    }
+}
+
+/// Whether the policy has snapshots with this identity in the repository. Unlike the spec, a tenant cannot
+/// forge this.
+#[must_use]
+pub fn is_in_use(cache: &Cache, key: &ObjectKey, view: &RepositoryView, named: &SourceIdentity) -> bool {
+    used_identities(cache, key, view).any(|(_, snapshot_identity)| snapshot_identity == *named)
+}
+
+fn cluster(view: &RepositoryView) -> Option<&str> {
+    view.spec.identity_defaults.as_ref()?.cluster.as_deref()
+}
+
+/// Resolves the identity for a policy's new snapshots.
+pub fn of(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Resolved, IdentityError> {
+    let repository = policy.spec.repository.as_ref();
+    let repository = repository.and_then(|reference| keys::resolve(reference, &key.namespace));
+    let view = repository.as_ref().and_then(|key| cache.repository(key));
+    let view = view.as_deref();
+    let shared = view.is_some_and(|view| is_shared(cache, view));
+    let requested = requested(cache, key, policy, view, shared);
+    let snapshot_identity = existing_identity(cache, key, policy, view);
+    let allowed_by = allowed_by(policy, view);
+    let changes = snapshot_identity.is_some()
+        && requested.is_ok()
+        && requested.as_ref().ok() != snapshot_identity.as_ref();
+    let in_force = identity::in_force(requested, snapshot_identity, allowed_by.is_some())
+        .map_err(IdentityError::Invalid)?;
+    let wanted = Recorded {
+        named: in_force.named().clone(),
+        unique_id: view.and_then(RepositoryView::unique_id).map(str::to_owned),
+        source_path: path(policy),
+    };
+    // A namespace that may not use the repository must not learn which identities other policies have.
+    if let Some(repository) = &repository
+        && !cache.excludes(repository, &key.namespace)
+        && let Some(by) = conflicting_policy(cache, (key, policy), (repository, view), &wanted, shared)
+    {
+        let named = wanted.named;
+        return Err(IdentityError::Taken { by, named });
+    }
+    Ok(Resolved {
+        in_force,
+        unique_id: wanted.unique_id,
+        source_path: wanted.source_path,
+        allowed_by: allowed_by.filter(|_| changes),
+        repository_annotation: view
+            .and_then(|view| Approval::IdentityChange.value(&view.metadata))
+            .map(str::to_owned),
+    })
+}
+
+/// Whether any ClusterRepository points to the same physical repository.
+fn is_shared(cache: &Cache, view: &RepositoryView) -> bool {
+    let of_cluster = |key: &RepositoryKey| matches!(key, RepositoryKey::ClusterRepository { .. });
+    let queue = cache.queue_of(&view.key);
+    of_cluster(&view.key)
+        || cache
+            .repositories_of(&queue)
+            .iter()
+            .any(|other| of_cluster(&other.key))
+}
+
+/// Resolves the identity to restore from. Falls back to the identity of existing snapshots, and fails only if
+/// the policy never had one.
+pub fn for_restore(
+    cache: &Cache,
+    key: &ObjectKey,
+    policy: &SnapshotPolicy,
+) -> Result<SourceIdentity, IdentityError> {
+    of(cache, key, policy)
+        .map(|resolved| resolved.in_force.named().clone())
+        .or_else(|error| {
+            let repository = policy.spec.repository.as_ref();
+            let repository = repository.and_then(|reference| keys::resolve(reference, &key.namespace));
+            let view = repository.and_then(|key| cache.repository(&key));
+            let view = view.as_deref();
+            existing_identity(cache, key, policy, view)
+                .or_else(|| Some(recorded_for(cache, policy, key, view)?.named))
+                .ok_or(error)
+        })
+}
+
+fn requested(
+    cache: &Cache,
+    key: &ObjectKey,
+    policy: &SnapshotPolicy,
+    view: Option<&RepositoryView>,
+    shared: bool,
+) -> Result<SourceIdentity, String> {
+    let PolicyIdentity { username, hostname } = policy.spec.identity.clone().unwrap_or_default();
+    let own = Overrides {
+        username: username.as_deref(),
+        hostname: hostname.as_deref(),
+    };
+    let configured = view.and_then(|view| view.spec.identity_defaults.clone());
+    let IdentityDefaults {
+        username_expr,
+        hostname_expr,
+        cluster: _, // Read by `cluster`.
+    } = configured.unwrap_or_default();
+    let defaults = Defaults {
+        username: username_expr.as_deref(),
+        hostname: hostname_expr.as_deref(),
+    };
+    let about = PolicyContext {
+        namespace: &key.namespace,
+        policy: &key.name,
+        labels: policy.metadata.labels.as_ref(),
+        annotations: policy.metadata.annotations.as_ref(),
+        cluster: view.and_then(cluster),
+        shared,
+    };
+    if let Some(view) = view.filter(|view| view.identity_pattern.is_some()) {
+        let named = identity::resolve(
+            own,
+            defaults,
+            &PolicyContext {
+                shared: false,
+                ..about
+            },
+        )?;
+        match assigned_namespace(cache, view, &named) {
+            Some(owner) if owner == key.namespace => return Ok(named),
+            Some(owner) => {
+                return Err(format!(
+                    "spec.identityDefaults of {} assigns {}@{} to namespace {owner}: rename the policy or change its spec.identity",
+                    view.key, named.username, named.hostname
+                ));
+            }
+            None => {}
+        }
+    }
+    identity::resolve(own, defaults, &about)
+}
+
+/// The identity, repository and path that only one policy may write to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Recorded {
+    named: SourceIdentity,
+    unique_id: Option<String>,
+    source_path: Option<String>,
+}
+
+/// Reads the status entry for a repository.
+fn recorded(policy: &SnapshotPolicy, unique_id: Option<&str>) -> Option<Recorded> {
+    let resolved = policy.status.as_ref()?.resolved_in(unique_id)?;
+    let ResolvedIdentity { username, hostname } = resolved.identity.as_ref()?;
+    Some(Recorded {
+        named: SourceIdentity {
+            username: username.clone(),
+            hostname: hostname.clone(),
+        },
+        unique_id: resolved.unique_id.clone(),
+        source_path: resolved.source_path.clone(),
+    })
+}
+
+/// Whether the policy's status records this identity and path in this repository.
+fn has_reserved(policy: &SnapshotPolicy, wanted: &Recorded) -> bool {
+    let unique_id = wanted.unique_id.as_deref();
+    let resolved = policy.status.as_ref().and_then(|s| s.resolved_in(unique_id));
+    let mut other_paths = resolved.into_iter().flat_map(|r| &r.other_source_paths);
+    recorded(policy, unique_id).is_some_and(|own| {
+        (&own.named, &own.unique_id) == (&wanted.named, &wanted.unique_id)
+            && (own.source_path == wanted.source_path
+                || other_paths.any(|path| Some(path) == wanted.source_path.as_ref()))
+    })
+}
+
+/// Reads `status.resolved` if it applies to this repository; `spec.repository` may have changed.
+fn recorded_for(
+    cache: &Cache,
+    policy: &SnapshotPolicy,
+    key: &ObjectKey,
+    view: Option<&RepositoryView>,
+) -> Option<Recorded> {
+    let unique_id = view.and_then(RepositoryView::unique_id);
+    recorded(policy, unique_id)
+        .filter(|recorded| recorded.unique_id.as_deref() == unique_id)
+        .filter(|recorded| may_keep(cache, key, view, &recorded.named))
+}
+
+/// In a shared repository the hostname determines ownership, so it must match the policy's namespace.
+fn may_keep(cache: &Cache, key: &ObjectKey, view: Option<&RepositoryView>, named: &SourceIdentity) -> bool {
+    view.is_none_or(|view| {
+        let assigned = assigned_namespace(cache, view, named);
+        assigned
+            .as_deref()
+            .unwrap_or(recorded_namespace_of(view, &named.hostname))
+            == key.namespace
+    })
+}
+
+/// The identity of the policy's existing snapshots: the one in its status, or else that of the newest
+/// snapshot.
+fn existing_identity(
+    cache: &Cache,
+    key: &ObjectKey,
+    policy: &SnapshotPolicy,
+    view: Option<&RepositoryView>,
+) -> Option<SourceIdentity> {
+    let used_identities =
+        used_identities(cache, key, view?).filter(|(_, named)| may_keep(cache, key, view, named));
+    let newest = used_identities
+        .max_by(|a, b| a.0.cmp(&b.0))
+        .map(|(_, named)| named)?;
+    let recorded = recorded_for(cache, policy, key, view).or_else(|| {
+        // Kopiur records no unique ID, so look for a snapshot with the recorded identity.
+        let recorded = recorded(policy, None).filter(|recorded| recorded.unique_id.is_none())?;
+        let is_in_use =
+            may_keep(cache, key, view, &recorded.named) && is_in_use(cache, key, view?, &recorded.named);
+        is_in_use.then_some(recorded)
+    });
+    Some(recorded.map_or(newest, |recorded| recorded.named))
+}
+
+/// Start time and identity of each of the policy's snapshots in a repository.
+fn used_identities(
+    cache: &Cache,
+    key: &ObjectKey,
+    view: &RepositoryView,
+) -> impl Iterator<Item = (Option<jiff::Timestamp>, SourceIdentity)> {
+    let own = cache.snapshots_of_policy(key).into_iter();
+    own.filter(|snapshot| is_policy_managed(snapshot) && is_in(snapshot, view))
+        .filter_map(|snapshot| Some((start_time(&snapshot), snapshot_name(&snapshot)?)))
+}
+
+/// Compares unique IDs, or repository objects for Snapshots created by Kopiur, which records no unique ID.
+fn is_in(snapshot: &SnapshotView, view: &RepositoryView) -> bool {
+    let resolved = snapshot.status.as_ref().and_then(|s| s.resolved.as_ref());
+    match (resolved.and_then(|r| r.unique_id.as_deref()), view.unique_id()) {
+        (Some(recorded), Some(unique_id)) => recorded == unique_id,
+        (None, Some(_)) => snapshot.recorded_repository().as_ref() == Some(&view.key),
+        (Some(_) | None, None) => false,
+    }
+}
+
+fn start_time(view: &SnapshotView) -> Option<jiff::Timestamp> {
+    let timing = view.status.as_ref().and_then(|s| s.timing.as_ref());
+    let created = view.metadata.creation_timestamp.as_ref().map(|t| t.0);
+    timing.and_then(|t| t.start_time).or(created)
+}
+
+/// The identity of the finished snapshot or of the running backup.
+fn snapshot_identity(view: &SnapshotView) -> Option<Identity> {
+    let status = view.status.as_ref()?;
+    let runs = view.phase() == Some(SnapshotPhase::Running);
+    let of_snapshot = status.snapshot.as_ref().and_then(|s| s.identity.clone());
+    of_snapshot.or_else(|| status.resolved.as_ref().filter(|_| runs)?.identity.clone())
+}
+
+fn snapshot_name(view: &SnapshotView) -> Option<SourceIdentity> {
+    snapshot_identity(view).map(|identity| SourceIdentity {
+        username: identity.username,
+        hostname: identity.hostname,
+    })
+}
+
+/// Returns both annotations if either has an unused value. They are consumed together, so that they allow
+/// only one change.
+fn allowed_by(policy: &SnapshotPolicy, view: Option<&RepositoryView>) -> Option<Allowed> {
+    let used = policy
+        .status
+        .as_ref()
+        .and_then(|s| s.resolved_in(view.and_then(RepositoryView::unique_id)).cloned());
+    let used = used.unwrap_or_default();
+    let own = Approval::IdentityChange
+        .value(&policy.metadata)
+        .map(str::to_owned);
+    let of_repository = view.and_then(|view| Approval::IdentityChange.value(&view.metadata));
+    let of_repository = of_repository.map(str::to_owned);
+    let is_new = |value: &Option<String>, used: &Option<String>| value.is_some() && value != used;
+    let any =
+        is_new(&own, &used.last_policy_approval) || is_new(&of_repository, &used.last_repository_approval);
+    any.then_some(Allowed {
+        policy: own,
+        repository: of_repository,
+    })
+}
+
+/// The source path recorded with the policy's snapshots (`docs/identity.md#override-the-source-path`), if the
+/// policy has a PVC.
+#[must_use]
+pub fn path(policy: &SnapshotPolicy) -> Option<String> {
+    policy.spec.sources.first()?.path()
+}
+
+/// Finds another policy with a prior right to this identity and path. In a shared repository, the namespace
+/// that owns the hostname always has priority.
+fn conflicting_policy(
+    cache: &Cache,
+    (key, policy): (&ObjectKey, &SnapshotPolicy),
+    (repository, view): (&RepositoryKey, Option<&RepositoryView>),
+    wanted: &Recorded,
+    shared: bool,
+) -> Option<ObjectKey> {
+    let age = |policy: &SnapshotPolicy| policy.metadata.creation_timestamp.as_ref().map(|t| t.0);
+    let has = has_reserved(policy, wanted) || has_snapshots_at(cache, key, view, wanted);
+    let namespace = identity::recorded_namespace(&wanted.named.hostname);
+    let is_own = |key: &ObjectKey| !shared || key.namespace == namespace;
+    let others = cache.policies_of(&cache.queue_of(repository));
+    others
+        .into_iter()
+        .map(|other| (ObjectKey::of(other.as_ref()), other))
+        .filter(|(of, other)| of != key && other.metadata.deletion_timestamp.is_none())
+        .filter(|(_, other)| has_reserved(other, wanted))
+        .find(|(of, other)| match (is_own(key), is_own(of)) {
+            (true, false) => false,
+            (false, true) => true,
+            (true, true) | (false, false) => !has || (age(other), of) < (age(policy), key),
+        })
+        .map(|(of, _)| of)
+}
+
+/// Whether the policy has snapshots with this identity and path in the repository.
+fn has_snapshots_at(
+    cache: &Cache,
+    key: &ObjectKey,
+    view: Option<&RepositoryView>,
+    wanted: &Recorded,
+) -> bool {
+    let Some(view) = view else {
+        return false;
+    };
+    let own = cache.snapshots_of_policy(key).into_iter();
+    own.filter(|snapshot| is_policy_managed(snapshot) && is_in(snapshot, view))
+        .filter_map(|snapshot| snapshot_identity(&snapshot))
+        .any(|identity| {
+            (&identity.username, &identity.hostname) == (&wanted.named.username, &wanted.named.hostname)
+                && Some(&identity.source_path) == wanted.source_path.as_ref()
+        })
+}
+
+/// The source under which the policy's PVC is backed up (`docs/identity.md#snapshot-identity`).
+#[must_use]
+pub fn source_of(named: &SourceIdentity, policy: &SnapshotPolicy) -> Source {
+    Source {
+        username: named.username.clone(),
+        hostname: named.hostname.clone(),
+        path: path(policy).unwrap_or_default(),
+    }
+}
+
+/// The source that a policy requests, even if another policy uses it: in that case neither may adopt its snapshots.
+/// `None` if the policy has no PVC or no valid identity.
+#[must_use]
+pub fn source(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Option<Source> {
+    path(policy)?;
+    let named = match of(cache, key, policy) {
+        Ok(resolved) => resolved.in_force.named().clone(),
+        Err(IdentityError::Taken { by: _, named }) => named,
+        Err(IdentityError::Invalid(_)) => return None,
+    };
+    Some(source_of(&named, policy))
+}

@@ -1,0 +1,279 @@
+//! Creates, suspends and deletes the Jobs that access backup repositories (`docs/design/backups.md#movers`).
+//!
+//! An existing Job is never overwritten, so repeating a start is harmless.
+
+use super::output::{self, Output};
+use super::stuck;
+use crate::cache::views::JobView;
+use crate::context::{Context, Error};
+use crate::jobs::credentials::projection::ProjectedSecret;
+use crate::jobs::operation::{Cleanup, Lock};
+use crate::jobs::{BuildError, Mover, StartError, blocked};
+use crate::repository_state::lock;
+use holdfast_api::names;
+use holdfast_core::reasons::Reason;
+use holdfast_runtime::read::find;
+use holdfast_runtime::tasks::wait_until;
+use holdfast_runtime::write::{WriteError, ignore_gone};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{PodTemplateSpec, ServiceAccount};
+use kube::api::{Patch, PropagationPolicy};
+use serde_json::{Value, json};
+
+const DEFAULT_TTL_SECONDS: i32 = 3600;
+
+/// Projects the credentials if requested, takes the repository lock and creates the Job. Returns the Job's UID,
+/// also if an earlier reconcile created it. The caller of a delete batch must already hold the lock.
+///
+/// # Errors
+/// - [`StartError::Blocked`] if a concurrency limit or the lock makes the Job wait, the namespace does not allow its
+///   privileges, an unrelated Job has its name, or the API server rejects it. No Job was created.
+/// - [`StartError::Failed`] if a request fails. The Job may exist, and the next reconcile finds it.
+pub async fn start(ctx: &Context, mover: Mover) -> Result<String, StartError> {
+    Box::pin(start_if(ctx, mover, async { Ok(true) })).await
+}
+
+/// Like [`start`], but evaluates `precondition` under the lock and returns a conflict if it is false.
+pub async fn start_if(
+    ctx: &Context,
+    mut mover: Mover,
+    precondition: impl Future<Output = Result<bool, Error>>,
+) -> Result<String, StartError> {
+    crate::jobs::central::confine(ctx, &mut mover)?;
+    let slot = crate::jobs::driver::limits::acquire(ctx, &mover).await?;
+    let create = async {
+        let _guard = acquire_lock(ctx, &mover).await?;
+        if !precondition.await? {
+            return Err(Error::Conflict.into());
+        }
+        Box::pin(create(ctx, &mover)).await
+    };
+    // Boxed because these futures are large: inlined into every caller, they overflow the stack in debug builds.
+    let created = Box::pin(with_credentials(ctx, &mover, create)).await;
+    if let Some(guard) = slot.filter(|_| created.is_ok()) {
+        drop(guard);
+        // The grant ends with this reconcile. From then on, only the cached Job marks the slot as occupied.
+        let key = mover.key();
+        wait_until(2, || ctx.cache.job(&key).is_some()).await;
+    }
+    created
+}
+
+/// Prepares the credentials and the ServiceAccount for a pod that no Job runs, and returns its template.
+pub async fn pod_template(ctx: &Context, mover: &Mover) -> Result<PodTemplateSpec, StartError> {
+    crate::jobs::central::check_placement(ctx, mover)?;
+    crate::jobs::credentials::mirror::apply(ctx, mover).await?;
+    ensure_service_account(ctx, &mover.owner.key.namespace).await?;
+    let mut template = mover.job()?.spec.unwrap_or_default().template;
+    Box::pin(crate::jobs::credentials::ca_bundle::provide(
+        ctx,
+        mover,
+        &mut template,
+    ))
+    .await?;
+    Ok(template)
+}
+
+/// Returns the concurrency limit or repository lock that would make [`start`] wait right now. Reserves nothing.
+pub async fn check_capacity(ctx: &Context, mover: &Mover) -> Result<(), StartError> {
+    let check = async {
+        drop(crate::jobs::driver::limits::acquire(ctx, mover).await?);
+        acquire_lock(ctx, mover).await.map(drop)
+    };
+    Box::pin(check).await
+}
+
+async fn with_credentials(
+    ctx: &Context,
+    mover: &Mover,
+    create: impl Future<Output = Result<String, StartError>>,
+) -> Result<String, StartError> {
+    if !mover.project_credentials {
+        return create.await;
+    }
+    // Copy nothing for a Job that has to wait, but do not hold the lock during slow Secret writes either.
+    drop(acquire_lock(ctx, mover).await?);
+    let secret = ProjectedSecret::new(&mover.owner, &mover.name);
+    secret.apply(ctx, &mover.repository, None).await?;
+    let created = create.await;
+    match &created {
+        Ok(uid) => _ = secret.refresh(ctx, &mover.repository, uid).await?,
+        Err(StartError::Blocked(_) | StartError::Failed(Error::Conflict)) => _ = secret.delete(ctx).await?,
+        // The Job may have been created despite the error.
+        Err(StartError::Failed(_)) => {}
+    }
+    created
+}
+
+async fn acquire_lock(ctx: &Context, mover: &Mover) -> Result<Option<lock::Guard>, StartError> {
+    let Lock::OnStart(operation) = mover.profile.lock else {
+        return Ok(None);
+    };
+    let blocker = match lock::acquire(ctx, &mover.repository, operation).await? {
+        Ok(guard) => return Ok(Some(guard)),
+        Err(blocker) => blocker,
+    };
+    let activity = match blocker.operation {
+        lock::Operation::Delete => "snapshot deletion",
+        lock::Operation::Maintenance => "maintenance",
+        lock::Operation::Pin => "another pin or unpin",
+        lock::Operation::Backup => "a backup",
+    };
+    let repository = &mover.repository.key;
+    let holder = blocker.holder;
+    let message = format!("Waiting for {activity} in {repository} to finish ({holder}).");
+    Err(blocked(Reason::RepositoryBusy, message))
+}
+
+async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
+    // Controllers check this earlier, to report their own reason. Every operation that writes holds the lock.
+    if mover.profile.lock != Lock::NotNeeded {
+        mover
+            .repository
+            .check_writable()
+            .map_err(|message| blocked(Reason::ApiRequestRejected, message))?;
+    }
+    let key = mover.key();
+    let mut job = mover.job().map_err(|error| match error {
+        BuildError::InvalidBackend => blocked(
+            Reason::ApiRequestRejected,
+            format!("Cannot create Job {key}: {error}"),
+        ),
+        BuildError::TooLarge(_) | BuildError::Json(_) => error.into(),
+    })?;
+    let hash = stuck::settings_hash(
+        &ctx.settings.mover_image,
+        &mover.repository,
+        mover.overrides.as_ref(),
+    );
+    let annotations = job.metadata.annotations.get_or_insert_default();
+    annotations.insert(names::SETTINGS_HASH.into(), hash);
+    if let Some(seconds) = mover.startup_seconds {
+        annotations.insert(names::POD_STARTUP_SECONDS.into(), seconds.to_string());
+    }
+    // Covers every operation, whatever the origin of the settings.
+    if mover.settings.elevated_field().is_some() {
+        crate::jobs::pod::privileged::check(
+            ctx,
+            &mover.owner.kind,
+            &mover.owner.key,
+            Reason::ApiRequestRejected,
+        )
+        .await?;
+    }
+    crate::jobs::credentials::mirror::apply(ctx, mover).await?;
+    let template = &mut job.spec.get_or_insert_default().template;
+    crate::jobs::volumes::cache_volume::ensure_pvc(ctx, mover, template).await?;
+    Box::pin(crate::jobs::credentials::ca_bundle::provide(ctx, mover, template)).await?;
+    let created = async {
+        ensure_service_account(ctx, &key.namespace).await?;
+        ctx.writer.create(&ctx.api(&key.namespace), &job).await
+    };
+    let (reason, cause) = match created.await {
+        Ok(job) => {
+            tracing::info!(job = %key, operation = mover.profile.label, "created Job");
+            return Ok(job.metadata.uid.unwrap_or_default());
+        }
+        Err(WriteError::Conflict) => {
+            let existing = lock::get_job(ctx, &key).await?.ok_or(Error::Conflict)?;
+            if is_same_job(ctx, mover, &existing) {
+                return Ok(existing.uid().to_owned());
+            }
+            let cause = "an unrelated or terminating Job has the same name. Delete that Job.";
+            (Reason::NameConflict, cause.to_owned())
+        }
+        Err(error) if is_namespace_gone(&error) => {
+            let cause = format!("namespace {} is terminating or missing.", key.namespace);
+            (Reason::JobNamespaceUnavailable, cause)
+        }
+        Err(error) => match Error::from(error) {
+            error if error.is_rejection() => (Reason::ApiRequestRejected, error.to_string()),
+            error => return Err(error.into()),
+        },
+    };
+    Err(blocked(reason, format!("Cannot create Job {key}: {cause}")))
+}
+
+fn is_same_job(ctx: &Context, mover: &Mover, job: &JobView) -> bool {
+    // A delete batch has no owner; its name is derived from its members.
+    if mover.profile.cleanup == Cleanup::DeleteUnowned {
+        return job.label(names::OP_LABEL) == Some(mover.profile.label);
+    }
+    (mover.owner.owns(job) || mover.owner.owns_central(ctx, job)) && job.metadata.deletion_timestamp.is_none()
+}
+
+/// Whether a create request failed because the namespace is missing or terminating.
+pub(crate) fn is_namespace_gone(error: &WriteError) -> bool {
+    let WriteError::Api(kube::Error::Api(status)) = error else {
+        return matches!(error, WriteError::Gone);
+    };
+    let mut causes = status.details.iter().flat_map(|details| &details.causes);
+    causes.any(|cause| cause.reason == "NamespaceTerminating")
+}
+
+/// Creates the mover ServiceAccount, which has no RBAC permissions.
+async fn ensure_service_account(ctx: &Context, namespace: &str) -> Result<(), WriteError> {
+    let api = ctx.api::<ServiceAccount>(namespace);
+    if find(&api, names::MOVER_SERVICE_ACCOUNT).await?.is_some() {
+        return Ok(());
+    }
+    let account = ServiceAccount {
+        metadata: crate::jobs::managed_metadata(namespace, names::MOVER_SERVICE_ACCOUNT),
+        automount_service_account_token: Some(false),
+        ..ServiceAccount::default()
+    };
+    match ctx.writer.create(&api, &account).await {
+        Ok(_) | Err(WriteError::Conflict) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Suspends a Job permanently, which stops its pod (`docs/design/deletion.md#no-recorded-snapshot`). A Job
+/// whose pod has already succeeded is left alone, because the Job controller would delete the pod and its
+/// result.
+pub async fn suspend(ctx: &Context, job: &JobView) -> Result<(), Error> {
+    if let Output::Reported { exit_ok: true, .. } = output::read(&ctx.client, job).await? {
+        return Ok(());
+    }
+    // Without the annotation, the Job is not resumed after a delete batch.
+    let metadata = json!({ "annotations": { names::SUSPENDED_AT: null } });
+    let change = json!({ "metadata": metadata, "spec": { "suspend": true } });
+    patch(ctx, job, change).await
+}
+
+/// Sets `ttlSecondsAfterFinished`, so that the log stays available for a while. Record the result first.
+pub async fn set_ttl(ctx: &Context, job: &JobView) -> Result<(), Error> {
+    let configured = job
+        .annotation(names::TTL_SECONDS_AFTER_FINISHED)
+        .and_then(|s| s.parse().ok());
+    let mut seconds = configured.unwrap_or(DEFAULT_TTL_SECONDS);
+    if crate::jobs::central::is_central(ctx, job) {
+        seconds = seconds.min(crate::jobs::central::MAX_TTL_SECONDS);
+    }
+    let mut change = json!({ "spec": { "ttlSecondsAfterFinished": seconds } });
+    if stuck::ended_early(job) || !job.is_terminal() {
+        // Makes the Job controller stop the pod and finish the Job.
+        change["spec"]["activeDeadlineSeconds"] = json!(1);
+    }
+    patch(ctx, job, change).await
+}
+
+async fn patch(ctx: &Context, job: &JobView, change: Value) -> Result<(), Error> {
+    let key = job.key();
+    let api = ctx.api::<Job>(&key.namespace);
+    let patch = Patch::Merge(change);
+    let patched = ctx.writer.patch_unversioned(&api, &key.name, &patch).await;
+    Ok(ignore_gone(patched)?)
+}
+
+/// Deletes the Job with this UID, unless it is already terminating or gone.
+pub async fn delete(ctx: &Context, job: &JobView, propagation: PropagationPolicy) -> Result<(), Error> {
+    if job.metadata.deletion_timestamp.is_none() {
+        let key = job.key();
+        let api = ctx.api::<Job>(&key.namespace);
+        ctx.writer
+            .delete(&api, &key.name, job.uid(), None, propagation)
+            .await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,297 @@
+//! Reads a Job's result from the termination message of its pod, or diagnoses why there is no result.
+//!
+//! Only a message that decodes completely counts as a result.
+
+use crate::cache::views::{JobState, JobView};
+use crate::context::{Context, Error};
+pub use crate::repository_state::lock::pods;
+use holdfast_core::reasons::Reason;
+use holdfast_protocol::outcome::{FailureClass, Outcome};
+use holdfast_runtime::read::list;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Event, Pod};
+use kube::Client;
+use kube::api::ListParams;
+use std::sync::Arc;
+
+/// Message for a result that does not belong to the requested operation.
+pub const UNEXPECTED_RESULT: &str = "The Job returned a result for a different operation. Check that the \
+    Helm values image.operator and image.mover have the same version.";
+
+/// A pod that takes longer to start is reported.
+const USUAL_STARTUP: SignedDuration = SignedDuration::from_secs(20);
+
+/// The output of a Job's pods.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Output {
+    /// The mover reported success or failure.
+    Reported {
+        /// The decoded termination message.
+        outcome: Box<Outcome>,
+        /// Whether the container exited with code 0.
+        exit_ok: bool,
+    },
+    /// No pod has a readable termination message.
+    Missing(NoResult),
+}
+
+impl Output {
+    /// The decoded termination message, or why there is none.
+    pub fn outcome(&self) -> Result<&Outcome, &NoResult> {
+        match self {
+            Self::Reported { outcome, .. } => Ok(outcome),
+            Self::Missing(cause) => Err(cause),
+        }
+    }
+}
+
+/// Why a Job has no result. The strings are details for users.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NoResult {
+    /// The pod was deleted or has not been created yet.
+    #[error("the Job has no pod")]
+    NoPod,
+    /// Admission control rejected the pod.
+    #[error("the API server rejected the pod: {0}")]
+    PodRejected(String),
+    /// The kubelet is mounting volumes, setting up the network or pulling the image.
+    #[error("the container has not started: ContainerCreating")]
+    Creating,
+    /// The pod is unschedulable or its container cannot start.
+    #[error("the pod has not started: {0}")]
+    Pending(String),
+    /// The pod did not start within this many seconds.
+    #[error("podStartupDeadlineSeconds was exceeded after {0} s, because {1}")]
+    StartupTimeout(i64, String),
+    /// The kubelet of this node no longer reports on the pod.
+    #[error(
+        "node {0} does not respond. If it is powered off, release its pods and volumes with `kubectl taint node {0} \
+         node.kubernetes.io/out-of-service=nodeshutdown:NoExecute`"
+    )]
+    NodeLost(String),
+    /// The container is running.
+    #[error("the pod has not finished")]
+    Running,
+    /// The container exited without a termination message, for example after an OOM kill.
+    #[error("the container exited with {0} and left no result")]
+    Crashed(String),
+    /// The termination message cannot be decoded.
+    #[error("the container exited with {0}")]
+    Malformed(String),
+}
+
+/// The reason that reports a failure of the mover.
+#[must_use]
+pub fn failure_reason(class: FailureClass) -> Reason {
+    match class {
+        FailureClass::InvalidPassword => Reason::InvalidPassword,
+        FailureClass::CredentialsRefused => Reason::CredentialsRefused,
+        FailureClass::RepositoryNotInitialized => Reason::RepositoryNotInitialized,
+        FailureClass::RepositoryReplaced => Reason::RepositoryReplaced,
+        FailureClass::BackendUnreachable => Reason::BackendUnreachable,
+        FailureClass::SourceUnreadable => Reason::SourceUnreadable,
+        FailureClass::InvalidWork | FailureClass::Unknown => Reason::VersionMismatch,
+        FailureClass::OperationFailed => Reason::OperationFailed,
+    }
+}
+
+/// A Job and its output.
+#[derive(Debug, Clone)]
+pub struct MoverJob {
+    /// The cached Job.
+    pub job: Arc<JobView>,
+    /// The state, which is also final if only sidecars are left or the startup deadline has passed.
+    pub state: JobState,
+    /// The newest result. An unfinished Job can have one from a failed attempt.
+    pub output: Output,
+}
+
+impl MoverJob {
+    /// Whether the Job has succeeded or failed.
+    #[must_use]
+    pub fn is_finished(&self) -> bool {
+        matches!(self.state, JobState::Succeeded | JobState::Failed)
+    }
+
+    /// Whether the Job is old enough that a pod which has not started is worth reporting.
+    #[must_use]
+    pub fn is_past_startup(&self, now: Timestamp) -> bool {
+        let created = self.job.metadata.creation_timestamp.as_ref();
+        created.is_some_and(|t| now.duration_since(t.0) > USUAL_STARTUP)
+    }
+
+    /// Whether the Job has no running pod on a responsive node after the usual startup time.
+    #[must_use]
+    pub fn is_slow_to_start(&self, now: Timestamp) -> bool {
+        let cause = self.output.outcome().err();
+        let waiting = matches!(
+            cause,
+            Some(NoResult::NoPod | NoResult::PodRejected(_) | NoResult::Creating | NoResult::Pending(_))
+        );
+        (waiting || matches!(cause, Some(NoResult::NodeLost(_)))) && self.is_past_startup(now)
+    }
+
+    /// Describes an unfinished Job for a condition.
+    #[must_use]
+    pub fn progress_message(&self) -> String {
+        match self.output.outcome() {
+            Ok(_) | Err(NoResult::Running) => format!("Job {} is running.", self.job.key()),
+            Err(cause) => format!("Waiting for Job {}: {cause}.", self.job.key()),
+        }
+    }
+
+    /// Whether the kubelet is still mounting volumes. Up to Kubernetes 1.35 the pod status looks the same during
+    /// an image pull, so only a `Pulling` event tells the two apart.
+    pub async fn is_mounting(&self, ctx: &Context) -> Result<bool, Error> {
+        if self.output != Output::Missing(NoResult::Creating) || !self.job.is_pod_pending() {
+            return Ok(false);
+        }
+        let pods = pods(&ctx.client, &self.job).await?;
+        for pod in &pods {
+            let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+            if !events(ctx, &self.job, uid, "Pulling").await?.is_empty() {
+                return Ok(false);
+            }
+        }
+        Ok(!pods.is_empty())
+    }
+}
+
+/// Reads a Job's output uncached. If an unfinished Job has no pod, looks up the cause in its events.
+pub async fn observe(ctx: &Context, job: Arc<JobView>) -> Result<MoverJob, Error> {
+    let pods = pods(&ctx.client, &job).await?;
+    diagnose(ctx, job, pods).await
+}
+
+/// Like [`observe`], for a caller that has already listed the pods.
+pub async fn diagnose(ctx: &Context, job: Arc<JobView>, pods: Vec<Pod>) -> Result<MoverJob, Error> {
+    let state = job.state();
+    let output = newest_output(pods.clone());
+    let mut observed = MoverJob { job, state, output };
+    if !observed.is_finished()
+        && observed.is_past_startup(ctx.clock.now())
+        && let Some(cause) = next_attempt_obstacle(ctx, &observed.job, &pods).await?
+    {
+        observed.output = Output::Missing(cause);
+    }
+    crate::jobs::driver::stuck::detect(&mut observed, &pods, ctx.clock.now());
+    Ok(observed)
+}
+
+/// Why the Job's first or next pod does not start. The result of a failed attempt must not hide this.
+async fn next_attempt_obstacle(
+    ctx: &Context,
+    job: &JobView,
+    pods: &[Pod],
+) -> Result<Option<NoResult>, Error> {
+    let created = pods
+        .iter()
+        .filter_map(|pod| Some(pod.metadata.creation_timestamp.as_ref()?.0))
+        .max();
+    let has_failed = |pod: &Pod| pod.status.iter().any(|s| s.phase.as_deref() == Some("Failed"));
+    let others = pods.iter().filter(|pod| !has_failed(pod)).cloned().collect();
+    let is_slow = created.is_some_and(|at| ctx.clock.now().duration_since(at) > USUAL_STARTUP);
+    Ok(match newest_output(others) {
+        Output::Missing(NoResult::NoPod) => rejection_cause(ctx, job, created)
+            .await?
+            .map(NoResult::PodRejected),
+        Output::Missing(cause @ (NoResult::Creating | NoResult::Pending(_))) if is_slow => Some(cause),
+        Output::Missing(_) | Output::Reported { .. } => None,
+    })
+}
+
+async fn events(ctx: &Context, job: &JobView, uid: &str, reason: &str) -> Result<Vec<Event>, Error> {
+    let params = ListParams::default().fields(&format!("involvedObject.uid={uid},reason={reason}"));
+    Ok(list(&ctx.api(&job.key().namespace), &params).await?)
+}
+
+/// The newest rejection of a pod, unless a pod was created since.
+async fn rejection_cause(
+    ctx: &Context,
+    job: &JobView,
+    last_pod: Option<Timestamp>,
+) -> Result<Option<String>, Error> {
+    let events = events(ctx, job, job.uid(), "FailedCreate").await?;
+    let time = |event: &Event| {
+        Some(
+            event
+                .last_timestamp
+                .as_ref()
+                .or(event.first_timestamp.as_ref())?
+                .0,
+        )
+    };
+    let newest = events
+        .into_iter()
+        .max_by_key(time)
+        .filter(|event| last_pod.is_none() || time(event) > last_pod);
+    Ok(newest.and_then(|event| event.message).map(|text| {
+        let cause = text.trim_start_matches("Error creating: ").trim_end_matches('.');
+        // Events have no structured cause. The text only selects a hint.
+        if !cause.contains("PodSecurity") {
+            return cause.to_owned();
+        }
+        format!(
+            "{cause}. spec.mover.privilegedMode and NFS repositories need a less strict Pod Security \
+             level. Run `kubectl label namespace {} --overwrite \
+             pod-security.kubernetes.io/enforce=baseline`, or change the spec",
+            job.key().namespace
+        )
+    }))
+}
+
+/// Returns the newest readable result of a Job's pods, read uncached. Without one, a crash takes precedence over
+/// the state of the newest pod.
+pub async fn read(client: &Client, job: &JobView) -> Result<Output, kube::Error> {
+    Ok(newest_output(pods(client, job).await?))
+}
+
+fn newest_output(mut pods: Vec<Pod>) -> Output {
+    pods.sort_by(|a, b| b.metadata.creation_timestamp.cmp(&a.metadata.creation_timestamp));
+    let best = pods
+        .into_iter()
+        .map(pod_output)
+        .min_by_key(|output| match output {
+            Output::Reported { .. } => 0,
+            Output::Missing(NoResult::Crashed(_)) => 1,
+            Output::Missing(_) => 2,
+        });
+    best.unwrap_or(Output::Missing(NoResult::NoPod))
+}
+
+fn pod_output(pod: Pod) -> Output {
+    let status = pod.status.unwrap_or_default();
+    let states = || {
+        status
+            .container_statuses
+            .iter()
+            .flatten()
+            .filter(|c| c.name == "mover")
+            .flat_map(|c| &c.state)
+    };
+    if let Some(terminated) = states().find_map(|state| state.terminated.as_ref()) {
+        let message = terminated.message.as_deref().unwrap_or_default();
+        let reason = terminated.reason.as_deref().unwrap_or("Error");
+        let exit = format!("code {} ({reason})", terminated.exit_code);
+        return match Outcome::decode(message) {
+            Ok(outcome) => Output::Reported {
+                outcome: Box::new(outcome),
+                exit_ok: terminated.exit_code == 0,
+            },
+            Err(_) if message.trim().is_empty() => Output::Missing(NoResult::Crashed(exit)),
+            Err(error) => Output::Missing(NoResult::Malformed(format!("{exit}: {error}"))),
+        };
+    }
+    let pending = |parts: [&Option<String>; 2]| {
+        NoResult::Pending(parts.map(|part| part.as_deref().unwrap_or_default()).join(" "))
+    };
+    let waiting = states().find_map(|state| state.waiting.as_ref());
+    let unmet = status.conditions.iter().flatten().find(|c| c.status == "False");
+    Output::Missing(match (waiting, unmet) {
+        _ if states().any(|state| state.running.is_some()) => NoResult::Running,
+        (Some(waiting), _) if waiting.reason.as_deref() == Some("ContainerCreating") => NoResult::Creating,
+        (Some(waiting), _) => pending([&waiting.reason, &waiting.message]),
+        (None, Some(condition)) => pending([&condition.reason, &condition.message]),
+        (None, None) => NoResult::Running,
+    })
+}

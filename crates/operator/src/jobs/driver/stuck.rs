@@ -1,0 +1,120 @@
+//! Handles Jobs that would otherwise stay unfinished until their deadline: the pod cannot start, its node is lost, or
+//! an injected sidecar keeps running after the backup or restore container has exited.
+
+use super::lost_node;
+use crate::cache::views::{JobView, RepositoryView};
+use crate::context::Context;
+use crate::jobs::operation::Profile;
+use crate::jobs::{MoverJob, NoResult, Output, short_hash};
+use holdfast_api::mover::MoverSpec;
+use holdfast_api::names;
+use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::JobCondition;
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, Pod};
+use kube::ResourceExt;
+use std::sync::Arc;
+
+/// Reason of the in-memory condition that marks a Job as finished ahead of the Job controller.
+const ENDED_EARLY: &str = "EndedByOperator";
+
+fn end_early(observed: &mut MoverJob, succeeded: bool) {
+    let status = Arc::make_mut(&mut observed.job).status.get_or_insert_default();
+    status.conditions.push(JobCondition {
+        type_: if succeeded { "Complete" } else { "Failed" }.to_owned(),
+        status: "True".to_owned(),
+        reason: Some(ENDED_EARLY.to_owned()),
+        ..JobCondition::default()
+    });
+    observed.state = observed.job.state();
+}
+
+/// Whether only the operator considers the Job finished, so that it still has to be stopped.
+pub fn ended_early(job: &JobView) -> bool {
+    let mut conditions = job.status.iter().flat_map(|status| &status.conditions);
+    conditions.any(|c| c.reason.as_deref() == Some(ENDED_EARLY))
+}
+
+/// Marks an unfinished Job as finished if only sidecars are left, its node is lost or its startup deadline has passed.
+pub fn detect(observed: &mut MoverJob, pods: &[Pod], now: Timestamp) {
+    let job = &observed.job;
+    if job.is_terminal() || job.spec.suspend == Some(true) || job.metadata.deletion_timestamp.is_some() {
+        return;
+    }
+    if let Some(code) = pods.iter().find_map(exit_code_behind_sidecar) {
+        return end_early(observed, code == 0);
+    }
+    if let Some((pod, node)) = pods.iter().find_map(|pod| Some((pod, lost_node::of(pod, now)?))) {
+        let is_abandoned = lost_node::is_abandoned(job, pod, now);
+        observed.output = Output::Missing(NoResult::NodeLost(node.to_owned()));
+        if is_abandoned {
+            end_early(observed, false);
+        }
+        return;
+    }
+    let configured = job
+        .annotation(names::POD_STARTUP_SECONDS)
+        .and_then(|s| s.parse().ok());
+    // Resuming the Job, a failed attempt or a new pod restarts the clock.
+    let transitions = job.status.iter().flat_map(|status| &status.conditions);
+    let since = transitions
+        .filter_map(|c| c.last_transition_time.clone())
+        .chain(pods.iter().filter_map(|pod| pod.creation_timestamp()))
+        .chain(
+            pods.iter()
+                .filter_map(|pod| termination(pod)?.finished_at.clone()),
+        )
+        .chain(job.metadata.creation_timestamp.clone())
+        .map(|time| time.0)
+        .max();
+    if let Some(cause) = startup_obstacle(observed)
+        && let Some(limit) = configured.or_else(|| Profile::of_job(job)?.startup_seconds)
+        && since.is_some_and(|since| now.duration_since(since).as_secs() >= limit)
+    {
+        observed.output = Output::Missing(NoResult::StartupTimeout(limit, cause));
+        end_early(observed, false);
+    }
+}
+
+fn termination(pod: &Pod) -> Option<&ContainerStateTerminated> {
+    let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
+    let mover = containers.iter().find(|c| c.name == "mover")?;
+    mover.state.as_ref()?.terminated.as_ref()
+}
+
+/// The mover's exit code, if another container keeps its pod from finishing.
+fn exit_code_behind_sidecar(pod: &Pod) -> Option<i32> {
+    let status = pod.status.as_ref()?;
+    let containers = status.container_statuses.as_ref()?;
+    let code = termination(pod)?.exit_code;
+    let active = matches!(status.phase.as_deref(), Some("Running" | "Pending"));
+    (containers.len() > 1 && active && pod.metadata.deletion_timestamp.is_none()).then_some(code)
+}
+
+pub(crate) fn startup_obstacle(job: &MoverJob) -> Option<String> {
+    let cause = job.output.outcome().err()?;
+    matches!(
+        cause,
+        NoResult::PodRejected(_) | NoResult::Creating | NoResult::Pending(_)
+    )
+    .then(|| cause.to_string())
+}
+
+/// Fingerprints the settings that can keep a pod from starting.
+pub fn settings_hash(image: &str, repository: &RepositoryView, spec: Option<&MoverSpec>) -> String {
+    let backend = &repository.spec.backend;
+    let encryption = &repository.spec.encryption;
+    let settings = serde_json::json!([image, repository.mover_defaults(), backend, encryption, spec]);
+    short_hash(&settings.to_string())
+}
+
+/// Whether the image, repository settings or mover settings have changed since the Job was created.
+pub fn is_outdated(
+    ctx: &Context,
+    job: &JobView,
+    repository: &RepositoryView,
+    spec: Option<&MoverSpec>,
+) -> bool {
+    let current = settings_hash(&ctx.settings.mover_image, repository, spec);
+    job.annotation(names::SETTINGS_HASH)
+        .is_some_and(|hash| hash != current)
+}

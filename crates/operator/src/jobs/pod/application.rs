@@ -1,0 +1,287 @@
+//! Finds the pods that use a PVC, and the user and groups of their application.
+//!
+//! Tenants control their pods, so the result is untrusted and may name root.
+
+use holdfast_api::names;
+use holdfast_api::restore::RecordedUser;
+use holdfast_api::workload::{container_user, is_from_claim_template};
+use holdfast_runtime::read;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodTemplateSpec, Volume};
+use kube::api::{Api, ListParams};
+use kube::{Client, ResourceExt as _};
+use tokio::sync::OnceCell;
+
+/// The running and pending pods of a namespace, except movers. They are listed at most once, when first needed.
+#[derive(Debug, Clone)]
+pub struct Workloads {
+    api: Api<Pod>,
+    pods: OnceCell<Vec<Pod>>,
+    deployments: Api<Deployment>,
+    stateful_sets: Api<StatefulSet>,
+    templates: OnceCell<Vec<Template>>,
+}
+
+/// The pod that a Deployment or StatefulSet would create.
+#[derive(Debug, Clone)]
+struct Template {
+    pod: Pod,
+    /// For each claim template of a StatefulSet, the names of the template and of the StatefulSet.
+    claims: Vec<(String, String)>,
+}
+
+impl Template {
+    fn new(template: PodTemplateSpec, claims: Vec<(String, String)>) -> Self {
+        let pod = Pod {
+            metadata: template.metadata.unwrap_or_default(),
+            spec: template.spec,
+            status: None,
+        };
+        Self { pod, claims }
+    }
+
+    /// The pod, with `pvc` as a volume if a claim template creates it.
+    fn pod_for(&self, pvc: &str) -> Pod {
+        let mut pod = self.pod.clone();
+        for (name, stateful_set) in &self.claims {
+            if is_from_claim_template(pvc, name, stateful_set) {
+                let mut volume = crate::jobs::pod::pvc(pvc, None);
+                volume.name.clone_from(name);
+                pod.spec
+                    .get_or_insert_default()
+                    .volumes
+                    .get_or_insert_default()
+                    .push(volume);
+            }
+        }
+        pod
+    }
+}
+
+impl Workloads {
+    /// Makes no request.
+    #[must_use]
+    pub fn of(client: &Client, namespace: &str) -> Self {
+        Self {
+            api: Api::namespaced(client.clone(), namespace),
+            pods: OnceCell::new(),
+            deployments: Api::namespaced(client.clone(), namespace),
+            stateful_sets: Api::namespaced(client.clone(), namespace),
+            templates: OnceCell::new(),
+        }
+    }
+
+    /// Running pods come first, because a pending pod may itself be waiting for a volume on another node.
+    pub(crate) async fn pods(&self) -> Result<&[Pod], kube::Error> {
+        let list = || async {
+            let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
+            let mut pods = read::list(&self.api, &no_movers).await?;
+            pods.retain(|pod| {
+                pod.metadata.deletion_timestamp.is_none() && matches!(phase(pod), "Running" | "Pending")
+            });
+            pods.sort_by_key(|pod| phase(pod) != "Running");
+            Ok(pods)
+        };
+        self.pods.get_or_try_init(list).await.map(Vec::as_slice)
+    }
+
+    /// The pods that have `pvc` as a volume.
+    pub(crate) async fn using(&self, pvc: &str) -> Result<Vec<&PodSpec>, kube::Error> {
+        let specs = self.pods().await?.iter().flat_map(|pod| &pod.spec);
+        Ok(specs
+            .filter(|spec| volumes_of(spec, pvc).next().is_some())
+            .collect())
+    }
+
+    /// The user of the application that writes to `pvc`. `None` if there is none, or if nothing is known about it.
+    pub(crate) async fn user(&self, pvc: &str) -> Result<Option<RecordedUser>, kube::Error> {
+        Ok(writer(self.pods().await?, pvc))
+    }
+
+    /// The `fsGroup` of the application that writes to `pvc`, if its pod is running and has therefore mounted the volume.
+    pub(crate) async fn mounted_fs_group(&self, pvc: &str) -> Result<Option<i64>, kube::Error> {
+        let mut all = consumers(self.pods().await?, pvc).into_iter();
+        let running = all.find(|found| !found.read_only && phase(found.pod) == "Running");
+        Ok(running.and_then(|found| user_of(found.pod, found.container).fs_group))
+    }
+
+    /// The pods that the Deployments and StatefulSets would create, also those that are scaled to zero.
+    pub(crate) async fn planned_pods(&self, pvc: &str) -> Result<Vec<Pod>, kube::Error> {
+        let templates = self
+            .templates
+            .get_or_try_init(|| Box::pin(self.list_templates()))
+            .await?;
+        Ok(templates.iter().map(|template| template.pod_for(pvc)).collect())
+    }
+
+    async fn list_templates(&self) -> Result<Vec<Template>, kube::Error> {
+        let all = ListParams::default();
+        let mut found = Vec::new();
+        for deployment in read::list(&self.deployments, &all).await? {
+            found.extend(
+                deployment
+                    .spec
+                    .map(|spec| Template::new(spec.template, Vec::new())),
+            );
+        }
+        for set in read::list(&self.stateful_sets, &all).await? {
+            let name = set.name_any();
+            let spec = set.spec.unwrap_or_default();
+            let claims = spec.volume_claim_templates.iter().flatten();
+            let claims = claims.map(|claim| (claim.name_any(), name.clone()));
+            found.push(Template::new(spec.template, claims.collect()));
+        }
+        Ok(found)
+    }
+
+    /// The user of the application that writes to `pvc`, also if the application is stopped.
+    ///
+    /// Lists the namespace's Deployments and StatefulSets only if no pod gives the user. The API cannot select them by
+    /// PVC, and a watch would hold every workload of the cluster in memory.
+    pub async fn usual_user(&self, pvc: &str) -> Result<Option<RecordedUser>, kube::Error> {
+        match self.user(pvc).await? {
+            Some(user) => Ok(Some(user)),
+            None => Ok(writer(&self.planned_pods(pvc).await?, pvc)),
+        }
+    }
+}
+
+pub(crate) fn phase(pod: &Pod) -> &str {
+    let status = pod.status.as_ref();
+    status.and_then(|s| s.phase.as_deref()).unwrap_or("Pending")
+}
+
+/// The pod's volumes that refer to `pvc`.
+pub(crate) fn volumes_of<'a>(pod: &'a PodSpec, pvc: &'a str) -> impl Iterator<Item = &'a Volume> {
+    let volumes = pod.volumes.iter().flatten();
+    volumes.filter(move |volume| {
+        volume
+            .persistent_volume_claim
+            .iter()
+            .any(|claim| claim.claim_name == pvc)
+    })
+}
+
+/// A container that mounts a PVC.
+pub(crate) struct Consumer<'a> {
+    pub pod: &'a Pod,
+    pub container: &'a Container,
+    read_only: bool,
+    init: bool,
+}
+
+/// The containers that mount `pvc`, the most likely application first: writers, then regular containers, then non-root
+/// users, then running pods, then the oldest pod, which is unlikely to be a debugging pod.
+pub(crate) fn consumers<'a>(pods: &'a [Pod], pvc: &str) -> Vec<Consumer<'a>> {
+    let mut found = Vec::new();
+    for (pod, spec) in pods.iter().filter_map(|pod| Some((pod, pod.spec.as_ref()?))) {
+        let regular = spec.containers.iter().map(|container| (container, false));
+        let init = spec
+            .init_containers
+            .iter()
+            .flatten()
+            .map(|container| (container, true));
+        for (container, init) in regular.chain(init) {
+            let mounts = container.volume_mounts.iter().flatten();
+            let devices = container.volume_devices.iter().flatten();
+            let uses = mounts.map(|mount| (&mount.name, mount.read_only));
+            let uses = uses.chain(devices.map(|device| (&device.name, None)));
+            let mounts = uses.filter_map(|(name, read_only)| {
+                let volume = volumes_of(spec, pvc).find(|volume| volume.name == *name)?;
+                Some([read_only, volume.persistent_volume_claim.as_ref()?.read_only].contains(&Some(true)))
+            });
+            found.extend(mounts.min().map(|read_only| Consumer {
+                pod,
+                container,
+                read_only,
+                init,
+            }));
+        }
+    }
+    found.sort_by_cached_key(
+        |&Consumer {
+             pod,
+             container,
+             read_only,
+             init,
+         }| {
+            let is_root = user_of(pod, container).uid.unwrap_or(0) == 0;
+            let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
+            (read_only, init, is_root, phase(pod) != "Running", created)
+        },
+    );
+    found
+}
+
+fn writer(pods: &[Pod], pvc: &str) -> Option<RecordedUser> {
+    let best = consumers(pods, pvc).into_iter().find(|found| !found.read_only)?;
+    Some(user_of(best.pod, best.container)).filter(|user| *user != RecordedUser::default())
+}
+
+fn user_of(pod: &Pod, container: &Container) -> RecordedUser {
+    let user = |spec| container_user(spec, container, pod.status.as_ref());
+    pod.spec.as_ref().map(user).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn container(user: Option<i64>, read_only: bool) -> Value {
+        json!({
+            "name": "app", "securityContext": { "runAsUser": user },
+            "volumeMounts": [{ "name": "v", "mountPath": "/v", "readOnly": read_only }],
+        })
+    }
+
+    fn pod(phase: &str, year: u32, containers: &[Value]) -> Value {
+        json!({
+            "metadata": { "creationTimestamp": format!("{year}-01-01T00:00:00Z") },
+            "spec": {
+                "containers": containers,
+                "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "data" } }],
+            },
+            "status": { "phase": phase },
+        })
+    }
+
+    #[test]
+    fn application_is_the_oldest_running_non_root_writer() {
+        let writer = |user| container(Some(user), false);
+        let running = |containers: &[Value]| pod("Running", 2020, containers);
+        let mut with_init = running(&[writer(0)]);
+        with_init["spec"]["initContainers"] = json!([writer(5)]);
+        let mut from_image = running(&[container(None, false)]);
+        from_image["status"]["containerStatuses"] = json!([{
+            "name": "app", "image": "", "imageID": "", "ready": true, "restartCount": 0,
+            "user": { "linux": { "uid": 999, "gid": 999 } },
+        }]);
+        let mut other_pvc = running(&[writer(1)]);
+        other_pvc["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"] = json!("other");
+        for (pods, expected) in [
+            (
+                vec![running(&[container(Some(1), true), writer(0), writer(2)])],
+                Some(2),
+            ),
+            (
+                vec![pod("Running", 2021, &[writer(1)]), running(&[writer(2)])],
+                Some(2),
+            ),
+            (
+                vec![pod("Pending", 2019, &[writer(1)]), running(&[writer(2)])],
+                Some(2),
+            ),
+            (vec![with_init], Some(0)),
+            (vec![from_image], Some(999)),
+            (vec![other_pvc, running(&[container(None, false)])], None),
+        ] {
+            let parsed: Vec<Pod> = serde_json::from_value(json!(pods)).unwrap();
+            assert_eq!(
+                super::writer(&parsed, "data").and_then(|user| user.uid),
+                expected,
+                "{pods:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Maps a repository's storage to the connection parameters and the volume that a Job needs. Credentials are mounted
+//! as files and never passed in environment variables.
+
+use crate::cache::views::RepositoryView;
+use crate::jobs::{BuildError, Mount, pod};
+use holdfast_api::backend::{
+    AzureBackend, GcsBackend, Location, NfsVolume, S3Backend, S3Tls, SftpBackend, Storage, WebDavBackend,
+};
+use holdfast_api::repository::Engine;
+use holdfast_protocol::backend::{BackendAccess, BucketAccess};
+use holdfast_protocol::work::{EngineKind, RepositoryAccess, Throttle};
+use holdfast_protocol::{BACKEND_CA, BACKEND_DIR, REPOSITORY_DIR};
+use k8s_openapi::api::core::v1::{
+    ConfigMapProjection, NFSVolumeSource, SecretProjection, Volume, VolumeProjection,
+};
+
+/// Returns the volume with the data or the credentials. `secret` replaces the name of the backend's Secret.
+pub fn mount(storage: Storage<'_>, secret: Option<&str>) -> Result<Mount, BuildError> {
+    let volume = match storage.location().ok_or(BuildError::InvalidBackend)? {
+        Location::Pvc(name) => pod::pvc(name, None),
+        Location::Nfs(NfsVolume { server, path }) => Volume {
+            nfs: Some(NFSVolumeSource {
+                server: server.clone(),
+                path: path.clone(),
+                read_only: None,
+            }),
+            ..Volume::default()
+        },
+        Location::Remote(_) => {
+            return Ok(Mount::projected(
+                "backend",
+                BACKEND_DIR,
+                credentials(storage, secret),
+            ));
+        }
+    };
+    Ok(Mount::new("repository", REPOSITORY_DIR, volume))
+}
+
+fn credentials(storage: Storage<'_>, name: Option<&str>) -> Vec<VolumeProjection> {
+    let mut sources = Vec::new();
+    if let Some(secret) = storage.secret() {
+        let projection = |keys: &[&str], optional| VolumeProjection {
+            secret: Some(SecretProjection {
+                name: name.unwrap_or(&secret.reference.name).to_owned(),
+                items: pod::files(keys.iter().map(|key| (*key, *key))),
+                optional,
+            }),
+            ..VolumeProjection::default()
+        };
+        // A projection without items would expose every key.
+        if !secret.required_keys.is_empty() {
+            sources.push(projection(secret.required_keys, None));
+        }
+        sources.extend(
+            secret
+                .optional_keys
+                .chunks(1)
+                .map(|key| projection(key, Some(true))),
+        );
+    }
+    sources.extend(storage.ca_bundle().map(|ca| VolumeProjection {
+        config_map: Some(ConfigMapProjection {
+            name: ca.config_map_name.clone(),
+            items: pod::files([(ca.key.as_str(), BACKEND_CA)]),
+            optional: None,
+        }),
+        ..VolumeProjection::default()
+    }));
+    sources
+}
+
+/// Returns the parameters and the volume of a second storage, which is mounted at `path` under `name`.
+pub fn second_storage(
+    storage: Storage<'_>,
+    name: &str,
+    path: &str,
+) -> Result<(BackendAccess, Mount), BuildError> {
+    let Mount(volume, original) = mount(storage, None)?;
+    let mut moved = Mount::new(name, path, volume);
+    moved.1.read_only = original.read_only;
+    Ok((backend_access(storage, path), moved))
+}
+
+/// Describes the storage to a mover that has its volume, if any, mounted at `mount`.
+fn backend_access(storage: Storage<'_>, mount: &str) -> BackendAccess {
+    let directory = |path: &str| BackendAccess::Filesystem {
+        path: match path.trim_matches('/') {
+            "" => mount.to_owned(),
+            relative => format!("{mount}/{relative}"),
+        },
+    };
+    match storage {
+        Storage::Filesystem(filesystem) => directory(&filesystem.path),
+        Storage::S3(s3) => BackendAccess::S3(bucket(s3)),
+        // `credentials` reads the field `auth` of each of the following.
+        Storage::Azure(AzureBackend {
+            storage_account,
+            container,
+            prefix,
+            auth: _,
+        }) => BackendAccess::Azure {
+            account: storage_account.clone(),
+            container: container.clone(),
+            prefix: prefix.clone(),
+        },
+        Storage::Gcs(GcsBackend {
+            bucket,
+            prefix,
+            auth: _,
+        }) => BackendAccess::Gcs {
+            bucket: bucket.clone(),
+            prefix: prefix.clone(),
+        },
+        Storage::Sftp(SftpBackend {
+            host,
+            port,
+            username,
+            path,
+            auth: _,
+        }) => BackendAccess::Sftp {
+            host: host.clone(),
+            port: *port,
+            username: username.clone(),
+            path: path.clone(),
+        },
+        Storage::WebDav(WebDavBackend { url, auth: _ }) => BackendAccess::WebDav { url: url.clone() },
+        // No mover reads this, because `mount` fails.
+        Storage::Invalid => directory(""),
+    }
+}
+
+/// Returns the connection parameters that are passed to a mover.
+#[must_use]
+pub fn access(view: &RepositoryView) -> RepositoryAccess {
+    RepositoryAccess {
+        engine: match view.spec.engine {
+            Engine::Kopia => EngineKind::Kopia,
+            // Validation rejects unknown engines before a Job is created.
+            Engine::Restic | Engine::Unknown => EngineKind::Restic,
+        },
+        backend: backend_access(view.storage(), REPOSITORY_DIR),
+        password_key: view.spec.encryption.password_secret_ref.key.clone(),
+        unique_id: view.unique_id().map(str::to_owned),
+        user: None,
+        cache: None,
+        kopia: None,
+        throttle: view.mover_defaults().throttle.map(|limits| Throttle {
+            upload: limits.upload_bytes_per_second.and_then(|n| n.try_into().ok()),
+            download: limits.download_bytes_per_second.and_then(|n| n.try_into().ok()),
+        }),
+    }
+}
+
+fn bucket(s3: &S3Backend) -> BucketAccess {
+    let S3Backend {
+        bucket,
+        prefix,
+        endpoint: _, // Read by `host` and `is_plain_http`.
+        region,
+        tls,
+        point_in_time,
+        auth,
+    } = s3.clone();
+    let S3Tls {
+        disable_tls: _, // Read by `is_plain_http`.
+        insecure_skip_verify,
+        ca_bundle_ref,
+    } = tls.unwrap_or_default();
+    BucketAccess {
+        name: bucket,
+        prefix,
+        endpoint: s3.host().map(str::to_owned),
+        region,
+        disable_tls: s3.is_plain_http(),
+        insecure_skip_verify,
+        private_ca: ca_bundle_ref.is_some(),
+        point_in_time,
+        workload_identity: auth.workload_identity.is_some(),
+    }
+}

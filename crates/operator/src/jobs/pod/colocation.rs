@@ -1,0 +1,197 @@
+//! Schedules a mover on the node where its ReadWriteOnce PVC is in use, or where the source of its temporary copy is
+//! stored (`docs/design/backups.md#source-volumes`).
+//!
+//! The scheduler ignores these constraints, and a pod on another node would wait for the volume until its
+//! deadline. User-defined affinity still applies. Other mover pods are ignored because they exit on their
+//! own.
+
+use super::application::{Workloads, phase};
+use crate::cache::views::JobView;
+use crate::jobs::Mover;
+use crate::jobs::driver::output;
+use holdfast_api::mover::{ColocationMode, MoverAffinity, MoverDefaults};
+use holdfast_api::names;
+use holdfast_runtime::read;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Toleration};
+use kube::Client;
+use kube::api::Api;
+use serde_json::{Value, json};
+
+/// The annotation in which the scheduler records the node chosen for a PVC's pod.
+pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+
+/// The placement of a pod that uses a PVC.
+struct Holder {
+    node: String,
+    tolerations: Vec<Toleration>,
+}
+
+/// Restricts the mover to the node where `pvc` is in use, if only one node can mount the volume.
+pub async fn colocate(
+    client: &Client,
+    workloads: &Workloads,
+    mover: &mut Mover,
+    pvc: &str,
+) -> Result<(), kube::Error> {
+    if !find_if_enabled(client, mover, pvc)
+        .await?
+        .is_some_and(is_single_node)
+    {
+        return Ok(());
+    }
+    let holder = holder(workloads, pvc).await?;
+    if let Some(holder) = &holder {
+        require_node(&mut mover.settings, holder);
+    }
+    mover
+        .annotations
+        .insert(names::SOURCE_NODE.to_owned(), node_of(holder));
+    Ok(())
+}
+
+/// Calls [`follow_volume`] with the volume that `pvc` is bound to, if any.
+pub async fn follow_pvc(
+    client: &Client,
+    workloads: &Workloads,
+    mover: &mut Mover,
+    pvc: &str,
+) -> Result<(), kube::Error> {
+    let claim = find_if_enabled(client, mover, pvc).await?;
+    if let Some(name) = claim.and_then(|claim| claim.spec?.volume_name)
+        && let Some(volume) = read::find(&Api::<PersistentVolume>::all(client.clone()), &name).await?
+    {
+        follow_volume(workloads, mover, pvc, &volume).await?;
+    }
+    Ok(())
+}
+
+/// Adds the node affinity of the PersistentVolume to the mover pod, so that node-local or zonal storage can provision
+/// the copy.
+pub async fn follow_volume(
+    workloads: &Workloads,
+    mover: &mut Mover,
+    pvc: &str,
+    volume: &PersistentVolume,
+) -> Result<(), kube::Error> {
+    let spec = volume.spec.as_ref().filter(|_| is_enabled(mover));
+    let Some(nodes) = spec.and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref()) else {
+        return Ok(());
+    };
+    require(&mut mover.settings, &json!(nodes.node_selector_terms));
+    inherit_tolerations(workloads, mover, pvc).await
+}
+
+/// Reads the PVC, unless colocation is disabled.
+async fn find_if_enabled(
+    client: &Client,
+    mover: &Mover,
+    pvc: &str,
+) -> Result<Option<PersistentVolumeClaim>, kube::Error> {
+    if !is_enabled(mover) {
+        return Ok(None);
+    }
+    let pvcs: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &mover.owner.key.namespace);
+    read::find(&pvcs, pvc).await
+}
+
+fn is_enabled(mover: &Mover) -> bool {
+    match mover.settings.source_colocation.unwrap_or_default().mode {
+        ColocationMode::Auto => true,
+        // Validation rejects unknown modes.
+        ColocationMode::Disabled | ColocationMode::Unknown => false,
+    }
+}
+
+/// Whether the Job's pod is pending and `pvc` has moved since the Job was created, for example after a node
+/// drain.
+pub async fn is_misplaced(client: &Client, job: &JobView, pvc: &str) -> Result<bool, kube::Error> {
+    let Some(node) = job.annotation(names::SOURCE_NODE) else {
+        return Ok(false);
+    };
+    let mut pods = output::pods(client, job).await?;
+    pods.retain(|pod| phase(pod) != "Failed");
+    let pod = match pods.as_slice() {
+        [pod] if phase(pod) == "Pending" => pod,
+        _ => return Ok(false),
+    };
+    let in_use = node_of(holder(&Workloads::of(client, &job.key().namespace), pvc).await?);
+    // Re-creating a Job resets its deadline, so a workload that only restarts must not trigger it.
+    Ok(match pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()) {
+        Some(assigned) => !in_use.is_empty() && in_use != *assigned,
+        None => !node.is_empty() && in_use != node,
+    })
+}
+
+/// Copies the tolerations of a pod that uses or waits for `pvc`, because the volume may exist only on that pod's
+/// node.
+pub async fn inherit_tolerations(
+    workloads: &Workloads,
+    mover: &mut Mover,
+    pvc: &str,
+) -> Result<(), kube::Error> {
+    let consumers = workloads.using(pvc).await?;
+    if let Some(tolerations) = consumers.into_iter().find_map(|spec| spec.tolerations.clone()) {
+        mover
+            .settings
+            .tolerations
+            .get_or_insert_default()
+            .extend(tolerations);
+    }
+    Ok(())
+}
+
+fn node_of(holder: Option<Holder>) -> String {
+    holder.map(|holder| holder.node).unwrap_or_default()
+}
+
+/// Prefers the access modes of the bound volume to the requested ones. The scheduler handles
+/// ReadWriteOncePod.
+fn is_single_node(pvc: PersistentVolumeClaim) -> bool {
+    let bound = pvc.status.and_then(|status| status.access_modes);
+    let modes = bound.or_else(|| pvc.spec?.access_modes);
+    let has = |mode| modes.iter().flatten().any(|has| has == mode);
+    has("ReadWriteOnce") && !has("ReadWriteMany")
+}
+
+async fn holder(workloads: &Workloads, pvc: &str) -> Result<Option<Holder>, kube::Error> {
+    Ok(workloads.using(pvc).await?.into_iter().find_map(|spec| {
+        Some(Holder {
+            node: spec.node_name.clone()?,
+            tolerations: spec.tolerations.clone().unwrap_or_default(),
+        })
+    }))
+}
+
+/// Uses affinity because the scheduler then waits for capacity; with `nodeName` the kubelet would fail the
+/// pod.
+fn require_node(settings: &mut MoverDefaults, holder: &Holder) {
+    let tolerations = settings.tolerations.get_or_insert_default();
+    tolerations.extend(holder.tolerations.iter().cloned());
+    let name = json!({ "key": "metadata.name", "operator": "In", "values": [holder.node] });
+    require(settings, &json!([{ "matchFields": [name] }]));
+}
+
+/// Restricts the required node affinity to the nodes that also match one of the node selector terms in `wanted`.
+fn require(settings: &mut MoverDefaults, wanted: &Value) {
+    let MoverAffinity(affinity) = settings.affinity.get_or_insert(MoverAffinity(Value::Null));
+    let required = &mut affinity["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
+    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+    let mut terms = list(&required["nodeSelectorTerms"]);
+    if terms.is_empty() {
+        terms.push(json!({}));
+    }
+    // Terms are ORed and their requirements are ANDed, so each pair becomes one term.
+    let mut combined = Vec::new();
+    for term in &terms {
+        for other in list(wanted) {
+            let mut both = term.clone();
+            for key in ["matchExpressions", "matchFields"] {
+                if !other[key].is_null() {
+                    both[key] = [list(&term[key]), list(&other[key])].concat().into();
+                }
+            }
+            combined.push(both);
+        }
+    }
+    required["nodeSelectorTerms"] = combined.into();
+}

@@ -1,0 +1,195 @@
+//! Runs a backup or restore container as root with a minimal set of capabilities, if its namespace allows
+//! that.
+//!
+//! The permission is a Namespace annotation, read uncached just before the Job is created, so neither tenants
+//! nor the operator can grant it. Repository files keep their
+//! usual owner.
+
+use crate::cache::keys::ObjectKey;
+use crate::context::Context;
+use crate::jobs::mover::MOVER_UID;
+use crate::jobs::{Mover, StartError, blocked};
+use holdfast_api::backend::Location;
+use holdfast_api::{conditions, names};
+use holdfast_core::reasons::Reason;
+use holdfast_runtime::condition_set::ConditionSet;
+use holdfast_runtime::read::find;
+use k8s_openapi::api::core::v1::{Namespace, SecurityContext};
+use kube::api::Api;
+use kube::core::PartialObjectMeta;
+
+/// Omits DAC_READ_SEARCH, which the `baseline` Pod Security level rejects and which can open any file on the node.
+const BACKUP_CAPABILITIES: &[&str] = &["DAC_OVERRIDE"];
+/// Omits MKNOD, so that tenants cannot create device nodes. They are reported as not restored.
+const RESTORE_CAPABILITIES: &[&str] = &["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "SETFCAP"];
+
+/// Blocks with `reason` unless the namespace of the requesting object allows privileged movers.
+pub async fn check(ctx: &Context, kind: &str, key: &ObjectKey, reason: Reason) -> Result<(), StartError> {
+    let namespace = &key.namespace;
+    let annotation = names::PRIVILEGED_MOVERS;
+    let api: Api<PartialObjectMeta<Namespace>> = Api::all(ctx.client.clone());
+    let found = find(&api, namespace).await?;
+    let annotations = found.and_then(|n| n.metadata.annotations).unwrap_or_default();
+    if annotations.get(annotation).is_some_and(|value| value == "true") {
+        return Ok(());
+    }
+    let message = format!(
+        "{kind} {key} requests a Job that runs as root or with other elevated privileges (spec.mover.privilegedMode \
+         or a security context), which the namespace does not allow. Remove the setting, or have an administrator run: \
+     kubectl annotate namespace {namespace} {annotation}=true"
+    );
+    Err(blocked(reason, message))
+}
+
+/// Reports that [`check`] passed.
+pub fn set_permitted(list: &mut ConditionSet<'_>) {
+    let message = "The namespace allows backup and restore Jobs to run as root.";
+    list.set(conditions::MOVER_PERMITTED, true, Reason::AsExpected, message);
+}
+
+fn configured_user(mover: &Mover) -> i64 {
+    mover.settings.user().unwrap_or(MOVER_UID)
+}
+
+/// The UID that a privileged mover switches to before it opens the repository. Other movers could not delete files
+/// written by root, and NFS servers squash root.
+pub(crate) fn repository_user(mover: &Mover) -> Option<i64> {
+    let switches = match mover.repository.storage().location()? {
+        Location::Pvc(_) => mover.target.is_none(),
+        Location::Nfs(_) => true,
+        Location::Remote(_) => false,
+    };
+    (mover.privileged && switches).then(|| configured_user(mover))
+}
+
+pub(crate) fn elevate(mover: &Mover, container: &mut SecurityContext) {
+    let mut capabilities = match mover.target {
+        None => BACKUP_CAPABILITIES.to_vec(),
+        Some(_) => RESTORE_CAPABILITIES.to_vec(),
+    };
+    capabilities.extend(repository_user(mover).map(|_| "SETUID"));
+    let added = &mut container.capabilities.get_or_insert_default().add;
+    for capability in added.iter().flatten() {
+        if !capabilities.contains(&capability.as_str()) {
+            capabilities.push(capability);
+        }
+    }
+    *added = Some(capabilities.into_iter().map(str::to_owned).collect());
+    // An invalid UID is kept so that the API server rejects the Job.
+    let user = configured_user(mover);
+    let valid = (0..=i64::from(i32::MAX)).contains(&user);
+    container.run_as_user = Some(if valid { 0 } else { user });
+    container.run_as_non_root = Some(false);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::jobs::mover::BuildError;
+    use crate::jobs::mover::tests::{mover, pvc_backend};
+    use crate::jobs::operation;
+    use holdfast_protocol::work::MoverJobSpec;
+    use k8s_openapi::api::batch::v1::Job;
+    use serde_json::{Value, json};
+
+    fn job(mover: &Mover, target: Option<&str>) -> Result<Job, BuildError> {
+        let mut mover = mover.clone();
+        (mover.privileged, mover.target) = (true, target.map(str::to_owned));
+        mover.profile = target.map_or(operation::BACKUP, |_| operation::RESTORE);
+        mover.job()
+    }
+
+    fn to_json(job: Job) -> String {
+        serde_json::to_string_pretty(&job).unwrap()
+    }
+
+    fn bucket() -> Value {
+        json!({ "s3": { "bucket": "b", "auth": { "secretRef": { "name": "keys" } } } })
+    }
+
+    fn nfs() -> Value {
+        json!({ "filesystem": { "volume": { "nfs": { "server": "nas.example.internal", "path": "/tank" } } } })
+    }
+
+    #[test]
+    fn privileged_jobs_match_their_snapshots() {
+        let requested = json!({ "privilegedMode": true });
+        let backup = mover(pvc_backend(), requested.clone());
+        insta::assert_snapshot!("backup", to_json(job(&backup, None).unwrap()));
+        let restore = mover(pvc_backend(), requested);
+        insta::assert_snapshot!("restore", to_json(job(&restore, Some("back")).unwrap()));
+    }
+
+    #[test]
+    fn privileged_mover_gets_only_the_capabilities_it_needs() {
+        let storages = || [pvc_backend(), nfs(), bucket()];
+        for (task, capabilities, switches_user) in [
+            (None, vec!["DAC_OVERRIDE"], [true, true, false]),
+            (
+                Some("back"),
+                vec!["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "SETFCAP"],
+                [false, true, false],
+            ),
+        ] {
+            for (storage, switches_user) in storages().into_iter().zip(switches_user) {
+                let spec = json!({ "privilegedMode": true, "securityContext": { "runAsUser": 1050 } });
+                let built = job(&mover(storage.clone(), spec), task).unwrap();
+                let pod = built.spec.unwrap().template;
+                let work =
+                    &pod.metadata.unwrap().annotations.unwrap()[holdfast_protocol::JOB_SPEC_ANNOTATION];
+                let user = MoverJobSpec::parse(work).unwrap().repository.user;
+                assert_eq!(user, switches_user.then_some(1050), "{task:?} {storage:?}");
+                let pod = serde_json::to_value(pod.spec.unwrap()).unwrap();
+                let security = &pod["containers"][0]["securityContext"];
+                let mut capabilities = capabilities.clone();
+                capabilities.extend(switches_user.then_some("SETUID"));
+                assert_eq!(
+                    security,
+                    &json!({
+                        "allowPrivilegeEscalation": false,
+                        "readOnlyRootFilesystem": true,
+                        "capabilities": { "drop": ["ALL"], "add": capabilities },
+                        "runAsUser": 0,
+                        "runAsNonRoot": false,
+                    })
+                );
+                assert_eq!(pod["automountServiceAccountToken"], false);
+                assert_eq!(pod["securityContext"]["fsGroup"], Value::Null);
+                assert_eq!(pod["securityContext"]["runAsGroup"], MOVER_UID);
+            }
+        }
+    }
+
+    #[test]
+    fn invalid_uid_is_left_for_the_api_server_to_reject() {
+        for (number, user) in [
+            (4_294_967_295_i64, 4_294_967_295_i64),
+            (1 << 32, 1 << 32),
+            (1050, 0),
+        ] {
+            let spec = json!({ "privilegedMode": true, "securityContext": { "runAsUser": number } });
+            let built = job(&mover(pvc_backend(), spec), None).unwrap();
+            let pod = built.spec.unwrap().template.spec.unwrap();
+            let context = pod.containers[0].security_context.clone().unwrap();
+            assert_eq!(context.run_as_user, Some(user));
+        }
+    }
+
+    #[test]
+    fn group_settings_apply_to_privileged_movers() {
+        let spec = json!({
+            "securityContext": { "runAsUser": 0, "runAsGroup": 0 },
+            "podSecurityContext": { "fsGroup": 1052 },
+        });
+        let built = job(&mover(pvc_backend(), spec), None).unwrap();
+        let template = built.spec.unwrap().template;
+        let work = &template.metadata.unwrap().annotations.unwrap()[holdfast_protocol::JOB_SPEC_ANNOTATION];
+        let user = MoverJobSpec::parse(work).unwrap().repository.user;
+        assert_eq!(user, Some(65_532), "repository files must not be owned by root");
+        let pod = serde_json::to_value(template.spec.unwrap()).unwrap();
+        // The repository's PVC sees only its own fsGroup.
+        assert_eq!(pod["securityContext"]["fsGroup"], 65_532);
+        assert_eq!(pod["securityContext"]["supplementalGroups"], json!([1052]));
+        assert_eq!(pod["containers"][0]["securityContext"]["runAsGroup"], 0);
+    }
+}

@@ -1,0 +1,70 @@
+//! Gives a backup or restore Job its PVC as a device, if the PVC has `volumeMode: Block` (ADR 41).
+//!
+//! The kubelet does not apply `fsGroup` to a device. The container runtime gives it either to the container's user or to
+//! its owner on the node, usually `root:disk`. The pod therefore joins that group, which needs no privilege and opens no
+//! other device.
+
+use crate::context::{Context, Error};
+use crate::jobs::Mover;
+use crate::jobs::pod::application::{phase, volumes_of};
+use holdfast_api::names;
+use holdfast_protocol::restore::Existing;
+use holdfast_protocol::work::Operation;
+use holdfast_runtime::read;
+use k8s_openapi::api::core::v1::{Container, Pod, PodSecurityContext, VolumeDevice};
+use kube::ResourceExt as _;
+use kube::api::ListParams;
+
+/// The device's path in the container.
+const DEVICE_PATH: &str = "/dev/holdfast-volume";
+/// The ID of the group `disk` on most Linux distributions.
+const DISK_GROUP: i64 = 6;
+
+/// Makes a backup Job read its source as a device.
+pub fn read_device(mover: &mut Mover) {
+    mover.block = true;
+    if let Operation::Backup { items } = &mut mover.document.operation {
+        for item in items {
+            DEVICE_PATH.clone_into(&mut item.read_from);
+        }
+    }
+}
+
+/// Makes a restore Job write to its target as a device. A PVC that `is_new` may be overwritten: it holds only an earlier
+/// attempt, or what its storage did not erase.
+pub fn write_device(mover: &mut Mover, is_new: bool) {
+    mover.block = true;
+    if let Operation::Restore { item } = &mut mover.document.operation {
+        DEVICE_PATH.clone_into(&mut item.to);
+        if is_new && item.options.existing == Existing::Reject {
+            item.options.existing = Existing::Replace;
+        }
+    }
+}
+
+/// Replaces the mount of the source or target with a device.
+pub(crate) fn attach(container: &mut Container, pod: &mut PodSecurityContext) {
+    let mounts = container.volume_mounts.get_or_insert_default();
+    let data = mounts.extract_if(.., |mount| matches!(mount.name.as_str(), "source-0" | "target"));
+    let devices = data.map(|mount| VolumeDevice {
+        name: mount.name,
+        device_path: DEVICE_PATH.to_owned(),
+    });
+    container.volume_devices = Some(devices.collect());
+    let groups = pod.supplemental_groups.get_or_insert_default();
+    if !groups.contains(&DISK_GROUP) {
+        groups.push(DISK_GROUP);
+    }
+}
+
+/// The name of a pod, other than a mover, that has or is about to get access to `pvc`. A terminating pod counts, because a
+/// virtual machine writes while it shuts down.
+pub async fn pod_using(ctx: &Context, namespace: &str, pvc: &str) -> Result<Option<String>, Error> {
+    let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
+    let pods = read::list(&ctx.api::<Pod>(namespace), &no_movers).await?;
+    let found = pods.iter().find(|pod| {
+        !matches!(phase(pod), "Succeeded" | "Failed")
+            && pod.spec.iter().any(|spec| volumes_of(spec, pvc).next().is_some())
+    });
+    Ok(found.map(|pod| pod.name_any()))
+}

@@ -1,0 +1,273 @@
+//! Sizes kopia's local cache in a backup or restore pod and defines the volume that stores it.
+//!
+//! The cache limits always fit the volume, because the kubelet evicts a pod that exceeds an `emptyDir` size
+//! limit.
+
+use crate::context::{Context, Error};
+use crate::jobs::pod::colocation::SELECTED_NODE;
+use crate::jobs::{
+    Mover, MoverJob, NoResult, Output, StartError, blocked, job_name, managed_metadata, short_hash,
+};
+use holdfast_api::mover::{CacheMode, MoverCache};
+use holdfast_api::names;
+use holdfast_core::reasons::Reason;
+use holdfast_protocol::work::CacheSizes;
+use holdfast_quota_core::amount;
+use holdfast_runtime::read::find;
+use holdfast_runtime::write::WriteError;
+use k8s_openapi::api::core::v1::{
+    PersistentVolumeClaim, PersistentVolumeClaimSpec, PodTemplateSpec, Volume, VolumeResourceRequirements,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kube::ResourceExt as _;
+use kube::api::PropagationPolicy;
+use serde_json::json;
+
+/// The name of the volume in the pod.
+pub(crate) const VOLUME: &str = "cache";
+/// Share of the volume that the cache may fill. The rest is for kopia's temporary files.
+const USABLE_PERCENT: u64 = 90;
+const MIB: u64 = 1024 * 1024;
+
+/// Returns the `[soft, hard]` cache limits in MiB. The hard limit is twice the soft limit, reduced to fit the
+/// volume.
+#[must_use]
+pub fn sizes(cache: &MoverCache) -> CacheSizes {
+    let MoverCache {
+        content_cache_size_mb,
+        metadata_cache_size_mb,
+        // These define the volume.
+        capacity: _,
+        storage_class_name: _,
+        mode: _,
+    } = cache;
+    let default = CacheSizes::default();
+    let soft = [
+        content_cache_size_mb.unwrap_or(default.contents[0]),
+        metadata_cache_size_mb.unwrap_or(default.metadata[0]),
+    ]
+    .map(u64::from);
+    let total = (2 * soft.iter().sum::<u64>()).max(1);
+    let available = capacity(cache).map_or(total, |bytes| (bytes / MIB * USABLE_PERCENT / 100).min(total));
+    let fitted = soft.map(|soft| {
+        let hard = (2 * soft * available / total).max(1);
+        [soft.min(hard), hard].map(|mib| u32::try_from(mib).unwrap_or(u32::MAX))
+    });
+    CacheSizes {
+        contents: fitted[0],
+        metadata: fitted[1],
+    }
+}
+
+/// The volume capacity in bytes.
+fn capacity(cache: &MoverCache) -> Option<u64> {
+    let units = amount::units(cache.capacity.as_deref()?).ok()?;
+    u64::try_from(units).ok()
+}
+
+/// Returns an `emptyDir` volume, or a generic ephemeral volume if a StorageClass is set.
+fn volume(cache: &MoverCache) -> Volume {
+    match &cache.storage_class_name {
+        None => empty_dir(cache.capacity.clone()),
+        Some(class) => ephemeral(pvc_size(cache), Some(class.clone())),
+    }
+}
+
+/// An `emptyDir` volume without a name.
+#[must_use]
+pub fn empty_dir(size_limit: Option<String>) -> Volume {
+    let mut volume = Volume::default();
+    volume.empty_dir.get_or_insert_default().size_limit = size_limit.map(Quantity);
+    volume
+}
+
+/// A generic ephemeral volume without a name. Kubernetes deletes its PVC with the pod.
+#[must_use]
+pub fn ephemeral(size: String, class: Option<String>) -> Volume {
+    let mut volume = Volume::default();
+    let template = &mut volume.ephemeral.get_or_insert_default().volume_claim_template;
+    template.get_or_insert_default().spec = claim(size, class);
+    volume
+}
+
+fn claim(size: String, storage_class_name: Option<String>) -> PersistentVolumeClaimSpec {
+    PersistentVolumeClaimSpec {
+        access_modes: Some(vec!["ReadWriteOnce".into()]),
+        storage_class_name,
+        resources: Some(VolumeResourceRequirements {
+            requests: Some([("storage".into(), Quantity(size))].into()),
+            limits: None,
+        }),
+        ..PersistentVolumeClaimSpec::default()
+    }
+}
+
+fn pvc_size(cache: &MoverCache) -> String {
+    cache.capacity.clone().unwrap_or_else(|| {
+        let sizes = sizes(cache);
+        let hard = u64::from(sizes.contents[1]) + u64::from(sizes.metadata[1]);
+        format!("{}Mi", (hard * 100).div_ceil(USABLE_PERCENT))
+    })
+}
+
+fn pvc_spec(cache: &MoverCache) -> PersistentVolumeClaimSpec {
+    claim(pvc_size(cache), cache.storage_class_name.clone())
+}
+
+/// The name of the persistent cache PVC, if the mover uses one. A cache cannot be reused with another repository,
+/// user or volume spec, so each combination gets its own PVC.
+fn pvc_name(mover: &Mover) -> Option<String> {
+    let cache = mover.cache().filter(|c| c.mode == Some(CacheMode::Persistent))?;
+    let owner = mover.cache_owner.as_ref()?;
+    let inputs = json!([
+        owner.uid,
+        mover.repository.unique_id(),
+        mover.settings.user(),
+        mover.privileged,
+        // The sources of a policy are backed up concurrently, possibly on different nodes.
+        mover.sources.first().map(|(_, mount_path)| mount_path),
+        pvc_spec(cache),
+    ]);
+    let hash = short_hash(&inputs.to_string());
+    Some(job_name(&format!(
+        "{}{}-{hash}",
+        names::CACHE_PREFIX,
+        owner.key.name
+    )))
+}
+
+/// Returns the mover's persistent cache PVC, or else an ephemeral volume.
+pub(crate) fn pod_volume(mover: &Mover, cache: &MoverCache) -> Volume {
+    pvc_name(mover).map_or_else(|| volume(cache), |name| crate::jobs::pod::pvc(&name, None))
+}
+
+/// Creates the persistent cache PVC if the mover needs one. It is garbage-collected with its owner. While the
+/// PVC is terminating, which lasts as long as an old pod refers to it, `template` gets an ephemeral cache instead.
+pub(crate) async fn ensure_pvc(
+    ctx: &Context,
+    mover: &Mover,
+    template: &mut PodTemplateSpec,
+) -> Result<(), StartError> {
+    let (Some(name), Some(cache), Some(owner)) = (pvc_name(mover), mover.cache(), &mover.cache_owner) else {
+        return Ok(());
+    };
+    let api = ctx.api::<PersistentVolumeClaim>(&owner.key.namespace);
+    let cause = match find(&api, &name).await? {
+        Some(pvc) if pvc.metadata.deletion_timestamp.is_none() => return Ok(()),
+        Some(_) => {
+            let volumes = template
+                .spec
+                .get_or_insert_default()
+                .volumes
+                .get_or_insert_default();
+            if let Some(persistent) = volumes.iter_mut().find(|volume| volume.name == VOLUME) {
+                *persistent = Volume {
+                    name: VOLUME.to_owned(),
+                    ..volume(cache)
+                };
+            }
+            return Ok(());
+        }
+        None => {
+            let mut metadata = managed_metadata(&owner.key.namespace, &name);
+            metadata.owner_references = Some(vec![owner.reference()]);
+            let pvc = PersistentVolumeClaim {
+                metadata,
+                spec: Some(pvc_spec(cache)),
+                status: None,
+            };
+            match ctx.writer.create(&api, &pvc).await {
+                Ok(_) | Err(WriteError::Conflict) => return Ok(()),
+                Err(error) => match Error::from(error) {
+                    error if error.is_rejection() => error.to_string(),
+                    error => return Err(error.into()),
+                },
+            }
+        }
+    };
+    Err(blocked(
+        Reason::ApiRequestRejected,
+        format!("Cannot create the cache PVC {name}: {cause}"),
+    ))
+}
+
+/// Deletes the Job and its persistent cache if the cache is on a node where the pod cannot run, for example because the
+/// node is drained or the source has moved. Returns whether it did.
+pub(crate) async fn discard_if_unreachable(ctx: &Context, job: &MoverJob) -> Result<bool, Error> {
+    // The scheduler has no structured cause. It reports this one only for a node that suits the pod otherwise.
+    let is_conflict = matches!(&job.output, Output::Missing(NoResult::Pending(cause))
+        if cause.contains("PersistentVolume's node affinity"));
+    if !is_conflict {
+        return Ok(false);
+    }
+    let pods = crate::jobs::driver::output::pods(&ctx.client, &job.job).await?;
+    let name = pods
+        .into_iter()
+        .flat_map(|pod| pod.spec.and_then(|spec| spec.volumes).unwrap_or_default())
+        .filter(|volume| volume.name == VOLUME)
+        .find_map(|volume| Some(volume.persistent_volume_claim?.claim_name));
+    let Some(name) = name else {
+        return Ok(false);
+    };
+    let api = ctx.api::<PersistentVolumeClaim>(&job.job.key().namespace);
+    // A new PVC gets this annotation only once a pod fits on a node, so the next Job cannot be replaced in turn.
+    let is_placed = |pvc: &PersistentVolumeClaim| pvc.annotations().contains_key(SELECTED_NODE);
+    let Some(pvc) = find(&api, &name).await?.filter(is_placed) else {
+        return Ok(false);
+    };
+    tracing::info!(job = %job.job.key(), pvc = %name, "discarding a cache that keeps the pod from being scheduled");
+    // The Job goes first, because its pod would wait forever for a deleted PVC.
+    crate::jobs::delete(ctx, &job.job, PropagationPolicy::Foreground).await?;
+    let uid = pvc.uid().unwrap_or_default();
+    ctx.writer
+        .delete(&api, &name, &uid, None, PropagationPolicy::Background)
+        .await?;
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::Value;
+
+    fn read(cache: Value) -> MoverCache {
+        serde_json::from_value(cache).unwrap()
+    }
+
+    #[test]
+    fn cache_limits_follow_the_spec_and_fit_the_volume() {
+        for (spec, contents, metadata) in [
+            (json!({}), [128, 256], [512, 1024]),
+            (json!({ "contentCacheSizeMb": 512 }), [512, 1024], [512, 1024]),
+            (json!({ "metadataCacheSizeMb": 1024 }), [128, 256], [1024, 2048]),
+            (json!({ "capacity": "100Gi" }), [128, 256], [512, 1024]),
+            (json!({ "capacity": "1Gi" }), [128, 184], [512, 736]),
+            (
+                json!({ "capacity": "200Mi", "contentCacheSizeMb": 512 }),
+                [90, 90],
+                [90, 90],
+            ),
+            (json!({ "capacity": "1" }), [1, 1], [1, 1]),
+        ] {
+            let sizes = sizes(&read(spec.clone()));
+            assert_eq!((sizes.contents, sizes.metadata), (contents, metadata), "{spec}");
+        }
+    }
+
+    #[test]
+    fn storage_class_selects_an_ephemeral_volume() {
+        let volume = |cache: &MoverCache| json!(volume(cache));
+        assert_eq!(volume(&read(json!({})))["emptyDir"], json!({}));
+        let limited = volume(&read(json!({ "capacity": "2Gi" })));
+        assert_eq!(limited["emptyDir"], json!({ "sizeLimit": "2Gi" }));
+        for (spec, size) in [
+            (json!({ "storageClassName": "fast" }), "1423Mi"),
+            (json!({ "storageClassName": "fast", "capacity": "2Gi" }), "2Gi"),
+        ] {
+            let ephemeral = volume(&read(spec));
+            let claim = &ephemeral["ephemeral"]["volumeClaimTemplate"]["spec"];
+            assert_eq!(claim["storageClassName"], "fast");
+            assert_eq!(claim["resources"]["requests"]["storage"], size);
+        }
+    }
+}

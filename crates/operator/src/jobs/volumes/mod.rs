@@ -1,0 +1,7 @@
+//! Prepares and releases the volumes that a Job reads, writes or uses as a cache.
+
+pub mod block;
+pub(super) mod cache_volume;
+pub(super) mod source;
+pub(super) mod staging;
+pub(super) mod terminating_pvcs;

@@ -1,0 +1,209 @@
+//! Makes the volume to back up available to the backup Job, and releases it afterwards.
+//!
+//! Every step is idempotent, because a reconcile can be interrupted at any point.
+
+use super::staging::{self, CsiCopy};
+use crate::cache::keys::ObjectKey;
+use crate::cache::views::{JobView, SnapshotView};
+use crate::context::{Context, Error};
+use crate::jobs::credentials::prerequisites::require_pvc;
+use crate::jobs::operation::DEFAULT_STARTUP_SECONDS;
+use crate::jobs::pod::colocation;
+use crate::jobs::{Mover, Owner, StartError, Workloads, blocked};
+use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
+use holdfast_api::restore::{Restore, RestorePhase};
+use holdfast_api::snapshot::Staged;
+use holdfast_core::reasons::Reason;
+use holdfast_protocol::SOURCE_DIR;
+use holdfast_protocol::metadata::SourceVolume;
+use holdfast_runtime::read;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+
+/// How a backup reads its data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Source {
+    /// Mounts the workload's own PVC read-only.
+    Direct(String),
+    /// Mounts a temporary copy, by default read-only, which keeps the kubelet from changing groups and modes.
+    Copy(CsiCopy),
+}
+
+impl Source {
+    /// The source that a valid policy specifies.
+    #[must_use]
+    pub fn from_policy(policy: &SnapshotPolicySpec) -> Self {
+        let pvc = policy.sources.first().and_then(|source| source.pvc.as_ref());
+        let pvc = pvc.map(|pvc| pvc.name.clone()).unwrap_or_default();
+        if policy.copy_method == CopyMethod::Direct {
+            return Self::Direct(pvc);
+        }
+        Self::Copy(CsiCopy {
+            pvc,
+            method: policy.copy_method,
+            snapshot_class: policy.volume_snapshot_class_name.clone(),
+            options: policy.staging.clone().unwrap_or_default(),
+            read_only: policy.sources.first().is_none_or(|source| source.read_only),
+        })
+    }
+
+    /// The value of `status.staged`, which must be recorded before [`Source::prepare`] is called.
+    #[must_use]
+    pub fn staged(&self, owner: &Owner) -> Option<Staged> {
+        let Self::Copy(copy) = self else {
+            return None;
+        };
+        Some(Staged {
+            volume_snapshot_name: (copy.method != CopyMethod::Clone).then(|| staging::name(owner)),
+            pvc_name: Some(staging::name(owner)),
+        })
+    }
+
+    /// The name of the workload's PVC.
+    #[must_use]
+    pub fn pvc(&self) -> &str {
+        let (Self::Direct(pvc) | Self::Copy(CsiCopy { pvc, .. })) = self;
+        pvc
+    }
+
+    /// The directory where the mover finds the data.
+    #[must_use]
+    pub fn mount_path(&self) -> String {
+        format!("{SOURCE_DIR}/{}", self.pvc())
+    }
+
+    /// Checks that the Snapshot's source exists and is not waiting for a restore, without changing anything.
+    pub async fn check(&self, ctx: &Context, snapshot: &ObjectKey) -> Result<(), StartError> {
+        let namespace = &snapshot.namespace;
+        let restores = ctx.cache.restores_in(namespace);
+        if let Some(restore) = restores
+            .iter()
+            .find(|restore| is_ahead(restore, self.pvc(), &snapshot.name))
+        {
+            let message = format!(
+                "Waiting for Restore {} to finish writing to PVC {}.",
+                restore.name_any(),
+                self.pvc()
+            );
+            return Err(blocked(Reason::WaitingForRestore, message));
+        }
+        require_pvc(ctx, namespace, self.pvc(), Reason::SourcePvcMissing).await?;
+        if let Self::Copy(copy) = self {
+            copy.inspect(ctx, namespace).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the PVC exists and that the cluster can copy it, without changing anything.
+    pub async fn check_volume(&self, ctx: &Context, namespace: &str) -> Result<(), StartError> {
+        let name = self.pvc();
+        let pvc = read::find(&ctx.api::<PersistentVolumeClaim>(namespace), name).await?;
+        let Some(pvc) = pvc.filter(|pvc| pvc.metadata.deletion_timestamp.is_none()) else {
+            let message = format!(
+                "PVC {name} does not exist, so it cannot be backed up. Create it, or correct spec.sources."
+            );
+            return Err(blocked(Reason::SourcePvcMissing, message));
+        };
+        let Self::Copy(copy) = self else { return Ok(()) };
+        if pvc.spec.is_none_or(|spec| spec.volume_name.is_none()) {
+            let message = format!("PVC {name} has no volume yet. Backups wait until the PVC is bound.");
+            return Err(blocked(Reason::WaitingForVolume, message));
+        }
+        copy.inspect(ctx, namespace).await.map(drop)
+    }
+
+    /// The settings of the workload's PVC, which a restore gives to a new PVC.
+    pub async fn volume(&self, ctx: &Context, namespace: &str) -> Result<Option<SourceVolume>, Error> {
+        let pvc = read::find(&ctx.api::<PersistentVolumeClaim>(namespace), self.pvc()).await?;
+        Ok(pvc.and_then(|pvc| pvc.spec).map(|spec| SourceVolume {
+            storage_class_name: spec.storage_class_name,
+            capacity: spec
+                .resources
+                .and_then(|resources| Some(resources.requests?.remove("storage")?.0)),
+            access_modes: spec.access_modes.unwrap_or_default(),
+            volume_mode: spec.volume_mode,
+        }))
+    }
+
+    /// Creates the copy, if any, and adds the volume and its scheduling constraints to the mover.
+    pub async fn prepare(
+        &self,
+        ctx: &Context,
+        workloads: &Workloads,
+        mover: &mut Mover,
+    ) -> Result<(), StartError> {
+        if mover.central.is_some() {
+            return Box::pin(crate::jobs::central::source::prepare(ctx, self, workloads, mover)).await;
+        }
+        let pvc = match self {
+            Self::Direct(pvc) => {
+                colocation::colocate(&ctx.client, workloads, mover, pvc).await?;
+                pvc.clone()
+            }
+            Self::Copy(copy) => {
+                copy.stage(ctx, &mover.owner).await?;
+                colocation::follow_pvc(&ctx.client, workloads, mover, &copy.pvc).await?;
+                // The pod also waits for the PVC to be provisioned.
+                let extra = copy.timeout().map_or(i64::MAX, |timeout| timeout.as_secs());
+                let seconds = mover.startup_seconds.unwrap_or(DEFAULT_STARTUP_SECONDS);
+                mover.startup_seconds = Some(seconds.saturating_add(extra));
+                mover.fs_group_changes_sources = !copy.read_only;
+                staging::name(&mover.owner)
+            }
+        };
+        mover.sources.push((pvc, self.mount_path()));
+        Ok(())
+    }
+
+    /// Whether a pending Job can no longer mount the Snapshot's source and has to be re-created.
+    pub async fn has_moved(ctx: &Context, view: &SnapshotView, job: &JobView) -> Result<bool, Error> {
+        match view
+            .status
+            .as_ref()
+            .and_then(|s| s.resolved.as_ref()?.sources.first())
+        {
+            Some(source) => Ok(colocation::is_misplaced(&ctx.client, job, &source.pvc).await?),
+            None => Ok(false),
+        }
+    }
+
+    /// Whether the Snapshot may have a temporary copy.
+    #[must_use]
+    pub fn is_staged(view: &SnapshotView) -> bool {
+        view.status.as_ref().is_some_and(|status| status.staged.is_some())
+    }
+
+    /// Whether the Snapshot reads from a VolumeSnapshot, which may not exist yet.
+    #[must_use]
+    pub fn uses_volume_snapshot(view: &SnapshotView) -> bool {
+        let staged = view.status.as_ref().and_then(|status| status.staged.as_ref());
+        staged.is_some_and(|staged| staged.volume_snapshot_name.is_some())
+    }
+
+    /// Whether the VolumeSnapshot has been taken, so that later writes to the source cannot reach the backup.
+    pub async fn is_volume_snapshot_taken(ctx: &Context, view: &SnapshotView) -> Result<bool, Error> {
+        Ok(Self::uses_volume_snapshot(view) && staging::is_taken(ctx, &Owner::of(view)).await?)
+    }
+
+    /// Deletes the objects that [`Source::prepare`] created, even if the policy has changed since.
+    pub async fn cleanup(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
+        if Self::is_staged(view) {
+            staging::cleanup(ctx, &Owner::of(view)).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether the Restore has yet to write to `pvc`, and is not itself waiting for the Snapshot. A populator's PVC cannot
+/// be read before it is populated.
+fn is_ahead(restore: &Restore, pvc: &str, snapshot: &str) -> bool {
+    let source = &restore.spec.source;
+    let target = &restore.spec.target;
+    let is_target =
+        target.pvc.iter().any(|new| new.name == pvc) || target.pvc_ref.iter().any(|old| old.name == pvc);
+    let is_unfinished = match restore.status.as_ref().and_then(|status| status.phase) {
+        None | Some(RestorePhase::Pending | RestorePhase::Resolving | RestorePhase::Restoring) => true,
+        Some(RestorePhase::Completed | RestorePhase::Failed | RestorePhase::Unknown) => false,
+    };
+    is_target && is_unfinished && source.snapshot_ref.iter().all(|wanted| wanted.name != snapshot)
+}

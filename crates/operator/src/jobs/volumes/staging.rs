@@ -1,0 +1,388 @@
+//! Creates the temporary PVC that a backup reads instead of the live volume, from a CSI VolumeSnapshot or clone.
+//!
+//! The objects are named after the Snapshot's UID and owned by it, so a restarted operator finds them and the garbage
+//! collector deletes them at the latest. Objects with another owner are never used or deleted.
+
+use crate::context::{Context, Error};
+use crate::jobs::{Owner, StartError, blocked, managed_metadata};
+use holdfast_api::names;
+use holdfast_api::policy::{CopyMethod, Staging};
+use holdfast_core::reasons::Reason;
+use holdfast_runtime::read::{find, list};
+use holdfast_runtime::write::ignore_gone;
+use jiff::SignedDuration;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
+use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams, PropagationPolicy};
+use serde_json::{Value, json};
+
+const GROUP: &str = "snapshot.storage.k8s.io";
+const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
+const DEFAULT_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
+
+/// A policy's settings for copying a PVC.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CsiCopy {
+    pub(crate) pvc: String,
+    pub(crate) method: CopyMethod,
+    pub(crate) snapshot_class: Option<String>,
+    pub(crate) options: Staging,
+    pub(crate) read_only: bool,
+}
+
+/// The name of both the VolumeSnapshot and the temporary PVC.
+pub fn name(owner: &Owner) -> String {
+    format!("{}{}", names::STAGE_PREFIX, owner.uid)
+}
+
+pub(crate) fn snapshot_resource(kind: &str, plural: &str) -> ApiResource {
+    ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(GROUP, "v1", kind), plural)
+}
+
+pub(crate) fn volume_snapshots() -> ApiResource {
+    snapshot_resource("VolumeSnapshot", "volumesnapshots")
+}
+
+pub(crate) fn contents(ctx: &Context) -> Api<DynamicObject> {
+    let resource = snapshot_resource("VolumeSnapshotContent", "volumesnapshotcontents");
+    Api::all_with(ctx.client.clone(), &resource)
+}
+
+pub(crate) fn pvcs() -> ApiResource {
+    ApiResource::erase::<PersistentVolumeClaim>(&())
+}
+
+pub(crate) fn api(ctx: &Context, namespace: &str, resource: &ApiResource) -> Api<DynamicObject> {
+    Api::namespaced_with(ctx.client.clone(), namespace, resource)
+}
+
+fn is_owned(object: &DynamicObject, owner: &Owner) -> bool {
+    object.owner_references().iter().any(|o| o.uid == owner.uid)
+}
+
+impl CsiCopy {
+    /// `staging.timeout`; `None` means unlimited.
+    pub(crate) fn timeout(&self) -> Option<SignedDuration> {
+        match &self.options.timeout {
+            Some(text) => holdfast_api::shared::duration(text).filter(|timeout| !timeout.is_zero()),
+            None => Some(DEFAULT_TIMEOUT),
+        }
+    }
+
+    fn unsupported(&self, cause: &str) -> StartError {
+        let pvc = &self.pvc;
+        let method = self.method;
+        let message = format!(
+            "Cannot back up PVC {pvc} with copyMethod {method:?}: {cause}. To read the live volume \
+             instead, set copyMethod: Direct in the SnapshotPolicy."
+        );
+        blocked(Reason::StagingFailed, message)
+    }
+
+    /// Checks that the cluster can copy the PVC. Returns the PVC and, unless it is cloned, the VolumeSnapshotClass.
+    pub(crate) async fn inspect(
+        &self,
+        ctx: &Context,
+        namespace: &str,
+    ) -> Result<(Value, Option<String>), StartError> {
+        let source = api(ctx, namespace, &pvcs()).get(&self.pvc).await?.data;
+        let Some(volume) = source["spec"]["volumeName"].as_str() else {
+            return Err(self.unsupported("the PVC is not bound yet"));
+        };
+        let volume = find(&Api::<PersistentVolume>::all(ctx.client.clone()), volume).await?;
+        let Some(driver) = volume.and_then(|v| v.spec?.csi).map(|csi| csi.driver) else {
+            return Err(self.unsupported("its volume is not provided by a CSI driver"));
+        };
+        let class = self.options.storage_class_name.as_deref();
+        let Some(class) = class
+            .or(source["spec"]["storageClassName"].as_str())
+            .filter(|name| !name.is_empty())
+        else {
+            return Err(self.unsupported("it has no StorageClass and staging.storageClassName is not set"));
+        };
+        let found = find(&Api::<StorageClass>::all(ctx.client.clone()), class).await?;
+        if found.is_none_or(|found| found.provisioner != driver) {
+            let message = format!(
+                "StorageClass {class} does not exist or does not use CSI driver {driver}, which \
+                 provides the source volume. Set staging.storageClassName in the SnapshotPolicy to a class \
+                 of that driver."
+            );
+            return Err(blocked(Reason::StagedClassMismatch, message));
+        }
+        if self.method == CopyMethod::Clone {
+            return Ok((source, None));
+        }
+        Ok((source, Some(self.choose_snapshot_class(ctx, &driver).await?)))
+    }
+
+    /// The configured class, else the driver's only class, else its default class.
+    async fn choose_snapshot_class(&self, ctx: &Context, driver: &str) -> Result<String, StartError> {
+        let resource = snapshot_resource("VolumeSnapshotClass", "volumesnapshotclasses");
+        let api = Api::<DynamicObject>::all_with(ctx.client.clone(), &resource);
+        let mut classes = match list(&api, &ListParams::default()).await {
+            Err(kube::Error::Api(status)) if status.code == 404 => {
+                return Err(self.unsupported("the VolumeSnapshot CRDs are not installed"));
+            }
+            other => other?,
+        };
+        classes.retain(|class| class.data["driver"] == driver);
+        if let Some(name) = &self.snapshot_class {
+            classes.retain(|class| class.name_any() == *name);
+        } else if classes.len() > 1 {
+            classes.retain(|class| {
+                class
+                    .annotations()
+                    .get(DEFAULT_CLASS)
+                    .is_some_and(|v| v == "true")
+            });
+        }
+        let problem = match (classes.as_slice(), &self.snapshot_class) {
+            ([class], _) => return Ok(class.name_any()),
+            (_, Some(name)) => format!("no VolumeSnapshotClass {name}"),
+            (_, None) => "no single default VolumeSnapshotClass; set volumeSnapshotClassName".to_owned(),
+        };
+        Err(self.unsupported(&format!("CSI driver {driver} has {problem}")))
+    }
+
+    /// Creates the temporary PVC. It may be unbound, because its StorageClass can wait for the backup pod.
+    pub(crate) async fn stage(&self, ctx: &Context, owner: &Owner) -> Result<(), StartError> {
+        let spec = self.claim_spec(ctx, owner).await?;
+        ensure(ctx, owner, &pvcs(), spec).await.map(drop)
+    }
+
+    /// Takes the VolumeSnapshot, if any, and returns the spec of the temporary PVC.
+    pub(crate) async fn claim_spec(&self, ctx: &Context, owner: &Owner) -> Result<Value, StartError> {
+        let (source, snapshot_class) = self.inspect(ctx, &owner.key.namespace).await?;
+        let mut spec = json!({
+            "accessModes": source["spec"]["accessModes"],
+            "storageClassName": source["spec"]["storageClassName"],
+            "dataSource": { "kind": "PersistentVolumeClaim", "name": self.pvc },
+        });
+        if source["spec"]["volumeMode"] == "Block" {
+            spec["volumeMode"] = json!("Block");
+        }
+        let mut restore_size = Value::Null;
+        if let Some(class) = snapshot_class {
+            restore_size = self.take_snapshot(ctx, owner, &class).await?;
+            spec["dataSource"] = json!({ "apiGroup": GROUP, "kind": "VolumeSnapshot", "name": name(owner) });
+        }
+        // A PVC smaller than its data source never binds, and a volume can be larger than its PVC requested.
+        let sizes = [
+            &restore_size,
+            &source["status"]["capacity"]["storage"],
+            &source["spec"]["resources"]["requests"]["storage"],
+        ];
+        let size = sizes
+            .into_iter()
+            .filter_map(Value::as_str)
+            .find(|size| *size != "0");
+        spec["resources"] = json!({ "requests": { "storage": size } });
+        let Staging {
+            storage_class_name,
+            access_modes,
+            timeout: _, // Read by `Self::timeout`.
+        } = &self.options;
+        if let Some(class) = storage_class_name {
+            spec["storageClassName"] = json!(class);
+        }
+        if !access_modes.is_empty() {
+            spec["accessModes"] = json!(access_modes);
+        }
+        Ok(spec)
+    }
+
+    /// Blocks until the VolumeSnapshot is ready, then returns its `restoreSize`.
+    async fn take_snapshot(&self, ctx: &Context, owner: &Owner, class: &str) -> Result<Value, StartError> {
+        let source = json!({ "persistentVolumeClaimName": self.pvc });
+        let spec = json!({ "source": source, "volumeSnapshotClassName": class });
+        let snapshot = ensure(ctx, owner, &volume_snapshots(), spec).await?;
+        let name = snapshot.name_any();
+        let status = &snapshot.data["status"];
+        if status["readyToUse"] == true {
+            // Now, because the garbage collector deletes the VolumeSnapshot if the Snapshot is deleted.
+            stop_retaining_content_of(ctx, &snapshot).await?;
+            return Ok(status["restoreSize"].clone());
+        }
+        // The snapshot controller retries after errors, so only the timeout is final.
+        let error = status["error"]["message"].as_str();
+        let error = error
+            .map(|text| format!(" Last error: {text}"))
+            .unwrap_or_default();
+        if let (Some(timeout), Some(created)) = (self.timeout(), snapshot.creation_timestamp())
+            && ctx.clock.now().duration_since(created.0) > timeout
+        {
+            let message = format!(
+                "VolumeSnapshot {name} was not ready within {timeout:#}. Check the CSI snapshot \
+                 controller and driver, raise staging.timeout, or set copyMethod: Direct.{error}"
+            );
+            return Err(blocked(Reason::StagingTimedOut, message));
+        }
+        let message = format!("Waiting for VolumeSnapshot {name} to become ready.{error}");
+        Err(blocked(Reason::WaitingForVolumeSnapshot, message))
+    }
+}
+
+/// Returns the owner's object of this kind, creating it if necessary.
+async fn ensure(
+    ctx: &Context,
+    owner: &Owner,
+    resource: &ApiResource,
+    spec: Value,
+) -> Result<DynamicObject, StartError> {
+    let api = api(ctx, &owner.key.namespace, resource);
+    let name = name(owner);
+    let cause = match find(&api, &name).await? {
+        Some(old) if !is_owned(&old, owner) => "an unrelated object has that name. Delete it.".to_owned(),
+        Some(old) if old.metadata.deletion_timestamp.is_some() => {
+            "the copy from an earlier attempt is still being deleted.".to_owned()
+        }
+        Some(old) => return Ok(old),
+        None => {
+            let mut object = DynamicObject::new(&name, resource).data(json!({ "spec": spec }));
+            object.metadata = managed_metadata(&owner.key.namespace, &name);
+            object.owner_references_mut().push(owner.reference());
+            match ctx.writer.create(&api, &object).await.map_err(Error::from) {
+                Err(error) if error.is_rejection() => error.to_string(),
+                created => return Ok(created?),
+            }
+        }
+    };
+    let message = format!("Cannot create {} {name}: {cause}", resource.kind);
+    Err(blocked(Reason::StagingFailed, message))
+}
+
+/// Whether the driver has fixed the point in time of the owner's VolumeSnapshot. It may still be uploading data.
+pub(crate) async fn is_taken(ctx: &Context, owner: &Owner) -> Result<bool, Error> {
+    let found = find(&api(ctx, &owner.key.namespace, &volume_snapshots()), &name(owner)).await?;
+    Ok(found.is_some_and(|snapshot| {
+        let status = &snapshot.data["status"];
+        is_owned(&snapshot, owner)
+            && snapshot.metadata.deletion_timestamp.is_none()
+            && (status["readyToUse"] == true || status["creationTime"].is_string())
+    }))
+}
+
+/// Deletes the temporary PVC and then the VolumeSnapshot, whose deletion a pending PVC would block.
+pub async fn cleanup(ctx: &Context, owner: &Owner) -> Result<(), Error> {
+    for resource in [pvcs(), volume_snapshots()] {
+        let api = api(ctx, &owner.key.namespace, &resource);
+        let name = name(owner);
+        let Some(object) = find(&api, &name).await?.filter(|o| is_owned(o, owner)) else {
+            continue;
+        };
+        let volumes = Api::<PersistentVolume>::all(ctx.client.clone());
+        if let Some(volume) = object.data["spec"]["volumeName"].as_str()
+            && let Some(volume) = find(&volumes, volume).await?
+        {
+            stop_retaining(ctx, &volume).await?;
+        }
+        stop_retaining_content_of(ctx, &object).await?;
+        if object.metadata.deletion_timestamp.is_none() {
+            let uid = object.uid().unwrap_or_default();
+            ctx.writer
+                .delete(&api, &name, &uid, None, PropagationPolicy::Background)
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Reclaims the retained PersistentVolumes and VolumeSnapshotContents of temporary copies that were garbage-collected,
+/// or deleted during provisioning, and the volumes that a populator never handed over.
+pub async fn reclaim_staged_volumes(ctx: &Context) -> Result<(), Error> {
+    let volumes = Api::<PersistentVolume>::all(ctx.client.clone());
+    for volume in list(&volumes, &ListParams::default()).await? {
+        stop_retaining(ctx, &volume).await?;
+    }
+    let all = match list(&contents(ctx), &ListParams::default()).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => return Ok(()),
+        other => other?,
+    };
+    for content in all {
+        let Some((namespace, name, uid)) = temporary_snapshot_of(&content) else {
+            continue;
+        };
+        stop_retaining_content(ctx, &content).await?;
+        let snapshots = api(ctx, namespace, &volume_snapshots());
+        let snapshot = find(&snapshots, name).await?;
+        // `kubectl delete --cascade=orphan` leaves a VolumeSnapshot that no quota covers and the tenant may not delete.
+        let is_orphaned = |snapshot: &DynamicObject| {
+            snapshot.uid().as_deref() == Some(uid)
+                && snapshot.labels().get(names::MANAGED_BY_LABEL).map(String::as_str)
+                    == Some(names::MANAGED_BY)
+                && snapshot.owner_references().is_empty()
+                && snapshot.metadata.deletion_timestamp.is_none()
+        };
+        if snapshot.as_ref().is_some_and(is_orphaned) {
+            ctx.writer
+                .delete(&snapshots, name, uid, None, PropagationPolicy::Background)
+                .await?;
+        }
+        if snapshot.is_none_or(|snapshot| snapshot.uid().as_deref() != Some(uid)) {
+            let name = content.name_any();
+            let uid = content.uid().unwrap_or_default();
+            ctx.writer
+                .delete(&contents(ctx), &name, &uid, None, PropagationPolicy::Background)
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Namespace, name and UID of the temporary VolumeSnapshot that a VolumeSnapshotContent was provisioned for. Such a
+/// content is named after that UID, unlike an existing content that a look-alike VolumeSnapshot was bound to.
+fn temporary_snapshot_of(content: &DynamicObject) -> Option<(&str, &str, &str)> {
+    let field = |key: &str| content.data["spec"]["volumeSnapshotRef"][key].as_str();
+    let namespace = field("namespace")?;
+    let name = field("name")?;
+    let uid = field("uid")?;
+    let temporary =
+        name.starts_with(names::STAGE_PREFIX) && content.name_any() == format!("snapcontent-{uid}");
+    temporary.then_some((namespace, name, uid))
+}
+
+async fn stop_retaining_content_of(ctx: &Context, snapshot: &DynamicObject) -> Result<(), Error> {
+    if let Some(name) = snapshot.data["status"]["boundVolumeSnapshotContentName"].as_str()
+        && let Some(content) = find(&contents(ctx), name).await?
+    {
+        stop_retaining_content(ctx, &content).await?;
+    }
+    Ok(())
+}
+
+/// Changes the deletion policy of a temporary VolumeSnapshotContent from Retain to Delete.
+async fn stop_retaining_content(ctx: &Context, content: &DynamicObject) -> Result<(), Error> {
+    if temporary_snapshot_of(content).is_some() && content.data["spec"]["deletionPolicy"] == "Retain" {
+        let name = content.name_any();
+        let version = content.resource_version().unwrap_or_default();
+        let patch = json!({ "spec": { "deletionPolicy": "Delete" } });
+        ignore_gone(ctx.writer.patch(&contents(ctx), &name, &version, patch).await)?;
+    }
+    Ok(())
+}
+
+/// Changes the reclaim policy from Retain to Delete if the volume was provisioned for a temporary PVC. Such a volume
+/// is named after the PVC's UID, so a tenant cannot get an existing volume deleted by binding a look-alike PVC to it.
+pub(crate) async fn stop_retaining(ctx: &Context, volume: &PersistentVolume) -> Result<(), Error> {
+    let name = volume.name_any();
+    let spec = volume.spec.clone().unwrap_or_default();
+    let pvc = spec.claim_ref.unwrap_or_default();
+    // A populator's volume keeps its policy while it can still be rebound to the target PVC.
+    let is_released = volume
+        .status
+        .iter()
+        .any(|status| status.phase.as_deref() == Some("Released"));
+    let is_temporary = |pvc: String| {
+        pvc.starts_with(names::STAGE_PREFIX) || (is_released && pvc.starts_with(names::PRIME_PREFIX))
+    };
+    let temporary =
+        pvc.name.is_some_and(is_temporary) && pvc.uid.is_some_and(|uid| name.ends_with(&format!("-{uid}")));
+    if temporary && spec.persistent_volume_reclaim_policy.as_deref() == Some("Retain") {
+        let api = Api::<PersistentVolume>::all(ctx.client.clone());
+        let version = volume.resource_version().unwrap_or_default();
+        let patch = json!({ "spec": { "persistentVolumeReclaimPolicy": "Delete" } });
+        ignore_gone(ctx.writer.patch(&api, &name, &version, patch).await)?;
+    }
+    Ok(())
+}

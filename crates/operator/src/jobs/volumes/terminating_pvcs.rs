@@ -1,0 +1,80 @@
+//! Deletes the finished Jobs that keep a deleted PVC in `Terminating`.
+//!
+//! Kubernetes keeps a PVC until every pod that mounted it is deleted, and finished Jobs stay for their logs. Only a Job
+//! with a TTL is deleted, because the TTL shows that its result is recorded. The deletion of a populator's temporary PVC
+//! also reclaims its volume, so that retries cannot pile up retained volumes between two garbage collections.
+
+use crate::context::{Context, Error};
+use crate::jobs::pod::application::volumes_of;
+use holdfast_api::names;
+use holdfast_runtime::read;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt as _;
+use kube::api::{ListParams, PropagationPolicy};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// How often the terminating PVCs are checked, because a Job can finish after the deletion.
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// Releases the cache's terminating PVCs periodically, until `end` is cancelled.
+pub async fn release_terminating_pvcs(ctx: Arc<Context>, end: CancellationToken) {
+    // The count at the last two passes. A deletion gets two, because the first can come before the volume is released.
+    let mut counts = [0, 0];
+    while end
+        .run_until_cancelled(tokio::time::sleep(INTERVAL))
+        .await
+        .is_some()
+    {
+        if !ctx.leadership.is_leader() || ctx.foreign.alive().is_some() {
+            continue;
+        }
+        if let Err(error) = release_pvcs(&ctx).await {
+            tracing::warn!(%error, "cannot delete the finished Jobs of terminating PVCs; retrying");
+        }
+        let deleted = ctx.cache.deleted_prime_pvcs();
+        if deleted != counts[0]
+            && let Err(error) = crate::jobs::reclaim_staged_volumes(&ctx).await
+        {
+            tracing::warn!(%error, "cannot reclaim the volumes of temporary PVCs");
+        }
+        counts = [counts[1], deleted];
+    }
+}
+
+/// Deletes the Jobs with a recorded result whose pods mount a terminating PVC, such as the temporary copy of a backup.
+pub async fn release_pvcs(ctx: &Context) -> Result<(), Error> {
+    let pvcs = ctx.cache.terminating_pvcs();
+    if pvcs.is_empty() {
+        return Ok(());
+    }
+    let namespaces: BTreeSet<&str> = pvcs.iter().map(|pvc| pvc.namespace.as_str()).collect();
+    let finished = ctx.cache.jobs(|job| {
+        job.spec.ttl_seconds_after_finished.is_some()
+            && job
+                .metadata
+                .namespace
+                .as_deref()
+                .is_some_and(|own| namespaces.contains(own))
+    });
+    for namespace in BTreeSet::from_iter(finished.iter().map(|job| job.key().namespace)) {
+        let movers = ListParams::default().labels(names::OP_LABEL);
+        let pods: Vec<Pod> = read::list(&ctx.api(&namespace), &movers).await?;
+        let blocks = |pod: &&Pod| {
+            let mut local = pvcs.iter().filter(|pvc| pvc.namespace == namespace);
+            local.any(|pvc| {
+                pod.spec
+                    .iter()
+                    .any(|spec| volumes_of(spec, &pvc.name).next().is_some())
+            })
+        };
+        let owners = pods.iter().filter(blocks).flat_map(|pod| pod.owner_references());
+        let owners = BTreeSet::from_iter(owners.map(|owner| owner.uid.as_str()));
+        for job in finished.iter().filter(|job| owners.contains(job.uid())) {
+            crate::jobs::delete(ctx, job, PropagationPolicy::Background).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,88 @@
+//! Exempts a Snapshot from its policy's retention when later backups of the source are much smaller
+//! (`docs/design/retention.md#sources-that-shrink`). The recent sizes are stored in the policy's status.
+
+use super::decide::{Decision, Facts};
+use crate::cache::retention::{counts, ended_at, group};
+use crate::cache::views::SnapshotView;
+use holdfast_api::policy::{BackupSize, SourceSizes};
+use holdfast_core::retention::shrink::{Backup, Exemption, SizeHistory};
+use jiff::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
+
+fn load(stored: &SourceSizes) -> SizeHistory {
+    let backup = |size: &BackupSize| Backup {
+        id: size.id.clone(),
+        ended_at: size.ended_at,
+        bytes: size.bytes.try_into().unwrap_or_default(),
+    };
+    let exemption = |size: &BackupSize| Exemption {
+        backup: backup(size),
+        recovered_at: size.recovered_at,
+    };
+    SizeHistory {
+        recent: stored.recent.iter().map(backup).collect(),
+        exempt: stored.exempt.iter().map(exemption).collect(),
+    }
+}
+
+fn store(source: String, history: SizeHistory) -> SourceSizes {
+    let size = |Backup { id, ended_at, bytes }, recovered_at| BackupSize {
+        id,
+        ended_at,
+        bytes: bytes.try_into().unwrap_or(i64::MAX),
+        recovered_at,
+    };
+    let exempt = history.exempt.into_iter();
+    SourceSizes {
+        source,
+        recent: history
+            .recent
+            .into_iter()
+            .map(|backup| size(backup, None))
+            .collect(),
+        exempt: exempt.map(|e| size(e.backup, e.recovered_at)).collect(),
+    }
+}
+
+/// Updates the sizes in `decision`, and returns the UIDs of the Snapshots that are exempt.
+pub(super) fn exempt(facts: &Facts, decision: &mut Decision, now: Timestamp) -> BTreeSet<String> {
+    let backup = |view: &&SnapshotView| {
+        Some(Backup {
+            id: view.snapshot_id()?.to_owned(),
+            ended_at: ended_at(view, now)?,
+            bytes: view.status.as_ref()?.stats.as_ref()?.size_bytes.try_into().ok()?,
+        })
+    };
+    let mut groups: BTreeMap<String, Vec<&SnapshotView>> = BTreeMap::new();
+    // A safety backup also holds the excluded files, so its size is not comparable.
+    for view in facts
+        .snapshots
+        .iter()
+        .filter(|view| counts(view) && !view.is_safety_backup())
+    {
+        groups
+            .entry(group(view).unwrap_or_default())
+            .or_default()
+            .push(view);
+    }
+    let stored = std::mem::take(&mut decision.sizes);
+    let mut exempt = BTreeMap::new();
+    for (source, mut views) in groups {
+        let known = stored.iter().find(|sizes| sizes.source == source);
+        let mut history = known.map(load).unwrap_or_default();
+        history.update(views.iter().filter_map(backup).collect(), now);
+        views.retain(|view| view.snapshot_id().is_some_and(|id| history.is_exempt(id)));
+        exempt.extend(views.iter().map(|view| (view.key().name, view.uid().to_owned())));
+        if !history.recent.is_empty() {
+            decision.sizes.push(store(source, history));
+        }
+    }
+    let names: Vec<&str> = exempt.keys().map(String::as_str).collect();
+    decision.shrank = (!names.is_empty()).then(|| format!(
+        "A backup was less than a tenth of the size of an earlier one, so retention keeps Snapshot {}. Check \
+         whether the volume lost data. The exemption ends when you delete the Snapshot, or when backups have \
+         been at least half its size for seven days.",
+        names.join(" and ")
+    ));
+    exempt.into_values().collect()
+}
