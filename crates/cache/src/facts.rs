@@ -176,7 +176,7 @@ pub fn batch_member(view: &SnapshotView) -> Option<BatchMember> {
         source: view.source()?,
         start_time: status.timing.as_ref().and_then(|t| t.start_time),
         justified_by: None,
-        seen_here: view.pinned_unique_id().is_some(),
+        seen_here: view.recorded_unique_id().is_some(),
     })
 }
 
@@ -231,7 +231,7 @@ pub fn repository(view: &RepositoryView) -> RepositoryFacts {
 /// The unique ID of the repository that holds the Snapshot's data, if it differs from the queue's.
 #[must_use]
 pub fn other_unique_id<'a>(view: &'a SnapshotView, queue: &QueueKey) -> Option<&'a str> {
-    let recorded = view.pinned_unique_id()?;
+    let recorded = view.recorded_unique_id()?;
     match queue {
         QueueKey::Physical(id) if id != recorded => Some(recorded),
         QueueKey::Physical(_) | QueueKey::Unconnected(_) | QueueKey::Unresolved => None,

@@ -1015,10 +1015,10 @@ impl State {
                 .cloned()
                 .collect(),
         };
-        for pin in &repositories {
+        for repository in &repositories {
             out.extend(
                 self.pending
-                    .get(pin)
+                    .get(repository)
                     .into_iter()
                     .flatten()
                     .filter_map(|k| self.pending_deletion(k)),

@@ -72,7 +72,7 @@ fn terms(view: &SnapshotView) -> [Option<Term<'_>>; TERMS] {
         view.schedule_owner().map(|(uid, _)| Term::Schedule(uid)),
         view.snapshot_id().map(Term::SnapshotId),
         start.map(|at| Term::StartSecond(at.as_second())),
-        Some(Term::UniqueId(view.pinned_unique_id())),
+        Some(Term::UniqueId(view.recorded_unique_id())),
         identity.map(|i| {
             Term::Source([
                 namespace,
@@ -285,7 +285,7 @@ mod tests {
                     .any(|found| found.uid() == view.uid())
             );
         }
-        let queue = QueueKey::Physical(view.pinned_unique_id().unwrap().to_owned());
+        let queue = QueueKey::Physical(view.recorded_unique_id().unwrap().to_owned());
         let recorded = view.status.as_mut().unwrap().snapshot.as_mut().unwrap();
         let old_id = std::mem::replace(&mut recorded.kopia_snapshot_id, "pinned".to_owned());
         set(&cache, &view);

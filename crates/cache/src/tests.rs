@@ -50,7 +50,7 @@ fn schedule(uid: &str) -> Observed {
 
 struct Snap<'a> {
     name: &'a str,
-    pin: Option<&'a str>,
+    repository: Option<&'a str>,
     id: Option<&'a str>,
     deleting: bool,
     origin: &'a str,
@@ -62,7 +62,7 @@ impl Default for Snap<'_> {
     fn default() -> Self {
         Self {
             name: "s",
-            pin: Some("r"),
+            repository: Some("r"),
             id: Some("id"),
             deleting: true,
             origin: "scheduled",
@@ -88,9 +88,9 @@ fn snapshot(s: &Snap<'_>) -> Observed {
     if s.deleting {
         object["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
     }
-    if let Some(pin) = s.pin {
+    if let Some(repository) = s.repository {
         object["status"]["resolved"] =
-            json!({ "repository": { "kind": "Repository", "name": pin, "namespace": "a" } });
+            json!({ "repository": { "kind": "Repository", "name": repository, "namespace": "a" } });
     }
     if let Some(id) = s.id {
         object["status"]["snapshot"] = json!({ "kopiaSnapshotID": id });
@@ -194,7 +194,7 @@ fn repository_objects_with_one_unique_id_share_a_queue() {
     cache.apply(
         Change::Set(snapshot(&Snap {
             name: "t",
-            pin: Some("twin"),
+            repository: Some("twin"),
             ..Snap::default()
         })),
         at(1),
@@ -224,7 +224,7 @@ fn pending_deletions_follow_their_repository_unique_id() {
     cache.apply(Change::Set(repository("new", None)), at(1));
     cache.apply(
         Change::Set(snapshot(&Snap {
-            pin: Some("new"),
+            repository: Some("new"),
             ..Snap::default()
         })),
         at(1),
@@ -249,7 +249,7 @@ fn deletion_without_recorded_repository_counts_in_every_queue() {
     cache.apply(Change::Set(repository("other", Some("v"))), at(1));
     cache.apply(
         Change::Set(snapshot(&Snap {
-            pin: None,
+            repository: None,
             ..Snap::default()
         })),
         at(1),
@@ -269,7 +269,7 @@ fn missing_repository_is_unresolved_only_after_sync() {
     let cache = cache();
     cache.apply(
         Change::Set(snapshot(&Snap {
-            pin: Some("gone"),
+            repository: Some("gone"),
             ..Snap::default()
         })),
         at(1),
@@ -278,7 +278,7 @@ fn missing_repository_is_unresolved_only_after_sync() {
     let cold = Cache::new();
     cold.apply(
         Change::Set(snapshot(&Snap {
-            pin: Some("gone"),
+            repository: Some("gone"),
             ..Snap::default()
         })),
         at(1),
@@ -458,7 +458,7 @@ fn snapshot_shares_data_after_its_repository_object_is_deleted_or_repointed() {
         cache.apply(Change::Set(snapshot(&Snap::default())), at(1));
         let twin = snapshot(&Snap {
             name: "twin",
-            pin: Some("second"),
+            repository: Some("second"),
             deleting: false,
             ..Snap::default()
         });
@@ -535,7 +535,7 @@ fn incremental_indexes_match_a_rebuilt_cache() {
         let name = names_of[next(8) as usize];
         let made = snapshot(&Snap {
             name,
-            pin: [None, Some("r"), Some("gone")][next(3) as usize],
+            repository: [None, Some("r"), Some("gone")][next(3) as usize],
             id: [None, Some("x"), Some("y")][next(3) as usize],
             deleting: next(2) == 0,
             origin: ["scheduled", "discovered"][next(2) as usize],

@@ -281,7 +281,7 @@ impl SnapshotView {
 
     /// Unique ID of the repository that the backup was written to.
     #[must_use]
-    pub fn pinned_unique_id(&self) -> Option<&str> {
+    pub fn recorded_unique_id(&self) -> Option<&str> {
         self.status.as_ref()?.resolved.as_ref()?.unique_id.as_deref()
     }
 

@@ -1,7 +1,7 @@
 //! Decides where to deploy or remove kopia's web UI for a repository (`spec.server`, ADR 17).
 
 /// The desired and recorded state of a web UI.
-pub struct Facts<'a> {
+pub struct ServerFacts<'a> {
     /// Whether the Helm value `features.kopiaUi.enabled` is set.
     pub enabled: bool,
     /// The desired namespace; `None` if the repository is terminating or has no `spec.server`.
@@ -11,7 +11,7 @@ pub struct Facts<'a> {
 }
 
 /// The controller's actions, in order.
-pub struct Plan<'a> {
+pub struct ServerPlan<'a> {
     /// The namespace of a previous UI to remove.
     pub remove_from: Option<&'a str>,
     /// The namespace to record in the status; `None` clears the UI's status.
@@ -22,8 +22,8 @@ pub struct Plan<'a> {
 
 /// Chooses the actions. Only the status changes while the feature is disabled.
 #[must_use]
-pub fn decide<'a>(facts: &Facts<'a>) -> Plan<'a> {
-    Plan {
+pub fn decide<'a>(facts: &ServerFacts<'a>) -> ServerPlan<'a> {
+    ServerPlan {
         remove_from: facts
             .recorded
             .filter(|_| facts.enabled && facts.recorded != facts.desired),

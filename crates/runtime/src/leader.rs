@@ -7,7 +7,7 @@
 //! A write is assumed to arrive within the gap between renew deadline and lease duration (5 s by default). A
 //! later write is stopped by its resourceVersion or by [`Leadership::fence`].
 
-use super::lease::{InvalidTimings, Record, Settings, Step, View, decide, next_record};
+use super::lease::{InvalidTimings, LeaseStep, Record, Settings, View, decide, next_record};
 use super::lease_store::{LeaseStore, StoreError};
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -338,7 +338,7 @@ impl<S: LeaseStore> Candidate<S> {
             &self.settings,
             Timestamp::now(),
         ) else {
-            let Step::Wait(expires_at) = step else {
+            let LeaseStep::Wait(expires_at) = step else {
                 return Ok(self.settings.retry_period());
             };
             return Ok(self
@@ -375,7 +375,7 @@ impl<S: LeaseStore> Candidate<S> {
         Ok(())
     }
 
-    fn won(&mut self, sent: Instant, step: Step, takeover: Takeover) {
+    fn won(&mut self, sent: Instant, step: LeaseStep, takeover: Takeover) {
         let until = sent + self.settings.renew_deadline();
         if monotonic_now() >= until {
             return; // The renewal has already expired.

@@ -139,15 +139,20 @@ impl View {
 
     /// Classifies the takeover that `step` would perform.
     #[must_use]
-    pub fn takeover(&self, me: &str, step: Step) -> Takeover {
+    pub fn takeover(&self, me: &str, step: LeaseStep) -> Takeover {
         match (step, self.record().and_then(|record| record.holder.as_deref())) {
             // No other replica led in between.
-            (Step::Renew, Some(holder)) if holder == me => Takeover::Quiet,
-            (Step::TakeOver, None | Some("")) => Takeover::Quiet,
-            (Step::Create, _) if !self.existed => Takeover::Quiet,
-            (Step::Create | Step::TakeOver | Step::Renew | Step::Wait(_) | Step::Read, _) => {
-                Takeover::Unannounced
-            }
+            (LeaseStep::Renew, Some(holder)) if holder == me => Takeover::Quiet,
+            (LeaseStep::TakeOver, None | Some("")) => Takeover::Quiet,
+            (LeaseStep::Create, _) if !self.existed => Takeover::Quiet,
+            (
+                LeaseStep::Create
+                | LeaseStep::TakeOver
+                | LeaseStep::Renew
+                | LeaseStep::Wait(_)
+                | LeaseStep::Read,
+                _,
+            ) => Takeover::Unannounced,
         }
     }
 
@@ -160,7 +165,7 @@ impl View {
 
 /// What to do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum LeaseStep {
     /// Create the missing Lease.
     Create,
     /// Acquire a released or expired Lease.
@@ -175,30 +180,30 @@ pub enum Step {
 
 /// Decides the next step. `valid` is whether this replica is still the leader at `now`.
 #[must_use]
-pub fn decide(me: &str, view: &View, valid: bool, settings: &Settings, now: Instant) -> Step {
+pub fn decide(me: &str, view: &View, valid: bool, settings: &Settings, now: Instant) -> LeaseStep {
     let Some((record, since)) = &view.last else {
-        return Step::Read;
+        return LeaseStep::Read;
     };
     let Some(record) = record else {
         // If the Lease was deleted, its holder may still be leading and gets time to re-create it.
         let expires_at = *since + settings.duration;
         return if valid || !view.existed || now >= expires_at {
-            Step::Create
+            LeaseStep::Create
         } else {
-            Step::Wait(expires_at)
+            LeaseStep::Wait(expires_at)
         };
     };
     match record.holder.as_deref() {
-        None | Some("") => Step::TakeOver,
-        Some(holder) if holder == me => Step::Renew,
+        None | Some("") => LeaseStep::TakeOver,
+        Some(holder) if holder == me => LeaseStep::Renew,
         Some(_) => {
             // During an upgrade the holder may have been started with a longer duration than ours.
             let duration = settings.duration.max(record.duration.unwrap_or_default());
             let expires_at = *since + duration;
             if now >= expires_at {
-                Step::TakeOver
+                LeaseStep::TakeOver
             } else {
-                Step::Wait(expires_at)
+                LeaseStep::Wait(expires_at)
             }
         }
     }
@@ -208,16 +213,16 @@ pub fn decide(me: &str, view: &View, valid: bool, settings: &Settings, now: Inst
 #[must_use]
 pub fn next_record(
     me: &str,
-    step: Step,
+    step: LeaseStep,
     seen: Option<&Record>,
     settings: &Settings,
     wall: Timestamp,
 ) -> Option<Record> {
     let (acquired, transitions) = match (step, seen) {
-        (Step::Wait(_) | Step::Read, _) => return None,
-        (Step::Create, _) | (_, None) => (Some(wall), 0),
-        (Step::TakeOver, Some(seen)) => (Some(wall), seen.transitions.saturating_add(1)),
-        (Step::Renew, Some(seen)) => (seen.acquired, seen.transitions),
+        (LeaseStep::Wait(_) | LeaseStep::Read, _) => return None,
+        (LeaseStep::Create, _) | (_, None) => (Some(wall), 0),
+        (LeaseStep::TakeOver, Some(seen)) => (Some(wall), seen.transitions.saturating_add(1)),
+        (LeaseStep::Renew, Some(seen)) => (seen.acquired, seen.transitions),
     };
     Some(Record {
         holder: Some(me.to_owned()),
@@ -226,8 +231,8 @@ pub fn next_record(
         transitions,
         duration: Some(settings.duration),
         version: match step {
-            Step::Create | Step::Wait(_) | Step::Read => None,
-            Step::TakeOver | Step::Renew => seen.and_then(|seen| seen.version.clone()),
+            LeaseStep::Create | LeaseStep::Wait(_) | LeaseStep::Read => None,
+            LeaseStep::TakeOver | LeaseStep::Renew => seen.and_then(|seen| seen.version.clone()),
         },
     })
 }

@@ -17,7 +17,7 @@ fn held(holder: &str, renewed: &str, version: &str) -> Option<Record> {
     })
 }
 
-fn step(view: &View, now: Instant) -> Step {
+fn step(view: &View, now: Instant) -> LeaseStep {
     decide("me", view, false, &settings(), now)
 }
 
@@ -50,10 +50,11 @@ fn unsafe_timings_are_rejected() {
 fn the_first_process_on_a_cluster_does_not_wait() {
     let now = Instant::now();
     let mut view = View::default();
-    assert_eq!(step(&view, now), Step::Read);
+    assert_eq!(step(&view, now), LeaseStep::Read);
     view.observe(None, now);
-    assert_eq!(step(&view, now), Step::Create);
-    let record = next_record("me", Step::Create, None, &settings(), Timestamp::UNIX_EPOCH).expect("a write");
+    assert_eq!(step(&view, now), LeaseStep::Create);
+    let record =
+        next_record("me", LeaseStep::Create, None, &settings(), Timestamp::UNIX_EPOCH).expect("a write");
     assert_eq!(
         (record.holder.as_deref(), record.transitions, record.version),
         (Some("me"), 0, None)
@@ -66,16 +67,16 @@ fn takeover_waits_for_the_full_lease_duration() {
     let mut view = View::default();
     view.observe(held("other", "2026-01-01T00:00:00Z", "7"), start);
     let expires_at = start + 15 * SECOND;
-    assert_eq!(step(&view, start + 14 * SECOND), Step::Wait(expires_at));
+    assert_eq!(step(&view, start + 14 * SECOND), LeaseStep::Wait(expires_at));
     view.observe(held("other", "2026-01-01T00:00:00Z", "8"), start + 14 * SECOND);
     assert_eq!(
         step(&view, expires_at),
-        Step::TakeOver,
+        LeaseStep::TakeOver,
         "an edit that is no renewal changes nothing"
     );
     let record = next_record(
         "me",
-        Step::TakeOver,
+        LeaseStep::TakeOver,
         view.record(),
         &settings(),
         Timestamp::UNIX_EPOCH,
@@ -95,7 +96,7 @@ fn never_taken_over_while_it_is_renewed() {
             held("other", &format!("2026-01-01T00:00:{renewal:02}Z"), "7"),
             now,
         );
-        assert!(matches!(step(&view, now + 14 * SECOND), Step::Wait(_)));
+        assert!(matches!(step(&view, now + 14 * SECOND), LeaseStep::Wait(_)));
     }
 }
 
@@ -106,9 +107,9 @@ fn a_clock_an_hour_off_is_harmless_in_both_directions() {
         let start = Instant::now();
         let mut view = View::default();
         view.observe(held("other", renewed, "7"), start);
-        assert!(matches!(step(&view, start), Step::Wait(_)));
-        assert!(matches!(step(&view, start + 14 * SECOND), Step::Wait(_)));
-        assert_eq!(step(&view, start + 15 * SECOND), Step::TakeOver);
+        assert!(matches!(step(&view, start), LeaseStep::Wait(_)));
+        assert!(matches!(step(&view, start + 14 * SECOND), LeaseStep::Wait(_)));
+        assert_eq!(step(&view, start + 15 * SECOND), LeaseStep::TakeOver);
     }
 }
 
@@ -119,8 +120,8 @@ fn longer_duration_of_the_holder_is_respected() {
     let mut record = held("other", "2026-01-01T00:00:00Z", "7").expect("held");
     record.duration = Some(60 * SECOND);
     view.observe(Some(record), start);
-    assert!(matches!(step(&view, start + 59 * SECOND), Step::Wait(_)));
-    assert_eq!(step(&view, start + 60 * SECOND), Step::TakeOver);
+    assert!(matches!(step(&view, start + 59 * SECOND), LeaseStep::Wait(_)));
+    assert_eq!(step(&view, start + 60 * SECOND), LeaseStep::TakeOver);
 }
 
 #[test]
@@ -131,7 +132,7 @@ fn a_released_lease_is_taken_at_once() {
         record.holder = holder;
         let mut view = View::default();
         view.observe(Some(record), now);
-        assert_eq!(step(&view, now), Step::TakeOver);
+        assert_eq!(step(&view, now), LeaseStep::TakeOver);
     }
 }
 
@@ -140,10 +141,10 @@ fn holder_renews_after_its_deadline() {
     let now = Instant::now();
     let mut view = View::default();
     view.observe(held("me", "2026-01-01T00:00:00Z", "7"), now);
-    assert_eq!(step(&view, now + 60 * SECOND), Step::Renew);
+    assert_eq!(step(&view, now + 60 * SECOND), LeaseStep::Renew);
     let record = next_record(
         "me",
-        Step::Renew,
+        LeaseStep::Renew,
         view.record(),
         &settings(),
         Timestamp::UNIX_EPOCH,
@@ -159,10 +160,13 @@ fn a_removed_lease_goes_to_its_holder_first() {
     view.observe(held("other", "2026-01-01T00:00:00Z", "7"), start);
     view.observe(None, start + SECOND);
     view.observe(None, start + 3 * SECOND);
-    assert_eq!(step(&view, start + 3 * SECOND), Step::Wait(start + 16 * SECOND));
+    assert_eq!(
+        step(&view, start + 3 * SECOND),
+        LeaseStep::Wait(start + 16 * SECOND)
+    );
     assert_eq!(
         decide("me", &view, true, &settings(), start + 3 * SECOND),
-        Step::Create
+        LeaseStep::Create
     );
-    assert_eq!(step(&view, start + 16 * SECOND), Step::Create);
+    assert_eq!(step(&view, start + 16 * SECOND), LeaseStep::Create);
 }

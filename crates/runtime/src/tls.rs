@@ -145,7 +145,7 @@ pub enum TlsError {
 
 /// The next rotation step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum CertificateStep {
     /// Create a CA and a server certificate.
     CreateAll,
     /// Add the next CA to the bundle.
@@ -162,24 +162,24 @@ pub enum Step {
 
 /// Decides whether the CA or the serving certificate needs renewal at `now`.
 #[must_use]
-pub fn plan(material: Option<&Material>, names: &[String], now: Timestamp) -> Step {
+pub fn plan(material: Option<&Material>, names: &[String], now: Timestamp) -> CertificateStep {
     let Some(m) = material else {
-        return Step::CreateAll;
+        return CertificateStep::CreateAll;
     };
     if let Some(next) = m.next.as_ref().filter(|next| next.not_after > now) {
         if now >= next.made + OVERLAP || now >= m.current.not_after - LEAF_VALIDITY {
-            return Step::PromoteCa;
+            return CertificateStep::PromoteCa;
         }
     } else if m.current.not_after <= now {
-        return Step::CreateAll;
+        return CertificateStep::CreateAll;
     } else if now >= m.current.not_after - CA_RENEW_BEFORE {
-        return Step::IntroduceCa;
+        return CertificateStep::IntroduceCa;
     }
     if m.previous
         .as_ref()
         .is_some_and(|previous| previous.not_after <= now)
     {
-        return Step::DropPrevious;
+        return CertificateStep::DropPrevious;
     }
     let leaf = &m.leaf;
     if now >= leaf.not_after - LEAF_RENEW_BEFORE
@@ -187,7 +187,7 @@ pub fn plan(material: Option<&Material>, names: &[String], now: Timestamp) -> St
         || leaf.names != names
         || leaf.issuer != m.current.name
     {
-        return Step::RenewLeaf;
+        return CertificateStep::RenewLeaf;
     }
     let authority = m
         .next
@@ -199,7 +199,7 @@ pub fn plan(material: Option<&Material>, names: &[String], now: Timestamp) -> St
     if let Some(previous) = &m.previous {
         until = until.min(previous.not_after);
     }
-    Step::Keep(until)
+    CertificateStep::Keep(until)
 }
 
 /// Performs all due steps. Returns the material if it changed, and the time of the next step.
@@ -212,7 +212,7 @@ pub fn renew(
     let mut changed = false;
     loop {
         let step = plan(material.as_ref(), names, now);
-        if let Step::Keep(until) = step {
+        if let CertificateStep::Keep(until) = step {
             return Ok((material.filter(|_| changed), until));
         }
         material = Some(apply_step(step, material, names, now)?);
@@ -221,12 +221,12 @@ pub fn renew(
 }
 
 fn apply_step(
-    step: Step,
+    step: CertificateStep,
     material: Option<Material>,
     names: &[String],
     now: Timestamp,
 ) -> Result<Material, TlsError> {
-    let Some(mut m) = material.filter(|_| step != Step::CreateAll) else {
+    let Some(mut m) = material.filter(|_| step != CertificateStep::CreateAll) else {
         let current = authority(now)?;
         let leaf = leaf(&current, names, now)?;
         return Ok(Material {
@@ -237,9 +237,9 @@ fn apply_step(
         });
     };
     match step {
-        Step::CreateAll | Step::Keep(_) => {}
-        Step::IntroduceCa => m.next = Some(authority(now)?),
-        Step::PromoteCa => {
+        CertificateStep::CreateAll | CertificateStep::Keep(_) => {}
+        CertificateStep::IntroduceCa => m.next = Some(authority(now)?),
+        CertificateStep::PromoteCa => {
             if let Some(next) = m.next.take() {
                 let mut old = std::mem::replace(&mut m.current, next);
                 old.key = None;
@@ -247,8 +247,8 @@ fn apply_step(
                 m.leaf = leaf(&m.current, names, now)?;
             }
         }
-        Step::DropPrevious => m.previous = None,
-        Step::RenewLeaf => m.leaf = leaf(&m.current, names, now)?,
+        CertificateStep::DropPrevious => m.previous = None,
+        CertificateStep::RenewLeaf => m.leaf = leaf(&m.current, names, now)?,
     }
     Ok(m)
 }

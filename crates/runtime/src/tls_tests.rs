@@ -25,7 +25,7 @@ fn new_certificates_need_no_renewal() {
     let material = fresh();
     assert_eq!(
         plan(Some(&material), &names(), start()),
-        Step::Keep(start() + days(3))
+        CertificateStep::Keep(start() + days(3))
     );
     assert_eq!(renew(Some(material), &names(), start()).expect("settled").0, None);
 }
@@ -35,11 +35,11 @@ fn server_certificate_is_renewed_early_by_the_same_ca() {
     let material = fresh();
     assert_eq!(
         plan(Some(&material), &names(), start() + days(2)),
-        Step::Keep(start() + days(3))
+        CertificateStep::Keep(start() + days(3))
     );
     assert_eq!(
         plan(Some(&material), &names(), start() + days(3)),
-        Step::RenewLeaf
+        CertificateStep::RenewLeaf
     );
     let now = start() + days(3);
     let renewed = renew(Some(material.clone()), &names(), now)
@@ -55,10 +55,10 @@ fn server_certificate_is_renewed_early_by_the_same_ca() {
 fn wrong_names_or_future_validity_trigger_renewal() {
     let material = fresh();
     let other = vec!["holdfast.other.svc".to_owned()];
-    assert_eq!(plan(Some(&material), &other, start()), Step::RenewLeaf);
+    assert_eq!(plan(Some(&material), &other, start()), CertificateStep::RenewLeaf);
     assert_eq!(
         plan(Some(&material), &names(), start() - CLOCK_SKEW * 2),
-        Step::RenewLeaf
+        CertificateStep::RenewLeaf
     );
 }
 
@@ -67,9 +67,9 @@ fn expired_ca_without_successor_is_replaced() {
     let material = fresh();
     assert_eq!(
         plan(Some(&material), &names(), start() + days(365)),
-        Step::CreateAll
+        CertificateStep::CreateAll
     );
-    assert_eq!(plan(None, &names(), start()), Step::CreateAll);
+    assert_eq!(plan(None, &names(), start()), CertificateStep::CreateAll);
 }
 
 /// Whether a client with `bundle` accepts the server certificate.

@@ -92,7 +92,7 @@ pub fn entry(
         repository: keys::reference_to(&repository.key),
         unique_id: repository.unique_id()?.to_owned(),
         storage: storage_id(repository),
-        unverified: view.pinned_unique_id().is_none(),
+        unverified: view.recorded_unique_id().is_none(),
         id: recorded.kopia_snapshot_id.clone(),
         identity: recorded.identity.clone()?,
         description: recorded.description.clone(),

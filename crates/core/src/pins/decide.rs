@@ -25,7 +25,7 @@ pub enum Hold {
 
 /// Observed state of a non-terminating Snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Facts {
+pub struct PinFacts {
     /// `spec.pin`.
     pub wanted: bool,
     /// The last observed pin state.
@@ -38,7 +38,7 @@ pub struct Facts {
 
 /// The next action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum PinStep {
     /// No Job is needed or possible; report this reason.
     Settled(PinReason),
     /// No action and no condition.
@@ -79,15 +79,15 @@ impl PinReason {
 /// Chooses the next action. Any client's pin satisfies `spec.pin: true`; `false` removes only Holdfast's pin.
 /// A snapshot that another Snapshot also records is never modified.
 #[must_use]
-pub fn decide(facts: &Facts, now: Timestamp) -> Step {
-    let Facts {
+pub fn decide(facts: &PinFacts, now: Timestamp) -> PinStep {
+    let PinFacts {
         wanted,
         seen,
         hold,
         next_attempt_at,
     } = *facts;
     match hold {
-        Some(Hold::NothingRecorded | Hold::Vanished) => return Step::Nothing,
+        Some(Hold::NothingRecorded | Hold::Vanished) => return PinStep::Nothing,
         Some(Hold::Shared) | None => {}
     }
     let matches_spec = if wanted {
@@ -96,13 +96,13 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
         !seen.set_by_operator
     };
     if matches_spec {
-        return Step::Settled(PinReason::of(seen));
+        return PinStep::Settled(PinReason::of(seen));
     }
     match hold {
-        Some(Hold::Shared) => Step::Settled(PinReason::SharedSnapshot),
+        Some(Hold::Shared) => PinStep::Settled(PinReason::SharedSnapshot),
         Some(Hold::NothingRecorded | Hold::Vanished) | None => match next_attempt_at {
-            Some(at) if at > now => Step::Wait(at),
-            Some(_) | None => Step::Job { on: wanted },
+            Some(at) if at > now => PinStep::Wait(at),
+            Some(_) | None => PinStep::Job { on: wanted },
         },
     }
 }
@@ -121,8 +121,8 @@ mod tests {
         set_by_operator: bool,
         hold: Option<Hold>,
         next: Option<i64>,
-    ) -> Step {
-        let facts = Facts {
+    ) -> PinStep {
+        let facts = PinFacts {
             wanted,
             seen: Seen {
                 pinned,
@@ -136,15 +136,15 @@ mod tests {
 
     #[test]
     fn pin_follows_spec() {
-        assert_eq!(step(true, false, false, None, None), Step::Job { on: true });
-        assert_eq!(step(false, true, true, None, None), Step::Job { on: false });
+        assert_eq!(step(true, false, false, None, None), PinStep::Job { on: true });
+        assert_eq!(step(false, true, true, None, None), PinStep::Job { on: false });
         assert_eq!(
             step(true, true, true, None, None),
-            Step::Settled(PinReason::Pinned)
+            PinStep::Settled(PinReason::Pinned)
         );
         assert_eq!(
             step(false, false, false, None, None),
-            Step::Settled(PinReason::NotPinned)
+            PinStep::Settled(PinReason::NotPinned)
         );
     }
 
@@ -153,7 +153,7 @@ mod tests {
         for wanted in [true, false] {
             assert_eq!(
                 step(wanted, true, false, None, None),
-                Step::Settled(PinReason::PinnedInRepository)
+                PinStep::Settled(PinReason::PinnedInRepository)
             );
         }
     }
@@ -163,25 +163,28 @@ mod tests {
         for (wanted, pinned, set_by_operator) in [(true, false, false), (false, true, true)] {
             assert_eq!(
                 step(wanted, pinned, set_by_operator, Some(Hold::Shared), None),
-                Step::Settled(PinReason::SharedSnapshot)
+                PinStep::Settled(PinReason::SharedSnapshot)
             );
             for hold in [Hold::NothingRecorded, Hold::Vanished] {
                 assert_eq!(
                     step(wanted, pinned, set_by_operator, Some(hold), None),
-                    Step::Nothing
+                    PinStep::Nothing
                 );
             }
         }
         assert_eq!(
             step(true, true, true, Some(Hold::Shared), None),
-            Step::Settled(PinReason::Pinned),
+            PinStep::Settled(PinReason::Pinned),
             "a pin that matches the spec is still reported"
         );
     }
 
     #[test]
     fn failed_pin_job_backs_off() {
-        assert_eq!(step(true, false, false, None, Some(101)), Step::Wait(at(101)));
-        assert_eq!(step(true, false, false, None, Some(100)), Step::Job { on: true });
+        assert_eq!(step(true, false, false, None, Some(101)), PinStep::Wait(at(101)));
+        assert_eq!(
+            step(true, false, false, None, Some(100)),
+            PinStep::Job { on: true }
+        );
     }
 }

@@ -6,5 +6,5 @@
 mod decide;
 mod resolve_id;
 
-pub use decide::{Facts, Hold, PinReason, Seen, Step, decide};
+pub use decide::{Hold, PinFacts, PinReason, PinStep, Seen, decide};
 pub use resolve_id::{Found, Recorded, resolve_id};

@@ -9,7 +9,7 @@ use crate::reasons::Reason;
 
 /// Observed state of a repository object and its Maintenance objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Facts {
+pub struct ManagedMaintenanceFacts {
     /// `spec.maintenance.enabled`, if set.
     pub enabled: Option<bool>,
     /// The repository format records a maintenance owner. Without one, two clients could prune concurrently
@@ -53,7 +53,7 @@ pub enum ManagedAction {
 
 /// Returns the change to the managed Maintenance and the reason for the `MaintenanceConfigured` condition.
 #[must_use]
-pub fn decide(facts: &Facts) -> (ManagedAction, Reason) {
+pub fn decide(facts: &ManagedMaintenanceFacts) -> (ManagedAction, Reason) {
     let exists = facts.own != ManagedState::Absent;
     let without = |reason| {
         (

@@ -54,7 +54,7 @@ pub struct ScheduleFacts {
     /// One entry per source and repository of each policy that exists and is neither terminating nor suspended.
     pub policies: Vec<Runs>,
     /// `status.nextSchedule.at`.
-    pub pinned: Option<Timestamp>,
+    pub recorded_slot: Option<Timestamp>,
     /// `status.lastSchedule.at`: the slot that ran last.
     pub last: Option<Timestamp>,
     /// The cron expression, time zone or jitter changed since `nextSchedule` was computed.
@@ -73,7 +73,7 @@ pub struct SchedulePlan {
     /// Why the due slot does not run.
     pub wait: Option<ScheduleWait>,
     /// Desired `status.nextSchedule.at`, written after the Snapshots exist.
-    pub pin: Timestamp,
+    pub next_slot: Timestamp,
     /// When to requeue; `None` if a watch event ends the wait.
     pub wake_at: Option<Timestamp>,
 }
@@ -129,18 +129,18 @@ pub fn decide(
     now: Timestamp,
 ) -> Result<SchedulePlan, ScheduleError> {
     let next = |after: Timestamp| timetable.next_after(after.max(now));
-    let idle = |missed, wait, pin: Timestamp| SchedulePlan {
+    let idle = |missed, wait, next_slot: Timestamp| SchedulePlan {
         run: None,
         turns: Vec::new(),
         missed,
         wait,
-        pin,
-        wake_at: Some(pin),
+        next_slot,
+        wake_at: Some(next_slot),
     };
     let suspended = facts.suspend.then_some(ScheduleWait::Suspended);
 
-    let slot = match facts.pinned {
-        Some(pinned) if !facts.timetable_changed => pinned,
+    let slot = match facts.recorded_slot {
+        Some(recorded_slot) if !facts.timetable_changed => recorded_slot,
         None if facts.run_on_create && facts.last.is_none() && !facts.timetable_changed => facts.created_at,
         Some(_) | None => return Ok(idle(None, suspended, next(now)?)),
     };

@@ -1,6 +1,6 @@
 //! Tests where kopia's web UI is deployed and removed.
 
-use holdfast_core::server::{Facts, decide};
+use holdfast_core::server::{ServerFacts, decide};
 
 #[test]
 fn previous_ui_is_removed_unless_feature_is_disabled() {
@@ -12,7 +12,7 @@ fn previous_ui_is_removed_unless_feature_is_disabled() {
         (true, None, (old, None, false)),
         (false, new, (None, new, false)),
     ] {
-        let plan = decide(&Facts {
+        let plan = decide(&ServerFacts {
             enabled,
             desired,
             recorded: old,

@@ -1,6 +1,6 @@
 //! Carries out one step of a Snapshot's backup: updates the status, and starts or monitors the Job.
 
-use super::decide::Step;
+use super::decide::BackupStep;
 use super::hooks;
 use super::observe::BackupInputs;
 use crate::cache::keys;
@@ -70,36 +70,38 @@ const DETAIL_CONDITIONS: &[(Reason, &conditions::Type)] = &[
 pub async fn apply(
     ctx: &Context,
     view: &SnapshotView,
-    step: Step,
+    step: BackupStep,
     now: Timestamp,
 ) -> Result<Option<Next>, Error> {
     let mut next = Next::Settled;
     match step {
-        Step::AddFinalizer => add_finalizer_and_label(ctx, view).await?,
-        Step::Initialize(origin) => {
+        BackupStep::AddFinalizer => add_finalizer_and_label(ctx, view).await?,
+        BackupStep::Initialize(origin) => {
             let pending = Some(SnapshotPhase::Pending);
             update(ctx, view, |s| (s.phase, s.origin) = (pending, Some(origin))).await?;
         }
-        Step::RejectRecreated(at) => update(ctx, view, |s| set_recreated(s, view, at, now)).await?,
-        Step::Done { .. } if Source::is_staged(view) && view.phase() != Some(SnapshotPhase::Unknown) => {
+        BackupStep::RejectRecreated(at) => update(ctx, view, |s| set_recreated(s, view, at, now)).await?,
+        BackupStep::Done { .. }
+            if Source::is_staged(view) && view.phase() != Some(SnapshotPhase::Unknown) =>
+        {
             backup::cleanup(ctx, view).await?;
             backup::expire_job(ctx, view).await?;
             update(ctx, view, |status| status.staged = None).await?;
         }
-        Step::Done {
+        BackupStep::Done {
             status_restored: false,
         } => {
             backup::expire_job(ctx, view).await?;
             return Box::pin(backup::delete_abandoned_job(ctx, view)).await;
         }
-        Step::Done {
+        BackupStep::Done {
             status_restored: true,
         } => {
             let reason = Reason::AsExpected;
             let message = "The Snapshot's lost status has been restored.";
             update_conditions(ctx, view, now, |c| c.set(STATUS_LOST, false, reason, message)).await?;
         }
-        Step::StatusLost => {
+        BackupStep::StatusLost => {
             let message = "This Snapshot has lost its status, for example because another tool restored \
              the object. No backup is run and no data is changed until the status is restored.";
             update_conditions(ctx, view, now, |c| {
@@ -107,39 +109,39 @@ pub async fn apply(
             })
             .await?;
         }
-        Step::Wait(delay) => next = delay.into(),
-        Step::Blocked(blocked) => {
+        BackupStep::Wait(delay) => next = delay.into(),
+        BackupStep::Blocked(blocked) => {
             cleanup_abandoned_start(ctx, view).await?;
             next = report_blocked(ctx, view, blocked, now).await?;
         }
-        Step::Start(inputs) if let Some(default) = missing_deletion_policy(&inputs.policy, view) => {
+        BackupStep::Start(inputs) if let Some(default) = missing_deletion_policy(&inputs.policy, view) => {
             let patch = serde_json::json!({ "spec": { "deletionPolicy": default } });
             ctx.writer.update(view, patch).await?;
         }
-        Step::Start(inputs) => {
+        BackupStep::Start(inputs) => {
             next = match Box::pin(start(ctx, view, &inputs, now)).await {
                 Ok(next) => next,
                 Err(StartError::Blocked(blocked)) => report_blocked(ctx, view, blocked, now).await?,
                 Err(StartError::Failed(error)) => return Err(error),
             };
         }
-        Step::Running(job) | Step::Record(job) if backup::is_untrusted(ctx, view, &job.job) => {
+        BackupStep::Running(job) | BackupStep::Record(job) if backup::is_untrusted(ctx, view, &job.job) => {
             backup::cleanup(ctx, view).await?;
             next = delete_job(ctx, &job).await?;
         }
-        Step::Running(job) => {
+        BackupStep::Running(job) => {
             next = match Box::pin(jobs::central::source::provide(ctx, &job.job)).await {
                 Ok(()) => monitor(ctx, view, &job, now).await?,
                 Err(StartError::Blocked(blocked)) => report_blocked(ctx, view, blocked, now).await?,
                 Err(StartError::Failed(error)) => return Err(error),
             };
         }
-        Step::Record(job) => {
+        BackupStep::Record(job) => {
             if !Box::pin(hooks::record_restart(ctx, view)).await? {
                 backup::record(ctx, view, &job.job, &job.output, now).await?;
             }
         }
-        Step::DeleteJob(job) => next = delete_job(ctx, &job).await?,
+        BackupStep::DeleteJob(job) => next = delete_job(ctx, &job).await?,
     }
     Ok(Some(next))
 }

@@ -1,6 +1,6 @@
 //! Chooses the next step of a Snapshot's backup. Performs no I/O.
 
-use super::observe::{BackupInputs, Facts};
+use super::observe::{BackupFacts, BackupInputs};
 use crate::cache::views::JobState;
 use crate::jobs::{Blocked, MoverJob};
 use holdfast_api::conditions;
@@ -10,7 +10,7 @@ use holdfast_core::backoff;
 use jiff::{SignedDuration, Timestamp};
 
 #[derive(Debug, Clone)]
-pub enum Step {
+pub enum BackupStep {
     AddFinalizer,
     /// Write the initial status of a manually created Snapshot.
     Initialize(Origin),
@@ -38,10 +38,10 @@ pub enum Step {
 const GRACE: SignedDuration = SignedDuration::from_secs(15);
 
 #[must_use]
-pub fn decide(facts: &Facts, now: Timestamp) -> Step {
+pub fn decide(facts: &BackupFacts, now: Timestamp) -> BackupStep {
     let view = &facts.view;
     if !view.has_finalizer() && facts.origin != Origin::Discovered {
-        return Step::AddFinalizer;
+        return BackupStep::AddFinalizer;
     }
     let lost = view
         .status
@@ -50,11 +50,12 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
     let interrupted = view.status.as_ref().and_then(|s| s.interrupted.as_ref());
     match view.phase() {
         None => match facts.origin {
-            Origin::Manual => facts
-                .pruned_at
-                .map_or(Step::Initialize(Origin::Manual), Step::RejectRecreated),
+            Origin::Manual => facts.pruned_at.map_or(
+                BackupStep::Initialize(Origin::Manual),
+                BackupStep::RejectRecreated,
+            ),
             // A repository scan writes the status.
-            Origin::Discovered => Step::Done {
+            Origin::Discovered => BackupStep::Done {
                 status_restored: false,
             },
             Origin::Scheduled | Origin::Adopted | Origin::Replicated | Origin::Unknown => {
@@ -64,32 +65,32 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
                     .as_ref()
                     .map(|t| now.duration_since(t.0));
                 if facts.schedule_will_complete {
-                    Step::Wait(SignedDuration::from_secs(2))
+                    BackupStep::Wait(SignedDuration::from_secs(2))
                 } else if age.is_some_and(|a| a < GRACE) && !lost {
-                    Step::Wait(GRACE)
+                    BackupStep::Wait(GRACE)
                 } else {
-                    Step::StatusLost
+                    BackupStep::StatusLost
                 }
             }
         },
         Some(SnapshotPhase::Pending | SnapshotPhase::Running) => match (&facts.job, &facts.run) {
             (Some(job), _) => match job.state {
-                JobState::Waiting | JobState::Active => Step::Running(Box::new(job.clone())),
+                JobState::Waiting | JobState::Active => BackupStep::Running(Box::new(job.clone())),
                 JobState::Succeeded | JobState::Failed
                     if interrupted.is_some_and(|run| run.job_uid == job.job.uid()) =>
                 {
-                    Step::DeleteJob(Box::new(job.clone()))
+                    BackupStep::DeleteJob(Box::new(job.clone()))
                 }
-                JobState::Succeeded | JobState::Failed => Step::Record(Box::new(job.clone())),
+                JobState::Succeeded | JobState::Failed => BackupStep::Record(Box::new(job.clone())),
             },
             (None, _)
                 if let Some(remaining_backoff) = interrupted.and_then(|run| remaining_backoff(run, now)) =>
             {
-                Step::Wait(remaining_backoff)
+                BackupStep::Wait(remaining_backoff)
             }
-            (None, Some(Err(blocked))) => Step::Blocked(blocked.clone()),
-            (None, Some(Ok(run))) => Step::Start(run.clone()),
-            (None, None) => Step::Wait(SignedDuration::from_secs(1)),
+            (None, Some(Err(blocked))) => BackupStep::Blocked(blocked.clone()),
+            (None, Some(Ok(run))) => BackupStep::Start(run.clone()),
+            (None, None) => BackupStep::Wait(SignedDuration::from_secs(1)),
         },
         // A phase from a newer release is treated as final.
         Some(
@@ -99,7 +100,7 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
             | SnapshotPhase::Discovered
             | SnapshotPhase::Unchanged
             | SnapshotPhase::Unknown,
-        ) => Step::Done {
+        ) => BackupStep::Done {
             status_restored: lost,
         },
     }

@@ -25,7 +25,7 @@ pub async fn reconcile(ctx: &Context, view: Arc<SnapshotView>) -> Result<Option<
     let step = match Box::pin(split::reconcile(ctx, &view)).await {
         Ok(true) => return Ok(Some(Next::Settled)),
         Ok(false) => decide::decide(&observe::facts(ctx, Arc::clone(&view)).await?, now),
-        Err(StartError::Blocked(blocked)) => decide::Step::Blocked(blocked),
+        Err(StartError::Blocked(blocked)) => decide::BackupStep::Blocked(blocked),
         Err(StartError::Failed(error)) => return Err(error),
     };
     Box::pin(act::apply(ctx, &view, step, now)).await

@@ -27,7 +27,7 @@ use std::sync::Arc;
 const SELECTION_GRACE: SignedDuration = SignedDuration::from_mins(1);
 
 #[derive(Debug, Clone)]
-pub struct Facts {
+pub struct BackupFacts {
     pub view: Arc<SnapshotView>,
     /// From the origin label; `Manual` if there is none.
     pub origin: Origin,
@@ -56,7 +56,7 @@ pub struct BackupInputs {
     pub workloads: Workloads,
 }
 
-pub async fn facts(ctx: &Context, view: Arc<SnapshotView>) -> Result<Facts, Error> {
+pub async fn facts(ctx: &Context, view: Arc<SnapshotView>) -> Result<BackupFacts, Error> {
     let mut job = None;
     let mut run = None;
     if let Some(SnapshotPhase::Pending | SnapshotPhase::Running) = view.phase() {
@@ -70,7 +70,7 @@ pub async fn facts(ctx: &Context, view: Arc<SnapshotView>) -> Result<Facts, Erro
         }
     }
     let origin = view.label(names::ORIGIN_LABEL);
-    Ok(Facts {
+    Ok(BackupFacts {
         origin: origin.map_or(Origin::Manual, Origin::parse),
         schedule_will_complete: view.phase().is_none() && schedule_will_complete(ctx, &view),
         pruned_at: pruned_at(ctx, &view),

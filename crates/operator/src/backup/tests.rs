@@ -1,7 +1,7 @@
 //! Tests the choice of the next backup step for a Snapshot.
 
-use super::decide::{Step, decide};
-use super::observe::Facts;
+use super::decide::{BackupStep, decide};
+use super::observe::BackupFacts;
 use crate::cache::views::{JobState, JobView, SnapshotView};
 use crate::jobs::{Blocked, MoverJob, NoResult, Output};
 use crate::repository_state::access::allows;
@@ -19,7 +19,7 @@ fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).unwrap()
 }
 
-fn facts(origin: Origin, finalizer: bool, status: Value) -> Facts {
+fn facts(origin: Origin, finalizer: bool, status: Value) -> BackupFacts {
     let created = at(CREATED).to_string();
     let finalizers = if finalizer {
         vec!["kopiur.home-operations.com/snapshot-cleanup"]
@@ -32,7 +32,7 @@ fn facts(origin: Origin, finalizer: bool, status: Value) -> Facts {
         "status": status,
     }))
     .unwrap();
-    Facts {
+    BackupFacts {
         view: Arc::new(view),
         origin,
         schedule_will_complete: false,
@@ -61,7 +61,7 @@ fn finalizer_is_added_first() {
     ] {
         assert!(matches!(
             decide(&facts(Origin::Manual, false, status), at(CREATED)),
-            Step::AddFinalizer
+            BackupStep::AddFinalizer
         ));
     }
 }
@@ -71,7 +71,7 @@ fn missing_status_is_initialized_only_for_manual_snapshots() {
     let manual = facts(Origin::Manual, true, json!(null));
     assert!(matches!(
         decide(&manual, at(CREATED)),
-        Step::Initialize(Origin::Manual)
+        BackupStep::Initialize(Origin::Manual)
     ));
     for origin in [
         Origin::Scheduled,
@@ -81,11 +81,11 @@ fn missing_status_is_initialized_only_for_manual_snapshots() {
     ] {
         let lost = facts(origin, true, json!(null));
         assert!(
-            matches!(decide(&lost, at(CREATED + 5)), Step::Wait(_)),
+            matches!(decide(&lost, at(CREATED + 5)), BackupStep::Wait(_)),
             "the creator may still write the status"
         );
         assert!(
-            matches!(decide(&lost, at(CREATED + 60)), Step::StatusLost),
+            matches!(decide(&lost, at(CREATED + 60)), BackupStep::StatusLost),
             "{origin:?}"
         );
     }
@@ -97,13 +97,13 @@ fn snapshot_recreated_after_a_prune_does_not_run() {
     recreated.pruned_at = Some(at(CREATED - 60));
     let step = decide(&recreated, at(CREATED));
     assert!(
-        matches!(step, Step::RejectRecreated(when) if when == at(CREATED - 60)),
+        matches!(step, BackupStep::RejectRecreated(when) if when == at(CREATED - 60)),
         "{step:?}"
     );
     let mut started = facts(Origin::Manual, true, json!({ "phase": "Pending" }));
     started.pruned_at = recreated.pruned_at;
     assert!(
-        !matches!(decide(&started, at(CREATED)), Step::RejectRecreated(_)),
+        !matches!(decide(&started, at(CREATED)), BackupStep::RejectRecreated(_)),
         "a started backup continues"
     );
 }
@@ -117,7 +117,7 @@ fn discovered_snapshot_without_status_waits_for_a_scan() {
             assert!(
                 matches!(
                     step,
-                    Step::Done {
+                    BackupStep::Done {
                         status_restored: false
                     }
                 ),
@@ -131,7 +131,7 @@ fn discovered_snapshot_without_status_waits_for_a_scan() {
 fn snapshot_of_the_recorded_schedule_slot_is_not_lost() {
     let mut young = facts(Origin::Scheduled, true, json!(null));
     young.schedule_will_complete = true;
-    assert!(matches!(decide(&young, at(CREATED + 3600)), Step::Wait(_)));
+    assert!(matches!(decide(&young, at(CREATED + 3600)), BackupStep::Wait(_)));
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn finished_snapshot_never_runs_again() {
         assert!(
             matches!(
                 decide(&f, at(CREATED)),
-                Step::Done {
+                BackupStep::Done {
                     status_restored: false
                 }
             ),
@@ -168,7 +168,7 @@ fn restored_status_clears_status_lost() {
     let f = facts(Origin::Scheduled, true, status);
     assert!(matches!(
         decide(&f, at(CREATED)),
-        Step::Done {
+        BackupStep::Done {
             status_restored: true
         }
     ));
@@ -181,12 +181,12 @@ fn existing_job_takes_precedence_over_missing_prerequisites() {
         f.run = Some(Err(Blocked::new(Reason::InvalidSpec, "")));
         assert!(matches!(
             decide(&f, at(CREATED)),
-            Step::Blocked(blocked) if blocked.reason == Reason::InvalidSpec
+            BackupStep::Blocked(blocked) if blocked.reason == Reason::InvalidSpec
         ));
         f.job = Some(job(JobState::Active));
-        assert!(matches!(decide(&f, at(CREATED)), Step::Running(_)));
+        assert!(matches!(decide(&f, at(CREATED)), BackupStep::Running(_)));
         f.job = Some(job(JobState::Failed));
-        assert!(matches!(decide(&f, at(CREATED)), Step::Record(_)));
+        assert!(matches!(decide(&f, at(CREATED)), BackupStep::Record(_)));
     }
 }
 

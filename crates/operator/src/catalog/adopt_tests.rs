@@ -1,7 +1,7 @@
 //! Tests which listed snapshots a SnapshotPolicy adopts.
 
 use super::adopt::{AdoptingPolicy, Inputs, PauseReason};
-use super::plan::{Limits, Plan, Scan, plan};
+use super::plan::{CatalogPlan, Limits, Scan, plan};
 use super::{adopted, discovered, policy_status};
 use crate::cache::keys::ObjectKey;
 use crate::cache::retention;
@@ -111,7 +111,11 @@ struct Given {
     incomplete: bool,
 }
 
-fn planned<'a>(listing: &'a [ListedSnapshot], given: &'a Given, repository: &'a RepositoryView) -> Plan<'a> {
+fn planned<'a>(
+    listing: &'a [ListedSnapshot],
+    given: &'a Given,
+    repository: &'a RepositoryView,
+) -> CatalogPlan<'a> {
     let scan = Scan {
         repository,
         unique_id: "unique",
@@ -132,7 +136,7 @@ fn planned<'a>(listing: &'a [ListedSnapshot], given: &'a Given, repository: &'a 
     plan(&scan, |l| Some(l.source.hostname.clone()))
 }
 
-fn ids(plan: &Plan<'_>) -> Vec<String> {
+fn ids(plan: &CatalogPlan<'_>) -> Vec<String> {
     let adopt = plan.adopt.iter();
     adopt
         .map(|item| item.adoptee.listed.snapshot_id.clone())
@@ -162,7 +166,7 @@ fn snapshot_of(value: Value) -> Arc<SnapshotView> {
 }
 
 /// The adopted Snapshots as they would appear in the cache.
-fn cached(repository: &RepositoryView, plan: &Plan<'_>) -> Vec<Arc<SnapshotView>> {
+fn cached(repository: &RepositoryView, plan: &CatalogPlan<'_>) -> Vec<Arc<SnapshotView>> {
     let adopt = plan.adopt.iter();
     adopt
         .map(|item| {
@@ -213,7 +217,7 @@ fn policy_adopts_only_snapshots_of_its_exact_source() {
     let counted = retention::counted(std::slice::from_ref(view), at(STARTED));
     assert_eq!(counted.len(), 1);
     assert_eq!(counted[0].ended_at, at(STARTED - 3 * DAY));
-    assert_eq!(view.pinned_unique_id(), Some("unique"));
+    assert_eq!(view.recorded_unique_id(), Some("unique"));
     assert_eq!(view.recorded_repository(), Some(repository.key.clone()));
     assert_eq!(view.policy(), Some(ObjectKey::new("a", "p")));
 }

@@ -3,7 +3,7 @@
 //! A failed write does not stop the others; it is reported in the repository's status and retried by the next scan. A
 //! policy's retention is paused while Snapshots are being created for it.
 
-use super::plan::{Plan, Scan, is_discovered};
+use super::plan::{CatalogPlan, Scan, is_discovered};
 use super::write::{self, Change};
 use super::{MAX_FAILURES, migrated, pin_sync, policy_status, vanished};
 use crate::cache::keys::ObjectKey;
@@ -45,7 +45,7 @@ struct PolicyProgress {
 pub async fn apply(
     ctx: &Context,
     scan: &Scan<'_>,
-    plan: &Plan<'_>,
+    plan: &CatalogPlan<'_>,
     journal: &Journal<'_>,
 ) -> Result<ScanSummary, Error> {
     let mut progress = Progress {
@@ -66,7 +66,7 @@ pub async fn apply(
     }
     let mut managed: Vec<_> = scan.snapshots.iter().map(Arc::as_ref).collect();
     managed.retain(|view| {
-        view.pinned_unique_id() == scan.repository.unique_id()
+        view.recorded_unique_id() == scan.repository.unique_id()
             && view.metadata.deletion_timestamp.is_none()
             && !is_discovered(view)
     });
@@ -102,7 +102,7 @@ impl Progress {
         &mut self,
         ctx: &Context,
         scan: &Scan<'_>,
-        plan: &Plan<'_>,
+        plan: &CatalogPlan<'_>,
     ) -> Result<(), Error> {
         let mut results = Vec::new();
         for view in migrated::listed(scan) {
@@ -129,7 +129,7 @@ impl Progress {
         &mut self,
         ctx: &Context,
         view: &RepositoryView,
-        plan: &Plan<'_>,
+        plan: &CatalogPlan<'_>,
     ) -> Result<(), Error> {
         let policies: BTreeMap<_, _> = plan
             .adopt
@@ -152,7 +152,7 @@ impl Progress {
         &mut self,
         ctx: &Context,
         view: &RepositoryView,
-        plan: &Plan<'_>,
+        plan: &CatalogPlan<'_>,
     ) -> Result<(), Error> {
         let mut writes = Vec::new();
         for removal in &plan.remove {
@@ -225,7 +225,7 @@ impl Progress {
         &mut self,
         ctx: &Context,
         view: &RepositoryView,
-        plan: &Plan<'_>,
+        plan: &CatalogPlan<'_>,
     ) -> Result<(), Error> {
         let mut keys: BTreeSet<_> = self.policies.keys().cloned().collect();
         for policy in ctx.cache.policies_naming(&view.key) {

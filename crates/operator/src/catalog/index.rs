@@ -84,7 +84,7 @@ pub struct Ambiguities {
 
 impl Ambiguities {
     fn add(&mut self, unique_id: &str, view: &SnapshotView, is_listed: impl Fn(&str) -> bool) {
-        let elsewhere = view.pinned_unique_id().is_some_and(|u| u != unique_id);
+        let elsewhere = view.recorded_unique_id().is_some_and(|u| u != unique_id);
         if elsewhere || is_discovered(view) || is_unfinished_adoption(view) {
             return;
         }
@@ -161,7 +161,7 @@ impl<'a> Index<'a> {
             let is_listed = |id: &str| index.listed.contains(id);
             index.ambiguities.add(scan.unique_id, view, is_listed);
             if let Some(id) = view.snapshot_id()
-                && view.pinned_unique_id().is_none_or(|u| u == scan.unique_id)
+                && view.recorded_unique_id().is_none_or(|u| u == scan.unique_id)
             {
                 index.add_recorded(id, view);
             }
@@ -188,7 +188,7 @@ impl<'a> Index<'a> {
             let by_label = self.successors.entry(discovered::label(id));
             by_label.or_insert_with(|| Arc::clone(view));
             self.successors.insert(id.to_owned(), Arc::clone(view));
-            if view.pinned_unique_id().is_some() && self.listed.contains(id) && view.is_vanished() {
+            if view.recorded_unique_id().is_some() && self.listed.contains(id) && view.is_vanished() {
                 self.relisted.push(Arc::clone(view));
             }
         } else if active {
@@ -207,7 +207,7 @@ impl<'a> Index<'a> {
         }
         if view.status.is_some() {
             let same_object = view.recorded_repository().as_ref() == Some(&scan.repository.key);
-            if same_object && view.pinned_unique_id() == Some(scan.unique_id) {
+            if same_object && view.recorded_unique_id() == Some(scan.unique_id) {
                 self.discovered.push(Arc::clone(view));
                 self.discovered_by_id
                     .extend(view.snapshot_id().map(|id| (id, Arc::clone(view))));

@@ -20,7 +20,7 @@ pub fn listed<'a>(scan: &Scan<'a>) -> Vec<&'a SnapshotView> {
     let mut views: Vec<&SnapshotView> = scan.snapshots.iter().map(|view| &**view).collect();
     views.retain(|view| {
         let listed = view.snapshot_id().and_then(|id| sources.get(id));
-        view.pinned_unique_id().is_none()
+        view.recorded_unique_id().is_none()
             && view.metadata.deletion_timestamp.is_none()
             && !is_discovered(view)
             && view.recorded_repository().as_ref() == Some(&scan.repository.key)

@@ -75,7 +75,7 @@ pub fn changes<'a>(scan: &Scan<'a>) -> Vec<(Arc<SnapshotView>, &'a ListedSnapsho
 fn listing_applies(view: &SnapshotView, scan: &Scan<'_>) -> bool {
     view.metadata.deletion_timestamp.is_none()
         && view.phase() == Some(SnapshotPhase::Succeeded)
-        && view.pinned_unique_id() == Some(scan.unique_id)
+        && view.recorded_unique_id() == Some(scan.unique_id)
         && pin_is_older_than(view, scan.started)
 }
 

@@ -90,7 +90,7 @@ impl Limits {
 
 /// The changes that a scan makes to Snapshot objects.
 #[derive(Debug, Default)]
-pub struct Plan<'a> {
+pub struct CatalogPlan<'a> {
     /// Discovered Snapshots to create.
     pub create: Vec<(ObjectKey, &'a ListedSnapshot)>,
     /// Discovered Snapshots that still need their status.
@@ -149,7 +149,10 @@ pub fn is_discovered(view: &SnapshotView) -> bool {
 
 /// Computes the plan. `namespace_for` returns the namespace for a discovered Snapshot, if there is one.
 #[must_use]
-pub fn plan<'a>(scan: &Scan<'a>, namespace_for: impl Fn(&ListedSnapshot) -> Option<String>) -> Plan<'a> {
+pub fn plan<'a>(
+    scan: &Scan<'a>,
+    namespace_for: impl Fn(&ListedSnapshot) -> Option<String>,
+) -> CatalogPlan<'a> {
     let mut index = Index::new(scan);
     let mut seen = HashSet::new();
     let mut unowned: Vec<_> = scan.listing.iter().collect();
@@ -163,10 +166,10 @@ pub fn plan<'a>(scan: &Scan<'a>, namespace_for: impl Fn(&ListedSnapshot) -> Opti
     let (adoptees, reports) = adopt::decide(&scan.adoption, &adoptable, protection, &index.ambiguities);
     let adopted: HashSet<&str> = adoptees.iter().map(|a| a.listed.snapshot_id.as_str()).collect();
     let adoptions = adoptees.into_iter().map(|a| index.adopting(scan.repository, a));
-    let mut plan = Plan {
+    let mut plan = CatalogPlan {
         adopt: adoptions.collect(),
         reports,
-        ..Plan::default()
+        ..CatalogPlan::default()
     };
     index.apply_limits(scan, &adopted);
     for listed in unowned {
@@ -195,12 +198,12 @@ pub fn plan<'a>(scan: &Scan<'a>, namespace_for: impl Fn(&ListedSnapshot) -> Opti
     plan
 }
 
-impl<'a> Plan<'a> {
+impl<'a> CatalogPlan<'a> {
     fn add_updates(&mut self, scan: &Scan<'a>, index: &Index<'a>) {
         // The listing may predate a pin Job whose result was lost; only a later scan can resolve the ID.
         let unresolved = scan.snapshots.iter().filter(|view| {
             view.metadata.deletion_timestamp.is_none()
-                && view.pinned_unique_id() == Some(scan.unique_id)
+                && view.recorded_unique_id() == Some(scan.unique_id)
                 && pin_result_lost_at(view).is_some()
                 && !pin_is_older_than(view, scan.started)
         });

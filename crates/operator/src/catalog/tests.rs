@@ -2,7 +2,7 @@
 
 use super::adopt::Inputs;
 use super::discovered;
-use super::plan::{Limits, Plan, Scan, plan};
+use super::plan::{CatalogPlan, Limits, Scan, plan};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::repository_state::journal::Entries;
@@ -138,7 +138,7 @@ fn scan_within(
             now: at(STARTED),
         },
     };
-    let Plan {
+    let CatalogPlan {
         create,
         complete,
         adopt: _,

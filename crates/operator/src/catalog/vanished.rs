@@ -41,7 +41,7 @@ pub fn missing(scan: &Scan<'_>) -> Vec<Arc<SnapshotView>> {
         let Some(id) = view.snapshot_id().filter(|id| !id.is_empty()) else {
             return false;
         };
-        let certain = view.pinned_unique_id() == Some(scan.unique_id)
+        let certain = view.recorded_unique_id() == Some(scan.unique_id)
             && recorded_at(view).is_some_and(|t| t + MIN_AGE < scan.started);
         // kopia assigns a new ID when a snapshot is pinned.
         let is_under_another_id = || match fingerprint_of(view) {

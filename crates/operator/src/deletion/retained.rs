@@ -80,7 +80,7 @@ impl Reconciler<'_> {
         let policy = policy.filter(|p| p.metadata.creation_timestamp <= view.metadata.deletion_timestamp);
         let repository = decision.repository.as_ref().and_then(|key| self.repository(key));
         let unique_id = view
-            .pinned_unique_id()
+            .recorded_unique_id()
             .or_else(|| repository.as_ref()?.unique_id());
         Some(NewEntry {
             unique_id: unique_id.unwrap_or_default().to_owned(),
@@ -136,7 +136,7 @@ impl Reconciler<'_> {
             let unique_id = match self.key {
                 QueueKey::Physical(id) => id.as_str(),
                 QueueKey::Unconnected(_) | QueueKey::Unresolved => {
-                    view.pinned_unique_id().unwrap_or_default()
+                    view.recorded_unique_id().unwrap_or_default()
                 }
             };
             let views = gaps.entry(unique_id.to_owned()).or_default();

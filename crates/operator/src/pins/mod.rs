@@ -20,7 +20,7 @@ use holdfast_api::conditions::{self, PINNED};
 use holdfast_api::names;
 use holdfast_api::snapshot::PinStatus;
 use holdfast_core::backoff;
-use holdfast_core::pins::{Facts, Hold, PinReason, Step, decide};
+use holdfast_core::pins::{Hold, PinFacts, PinReason, PinStep, decide};
 use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
 
@@ -34,10 +34,10 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Next, Error
     }
     let duplicate = find_duplicate(ctx, view);
     match decide(&observe(view, duplicate.is_some(), now), now) {
-        Step::Nothing => Ok(Next::Settled),
-        Step::Settled(reason) => report_settled(ctx, view, reason, duplicate, now).await,
-        Step::Wait(at) => Ok(at.duration_since(now).max(POLL_INTERVAL).into()),
-        Step::Job { on } => match start::start(ctx, view, on).await {
+        PinStep::Nothing => Ok(Next::Settled),
+        PinStep::Settled(reason) => report_settled(ctx, view, reason, duplicate, now).await,
+        PinStep::Wait(at) => Ok(at.duration_since(now).max(POLL_INTERVAL).into()),
+        PinStep::Job { on } => match start::start(ctx, view, on).await {
             Ok(()) => Ok(Next::Settled),
             Err(StartError::Blocked(blocked)) => report_blocked(ctx, view, blocked, now).await,
             Err(StartError::Failed(error)) => Err(error),
@@ -45,9 +45,10 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Next, Error
     }
 }
 
-fn observe(view: &SnapshotView, shared: bool, now: Timestamp) -> Facts {
-    let located =
-        view.source().is_some() && view.pinned_unique_id().is_some() && view.recorded_repository().is_some();
+fn observe(view: &SnapshotView, shared: bool, now: Timestamp) -> PinFacts {
+    let located = view.source().is_some()
+        && view.recorded_unique_id().is_some()
+        && view.recorded_repository().is_some();
     let hold = if view.is_discovered() || !located {
         Some(Hold::NothingRecorded)
     } else if view.is_vanished() {
@@ -56,7 +57,7 @@ fn observe(view: &SnapshotView, shared: bool, now: Timestamp) -> Facts {
         shared.then_some(Hold::Shared)
     };
     let next_attempt_at = pin_status(view).and_then(|pin| pin.next_attempt_at);
-    Facts {
+    PinFacts {
         wanted: view.spec.pin,
         seen: observed_pin(view),
         hold,
@@ -66,7 +67,7 @@ fn observe(view: &SnapshotView, shared: bool, now: Timestamp) -> Facts {
 
 /// Finds another Snapshot with the same snapshot ID.
 fn find_duplicate(ctx: &Context, view: &SnapshotView) -> Option<ObjectKey> {
-    let queue = QueueKey::Physical(view.pinned_unique_id()?.to_owned());
+    let queue = QueueKey::Physical(view.recorded_unique_id()?.to_owned());
     let all = ctx.cache.references(&queue, view.snapshot_id()?);
     let other = all.iter().find(|s| s.uid() != view.uid() && !s.is_discovered())?;
     Some(other.key())

@@ -42,7 +42,7 @@ async fn record_failure(
 ) -> Result<(), Error> {
     // A Job that connected to the right repository may have changed the ID before it failed.
     let outcome = output.outcome().ok();
-    let id_uncertain = outcome.is_none_or(|o| o.unique_id.as_deref() == view.pinned_unique_id());
+    let id_uncertain = outcome.is_none_or(|o| o.unique_id.as_deref() == view.recorded_unique_id());
     // Request the scan before the Job is cleared, so that a conflict repeats the request.
     if id_uncertain
         && let Some(repository) = view
@@ -79,7 +79,7 @@ fn parse_result(view: &SnapshotView, output: &Output) -> Result<(String, Seen), 
     if let Some(failure) = &outcome.error {
         return Err(format!("{}.", failure.message.trim_end_matches('.')));
     }
-    if outcome.unique_id.as_deref() != view.pinned_unique_id() {
+    if outcome.unique_id.as_deref() != view.recorded_unique_id() {
         return Err("the Job connected to a different repository than the Snapshot's.".to_owned());
     }
     if let OperationResult::Pinned {

@@ -66,7 +66,7 @@ fn usable_repository(ctx: &Context, view: &SnapshotView) -> Result<Arc<Repositor
         return Err(blocked(Reason::Suspended, message));
     }
     let ready = repository.status.phase == Some(RepositoryPhase::Ready);
-    if !ready || repository.unique_id() != view.pinned_unique_id() {
+    if !ready || repository.unique_id() != view.recorded_unique_id() {
         let message = format!(
             "Cannot change the pin: {key} is not ready or now points to another repository. Check \
              its conditions."

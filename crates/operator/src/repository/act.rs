@@ -1,8 +1,8 @@
 //! Carries out one step for a repository: starts the Jobs that connect to it or list its snapshots, and records
 //! their results before deleting them.
 
-use super::decide::{CONNECTED, Connection, Step, failed_reason, last_message};
-use super::observe::{Facts, job_name};
+use super::decide::{CONNECTED, Connection, RepositoryStep, failed_reason, last_message};
+use super::observe::{RepositoryFacts, job_name};
 use super::reason::RepositoryReason;
 use super::{health, object_lock, report};
 use crate::cache::views::RepositoryView;
@@ -26,24 +26,29 @@ use std::time::Duration;
 const LIST_DEADLINE_SECONDS: i64 = 1_500;
 const POLL: Next = Next::After(Duration::from_secs(10));
 
-pub async fn apply(ctx: &Context, facts: &Facts, step: Step, now: Timestamp) -> Result<Next, Error> {
+pub async fn apply(
+    ctx: &Context,
+    facts: &RepositoryFacts,
+    step: RepositoryStep,
+    now: Timestamp,
+) -> Result<Next, Error> {
     let (obsolete_job, next) = match step {
-        Step::Report(reason, message, delay) => {
+        RepositoryStep::Report(reason, message, delay) => {
             report::write(ctx, facts, reason, &message, now, |_| {}).await?;
             (None, delay.map_or(Next::Settled, Next::from))
         }
-        Step::Connect { create } => (None, connect(ctx, facts, create, now).await?),
-        Step::DeleteJob(job) => (Some(*job), Next::Settled),
-        Step::Record(connection) => {
+        RepositoryStep::Connect { create } => (None, connect(ctx, facts, create, now).await?),
+        RepositoryStep::DeleteJob(job) => (Some(*job), Next::Settled),
+        RepositoryStep::Record(connection) => {
             record_connection(ctx, facts, connection, now).await?;
             (facts.bootstrap.clone(), Next::Settled)
         }
-        Step::Failed(reason, message, retry_at) => {
+        RepositoryStep::Failed(reason, message, retry_at) => {
             record_failure(ctx, facts, reason, &message, retry_at, now).await?;
             (facts.bootstrap.clone(), POLL)
         }
-        Step::List(request) => (None, start_scan(ctx, facts, &request, now).await?),
-        Step::Listed(job) => {
+        RepositoryStep::List(request) => (None, start_scan(ctx, facts, &request, now).await?),
+        RepositoryStep::Listed(job) => {
             record_scan(ctx, facts, &job).await?;
             (Some(*job), Next::Settled)
         }
@@ -59,7 +64,12 @@ fn mover(ctx: &Context, view: &RepositoryView, op: &str, operation: Operation) -
     Mover::new(ctx, view, owner, job_name(view, op), operation)
 }
 
-async fn connect(ctx: &Context, facts: &Facts, create: bool, now: Timestamp) -> Result<Next, Error> {
+async fn connect(
+    ctx: &Context,
+    facts: &RepositoryFacts,
+    create: bool,
+    now: Timestamp,
+) -> Result<Next, Error> {
     let view = &facts.view;
     let mut mover = mover(ctx, view, names::OP_BOOTSTRAP, Operation::Bootstrap { create });
     let bootstrap = view.spec.bootstrap.as_ref();
@@ -137,7 +147,7 @@ fn kopia_format(view: &RepositoryView) -> Option<KopiaFormat> {
 
 async fn record_connection(
     ctx: &Context,
-    facts: &Facts,
+    facts: &RepositoryFacts,
     connection: Connection,
     now: Timestamp,
 ) -> Result<(), Error> {
@@ -185,7 +195,7 @@ fn unresolved_error(view: &RepositoryView, reason: RepositoryReason) -> Option<R
 
 async fn record_failure(
     ctx: &Context,
-    facts: &Facts,
+    facts: &RepositoryFacts,
     reason: RepositoryReason,
     message: &str,
     retry_at: Timestamp,
@@ -224,13 +234,13 @@ async fn record_failure(
 }
 
 /// The ID under which the mover posts its listing. It differs for each request.
-fn scan_id(facts: &Facts, request: &ScanRequest) -> String {
+fn scan_id(facts: &RepositoryFacts, request: &ScanRequest) -> String {
     format!("{}-{}", facts.view.uid(), short_hash(&format!("{request:?}")))
 }
 
 async fn start_scan(
     ctx: &Context,
-    facts: &Facts,
+    facts: &RepositoryFacts,
     request: &ScanRequest,
     now: Timestamp,
 ) -> Result<Next, Error> {
@@ -270,7 +280,7 @@ async fn start_scan(
     Ok(POLL)
 }
 
-async fn record_scan(ctx: &Context, facts: &Facts, job: &MoverJob) -> Result<(), Error> {
+async fn record_scan(ctx: &Context, facts: &RepositoryFacts, job: &MoverJob) -> Result<(), Error> {
     let annotation = |name| job.job.annotation(name).map(str::to_owned);
     let request = ScanRequest {
         requested: annotation(names::SCAN_REQUEST),

@@ -1,7 +1,7 @@
 //! Chooses the next step for a repository: connect, probe, scan or wait. Performs no I/O.
 
 use super::object_lock;
-use super::observe::Facts;
+use super::observe::RepositoryFacts;
 use super::reason::RepositoryReason;
 use crate::cache::views::{JobState, RepositoryView};
 use crate::jobs::{MoverJob, NoResult, UNEXPECTED_RESULT};
@@ -48,7 +48,7 @@ pub fn phase(reason: RepositoryReason, connected_before: bool) -> RepositoryPhas
 }
 
 #[derive(Debug, Clone)]
-pub enum Step {
+pub enum RepositoryStep {
     /// Set the conditions and requeue after the delay, if any.
     Report(RepositoryReason, String, Option<SignedDuration>),
     /// Create the bootstrap Job, which also serves as the health probe.
@@ -85,12 +85,12 @@ pub struct Connection {
 pub const CONNECTED: &str = "The repository is connected.";
 /// Secrets, PVCs and ConfigMaps are not watched, so they are polled.
 const MISSING_RECHECK: SignedDuration = SignedDuration::from_secs(10);
-pub fn decide(facts: &Facts, now: Timestamp) -> Step {
+pub fn decide(facts: &RepositoryFacts, now: Timestamp) -> RepositoryStep {
     if let Some(step) = check_spec(facts) {
         return step;
     }
     if let Some(blocked) = facts.blocked.clone() {
-        return Step::Report(blocked.reason.into(), blocked.message, Some(MISSING_RECHECK));
+        return RepositoryStep::Report(blocked.reason.into(), blocked.message, Some(MISSING_RECHECK));
     }
     let view = &facts.view;
     let connection = view.status.connection.clone().unwrap_or_default();
@@ -111,12 +111,12 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
     let create = view.unique_id().is_none()
         && !view.is_read_only()
         && view.spec.create.as_ref().is_some_and(|c| c.enabled);
-    Step::Connect { create }
+    RepositoryStep::Connect { create }
 }
 
-fn check_spec(facts: &Facts) -> Option<Step> {
+fn check_spec(facts: &RepositoryFacts) -> Option<RepositoryStep> {
     let view = &facts.view;
-    let stop = |reason, message: &str| Some(Step::Report(reason, message.to_owned(), None));
+    let stop = |reason, message: &str| Some(RepositoryStep::Report(reason, message.to_owned(), None));
     if !view.spec_errors.is_empty() {
         return stop(RepositoryReason::InvalidSpec, &view.spec_errors.join("; "));
     }
@@ -131,35 +131,35 @@ fn check_spec(facts: &Facts) -> Option<Step> {
         return stop(RepositoryReason::Suspended, message);
     }
     let overlap = facts.overlap_message().filter(|_| view.unique_id().is_none())?;
-    Some(Step::Report(
+    Some(RepositoryStep::Report(
         RepositoryReason::InvalidSpec,
         overlap,
         Some(MISSING_RECHECK),
     ))
 }
 
-fn decide_connected(facts: &Facts, now: Timestamp) -> Step {
+fn decide_connected(facts: &RepositoryFacts, now: Timestamp) -> RepositoryStep {
     let step = decide_list(facts, now);
     // A running or imminent scan makes a probe redundant.
-    let (None, Step::Report(reason, message, delay)) = (&facts.list, &step) else {
+    let (None, RepositoryStep::Report(reason, message, delay)) = (&facts.list, &step) else {
         return step;
     };
     match due(facts, probe(&facts.view), now) {
-        Due::Now => Step::Connect { create: false },
+        Due::Now => RepositoryStep::Connect { create: false },
         Due::Never => step,
         Due::At(at) => {
             let wait = at.duration_since(now);
-            Step::Report(*reason, message.clone(), Some(delay.unwrap_or(wait).min(wait)))
+            RepositoryStep::Report(*reason, message.clone(), Some(delay.unwrap_or(wait).min(wait)))
         }
     }
 }
 
 /// Repeats the outcome of the previous connection attempts.
-fn keep_state(view: &RepositoryView, failures: u32, delay: SignedDuration) -> Step {
+fn keep_state(view: &RepositoryView, failures: u32, delay: SignedDuration) -> RepositoryStep {
     if view.unique_id().is_some() && is_usable(view, failures) {
-        Step::Report(RepositoryReason::Connected, CONNECTED.into(), Some(delay))
+        RepositoryStep::Report(RepositoryReason::Connected, CONNECTED.into(), Some(delay))
     } else {
-        Step::Report(failed_reason(view), last_message(view), Some(delay))
+        RepositoryStep::Report(failed_reason(view), last_message(view), Some(delay))
     }
 }
 
@@ -169,7 +169,7 @@ fn is_usable(view: &RepositoryView, failures: u32) -> bool {
     failures == 0 || (failed_reason(view).is_unreachable() && health::is_usable(probe(view), failures))
 }
 
-fn due(facts: &Facts, probe: Probe, now: Timestamp) -> Due {
+fn due(facts: &RepositoryFacts, probe: Probe, now: Timestamp) -> Due {
     let view = &facts.view;
     let known = view.status.health.clone().unwrap_or_default();
     let requested = view.annotation(names::REVERIFY_REQUESTED_AT);
@@ -182,27 +182,32 @@ fn due(facts: &Facts, probe: Probe, now: Timestamp) -> Due {
     )
 }
 
-fn decide_bootstrap(facts: &Facts, job: &MoverJob, failures: u32, now: Timestamp) -> Step {
+fn decide_bootstrap(
+    facts: &RepositoryFacts,
+    job: &MoverJob,
+    failures: u32,
+    now: Timestamp,
+) -> RepositoryStep {
     let stale = job.job.annotation(names::CONNECTION_SETTINGS_HASH) != Some(facts.inputs.as_str());
     if stale || job.job.metadata.deletion_timestamp.is_some() {
-        return Step::DeleteJob(Box::new(job.clone()));
+        return RepositoryStep::DeleteJob(Box::new(job.clone()));
     }
     let retry_at = health::next_attempt(probe(&facts.view), failures.saturating_add(1), now);
     if job.is_finished() {
         return bootstrap_result(facts, job, retry_at);
     }
     if let Some((reason, message)) = never_started(facts, job, now) {
-        return Step::Failed(reason, message, retry_at);
+        return RepositoryStep::Failed(reason, message, retry_at);
     }
     let delay = SignedDuration::from_secs(5);
     if facts.is_probe() {
         return keep_state(&facts.view, failures, delay);
     }
-    Step::Report(RepositoryReason::Connecting, job.progress_message(), Some(delay))
+    RepositoryStep::Report(RepositoryReason::Connecting, job.progress_message(), Some(delay))
 }
 
-fn bootstrap_result(facts: &Facts, job: &MoverJob, retry_at: Timestamp) -> Step {
-    let failed = |reason, message| Step::Failed(reason, message, retry_at);
+fn bootstrap_result(facts: &RepositoryFacts, job: &MoverJob, retry_at: Timestamp) -> RepositoryStep {
+    let failed = |reason, message| RepositoryStep::Failed(reason, message, retry_at);
     let outcome = match job.output.outcome() {
         Ok(outcome) => outcome.clone(),
         Err(_) if job.job.exceeded_deadline() => return timed_out(facts, retry_at),
@@ -235,7 +240,7 @@ fn bootstrap_result(facts: &Facts, job: &MoverJob, retry_at: Timestamp) -> Step 
         );
         return failed(RepositoryReason::RepositoryReplaced, message);
     }
-    Step::Record(Connection {
+    RepositoryStep::Record(Connection {
         unique_id,
         snapshots,
         created,
@@ -250,7 +255,11 @@ fn bootstrap_result(facts: &Facts, job: &MoverJob, retry_at: Timestamp) -> Step 
 const DIAGNOSIS_MARGIN: SignedDuration = SignedDuration::from_secs(20);
 
 /// Detects a pod that cannot start, which would otherwise look like a slow repository.
-fn never_started(facts: &Facts, job: &MoverJob, now: Timestamp) -> Option<(RepositoryReason, String)> {
+fn never_started(
+    facts: &RepositoryFacts,
+    job: &MoverJob,
+    now: Timestamp,
+) -> Option<(RepositoryReason, String)> {
     let created = job.job.metadata.creation_timestamp.as_ref()?.0;
     let timeout = SignedDuration::from_secs(deadline(&facts.view)) - DIAGNOSIS_MARGIN;
     if now.duration_since(created) < timeout || !job.is_past_startup(now) {
@@ -276,7 +285,7 @@ fn never_started(facts: &Facts, job: &MoverJob, now: Timestamp) -> Option<(Repos
 }
 
 /// Handles an exceeded deadline, which does not prove that the backend is down.
-fn timed_out(facts: &Facts, at: Timestamp) -> Step {
+fn timed_out(facts: &RepositoryFacts, at: Timestamp) -> RepositoryStep {
     let view = &facts.view;
     let seconds = deadline(view);
     let longer = health::extended_deadline(deadline(view)).max(deadline(view));
@@ -290,17 +299,17 @@ fn timed_out(facts: &Facts, at: Timestamp) -> Step {
     } else {
         RepositoryReason::BootstrapDeadlineExceeded
     };
-    Step::Failed(reason, message, at)
+    RepositoryStep::Failed(reason, message, at)
 }
 
-fn decide_list(facts: &Facts, now: Timestamp) -> Step {
+fn decide_list(facts: &RepositoryFacts, now: Timestamp) -> RepositoryStep {
     let view = &facts.view;
-    let settled = |delay| Step::Report(RepositoryReason::Connected, CONNECTED.into(), delay);
+    let settled = |delay| RepositoryStep::Report(RepositoryReason::Connected, CONNECTED.into(), delay);
     if let Some(job) = &facts.list {
         return match job.state {
             // A sidecar can keep the Job from changing when the mover exits.
             JobState::Waiting | JobState::Active => settled(Some(SignedDuration::from_secs(30))),
-            JobState::Succeeded | JobState::Failed => Step::Listed(Box::new(job.clone())),
+            JobState::Succeeded | JobState::Failed => RepositoryStep::Listed(Box::new(job.clone())),
         };
     }
     let catalog = view.status.catalog.clone().unwrap_or_default();
@@ -317,7 +326,7 @@ fn decide_list(facts: &Facts, now: Timestamp) -> Step {
     match next_scan(&catalog, view.annotation(names::SCAN_REQUESTED_AT), every, now) {
         NextScan::None => settled(None),
         NextScan::At(at) => settled(Some(at.duration_since(now))),
-        NextScan::Now(request) => Step::List(request),
+        NextScan::Now(request) => RepositoryStep::List(request),
     }
 }
 

@@ -17,7 +17,9 @@ use holdfast_api::repository::{Engine, ScheduleDefaults};
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
-use holdfast_core::repository::managed_maintenance::{self, Facts, ManagedAction, ManagedState};
+use holdfast_core::repository::managed_maintenance::{
+    self, ManagedAction, ManagedMaintenanceFacts, ManagedState,
+};
 use holdfast_runtime::write::WriteError;
 use kube::api::PropagationPolicy;
 use serde_json::json;
@@ -48,7 +50,7 @@ pub async fn reconcile(
     let other = other(ctx, view, own);
     let spec = view.spec.maintenance.as_ref();
     let namespace = spec.and_then(|s| s.namespace.as_deref());
-    let (action, mut reason) = managed_maintenance::decide(&Facts {
+    let (action, mut reason) = managed_maintenance::decide(&ManagedMaintenanceFacts {
         enabled: if view.is_read_only() {
             Some(false)
         } else {

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use std::sync::Arc;
 
 #[derive(Debug, Clone)]
-pub struct Facts {
+pub struct RepositoryFacts {
     pub view: Arc<RepositoryView>,
     /// The namespace where the repository's Jobs run.
     pub namespace: String,
@@ -35,7 +35,7 @@ pub struct Facts {
     pub allowed_namespaces: Option<u32>,
 }
 
-impl Facts {
+impl RepositoryFacts {
     /// Whether the last connection attempt used the current settings and Secrets.
     pub fn inputs_unchanged(&self) -> bool {
         let connection = self.view.status.connection.as_ref();
@@ -71,7 +71,7 @@ pub async fn facts(
     view: Arc<RepositoryView>,
     overlaps: Vec<String>,
     maintenance: MaintenanceCondition,
-) -> Result<Facts, Error> {
+) -> Result<RepositoryFacts, Error> {
     let namespace = view.job_namespace(&ctx.settings.namespace).to_owned();
     let (secret_versions, blocked) = match jobs::check_prerequisites(ctx, &view, &namespace, false).await {
         Ok(versions) => (versions, None),
@@ -88,7 +88,7 @@ pub async fn facts(
         u32::try_from(count).unwrap_or(u32::MAX)
     });
     let bootstrap = find_job(ctx, &view, names::OP_BOOTSTRAP).await?;
-    Ok(Facts {
+    Ok(RepositoryFacts {
         volume_at_risk: volume_at_risk(ctx, &view, &namespace).await?,
         mounting: match &bootstrap {
             Some(job) => job.is_mounting(ctx).await?,

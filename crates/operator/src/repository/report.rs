@@ -1,7 +1,7 @@
 //! Writes the phase and conditions of a Repository or ClusterRepository.
 
 use super::decide::phase;
-use super::observe::Facts;
+use super::observe::RepositoryFacts;
 use super::reason::RepositoryReason;
 use crate::context::{Context, Error};
 use crate::repository_state::status;
@@ -15,7 +15,7 @@ use jiff::Timestamp;
 /// Updates the status, and emits a Warning event when the repository becomes degraded or failed.
 pub async fn write(
     ctx: &Context,
-    facts: &Facts,
+    facts: &RepositoryFacts,
     reason: RepositoryReason,
     message: &str,
     now: Timestamp,
@@ -96,7 +96,7 @@ pub fn parameters(
 
 fn fill(
     status: &mut RepositoryStatus,
-    facts: &Facts,
+    facts: &RepositoryFacts,
     reason: RepositoryReason,
     message: &str,
     now: Timestamp,

@@ -3,7 +3,7 @@
 //! Objects with the same ID share locks and mass-deletion protection. A tenant who controls the new Repository's
 //! storage or pods can report any ID, so the ID alone does not prove access.
 
-use super::decide::Step;
+use super::decide::RepositoryStep;
 use super::reason::RepositoryReason;
 use crate::cache::keys::QueueKey;
 use crate::cache::views::RepositoryView;
@@ -15,8 +15,14 @@ use jiff::{SignedDuration, Timestamp};
 const RETRY: SignedDuration = SignedDuration::from_mins(1);
 
 /// Turns a first connection into a failure unless it has the network address or the password of an object with that ID.
-pub async fn check(ctx: &Context, view: &RepositoryView, step: Step, now: Timestamp) -> Result<Step, Error> {
-    let (Step::Record(connection), Some(namespace), None) = (&step, view.key.namespace(), view.unique_id())
+pub async fn check(
+    ctx: &Context,
+    view: &RepositoryView,
+    step: RepositoryStep,
+    now: Timestamp,
+) -> Result<RepositoryStep, Error> {
+    let (RepositoryStep::Record(connection), Some(namespace), None) =
+        (&step, view.key.namespace(), view.unique_id())
     else {
         return Ok(step);
     };
@@ -38,7 +44,7 @@ pub async fn check(ctx: &Context, view: &RepositoryView, step: Step, now: Timest
          both objects.",
         connection.unique_id
     );
-    Ok(Step::Failed(
+    Ok(RepositoryStep::Failed(
         RepositoryReason::InvalidPassword,
         message,
         now + RETRY,

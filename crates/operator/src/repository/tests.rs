@@ -1,8 +1,8 @@
 //! Tests the connection, probe and scan decisions for a repository.
 
-use super::decide::{Step, decide};
+use super::decide::{RepositoryStep, decide};
 use super::managed_maintenance::MaintenanceCondition;
-use super::observe::{Facts, overlap};
+use super::observe::{RepositoryFacts, overlap};
 use super::reason::RepositoryReason;
 use crate::cache::views::{JobState, JobView, RepositoryView};
 use crate::jobs::{Blocked, MoverJob, NoResult, Output};
@@ -17,7 +17,7 @@ fn now() -> Timestamp {
     Timestamp::from_second(1_000_000).unwrap()
 }
 
-fn facts(spec: Value, status: Value) -> Facts {
+fn facts(spec: Value, status: Value) -> RepositoryFacts {
     let mut full = json!({
         "engine": "Restic",
         "backend": { "filesystem": { "path": "/repo", "volume": { "pvc": { "name": "repo" } } } },
@@ -33,7 +33,7 @@ fn facts(spec: Value, status: Value) -> Facts {
         "spec": full, "status": status,
     }))
     .unwrap();
-    Facts {
+    RepositoryFacts {
         view: Arc::new(RepositoryView::namespaced(object)),
         namespace: "a".into(),
         blocked: None,
@@ -91,33 +91,36 @@ fn outcome(unique_id: Option<&str>, error: Option<FailureClass>) -> Output {
     }
 }
 
-fn reported_reason(step: &Step) -> Option<RepositoryReason> {
+fn reported_reason(step: &RepositoryStep) -> Option<RepositoryReason> {
     match step {
-        Step::Report(reason, message, _) => {
+        RepositoryStep::Report(reason, message, _) => {
             assert!(!message.is_empty());
             Some(*reason)
         }
-        Step::Connect { .. }
-        | Step::DeleteJob(_)
-        | Step::Record(_)
-        | Step::Failed(..)
-        | Step::List(_)
-        | Step::Listed(_) => None,
+        RepositoryStep::Connect { .. }
+        | RepositoryStep::DeleteJob(_)
+        | RepositoryStep::Record(_)
+        | RepositoryStep::Failed(..)
+        | RepositoryStep::List(_)
+        | RepositoryStep::Listed(_) => None,
     }
 }
 
 #[test]
 fn repository_is_created_only_before_its_first_connection() {
     let fresh = decide(&facts(json!({}), json!({})), now());
-    assert!(matches!(fresh, Step::Connect { create: true }), "{fresh:?}");
+    assert!(
+        matches!(fresh, RepositoryStep::Connect { create: true }),
+        "{fresh:?}"
+    );
     let known = decide(&facts(json!({}), json!({ "uniqueId": "u1" })), now());
     assert!(
-        matches!(known, Step::Connect { create: false }),
+        matches!(known, RepositoryStep::Connect { create: false }),
         "must not be re-created: {known:?}"
     );
     let disabled = decide(&facts(json!({ "create": null }), json!({})), now());
     assert!(
-        matches!(disabled, Step::Connect { create: false }),
+        matches!(disabled, RepositoryStep::Connect { create: false }),
         "{disabled:?}"
     );
 }
@@ -142,7 +145,10 @@ fn missing_prerequisite_is_reported_and_polled() {
         missing.blocked = Some(Blocked::new(cause, "missing"));
         let step = decide(&missing, now());
         assert_eq!(reported_reason(&step), Some(reason));
-        assert!(matches!(step, Step::Report(_, _, Some(_))), "must be polled");
+        assert!(
+            matches!(step, RepositoryStep::Report(_, _, Some(_))),
+            "must be polled"
+        );
     }
 }
 
@@ -166,11 +172,14 @@ fn changed_unique_id_means_the_repository_was_replaced() {
     f.bootstrap = Some(job(JobState::Succeeded, "in", outcome(Some("u2"), None)));
     let step = decide(&f, now());
     assert!(
-        matches!(step, Step::Failed(RepositoryReason::RepositoryReplaced, _, _)),
+        matches!(
+            step,
+            RepositoryStep::Failed(RepositoryReason::RepositoryReplaced, _, _)
+        ),
         "{step:?}"
     );
     f.bootstrap = Some(job(JobState::Succeeded, "in", outcome(Some("u1"), None)));
-    assert!(matches!(decide(&f, now()), Step::Record(_)));
+    assert!(matches!(decide(&f, now()), RepositoryStep::Record(_)));
 }
 
 #[test]
@@ -183,7 +192,7 @@ fn job_with_outdated_inputs_is_deleted() {
         JobState::Failed,
     ] {
         f.bootstrap = Some(job(state, "older", outcome(Some("u1"), None)));
-        assert!(matches!(decide(&f, now()), Step::DeleteJob(_)));
+        assert!(matches!(decide(&f, now()), RepositoryStep::DeleteJob(_)));
     }
 }
 
@@ -209,7 +218,7 @@ fn failure_classes_map_to_reasons_and_are_retried() {
         let mut f = facts(json!({}), json!({}));
         f.bootstrap = Some(job(JobState::Failed, "in", outcome(None, Some(class))));
         let step = decide(&f, now());
-        let Step::Failed(reason, _, at) = step else {
+        let RepositoryStep::Failed(reason, _, at) = step else {
             panic!("{step:?}")
         };
         assert_eq!(reason, expected);
@@ -226,12 +235,12 @@ fn changed_secret_skips_the_backoff() {
     assert!(
         matches!(
             waiting,
-            Step::Report(RepositoryReason::BootstrapJobFailed, _, Some(_))
+            RepositoryStep::Report(RepositoryReason::BootstrapJobFailed, _, Some(_))
         ) || reported_reason(&waiting).is_some()
     );
     let mut changed = facts(json!({}), status);
     changed.inputs = "other".into();
-    assert!(matches!(decide(&changed, now()), Step::Connect { .. }));
+    assert!(matches!(decide(&changed, now()), RepositoryStep::Connect { .. }));
 }
 
 #[test]
@@ -241,7 +250,7 @@ fn implausible_next_attempt_time_is_ignored() {
     } });
     assert!(matches!(
         decide(&facts(json!({}), status), now()),
-        Step::Connect { .. }
+        RepositoryStep::Connect { .. }
     ));
 }
 
@@ -251,7 +260,7 @@ fn missing_result_is_a_failed_connection() {
     f.bootstrap = Some(job(JobState::Succeeded, "in", Output::Missing(NoResult::NoPod)));
     assert!(matches!(
         decide(&f, now()),
-        Step::Failed(RepositoryReason::BootstrapJobFailed, _, _)
+        RepositoryStep::Failed(RepositoryReason::BootstrapJobFailed, _, _)
     ));
 }
 
@@ -263,7 +272,7 @@ fn each_scan_request_causes_one_scan() {
     });
     let first = decide(&facts(json!({}), connected.clone()), now());
     assert!(
-        matches!(first, Step::List(_)),
+        matches!(first, RepositoryStep::List(_)),
         "a new repository is scanned: {first:?}"
     );
     connected["catalog"] = json!({ "lastRefreshAt": "1970-01-01T00:00:00Z" });
@@ -281,7 +290,9 @@ fn each_scan_request_causes_one_scan() {
         .into(),
     );
     f.view = Arc::new(view.clone());
-    assert!(matches!(decide(&f, now()), Step::List(request) if request.requested.as_deref() == Some("t1")));
+    assert!(
+        matches!(decide(&f, now()), RepositoryStep::List(request) if request.requested.as_deref() == Some("t1"))
+    );
     view.status.catalog = Some(holdfast_api::repository::CatalogStatus {
         scan_request_honored: Some("t1".into()),
         last_refresh_at: Some(now()),
@@ -321,19 +332,22 @@ fn nested_kopia_prefixes_block_the_first_connection() {
     }
     let mut known = facts(json!({}), json!({ "uniqueId": "u1" }));
     known.overlaps = vec!["Repository b/other".into()];
-    assert!(matches!(decide(&known, now()), Step::Connect { create: false }));
+    assert!(matches!(
+        decide(&known, now()),
+        RepositoryStep::Connect { create: false }
+    ));
     let mut fresh = facts(json!({}), json!({}));
     fresh.overlaps = known.overlaps;
     let step = decide(&fresh, now());
     assert_eq!(reported_reason(&step), Some(RepositoryReason::InvalidSpec));
-    let Step::Report(_, message, _) = step else {
+    let RepositoryStep::Report(_, message, _) = step else {
         panic!()
     };
     assert!(message.contains("b/other"), "{message}");
 }
 
 /// A connected repository that was probed one second ago.
-fn connected(health: Value) -> Facts {
+fn connected(health: Value) -> RepositoryFacts {
     let mut f = facts(
         json!({ "health": { "probe": health } }),
         json!({
@@ -351,7 +365,7 @@ fn connected(health: Value) -> Facts {
     f
 }
 
-fn with_failures(mut f: Facts, failures: u32) -> Facts {
+fn with_failures(mut f: RepositoryFacts, failures: u32) -> RepositoryFacts {
     let mut view = (*f.view).clone();
     let connection = view.status.connection.as_mut().unwrap();
     connection.failures = failures;
@@ -389,7 +403,7 @@ fn unmountable_volume_is_unreachable_rather_than_slow() {
         f.mounting = mounting;
         decide(&f, now())
     };
-    let Step::Failed(RepositoryReason::BackendUnreachable, message, _) = waits(101, true) else {
+    let RepositoryStep::Failed(RepositoryReason::BackendUnreachable, message, _) = waits(101, true) else {
         panic!("expected a failure shortly before the deadline");
     };
     assert!(
@@ -398,7 +412,7 @@ fn unmountable_volume_is_unreachable_rather_than_slow() {
     );
     for step in [waits(60, true), waits(101, false)] {
         assert!(
-            matches!(step, Step::Report(RepositoryReason::Connected, ..)),
+            matches!(step, RepositoryStep::Report(RepositoryReason::Connected, ..)),
             "{step:?}"
         );
     }
@@ -407,17 +421,20 @@ fn unmountable_volume_is_unreachable_rather_than_slow() {
 #[test]
 fn connected_repository_is_probed_once_per_interval() {
     let f = connected(json!({ "interval": "30s" }));
-    let Step::Report(RepositoryReason::Connected, _, Some(delay)) = decide(&f, now()) else {
+    let RepositoryStep::Report(RepositoryReason::Connected, _, Some(delay)) = decide(&f, now()) else {
         panic!("expected a requeue for the next probe");
     };
     assert_eq!(delay.as_secs(), 29);
     let later = Timestamp::from_second(1_000_029).unwrap();
-    assert!(matches!(decide(&f, later), Step::Connect { create: false }));
+    assert!(matches!(
+        decide(&f, later),
+        RepositoryStep::Connect { create: false }
+    ));
     let off = connected(json!({ "enabled": false }));
     let much_later = Timestamp::from_second(9_000_000).unwrap();
     assert!(matches!(
         decide(&off, much_later),
-        Step::Report(RepositoryReason::Connected, _, None)
+        RepositoryStep::Report(RepositoryReason::Connected, _, None)
     ));
 }
 
@@ -432,11 +449,17 @@ fn probe_request_causes_one_probe() {
     view.metadata.annotations = Some([request].into());
     f.view = Arc::new(view.clone());
     let soon = Timestamp::from_second(1_000_040).unwrap();
-    assert!(matches!(decide(&f, soon), Step::Connect { create: false }));
+    assert!(matches!(
+        decide(&f, soon),
+        RepositoryStep::Connect { create: false }
+    ));
     view.status.health.as_mut().unwrap().reverify_honored = Some("t".into());
     f.view = Arc::new(view);
     assert!(
-        matches!(decide(&f, soon), Step::Report(RepositoryReason::Connected, ..)),
+        matches!(
+            decide(&f, soon),
+            RepositoryStep::Report(RepositoryReason::Connected, ..)
+        ),
         "once"
     );
 }
@@ -454,7 +477,7 @@ fn repository_stays_usable_below_the_failure_threshold() {
         }
         f.bootstrap = Some(job(JobState::Active, "in", Output::Missing(NoResult::Running)));
         let step = decide(&f, now());
-        let Step::Report(reported, ..) = step else {
+        let RepositoryStep::Report(reported, ..) = step else {
             panic!("{step:?}")
         };
         assert_eq!(reported, reason, "{failures}");
@@ -483,7 +506,10 @@ fn definite_error_is_reported_until_a_connection_succeeds() {
             assert!(reason.is_stalled() && !reason.is_unreachable());
             // A server-side fix changes no Secret, so retries must continue.
             let later = Timestamp::from_second(1_000_021).unwrap();
-            assert!(matches!(decide(&f, later), Step::Connect { create: false }));
+            assert!(matches!(
+                decide(&f, later),
+                RepositoryStep::Connect { create: false }
+            ));
             f.bootstrap = Some(job(JobState::Active, "in", Output::Missing(NoResult::Running)));
             assert_eq!(
                 reported_reason(&decide(&f, now())),
@@ -493,7 +519,10 @@ fn definite_error_is_reported_until_a_connection_succeeds() {
             let mut changed = f.clone();
             changed.bootstrap = None;
             changed.inputs = "another Secret".into();
-            assert!(matches!(decide(&changed, now()), Step::Connect { create: false }));
+            assert!(matches!(
+                decide(&changed, now()),
+                RepositoryStep::Connect { create: false }
+            ));
         }
     }
 }
@@ -506,7 +535,7 @@ fn backoff_never_exceeds_the_probe_interval() {
         "in",
         outcome(None, Some(FailureClass::BackendUnreachable)),
     ));
-    let Step::Failed(RepositoryReason::BackendUnreachable, _, at) = decide(&f, now()) else {
+    let RepositoryStep::Failed(RepositoryReason::BackendUnreachable, _, at) = decide(&f, now()) else {
         panic!("a failure");
     };
     assert!(at.duration_since(now()).as_secs() <= 30, "{at}");
@@ -521,7 +550,7 @@ fn slow_first_connection_gets_a_longer_deadline() {
         Some(RepositoryReason::Connecting)
     );
     f.bootstrap = Some(timed_out_job());
-    let Step::Failed(reason, message, _) = decide(&f, now()) else {
+    let RepositoryStep::Failed(reason, message, _) = decide(&f, now()) else {
         panic!("expected a timeout");
     };
     assert_eq!(reason, RepositoryReason::BootstrapDeadlineExceeded);
@@ -539,7 +568,10 @@ fn slow_first_connection_gets_a_longer_deadline() {
     known.bootstrap = Some(timed_out_job());
     let step = decide(&known, now());
     assert!(
-        matches!(step, Step::Failed(RepositoryReason::ProbeDeadlineExceeded, ..)),
+        matches!(
+            step,
+            RepositoryStep::Failed(RepositoryReason::ProbeDeadlineExceeded, ..)
+        ),
         "{step:?}"
     );
 }
@@ -582,7 +614,7 @@ fn cluster_repository_secrets_may_be_in_any_namespace() {
     for (password, keys) in [("a", "a"), ("b", "a"), ("a", "b")] {
         assert!(matches!(
             decide_with(password, keys),
-            Step::Connect { create: true }
+            RepositoryStep::Connect { create: true }
         ));
     }
 }

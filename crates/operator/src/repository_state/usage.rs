@@ -94,7 +94,7 @@ pub fn stored(cache: &Cache, view: &SnapshotView) -> Option<Stored> {
     }
     // Snapshots taken by Kopiur record no unique ID.
     let unique_id = view
-        .pinned_unique_id()
+        .recorded_unique_id()
         .or(repository.as_deref().and_then(RepositoryView::unique_id))?;
     let status = view.status.as_ref()?;
     let stats = status.stats.as_ref();

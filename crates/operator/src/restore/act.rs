@@ -1,7 +1,7 @@
 //! Carries out one step for a Restore: updates the status, and creates PVCs and Jobs.
 
-use super::decide::Step;
-use super::observe::Facts;
+use super::decide::RestoreStep;
+use super::observe::RestoreFacts;
 use super::pvcs::Pvc;
 use super::user;
 use super::{credentials, finish, job, pvcs, report, session};
@@ -33,50 +33,55 @@ use std::time::Duration;
 /// How often the progress of a running Job is copied to the status.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-pub async fn apply(ctx: &Context, facts: &Facts, step: Step, now: Timestamp) -> Result<Next, Error> {
+pub async fn apply(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    step: RestoreStep,
+    now: Timestamp,
+) -> Result<Next, Error> {
     match step {
-        Step::Idle(delay) => Ok(delay.map_or(Next::Settled, Next::from)),
-        Step::Wait(reason, message, delay) => {
+        RestoreStep::Idle(delay) => Ok(delay.map_or(Next::Settled, Next::from)),
+        RestoreStep::Wait(reason, message, delay) => {
             credentials::while_waiting(ctx, facts).await?;
             report_blocked(ctx, facts, reason, &message, now).await?;
             Ok(delay.into())
         }
-        Step::Fail(reason, message) | Step::Finish(reason, message) => {
+        RestoreStep::Fail(reason, message) | RestoreStep::Finish(reason, message) => {
             finish::end(ctx, facts, reason, &message, now).await
         }
-        Step::Begin(pvc) => begin(ctx, facts, &pvc, now).await,
-        Step::AbandonPvc => abandon_pvc(ctx, facts, now).await,
-        Step::DeleteJobs(jobs) => {
+        RestoreStep::Begin(pvc) => begin(ctx, facts, &pvc, now).await,
+        RestoreStep::AbandonPvc => abandon_pvc(ctx, facts, now).await,
+        RestoreStep::DeleteJobs(jobs) => {
             delete_jobs(ctx, &jobs).await?;
             Ok(Next::After(Duration::from_secs(2)))
         }
-        Step::Restart => restart(ctx, facts, now).await,
-        Step::Select(resolved) => record_resolved(ctx, facts, *resolved, now).await,
-        Step::StartQuery(query, repository) => {
+        RestoreStep::Restart => restart(ctx, facts, now).await,
+        RestoreStep::Select(resolved) => record_resolved(ctx, facts, *resolved, now).await,
+        RestoreStep::StartQuery(query, repository) => {
             let operation = session::operation(ctx, &facts.view, &repository, query.wanted);
             start(ctx, facts, &repository, operation, None, now).await
         }
-        Step::StartRestore(repository, target) => {
+        RestoreStep::StartRestore(repository, target) => {
             let item = job::item(&facts.view, facts.resolved().ok_or(Error::Conflict)?);
             let operation = Operation::Restore { item };
             start(ctx, facts, &repository, operation, Some(target), now).await
         }
-        Step::CreatePvc => create_target(ctx, facts, now).await,
-        Step::RecordPvc(pvc) => super::central::record_pvc(ctx, facts, &pvc).await,
-        Step::CreatePrime(pvc) => {
+        RestoreStep::CreatePvc => create_target(ctx, facts, now).await,
+        RestoreStep::RecordPvc(pvc) => super::central::record_pvc(ctx, facts, &pvc).await,
+        RestoreStep::CreatePrime(pvc) => {
             credentials::while_waiting(ctx, facts).await?;
             create_prime(ctx, facts, &pvc, now).await
         }
-        Step::Running(job) => monitor(ctx, facts, &job, now).await,
-        Step::Retry(reason, cause, next) => retry(ctx, facts, reason, &cause, next, now).await,
-        Step::ChangeUser(findings) => change_user(ctx, facts, findings, now).await,
-        Step::Written(written) => finish::written(ctx, facts, &written, now).await,
-        Step::Rebind(volume, pvc) => finish::rebind(ctx, facts, &volume, &pvc, now).await,
+        RestoreStep::Running(job) => monitor(ctx, facts, &job, now).await,
+        RestoreStep::Retry(reason, cause, next) => retry(ctx, facts, reason, &cause, next, now).await,
+        RestoreStep::ChangeUser(findings) => change_user(ctx, facts, findings, now).await,
+        RestoreStep::Written(written) => finish::written(ctx, facts, &written, now).await,
+        RestoreStep::Rebind(volume, pvc) => finish::rebind(ctx, facts, &volume, &pvc, now).await,
     }
 }
 
 /// Releases the credentials and progress entry of the current Job.
-pub(super) async fn cleanup(ctx: &Context, facts: &Facts) -> Result<(), Error> {
+pub(super) async fn cleanup(ctx: &Context, facts: &RestoreFacts) -> Result<(), Error> {
     credentials::delete(ctx, facts).await?;
     ctx.results.progress().forget(&job::progress_id(&facts.view));
     Ok(())
@@ -84,7 +89,7 @@ pub(super) async fn cleanup(ctx: &Context, facts: &Facts) -> Result<(), Error> {
 
 async fn report_blocked(
     ctx: &Context,
-    facts: &Facts,
+    facts: &RestoreFacts,
     reason: RestoreReason,
     message: &str,
     now: Timestamp,
@@ -102,7 +107,7 @@ async fn report_blocked(
     Ok(Next::After(Duration::from_secs(10)))
 }
 
-async fn abandon_pvc(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<Next, Error> {
+async fn abandon_pvc(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<Next, Error> {
     cleanup(ctx, facts).await?;
     delete_jobs(ctx, &Owner::of(&*facts.view).jobs(ctx)).await?;
     let message = "The PVC being populated was deleted. Waiting for a new PVC.";
@@ -114,7 +119,7 @@ async fn abandon_pvc(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<Nex
     Ok(Next::After(PROGRESS_INTERVAL))
 }
 
-async fn restart(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<Next, Error> {
+async fn restart(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<Next, Error> {
     cleanup(ctx, facts).await?;
     report::write(ctx, facts, |status| {
         let target = status.target.take().filter(|_| facts.populates());
@@ -131,7 +136,7 @@ async fn restart(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<Next, E
 }
 
 /// Clears the progress but keeps the conditions and the PVCs already attempted in this generation.
-pub(super) fn reset_status(status: &mut RestoreStatus, facts: &Facts) {
+pub(super) fn reset_status(status: &mut RestoreStatus, facts: &RestoreFacts) {
     let conditions = std::mem::take(&mut status.conditions);
     let mut ended = std::mem::take(&mut status.finished_pvc_uids);
     if facts.is_edited() {
@@ -146,7 +151,7 @@ pub(super) fn reset_status(status: &mut RestoreStatus, facts: &Facts) {
 }
 
 /// Starts populating a PVC. The snapshot is selected again for each PVC.
-async fn begin(ctx: &Context, facts: &Facts, pvc: &Pvc, now: Timestamp) -> Result<Next, Error> {
+async fn begin(ctx: &Context, facts: &RestoreFacts, pvc: &Pvc, now: Timestamp) -> Result<Next, Error> {
     cleanup(ctx, facts).await?;
     let before = facts.populating_uid().is_some();
     let message = format!("Populating PVC {}.", pvc.name);
@@ -182,7 +187,7 @@ async fn begin(ctx: &Context, facts: &Facts, pvc: &Pvc, now: Timestamp) -> Resul
 
 async fn record_resolved(
     ctx: &Context,
-    facts: &Facts,
+    facts: &RestoreFacts,
     resolved: ResolvedRestore,
     now: Timestamp,
 ) -> Result<Next, Error> {
@@ -221,7 +226,7 @@ async fn record_resolved(
 /// Records the Job in one reconcile and creates it in the next, so that a crash never leaves an unrecorded Job.
 async fn start(
     ctx: &Context,
-    facts: &Facts,
+    facts: &RestoreFacts,
     repository: &RepositoryView,
     operation: Operation,
     target: Option<String>,
@@ -281,7 +286,7 @@ async fn start(
 }
 
 /// The name of a Snapshot whose unfinished Job reads `pvc` itself, and not a copy.
-fn running_backup(ctx: &Context, facts: &Facts, pvc: &str) -> Option<String> {
+fn running_backup(ctx: &Context, facts: &RestoreFacts, pvc: &str) -> Option<String> {
     let namespace = ObjectKey::of(&*facts.view).namespace;
     let running = ctx.cache.jobs(|job| {
         job.metadata.namespace.as_ref() == Some(&namespace)
@@ -298,7 +303,7 @@ fn running_backup(ctx: &Context, facts: &Facts, pvc: &str) -> Option<String> {
 /// Sets the Job's user and groups. For a Job that writes files, returns a description of them.
 async fn set_user(
     ctx: &Context,
-    facts: &Facts,
+    facts: &RestoreFacts,
     workloads: &Workloads,
     mover: &mut Mover,
 ) -> Result<String, StartError> {
@@ -316,7 +321,7 @@ async fn set_user(
 
 fn set_started(
     status: &mut RestoreStatus,
-    facts: &Facts,
+    facts: &RestoreFacts,
     mover: &Mover,
     target: Option<String>,
     user: &str,
@@ -340,7 +345,7 @@ fn set_started(
     report::set_phase(status, facts, RestoreReason::Restoring, &message, now);
 }
 
-async fn monitor(ctx: &Context, facts: &Facts, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
+async fn monitor(ctx: &Context, facts: &RestoreFacts, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
     let repository = facts.repository_key().and_then(|key| ctx.cache.repository(&key));
     let state = jobs::monitor(ctx, job, repository.as_deref(), facts.view.spec.mover.as_ref()).await?;
     let has_moved = job.is_slow_to_start(now)
@@ -389,7 +394,7 @@ async fn monitor(ctx: &Context, facts: &Facts, job: &MoverJob, now: Timestamp) -
 /// Schedules another attempt and deletes the Job.
 async fn retry(
     ctx: &Context,
-    facts: &Facts,
+    facts: &RestoreFacts,
     reason: RestoreReason,
     cause: &str,
     next: Option<Timestamp>,
@@ -423,7 +428,7 @@ async fn retry(
 /// Deletes a Job that wrote nothing for lack of permissions. The next Job starts without a delay.
 async fn change_user(
     ctx: &Context,
-    facts: &Facts,
+    facts: &RestoreFacts,
     findings: AccessFindings,
     now: Timestamp,
 ) -> Result<Next, Error> {
@@ -451,7 +456,7 @@ fn end_attempt(status: &mut RestoreStatus) {
 }
 
 /// Deletes the current Job and the prime PVC that it owns.
-pub(super) async fn delete_job(ctx: &Context, facts: &Facts) -> Result<(), Error> {
+pub(super) async fn delete_job(ctx: &Context, facts: &RestoreFacts) -> Result<(), Error> {
     match &facts.job {
         Some(job) => delete_jobs(ctx, &[Arc::clone(&job.job)]).await,
         None => Ok(()),
@@ -467,7 +472,7 @@ pub(super) async fn delete_jobs(ctx: &Context, jobs: &[Arc<JobView>]) -> Result<
 }
 
 /// Creates `spec.target.pvc` without an owner, so that it outlives the Restore.
-async fn create_target(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<Next, Error> {
+async fn create_target(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<Next, Error> {
     let Some(new) = &facts.view.spec.target.pvc else {
         return Err(Error::Conflict);
     };
@@ -485,7 +490,7 @@ async fn create_target(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<N
 }
 
 /// Creates the temporary PVC: a copy of the target PVC without its data source.
-async fn create_prime(ctx: &Context, facts: &Facts, pvc: &Pvc, now: Timestamp) -> Result<Next, Error> {
+async fn create_prime(ctx: &Context, facts: &RestoreFacts, pvc: &Pvc, now: Timestamp) -> Result<Next, Error> {
     let restore = &facts.view;
     let name = facts.prime();
     let recorded = restore
@@ -540,7 +545,7 @@ async fn create_prime(ctx: &Context, facts: &Facts, pvc: &Pvc, now: Timestamp) -
 
 async fn create_pvc(
     ctx: &Context,
-    facts: &Facts,
+    facts: &RestoreFacts,
     mut metadata: Value,
     spec: Value,
     now: Timestamp,

@@ -3,8 +3,8 @@
 //! The Job writes to a prime PVC in the operator's namespace, whose volume is then rebound to the tenant's PVC. That is
 //! what a volume populator does, so `spec.target.pvc` is treated as a populator of the one PVC that it creates.
 
-use super::decide::Step;
-use super::observe::{Facts, Populate, Target};
+use super::decide::RestoreStep;
+use super::observe::{Populate, RestoreFacts, Target};
 use super::pvcs::{self, Pvc};
 use super::report;
 use crate::cache::keys::ObjectKey;
@@ -19,7 +19,7 @@ const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// Sets `facts.central`, and reads the prime PVC from the Job's namespace. A PVC that was created for central movers
 /// binds only to a volume that is handed over, so it is still populated after the repository has left that mode.
-pub async fn observe(ctx: &Context, facts: &mut Facts) -> Result<(), Error> {
+pub async fn observe(ctx: &Context, facts: &mut RestoreFacts) -> Result<(), Error> {
     facts.central = namespace(ctx, facts);
     if facts.central.is_none() && facts.populates() {
         return Ok(());
@@ -45,7 +45,7 @@ pub async fn observe(ctx: &Context, facts: &mut Facts) -> Result<(), Error> {
 }
 
 /// A Job that was started keeps its placement when the repository's mode changes.
-fn namespace(ctx: &Context, facts: &Facts) -> Option<String> {
+fn namespace(ctx: &Context, facts: &RestoreFacts) -> Option<String> {
     // An empty volume needs no Job, so it is provisioned in the tenant's namespace.
     if facts
         .resolved()
@@ -69,7 +69,7 @@ fn namespace(ctx: &Context, facts: &Facts) -> Option<String> {
 
 /// Fails a Restore that central movers cannot carry out, before it writes anything.
 #[must_use]
-pub fn reject(facts: &Facts) -> Option<Step> {
+pub fn reject(facts: &RestoreFacts) -> Option<RestoreStep> {
     if facts.central.is_none() || facts.is_written() {
         return None;
     }
@@ -81,10 +81,10 @@ pub fn reject(facts: &Facts) -> Option<Step> {
              --to NEW-NAME`.",
             pvc.name
         );
-        return Some(Step::Fail(RestoreReason::TargetUnsuitable, message));
+        return Some(RestoreStep::Fail(RestoreReason::TargetUnsuitable, message));
     }
     if let Some(message) = spec.mover.as_ref().and_then(|mover| mover.central_violation()) {
-        return Some(Step::Fail(RestoreReason::InvalidSpec, message.to_owned()));
+        return Some(RestoreStep::Fail(RestoreReason::InvalidSpec, message.to_owned()));
     }
     let recorded = facts
         .resolved()
@@ -92,11 +92,11 @@ pub fn reject(facts: &Facts) -> Option<Step> {
     let message = "Central movers cannot restore block volumes (volumeMode: Block). Nothing was written. Ask an \
         administrator to restore it through a repository without spec.execution.";
     (!facts.browses() && (recorded == Some("Block") || facts.targets_block_volume()))
-        .then(|| Step::Fail(RestoreReason::TargetUnsuitable, message.to_owned()))
+        .then(|| RestoreStep::Fail(RestoreReason::TargetUnsuitable, message.to_owned()))
 }
 
 /// Records which PVC the volume is for, so that the tenant cannot replace it with one that uses less quota.
-pub async fn record_pvc(ctx: &Context, facts: &Facts, pvc: &Pvc) -> Result<Next, Error> {
+pub async fn record_pvc(ctx: &Context, facts: &RestoreFacts, pvc: &Pvc) -> Result<Next, Error> {
     report::write(ctx, facts, |status| {
         status.target.get_or_insert_default().pvc_ref = Some(PvcIdentity {
             name: pvc.name.clone(),

@@ -1,7 +1,7 @@
 //! Chooses the next step for a Restore. Performs no I/O.
 
 use super::job;
-use super::observe::{Facts, Populate, Target, wait_start};
+use super::observe::{Populate, RestoreFacts, Target, wait_start};
 use super::pvcs::Pvc;
 use super::source::{self, Query, Source};
 use super::user;
@@ -25,7 +25,7 @@ const POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 const PVC_POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
 
 #[derive(Debug, Clone)]
-pub enum Step {
+pub enum RestoreStep {
     /// Requeue after the delay, if any.
     Idle(Option<SignedDuration>),
     /// Report an obstacle and requeue.
@@ -74,22 +74,22 @@ pub struct Written {
 }
 
 #[must_use]
-pub fn decide(facts: &Facts, now: Timestamp) -> Step {
+pub fn decide(facts: &RestoreFacts, now: Timestamp) -> RestoreStep {
     if facts.phase() == Some(RestorePhase::Unknown) {
-        return Step::Idle(None);
+        return RestoreStep::Idle(None);
     }
-    let leftovers = (!facts.leftovers.is_empty()).then(|| Step::DeleteJobs(facts.leftovers.clone()));
+    let leftovers = (!facts.leftovers.is_empty()).then(|| RestoreStep::DeleteJobs(facts.leftovers.clone()));
     if facts.has_ended() {
         return leftovers.unwrap_or_else(|| next_pvc(facts));
     }
     if !facts.spec_errors.is_empty() {
-        return Step::Fail(RestoreReason::InvalidSpec, facts.spec_errors.join("; "));
+        return RestoreStep::Fail(RestoreReason::InvalidSpec, facts.spec_errors.join("; "));
     }
     if let Some(step) = leftovers {
         return step;
     }
     if needs_restart(facts) {
-        return Step::Restart;
+        return RestoreStep::Restart;
     }
     if let Some(step) = super::central::reject(facts) {
         return step;
@@ -100,7 +100,7 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
         return step;
     }
     if let (Some(repository), false) = (&facts.stored_repository, facts.is_written()) {
-        return Step::Fail(
+        return RestoreStep::Fail(
             RestoreReason::TargetIsRepository,
             format!(
                 "The target PVC stores the data of {repository}. Nothing was written. Restore to a \
@@ -120,29 +120,29 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
         .filter(|next| !released && backoff::REPOSITORY.waits(*next, now))
     {
         // The conditions already explain the wait.
-        return Step::Idle(Some(next.duration_since(now).min(POLL_INTERVAL)));
+        return RestoreStep::Idle(Some(next.duration_since(now).min(POLL_INTERVAL)));
     }
     match facts.resolved() {
         None => resolve(facts, now),
         Some(resolved) => match resolved.resolution {
             Resolution::Snapshot => write(facts, resolved),
             Resolution::NoSnapshot => leave_empty(facts),
-            Resolution::Unknown => Step::Idle(None),
+            Resolution::Unknown => RestoreStep::Idle(None),
         },
     }
 }
 
 /// Progress is only valid for the generation that started it, but a fully restored volume is still rebound.
-fn needs_restart(facts: &Facts) -> bool {
+fn needs_restart(facts: &RestoreFacts) -> bool {
     let status = facts.view.status.as_ref();
     let begun = status.is_some_and(|s| s.resolved.is_some() || s.job.is_some() || s.attempts.is_some());
     begun && facts.is_edited() && !facts.is_written() && facts.volume().is_none()
 }
 
 /// A finished volume populator continues with the next PVC that it has not attempted.
-fn next_pvc(facts: &Facts) -> Step {
+fn next_pvc(facts: &RestoreFacts) -> RestoreStep {
     let Target::Populate(populate) = &facts.target else {
-        return Step::Idle(None);
+        return RestoreStep::Idle(None);
     };
     let status = facts.view.status.as_ref();
     let ended = status.map(|s| s.finished_pvc_uids.as_slice()).unwrap_or_default();
@@ -155,14 +155,14 @@ fn next_pvc(facts: &Facts) -> Step {
         .filter(fresh)
         .min_by_key(|pvc| pvc.is_blocked())
     {
-        Some(pvc) => Step::Begin(Box::new(pvc.clone())),
+        Some(pvc) => RestoreStep::Begin(Box::new(pvc.clone())),
         // The PVC watch requeues the Restore when another PVC names it.
-        None => Step::Idle(None),
+        None => RestoreStep::Idle(None),
     }
 }
 
 /// Selects the PVC to populate. Returns `None` to continue with the recorded PVC. A blocked PVC gives way to others.
-fn choose_pvc(facts: &Facts, populate: &Populate) -> Option<Step> {
+fn choose_pvc(facts: &RestoreFacts, populate: &Populate) -> Option<RestoreStep> {
     match facts.populating_uid() {
         Some(uid) => match populate.find(uid) {
             Some(current) if current.is_blocked() && facts.job.is_none() && !facts.is_written() => {
@@ -175,25 +175,25 @@ fn choose_pvc(facts: &Facts, populate: &Populate) -> Option<Step> {
                 );
                 let mut others = populate.unbound.iter();
                 let ready = others.find(|pvc| !pvc.is_blocked() && !finished.contains(&&pvc.uid));
-                ready.map(|pvc| Step::Begin(Box::new(pvc.clone())))
+                ready.map(|pvc| RestoreStep::Begin(Box::new(pvc.clone())))
             }
             Some(_) => None,
-            None => Some(Step::AbandonPvc),
+            None => Some(RestoreStep::AbandonPvc),
         },
         None => Some(
             match (
                 populate.unbound.iter().min_by_key(|pvc| pvc.is_blocked()),
                 populate.bound.first(),
             ) {
-                (Some(pvc), _) => Step::Begin(Box::new(pvc.clone())),
-                (None, Some(bound)) => Step::Finish(
+                (Some(pvc), _) => RestoreStep::Begin(Box::new(pvc.clone())),
+                (None, Some(bound)) => RestoreStep::Finish(
                     RestoreReason::TargetAlreadyBound,
                     format!(
                         "PVC {} was already bound, so nothing was restored to it.",
                         bound.name
                     ),
                 ),
-                (None, None) => Step::Wait(
+                (None, None) => RestoreStep::Wait(
                     RestoreReason::WaitingForClaim,
                     "Waiting for an unbound PVC whose spec.dataSourceRef names this Restore.".into(),
                     PVC_POLL_INTERVAL,
@@ -203,26 +203,29 @@ fn choose_pvc(facts: &Facts, populate: &Populate) -> Option<Step> {
     }
 }
 
-fn resolve(facts: &Facts, now: Timestamp) -> Step {
+fn resolve(facts: &RestoreFacts, now: Timestamp) -> RestoreStep {
     match facts.source.clone() {
-        None => Step::Idle(Some(POLL_INTERVAL)),
-        Some(Source::Pending(reason, message)) => Step::Wait(reason, message, POLL_INTERVAL),
-        Some(Source::Rejected(reason, message)) => Step::Fail(reason, message),
+        None => RestoreStep::Idle(Some(POLL_INTERVAL)),
+        Some(Source::Pending(reason, message)) => RestoreStep::Wait(reason, message, POLL_INTERVAL),
+        Some(Source::Rejected(reason, message)) => RestoreStep::Fail(reason, message),
         Some(Source::Missing(problem)) => no_snapshot(facts, &problem, 0, &[], now),
-        Some(Source::Known(resolved)) => Step::Select(resolved),
+        Some(Source::Known(resolved)) => RestoreStep::Select(resolved),
         Some(Source::Query(query)) => match &facts.job {
-            None => with_repository(facts, |view| Step::StartQuery(query, view)),
+            None => with_repository(facts, |view| RestoreStep::StartQuery(query, view)),
             Some(job) if job.is_finished() => query_result(facts, &query, job, now),
-            Some(job) => Step::Running(Box::new(job.clone())),
+            Some(job) => RestoreStep::Running(Box::new(job.clone())),
         },
     }
 }
 
-fn with_repository(facts: &Facts, next: impl FnOnce(Arc<RepositoryView>) -> Step) -> Step {
+fn with_repository(
+    facts: &RestoreFacts,
+    next: impl FnOnce(Arc<RepositoryView>) -> RestoreStep,
+) -> RestoreStep {
     match facts.repository.clone() {
         Some(Ok(view)) => next(view),
-        Some(Err(blocked)) => Step::Wait(blocked.reason.into(), blocked.message, POLL_INTERVAL),
-        None => Step::Idle(Some(POLL_INTERVAL)),
+        Some(Err(blocked)) => RestoreStep::Wait(blocked.reason.into(), blocked.message, POLL_INTERVAL),
+        None => RestoreStep::Idle(Some(POLL_INTERVAL)),
     }
 }
 
@@ -236,29 +239,29 @@ fn job_result(job: &MoverJob) -> Option<(RestoreResult, Option<String>)> {
 }
 
 /// Handles a Job that finished without the expected result.
-fn job_failure(job: &MoverJob) -> Step {
+fn job_failure(job: &MoverJob) -> RestoreStep {
     let failure = job
         .output
         .outcome()
         .map(|o| o.error.clone().map(|f| (f.class, f.message)));
     let message = match failure {
         Ok(Some((FailureClass::BackendUnreachable, message))) => {
-            return Step::Retry(RestoreReason::BackendUnreachable, message, None);
+            return RestoreStep::Retry(RestoreReason::BackendUnreachable, message, None);
         }
         Ok(Some((FailureClass::CredentialsRefused, message))) => {
-            return Step::Retry(RestoreReason::CredentialsRefused, message, None);
+            return RestoreStep::Retry(RestoreReason::CredentialsRefused, message, None);
         }
         Ok(Some((FailureClass::RepositoryReplaced, message))) => {
-            return Step::Fail(RestoreReason::RepositoryReplaced, message);
+            return RestoreStep::Fail(RestoreReason::RepositoryReplaced, message);
         }
         Ok(Some((_, message))) => message,
         Ok(None) => UNEXPECTED_RESULT.to_owned(),
         Err(cause) => format!("The Job failed: {cause}. The target may be partially restored."),
     };
-    Step::Fail(RestoreReason::RestoreFailed, message)
+    RestoreStep::Fail(RestoreReason::RestoreFailed, message)
 }
 
-fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) -> Step {
+fn query_result(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timestamp) -> RestoreStep {
     let result = job_result(job).map(|(result, _)| result);
     if result == Some(RestoreResult::OnlyBinned) {
         if allows_empty(facts) {
@@ -270,7 +273,7 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
                 now,
             );
         }
-        return Step::Retry(
+        return RestoreStep::Retry(
             RestoreReason::OnlyBinned,
             source::only_binned_message(&facts.view),
             None,
@@ -293,10 +296,10 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
             (known.backup_user, known.application_user) = (found.backup_user, found.application_user);
             (known.owners, known.volume) = (found.owners, found.volume);
         }
-        return Step::Select(known);
+        return RestoreStep::Select(known);
     }
     if let Some(found) = found {
-        return reject_empty_snapshot(facts, &found).unwrap_or_else(|| Step::Select(found.into()));
+        return reject_empty_snapshot(facts, &found).unwrap_or_else(|| RestoreStep::Select(found.into()));
     }
     if !paths.is_empty() {
         let paths = paths.join(", ");
@@ -304,7 +307,7 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
             "The source identity (username and hostname) has snapshots of several paths: {paths}. Create a \
              new Restore that sets spec.source.identity.sourcePath."
         );
-        return Step::Fail(RestoreReason::AmbiguousIdentity, message);
+        return RestoreStep::Fail(RestoreReason::AmbiguousIdentity, message);
     }
     let user = &query.wanted.username;
     let host = &query.wanted.hostname;
@@ -320,7 +323,7 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
 }
 
 /// An empty newest snapshot after ones with data is probably of a volume that was waiting for its restore.
-fn reject_empty_snapshot(facts: &Facts, found: &ResolvedRestore) -> Option<Step> {
+fn reject_empty_snapshot(facts: &RestoreFacts, found: &ResolvedRestore) -> Option<RestoreStep> {
     let is_empty = found.size_bytes == Some(0) && !allows_empty(facts) && !facts.browses();
     let time = found.larger_snapshot_time.filter(|_| is_empty)?;
     let problem = format!(
@@ -328,22 +331,28 @@ fn reject_empty_snapshot(facts: &Facts, found: &ResolvedRestore) -> Option<Step>
          that one, use that time as asOf in spec.source, or as --at in kubectl holdfast."
     );
     if !facts.populates() {
-        return Some(Step::Fail(RestoreReason::SnapshotMissing, problem));
+        return Some(RestoreStep::Fail(RestoreReason::SnapshotMissing, problem));
     }
     let ObjectKey { namespace, name } = ObjectKey::of(&*facts.view);
     let message = format!(
         "{problem} To proceed without data, run: {}",
         Approval::EmptyRestore.command(Some(&namespace), &format!("kopiarestore/{name}"), "true")
     );
-    Some(Step::Retry(RestoreReason::EmptySnapshot, message, None))
+    Some(RestoreStep::Retry(RestoreReason::EmptySnapshot, message, None))
 }
 
-fn allows_empty(facts: &Facts) -> bool {
+fn allows_empty(facts: &RestoreFacts) -> bool {
     source::allows_empty(&facts.view)
 }
 
 /// Applies `spec.policy` when none of the source's `own` snapshots matches. `others` are sources that may be the same volume.
-fn no_snapshot(facts: &Facts, problem: &str, own: u64, others: &[String], now: Timestamp) -> Step {
+fn no_snapshot(
+    facts: &RestoreFacts,
+    problem: &str,
+    own: u64,
+    others: &[String],
+    now: Timestamp,
+) -> RestoreStep {
     let has_data = (own > 0 || !others.is_empty()) && !allows_empty(facts);
     let suffix = match others {
         [] => String::new(),
@@ -369,19 +378,19 @@ fn no_snapshot(facts: &Facts, problem: &str, own: u64, others: &[String], now: T
             let pause = POLL_INTERVAL.min(until.duration_since(now));
             if facts.job.is_some() {
                 let next = now.checked_add(pause).unwrap_or(until);
-                Step::Retry(RestoreReason::SnapshotNotFound, message, Some(next))
+                RestoreStep::Retry(RestoreReason::SnapshotNotFound, message, Some(next))
             } else {
-                Step::Wait(RestoreReason::SnapshotNotFound, message, pause)
+                RestoreStep::Wait(RestoreReason::SnapshotNotFound, message, pause)
             }
         }
         // `onMissingSnapshot: Continue` would fail too, so it is not suggested.
-        Missing::Fail if own > 0 => Step::Fail(
+        Missing::Fail if own > 0 => RestoreStep::Fail(
             RestoreReason::SnapshotMissing,
             format!(
                 "{problem}. List them with `kubectl holdfast snapshots`, and choose one by its time or name."
             ),
         ),
-        Missing::Fail => Step::Fail(
+        Missing::Fail => RestoreStep::Fail(
             RestoreReason::SnapshotMissing,
             format!(
                 "{problem}. Create a new Restore once a snapshot exists, or with \
@@ -389,7 +398,7 @@ fn no_snapshot(facts: &Facts, problem: &str, own: u64, others: &[String], now: T
             ),
         ),
         Missing::HasData => prevent_empty_volume(facts, &problem, own),
-        Missing::Continue => Step::Select(Box::new(ResolvedRestore {
+        Missing::Continue => RestoreStep::Select(Box::new(ResolvedRestore {
             resolution: Resolution::NoSnapshot,
             kopia_snapshot_id: None,
             snapshot_ref: None,
@@ -408,13 +417,13 @@ fn no_snapshot(facts: &Facts, problem: &str, own: u64, others: &[String], now: T
     }
 }
 
-fn prevent_empty_volume(facts: &Facts, problem: &str, own: u64) -> Step {
+fn prevent_empty_volume(facts: &RestoreFacts, problem: &str, own: u64) -> RestoreStep {
     if own > 0 {
         let message = format!(
             "{problem}. The Restore does not proceed with an empty volume while the source has snapshots. \
              Correct offset, asOf or snapshotID in spec.source."
         );
-        return Step::Fail(RestoreReason::SnapshotMissing, message);
+        return RestoreStep::Fail(RestoreReason::SnapshotMissing, message);
     }
     let ObjectKey { namespace, name } = ObjectKey::of(&*facts.view);
     let message = format!(
@@ -423,13 +432,13 @@ fn prevent_empty_volume(facts: &Facts, problem: &str, own: u64) -> Step {
          data, run: {}",
         Approval::EmptyRestore.command(Some(&namespace), &format!("kopiarestore/{name}"), "true")
     );
-    Step::Retry(RestoreReason::OtherIdentity, message, None)
+    RestoreStep::Retry(RestoreReason::OtherIdentity, message, None)
 }
 
-fn write(facts: &Facts, resolved: &ResolvedRestore) -> Step {
+fn write(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreStep {
     if facts.browses() {
         let message = "The snapshot is in status.resolved. Nothing was restored.";
-        return Step::Finish(RestoreReason::RestoreSucceeded, message.into());
+        return RestoreStep::Finish(RestoreReason::RestoreSucceeded, message.into());
     }
     if facts.is_written() {
         return rebind(facts, RestoreReason::RestoreSucceeded);
@@ -441,7 +450,7 @@ fn write(facts: &Facts, resolved: &ResolvedRestore) -> Step {
         if job::runs_once(&facts.view) && facts.view.status.iter().any(|s| s.progress.is_some()) {
             let message = "The restore Job was deleted, and the target may be partly overwritten. The restore is \
                 not repeated, because that could overwrite newer data. Create a new Restore.";
-            return Step::Fail(RestoreReason::RestoreFailed, message.into());
+            return RestoreStep::Fail(RestoreReason::RestoreFailed, message.into());
         }
         return with_repository(facts, |view| start_restore(facts, resolved, view));
     };
@@ -449,15 +458,17 @@ fn write(facts: &Facts, resolved: &ResolvedRestore) -> Step {
         // A rejection is final, so the Job's retries are not awaited.
         Some((RestoreResult::Rejected { why }, error)) => rejected(why, error.unwrap_or_default(), resolved),
         Some((RestoreResult::NoAccess(problem), error)) => match user::next_findings(&facts.view, problem) {
-            Some(findings) => Step::ChangeUser(findings),
-            None => Step::Fail(RestoreReason::TargetUnsuitable, error.unwrap_or_default()),
+            Some(findings) => RestoreStep::ChangeUser(findings),
+            None => RestoreStep::Fail(RestoreReason::TargetUnsuitable, error.unwrap_or_default()),
         },
         _ if !job.is_finished() => {
             // The Job owns the prime PVC and therefore has to exist first.
             if let Target::Populate(Populate { prime: None, .. }) = facts.target {
-                return target_pvc(facts).map_or(Step::AbandonPvc, |pvc| Step::CreatePrime(Box::new(pvc)));
+                return target_pvc(facts).map_or(RestoreStep::AbandonPvc, |pvc| {
+                    RestoreStep::CreatePrime(Box::new(pvc))
+                });
             }
-            Step::Running(Box::new(job.clone()))
+            RestoreStep::Running(Box::new(job.clone()))
         }
         Some((
             RestoreResult::Restored {
@@ -467,20 +478,20 @@ fn write(facts: &Facts, resolved: &ResolvedRestore) -> Step {
                 ..
             },
             failed,
-        )) => Step::Written(Box::new(Written {
+        )) => RestoreStep::Written(Box::new(Written {
             files,
             bytes,
             not_set,
             failed,
         })),
         Some((RestoreResult::Incomplete, error)) => {
-            Step::Fail(RestoreReason::RestoreFailed, error.unwrap_or_default())
+            RestoreStep::Fail(RestoreReason::RestoreFailed, error.unwrap_or_default())
         }
         _ => job_failure(job),
     }
 }
 
-fn start_restore(facts: &Facts, resolved: &ResolvedRestore, view: Arc<RepositoryView>) -> Step {
+fn start_restore(facts: &RestoreFacts, resolved: &ResolvedRestore, view: Arc<RepositoryView>) -> RestoreStep {
     if let Some(expected) = resolved.unique_id.as_deref()
         && view.unique_id() != Some(expected)
     {
@@ -490,27 +501,27 @@ fn start_restore(facts: &Facts, resolved: &ResolvedRestore, view: Arc<Repository
             "{key} was replaced: its unique ID is {actual}, but the snapshot is in {expected}. \
              Nothing was written."
         );
-        return Step::Fail(RestoreReason::RepositoryReplaced, message);
+        return RestoreStep::Fail(RestoreReason::RepositoryReplaced, message);
     }
     if !is_allowed(facts, &view) {
         let message = "The snapshot in status.resolved belongs to another namespace. Nothing was written. \
          Create a new Restore.";
-        return Step::Fail(RestoreReason::IdentityNotAllowed, message.into());
+        return RestoreStep::Fail(RestoreReason::IdentityNotAllowed, message.into());
     }
     if view.spec.engine != Engine::Kopia
         && let Some(options) = &facts.view.spec.options
         && let Some(field) = options.kopia_only_field()
     {
         let message = format!("spec.options.{field} requires a Kopia repository: remove the field.");
-        return Step::Fail(RestoreReason::InvalidSpec, message);
+        return RestoreStep::Fail(RestoreReason::InvalidSpec, message);
     }
     if facts.central.is_some() || facts.rebinds() {
-        return Step::StartRestore(view, facts.prime());
+        return RestoreStep::StartRestore(view, facts.prime());
     }
-    Step::StartRestore(view, job::target(&facts.view))
+    RestoreStep::StartRestore(view, job::target(&facts.view))
 }
 
-fn rejected(cause: Rejection, message: String, resolved: &ResolvedRestore) -> Step {
+fn rejected(cause: Rejection, message: String, resolved: &ResolvedRestore) -> RestoreStep {
     match cause {
         // `onMissingSnapshot: Continue` does not apply, because the snapshot did exist.
         Rejection::SnapshotNotFound => {
@@ -519,17 +530,17 @@ fn rejected(cause: Rejection, message: String, resolved: &ResolvedRestore) -> St
                 "Snapshot {id} was deleted from the repository after it was selected. Create a new \
                  Restore for another snapshot."
             );
-            Step::Fail(RestoreReason::SnapshotMissing, message)
+            RestoreStep::Fail(RestoreReason::SnapshotMissing, message)
         }
-        Rejection::TargetNotEmpty => Step::Fail(RestoreReason::TargetNotEmpty, message),
-        Rejection::TargetIsRepository => Step::Fail(RestoreReason::TargetIsRepository, message),
-        Rejection::TargetUnsuitable => Step::Fail(RestoreReason::TargetUnsuitable, message),
-        Rejection::Unknown => Step::Fail(RestoreReason::RestoreFailed, message),
+        Rejection::TargetNotEmpty => RestoreStep::Fail(RestoreReason::TargetNotEmpty, message),
+        Rejection::TargetIsRepository => RestoreStep::Fail(RestoreReason::TargetIsRepository, message),
+        Rejection::TargetUnsuitable => RestoreStep::Fail(RestoreReason::TargetUnsuitable, message),
+        Rejection::Unknown => RestoreStep::Fail(RestoreReason::RestoreFailed, message),
     }
 }
 
 /// Checks again that the snapshot belongs to the source's namespace, because the status is not trusted.
-fn is_allowed(facts: &Facts, view: &RepositoryView) -> bool {
+fn is_allowed(facts: &RestoreFacts, view: &RepositoryView) -> bool {
     let cluster_scoped = matches!(view.key, RepositoryKey::ClusterRepository { .. });
     let namespace = source::namespace(&facts.view);
     let owning_namespace = facts.owning_namespace.as_deref().unwrap_or_default();
@@ -537,11 +548,11 @@ fn is_allowed(facts: &Facts, view: &RepositoryView) -> bool {
 }
 
 /// Returns the step needed before a Job can write to the target, if any.
-fn target_missing(facts: &Facts) -> Option<Step> {
+fn target_missing(facts: &RestoreFacts) -> Option<RestoreStep> {
     let uid = facts.view.metadata.uid.as_deref();
     match &facts.target {
-        Target::New(None) => Some(Step::CreatePvc),
-        Target::New(Some(pvc)) if pvc.created_by.as_deref() != uid => Some(Step::Fail(
+        Target::New(None) => Some(RestoreStep::CreatePvc),
+        Target::New(Some(pvc)) if pvc.created_by.as_deref() != uid => Some(RestoreStep::Fail(
             RestoreReason::TargetExists,
             format!(
                 "PVC {} already exists and was not created by this Restore. To restore into an existing \
@@ -550,9 +561,9 @@ fn target_missing(facts: &Facts) -> Option<Step> {
             ),
         )),
         Target::New(Some(pvc)) if facts.central.is_some() || pvc.has_data_source() => {
-            Some(Step::RecordPvc(Box::new(pvc.clone())))
+            Some(RestoreStep::RecordPvc(Box::new(pvc.clone())))
         }
-        Target::Existing(None) => Some(Step::Wait(
+        Target::Existing(None) => Some(RestoreStep::Wait(
             RestoreReason::TargetNotFound,
             "The PVC in spec.target.pvcRef does not exist. Create it.".into(),
             POLL_INTERVAL,
@@ -566,7 +577,7 @@ fn target_missing(facts: &Facts) -> Option<Step> {
                 return Some(prime_name_taken(prime));
             }
             pvc.waits_for_consumer.then(|| {
-                Step::Wait(
+                RestoreStep::Wait(
                     RestoreReason::WaitingForConsumer,
                     format!(
                         "Waiting for a pod to use PVC {}, because its StorageClass uses \
@@ -581,8 +592,8 @@ fn target_missing(facts: &Facts) -> Option<Step> {
     }
 }
 
-fn hijacked(pvc: &Pvc) -> Step {
-    Step::Fail(
+fn hijacked(pvc: &Pvc) -> RestoreStep {
+    RestoreStep::Fail(
         RestoreReason::PopulateHijacked,
         format!(
             "PVC {} was bound to volume {} before the restored volume was ready, so it does not contain \
@@ -594,7 +605,7 @@ fn hijacked(pvc: &Pvc) -> Step {
     )
 }
 
-fn target_pvc(facts: &Facts) -> Option<Pvc> {
+fn target_pvc(facts: &RestoreFacts) -> Option<Pvc> {
     let Target::Populate(populate) = &facts.target else {
         return None;
     };
@@ -602,13 +613,13 @@ fn target_pvc(facts: &Facts) -> Option<Pvc> {
 }
 
 /// The recorded PersistentVolume, or else the volume of the prime PVC.
-fn restored_volume(facts: &Facts, populate: &Populate) -> Option<String> {
+fn restored_volume(facts: &RestoreFacts, populate: &Populate) -> Option<String> {
     let recorded = facts.volume().map(str::to_owned);
     recorded.or_else(|| populate.prime.as_ref().and_then(|p| p.volume.clone()))
 }
 
-fn prime_name_taken(prime: &Pvc) -> Step {
-    Step::Fail(
+fn prime_name_taken(prime: &Pvc) -> RestoreStep {
+    RestoreStep::Fail(
         RestoreReason::RestoreFailed,
         format!(
             "PVC {} has the name of this Restore's temporary PVC but was not created by it. Delete that \
@@ -619,9 +630,9 @@ fn prime_name_taken(prime: &Pvc) -> Step {
 }
 
 /// Creates or binds the target PVC without data.
-fn leave_empty(facts: &Facts) -> Step {
+fn leave_empty(facts: &RestoreFacts) -> RestoreStep {
     let done = || {
-        Step::Finish(
+        RestoreStep::Finish(
             RestoreReason::NoSnapshot,
             "No snapshot was found and onMissingSnapshot is Continue, so the target is unchanged.".into(),
         )
@@ -635,7 +646,7 @@ fn leave_empty(facts: &Facts) -> Step {
             }
             match (&populate.prime, target_pvc(facts)) {
                 (None, Some(pvc)) if pvc.volume.is_none() && facts.volume().is_none() => {
-                    Step::CreatePrime(Box::new(pvc))
+                    RestoreStep::CreatePrime(Box::new(pvc))
                 }
                 (_, _) => rebind(facts, RestoreReason::NoSnapshot),
             }
@@ -644,7 +655,7 @@ fn leave_empty(facts: &Facts) -> Step {
 }
 
 /// Finishes the restore. A volume populator first rebinds the volume to the target PVC.
-fn rebind(facts: &Facts, reason: RestoreReason) -> Step {
+fn rebind(facts: &RestoreFacts, reason: RestoreReason) -> RestoreStep {
     let message = || {
         if reason == RestoreReason::NoSnapshot {
             "No snapshot was found and onMissingSnapshot is Continue, so the volume is empty.".to_owned()
@@ -653,23 +664,23 @@ fn rebind(facts: &Facts, reason: RestoreReason) -> Step {
         }
     };
     let Target::Populate(populate) = &facts.target else {
-        return Step::Finish(reason, message());
+        return RestoreStep::Finish(reason, message());
     };
     let Some(pvc) = target_pvc(facts) else {
-        return Step::AbandonPvc;
+        return RestoreStep::AbandonPvc;
     };
     let uid = facts.view.metadata.uid.as_deref();
     let prime = populate.prime.as_ref();
     match (&pvc.volume, restored_volume(facts, populate)) {
         (Some(own), restored) if Some(own) != restored.as_ref() => hijacked(&pvc),
-        (Some(_), _) if pvc.bound => Step::Finish(reason, message()),
+        (Some(_), _) if pvc.bound => RestoreStep::Finish(reason, message()),
         (Some(_), _) => waiting_for_volume(&pvc),
         (None, _) if prime.is_some_and(|p| p.created_by.as_deref() != uid) => {
             prime.map_or_else(|| waiting_for_volume(&pvc), prime_name_taken)
         }
         // If the prime PVC is gone, the volume's claimRef shows whether it was rebound in time.
-        (None, Some(restored)) => Step::Rebind(restored, Box::new(pvc)),
-        (None, None) if prime.is_none() => Step::Fail(
+        (None, Some(restored)) => RestoreStep::Rebind(restored, Box::new(pvc)),
+        (None, None) if prime.is_none() => RestoreStep::Fail(
             RestoreReason::RestoreFailed,
             format!(
                 "The temporary PVC was deleted before its volume was bound to PVC {}. Re-create the target \
@@ -681,15 +692,15 @@ fn rebind(facts: &Facts, reason: RestoreReason) -> Step {
     }
 }
 
-fn waiting_for_volume(pvc: &Pvc) -> Step {
-    Step::Wait(
+fn waiting_for_volume(pvc: &Pvc) -> RestoreStep {
+    RestoreStep::Wait(
         RestoreReason::WaitingForVolume,
         format!("Waiting for PVC {} to be bound.", pvc.name),
         SignedDuration::from_secs(2),
     )
 }
 
-pub(super) fn done_message(facts: &Facts) -> String {
+pub(super) fn done_message(facts: &RestoreFacts) -> String {
     let status = facts.view.status.clone().unwrap_or_default();
     let progress = status.progress.unwrap_or_default();
     let count = status

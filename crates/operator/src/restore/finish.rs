@@ -3,7 +3,7 @@
 
 use super::act::{cleanup, delete_job, delete_jobs};
 use super::decide::Written;
-use super::observe::{Facts, Target};
+use super::observe::{RestoreFacts, Target};
 use super::pvcs::Pvc;
 use super::report;
 use crate::cache::keys::ObjectKey;
@@ -24,7 +24,12 @@ use serde_json::json;
 use std::time::Duration;
 
 /// Records the statistics of the finished restore Job.
-pub async fn written(ctx: &Context, facts: &Facts, written: &Written, now: Timestamp) -> Result<Next, Error> {
+pub async fn written(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    written: &Written,
+    now: Timestamp,
+) -> Result<Next, Error> {
     // The Job may stay as the owner of the prime PVC, but no longer needs credentials.
     cleanup(ctx, facts).await?;
     let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
@@ -71,7 +76,7 @@ pub async fn written(ctx: &Context, facts: &Facts, written: &Written, now: Times
 }
 
 /// Marks the PVC as attempted for this generation, and drops entries of deleted PVCs.
-pub(super) fn mark_attempted(status: &mut RestoreStatus, facts: &Facts) {
+pub(super) fn mark_attempted(status: &mut RestoreStatus, facts: &RestoreFacts) {
     let (Target::Populate(populate), Some(uid)) = (&facts.target, facts.populating_uid()) else {
         return;
     };
@@ -99,7 +104,7 @@ fn not_restored(not_set: &Unrestored) -> NotRestored {
 /// Moves the volume's `claimRef` from the prime PVC to the target PVC in a single patch.
 pub async fn rebind(
     ctx: &Context,
-    facts: &Facts,
+    facts: &RestoreFacts,
     volume: &str,
     pvc: &Pvc,
     now: Timestamp,
@@ -160,7 +165,7 @@ pub async fn rebind(
 /// Records the final phase and cleans up the Jobs.
 pub async fn end(
     ctx: &Context,
-    facts: &Facts,
+    facts: &RestoreFacts,
     reason: RestoreReason,
     message: &str,
     now: Timestamp,
@@ -199,7 +204,13 @@ pub async fn end(
     Ok(Next::Settled)
 }
 
-async fn publish_result(ctx: &Context, facts: &Facts, reason: RestoreReason, message: &str, now: Timestamp) {
+async fn publish_result(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    reason: RestoreReason,
+    message: &str,
+    now: Timestamp,
+) {
     // Looking inside a backup does not count as a restore.
     if facts.browses() {
         return;

@@ -19,7 +19,7 @@ use jiff::Timestamp;
 use std::sync::Arc;
 
 #[derive(Debug, Clone)]
-pub struct Facts {
+pub struct RestoreFacts {
     pub view: Arc<Restore>,
     /// Validation errors.
     pub spec_errors: Vec<String>,
@@ -69,7 +69,7 @@ impl Populate {
     }
 }
 
-impl Facts {
+impl RestoreFacts {
     /// The repository of the selected snapshot, or else the repository to search.
     pub fn repository_key(&self) -> Option<RepositoryKey> {
         let namespace = ObjectKey::of(&*self.view).namespace;
@@ -164,13 +164,13 @@ impl Facts {
     }
 }
 
-pub async fn facts(ctx: &Context, view: Arc<Restore>) -> Result<Facts, Error> {
+pub async fn facts(ctx: &Context, view: Arc<Restore>) -> Result<RestoreFacts, Error> {
     let spec_errors: Vec<String> =
         holdfast_api::validate::restore(&view.spec, view.metadata.namespace.as_deref())
             .iter()
             .map(ToString::to_string)
             .collect();
-    let mut facts = Facts {
+    let mut facts = RestoreFacts {
         view,
         spec_errors,
         target: Target::Unread,
@@ -214,7 +214,7 @@ pub async fn facts(ctx: &Context, view: Arc<Restore>) -> Result<Facts, Error> {
     Ok(facts)
 }
 
-async fn observe_repository(ctx: &Context, facts: &mut Facts) -> Result<(), Error> {
+async fn observe_repository(ctx: &Context, facts: &mut RestoreFacts) -> Result<(), Error> {
     let needed = match (facts.resolved(), &facts.source) {
         (Some(resolved), _) => resolved.kopia_snapshot_id.is_some() && facts.job.is_none(),
         (None, Some(Source::Query(_))) => facts.job.is_none(),
@@ -241,7 +241,7 @@ async fn observe_repository(ctx: &Context, facts: &mut Facts) -> Result<(), Erro
 }
 
 /// A degraded or suspended repository can still be restored from.
-async fn usable_repository(ctx: &Context, facts: &Facts) -> Result<Arc<RepositoryView>, StartError> {
+async fn usable_repository(ctx: &Context, facts: &RestoreFacts) -> Result<Arc<RepositoryView>, StartError> {
     let key = ObjectKey::of(&*facts.view);
     if let Some(message) = source::missing_consent(ctx, &facts.view).await? {
         return Err(blocked(Reason::RestoreNotAllowed, message));
@@ -264,7 +264,7 @@ async fn usable_repository(ctx: &Context, facts: &Facts) -> Result<Arc<Repositor
     Ok(view)
 }
 
-async fn target(ctx: &Context, facts: &Facts) -> Result<Target, Error> {
+async fn target(ctx: &Context, facts: &RestoreFacts) -> Result<Target, Error> {
     let restore = &facts.view;
     let namespace = ObjectKey::of(restore.as_ref()).namespace;
     let RestoreTarget {
@@ -313,7 +313,7 @@ pub(super) fn target_names(restore: &Restore) -> Vec<String> {
     populated.into_iter().chain([job::target(restore)]).collect()
 }
 
-fn leftovers(ctx: &Context, facts: &Facts) -> Vec<Arc<JobView>> {
+fn leftovers(ctx: &Context, facts: &RestoreFacts) -> Vec<Arc<JobView>> {
     let wanted = (!facts.has_ended()).then(|| job::current(&facts.view));
     let mut all = Owner::of(&*facts.view).jobs(ctx);
     all.retain(|job| {
@@ -324,7 +324,7 @@ fn leftovers(ctx: &Context, facts: &Facts) -> Vec<Arc<JobView>> {
 
 /// The start of `waitTimeout`: the creation of the Restore or of the populated PVC, whichever is later.
 #[must_use]
-pub fn wait_start(facts: &Facts) -> Timestamp {
+pub fn wait_start(facts: &RestoreFacts) -> Timestamp {
     let created = facts.view.metadata.creation_timestamp.as_ref();
     let created = created.map_or(Timestamp::UNIX_EPOCH, |t| t.0);
     match (&facts.target, facts.populating_uid()) {

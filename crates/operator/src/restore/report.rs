@@ -1,6 +1,6 @@
 //! Writes the phase and conditions of a Restore.
 
-use super::observe::Facts;
+use super::observe::RestoreFacts;
 use super::{job, source};
 use crate::context::{Context, Error};
 use crate::jobs::pod::privileged;
@@ -31,7 +31,7 @@ const MISSING_REFERENT: &[RestoreReason] = &[
 /// Patches the status if it changes and returns whether it did. Returns a conflict if the object is stale.
 pub async fn write(
     ctx: &Context,
-    facts: &Facts,
+    facts: &RestoreFacts,
     change: impl FnOnce(&mut RestoreStatus),
 ) -> Result<bool, Error> {
     let before = facts.view.status.clone().unwrap_or_default();
@@ -48,7 +48,7 @@ pub async fn write(
 /// Sets the phase and conditions that correspond to a reason.
 pub fn set_phase(
     status: &mut RestoreStatus,
-    facts: &Facts,
+    facts: &RestoreFacts,
     reason: RestoreReason,
     message: &str,
     now: Timestamp,

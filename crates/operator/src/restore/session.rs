@@ -2,7 +2,7 @@
 //!
 //! A session's Job takes the place of the Job that selects the snapshot, and so passes the same checks.
 
-use super::observe::Facts;
+use super::observe::RestoreFacts;
 use super::{act, finish, source};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
@@ -67,7 +67,7 @@ enum Verdict {
 }
 
 /// `allowed` is whether the namespace may still use the repository.
-fn decide(facts: &Facts, allowed: bool, now: Timestamp) -> Verdict {
+fn decide(facts: &RestoreFacts, allowed: bool, now: Timestamp) -> Verdict {
     let created = facts.view.metadata.creation_timestamp.as_ref();
     let age = created.map_or(0, |time| now.duration_since(time.0).as_secs());
     if facts.has_ended() && age < FAILED_LIFETIME_SECONDS {
@@ -89,7 +89,7 @@ fn decide(facts: &Facts, allowed: bool, now: Timestamp) -> Verdict {
 }
 
 /// Ends a session that is idle, failed, too old or no longer allowed. `None` if the reconcile should continue.
-pub async fn supervise(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<Option<Next>, Error> {
+pub async fn supervise(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<Option<Next>, Error> {
     if token_hash(&facts.view).is_none() {
         return Ok(None);
     }

@@ -1,8 +1,8 @@
 //! Tests the choice of the next step for a Restore.
 
-use super::decide::{Step, decide, done_message};
+use super::decide::{RestoreStep, decide, done_message};
 use super::job;
-use super::observe::{Facts, Populate, Target};
+use super::observe::{Populate, RestoreFacts, Target};
 use super::pvcs::{self, Pvc};
 use super::source::{Query, Source};
 use crate::jobs::{MoverJob, Output};
@@ -85,8 +85,8 @@ fn query() -> Source {
     }))
 }
 
-fn facts(spec: Value, status: Value) -> Facts {
-    Facts {
+fn facts(spec: Value, status: Value) -> RestoreFacts {
+    RestoreFacts {
         view: view(spec, status),
         spec_errors: Vec::new(),
         target: Target::Existing(Some(pvc("c", "cu", Some("pv")))),
@@ -137,9 +137,9 @@ fn resolved_status() -> Value {
     })
 }
 
-fn failed(step: Step) -> RestoreReason {
+fn failed(step: RestoreStep) -> RestoreReason {
     let shown = format!("{step:?}");
-    let Step::Fail(reason, _) = step else {
+    let RestoreStep::Fail(reason, _) = step else {
         panic!("no failure: {shown}");
     };
     reason
@@ -149,14 +149,17 @@ fn failed(step: Step) -> RestoreReason {
 fn finished_restore_never_runs_again() {
     for phase in ["Completed", "Failed", "ofANewerRelease"] {
         let facts = facts(json!({}), json!({ "phase": phase }));
-        assert!(matches!(decide(&facts, at(9)), Step::Idle(None)), "{phase}");
+        assert!(
+            matches!(decide(&facts, at(9)), RestoreStep::Idle(None)),
+            "{phase}"
+        );
     }
 }
 
 #[test]
 fn snapshot_is_recorded_before_data_is_written() {
     let fresh = facts(json!({}), json!(null));
-    assert!(matches!(decide(&fresh, at(1)), Step::StartQuery(..)));
+    assert!(matches!(decide(&fresh, at(1)), RestoreStep::StartQuery(..)));
     let mut found = fresh.clone();
     found.job = Some(ended(
         OperationResult::Restore(RestoreResult::Resolved {
@@ -183,7 +186,7 @@ fn snapshot_is_recorded_before_data_is_written() {
         }),
         None,
     ));
-    let Step::Select(resolved) = decide(&found, at(2)) else {
+    let RestoreStep::Select(resolved) = decide(&found, at(2)) else {
         panic!("expected a resolved snapshot");
     };
     assert_eq!(
@@ -195,7 +198,7 @@ fn snapshot_is_recorded_before_data_is_written() {
         (Some("s"), Some("id"), Some(7))
     );
     let resolved_status = facts(json!({}), resolved_status());
-    let Step::StartRestore(_, target) = decide(&resolved_status, at(3)) else {
+    let RestoreStep::StartRestore(_, target) = decide(&resolved_status, at(3)) else {
         panic!("expected a restore Job");
     };
     assert_eq!(target, "c");
@@ -227,7 +230,7 @@ fn missing_snapshot_policy_applies_after_the_wait_timeout() {
         facts.job = Some(ended(nothing.clone(), None));
         decide(&facts, at(now))
     };
-    let Step::Select(resolved) = with(json!({}), 0) else {
+    let RestoreStep::Select(resolved) = with(json!({}), 0) else {
         panic!("fromPolicy continues by default");
     };
     assert_eq!(resolved.resolution, Resolution::NoSnapshot);
@@ -236,7 +239,7 @@ fn missing_snapshot_policy_applies_after_the_wait_timeout() {
         RestoreReason::SnapshotMissing
     );
     let waits = json!({ "onMissingSnapshot": "Fail", "waitTimeout": "1m" });
-    let Step::Retry(RestoreReason::SnapshotNotFound, _, Some(next)) = with(waits.clone(), 59) else {
+    let RestoreStep::Retry(RestoreReason::SnapshotNotFound, _, Some(next)) = with(waits.clone(), 59) else {
         panic!("expected a retry");
     };
     assert_eq!(next, at(60), "the last retry is at the timeout");
@@ -285,15 +288,15 @@ fn existing_data_allows_an_empty_volume_only_by_annotation() {
         facts.job = Some(ended(OperationResult::Restore(nothing), None));
         assert!(matches!(
             (of_identity, decide(&facts, at(0))),
-            (3, Step::Fail(RestoreReason::SnapshotMissing, _))
-                | (0, Step::Retry(RestoreReason::OtherIdentity, ..))
+            (3, RestoreStep::Fail(RestoreReason::SnapshotMissing, _))
+                | (0, RestoreStep::Retry(RestoreReason::OtherIdentity, ..))
         ));
         let annotation = (
             holdfast_api::names::ALLOW_EMPTY_RESTORE.to_owned(),
             "true".to_owned(),
         );
         Arc::make_mut(&mut facts.view).metadata.annotations = Some([annotation].into());
-        assert!(matches!(decide(&facts, at(0)), Step::Select(_)));
+        assert!(matches!(decide(&facts, at(0)), RestoreStep::Select(_)));
     }
 }
 
@@ -304,7 +307,7 @@ fn job_that_finds_only_binned_snapshots_neither_fails_nor_leaves_the_volume_empt
         facts.job = Some(ended(OperationResult::Restore(RestoreResult::OnlyBinned), None));
         let step = decide(&facts, at(0));
         assert!(
-            matches!(step, Step::Retry(RestoreReason::OnlyBinned, ..)),
+            matches!(step, RestoreStep::Retry(RestoreReason::OnlyBinned, ..)),
             "{step:?}"
         );
     }
@@ -312,7 +315,7 @@ fn job_that_finds_only_binned_snapshots_neither_fails_nor_leaves_the_volume_empt
 
 #[test]
 fn newest_snapshot_that_is_empty_is_not_restored_and_a_small_one_is_reported() {
-    let step = |mut facts: Facts, bytes: u64| {
+    let step = |mut facts: RestoreFacts, bytes: u64| {
         let result = json!({ "resolved": { "of_identity": 2, "found": {
             "snapshotId": "s", "startTime": at(1), "sizeBytes": bytes, "largerSnapshotTime": at(0),
             "source": { "username": "p", "hostname": "a", "path": "/pvc/c" },
@@ -325,7 +328,7 @@ fn newest_snapshot_that_is_empty_is_not_restored_and_a_small_one_is_reported() {
     };
     let once = facts(json!({}), json!(null));
     assert_eq!(failed(step(once.clone(), 0)), RestoreReason::SnapshotMissing);
-    let Step::Select(resolved) = step(once, 1) else {
+    let RestoreStep::Select(resolved) = step(once, 1) else {
         panic!("expected a resolved snapshot");
     };
     let message = done_message(&facts(json!({}), json!({ "resolved": resolved })));
@@ -341,14 +344,14 @@ fn newest_snapshot_that_is_empty_is_not_restored_and_a_small_one_is_reported() {
     );
     assert!(matches!(
         step(populator.clone(), 0),
-        Step::Retry(RestoreReason::EmptySnapshot, ..)
+        RestoreStep::Retry(RestoreReason::EmptySnapshot, ..)
     ));
     let annotation = (
         holdfast_api::names::ALLOW_EMPTY_RESTORE.to_owned(),
         "true".to_owned(),
     );
     Arc::make_mut(&mut populator.view).metadata.annotations = Some([annotation].into());
-    assert!(matches!(step(populator, 0), Step::Select(_)));
+    assert!(matches!(step(populator, 0), RestoreStep::Select(_)));
 }
 
 #[test]
@@ -366,16 +369,17 @@ fn snapshots_under_another_identity_prevent_an_empty_volume() {
         decide(&facts, at(now))
     };
     for policy in [json!({}), json!({ "onMissingSnapshot": "Continue" })] {
-        let Step::Retry(RestoreReason::OtherIdentity, message, None) = with(&["q@a", "p@b"], policy, 0)
+        let RestoreStep::Retry(RestoreReason::OtherIdentity, message, None) =
+            with(&["q@a", "p@b"], policy, 0)
         else {
             panic!("must not continue with an empty volume");
         };
         assert!(message.contains("q@a, p@b"), "{message}");
         assert!(message.contains("spec.source.identity"), "{message}");
     }
-    assert!(matches!(with(&[], json!({}), 0), Step::Select(_)));
+    assert!(matches!(with(&[], json!({}), 0), RestoreStep::Select(_)));
     let fails = json!({ "onMissingSnapshot": "Fail" });
-    let Step::Fail(RestoreReason::SnapshotMissing, message) = with(&["q@a"], fails, 0) else {
+    let RestoreStep::Fail(RestoreReason::SnapshotMissing, message) = with(&["q@a"], fails, 0) else {
         panic!("expected a failure");
     };
     assert!(message.contains("q@a"), "{message}");
@@ -394,11 +398,11 @@ fn restore_job_results_map_to_steps() {
         bytes: 3,
         not_set: None,
     });
-    let Step::Written(written) = end(restored.clone(), None) else {
+    let RestoreStep::Written(written) = end(restored.clone(), None) else {
         panic!("written");
     };
     assert_eq!((written.files, written.bytes, written.failed), (2, 3, None));
-    let Step::Written(written) = end(restored, Some(FailureClass::OperationFailed)) else {
+    let RestoreStep::Written(written) = end(restored, Some(FailureClass::OperationFailed)) else {
         panic!("written, and failed");
     };
     assert_eq!(written.failed.as_deref(), Some("why"));
@@ -430,7 +434,7 @@ fn restore_job_results_map_to_steps() {
     );
     assert!(matches!(
         end(OperationResult::None, Some(FailureClass::BackendUnreachable)),
-        Step::Retry(RestoreReason::BackendUnreachable, _, None)
+        RestoreStep::Retry(RestoreReason::BackendUnreachable, _, None)
     ));
     for (class, reason) in [
         (
@@ -465,8 +469,8 @@ fn retry_waits_for_the_next_attempt_time() {
     status["attempts"] = json!(2);
     status["nextAttemptAt"] = json!(at(100).to_string());
     let facts = facts(json!({}), status);
-    assert!(matches!(decide(&facts, at(50)), Step::Idle(Some(_))));
-    assert!(matches!(decide(&facts, at(100)), Step::StartRestore(..)));
+    assert!(matches!(decide(&facts, at(50)), RestoreStep::Idle(Some(_))));
+    assert!(matches!(decide(&facts, at(100)), RestoreStep::StartRestore(..)));
     assert!(
         job::name(&facts.view).ends_with("-2"),
         "each attempt has its own Job"
@@ -478,16 +482,16 @@ fn existing_pvc_is_not_mistaken_for_a_created_one() {
     let spec = json!({ "target": { "pvc": { "name": "c" } } });
     let mut facts = facts(spec, resolved_status());
     facts.target = Target::New(None);
-    assert!(matches!(decide(&facts, at(3)), Step::CreatePvc));
+    assert!(matches!(decide(&facts, at(3)), RestoreStep::CreatePvc));
     facts.target = Target::New(Some(pvc("c", "cu", None)));
     assert_eq!(failed(decide(&facts, at(3))), RestoreReason::TargetExists);
     let mut own = pvc("c", "cu", None);
     own.created_by = Some("u".into());
     facts.target = Target::New(Some(own));
-    assert!(matches!(decide(&facts, at(3)), Step::StartRestore(..)));
+    assert!(matches!(decide(&facts, at(3)), RestoreStep::StartRestore(..)));
 }
 
-fn populating(status: Value, populate: Populate) -> Facts {
+fn populating(status: Value, populate: Populate) -> RestoreFacts {
     let mut facts = facts(json!({ "target": { "populator": {} } }), status);
     facts.target = Target::Populate(populate);
     facts
@@ -505,7 +509,7 @@ fn blocked_pvc_does_not_delay_the_other_pvcs_of_a_populator() {
             unbound: vec![blocked, pvc("b", "2", None)],
             ..Populate::default()
         };
-        let begins = |status: &Value| matches!(decide(&populating(status.clone(), populate.clone()), at(9)), Step::Begin(pvc) if pvc.uid == "2");
+        let begins = |status: &Value| matches!(decide(&populating(status.clone(), populate.clone()), at(9)), RestoreStep::Begin(pvc) if pvc.uid == "2");
         let mut waiting = resolved_status();
         waiting["target"] = json!({ "pvcRef": { "name": "a", "uid": "1" } });
         for status in [&json!(null), &json!({ "phase": "Completed" }), &waiting] {
@@ -518,7 +522,7 @@ fn blocked_pvc_does_not_delay_the_other_pvcs_of_a_populator() {
             .unwrap()
             .finished_pvc_uids = vec!["2".into()];
         assert!(
-            !matches!(decide(&facts, at(9)), Step::Begin(_)),
+            !matches!(decide(&facts, at(9)), RestoreStep::Begin(_)),
             "a failed PVC is not retried"
         );
     }
@@ -529,7 +533,7 @@ fn each_pvc_is_populated_once() {
     let none = populating(json!(null), Populate::default());
     assert!(matches!(
         decide(&none, at(1)),
-        Step::Wait(RestoreReason::WaitingForClaim, ..)
+        RestoreStep::Wait(RestoreReason::WaitingForClaim, ..)
     ));
     let bound = Populate {
         bound: vec![pvc("app", "1", Some("pv"))],
@@ -538,28 +542,28 @@ fn each_pvc_is_populated_once() {
     let before = populating(json!(null), bound.clone());
     assert!(matches!(
         decide(&before, at(1)),
-        Step::Finish(RestoreReason::TargetAlreadyBound, _)
+        RestoreStep::Finish(RestoreReason::TargetAlreadyBound, _)
     ));
     let requesting = Populate {
         unbound: vec![pvc("app", "1", None)],
         ..Populate::default()
     };
     let first = populating(json!(null), requesting.clone());
-    assert!(matches!(decide(&first, at(1)), Step::Begin(pvc) if pvc.uid == "1"));
+    assert!(matches!(decide(&first, at(1)), RestoreStep::Begin(pvc) if pvc.uid == "1"));
     let done = json!({ "phase": "Completed", "observedGeneration": 1, "target": { "pvcRef": { "name": "app", "uid": "1" } } });
     assert!(matches!(
         decide(&populating(done.clone(), bound), at(9)),
-        Step::Idle(None)
+        RestoreStep::Idle(None)
     ));
     assert!(matches!(
         decide(&populating(done.clone(), requesting), at(9)),
-        Step::Idle(None)
+        RestoreStep::Idle(None)
     ));
     let again = Populate {
         unbound: vec![pvc("app", "2", None)],
         ..Populate::default()
     };
-    assert!(matches!(decide(&populating(done, again), at(9)), Step::Begin(pvc) if pvc.uid == "2"));
+    assert!(matches!(decide(&populating(done, again), at(9)), RestoreStep::Begin(pvc) if pvc.uid == "2"));
 }
 
 #[test]
@@ -583,18 +587,18 @@ fn volume_is_rebound_unless_the_pvc_was_bound_elsewhere() {
     prime.created_by = Some("u".into());
     assert!(matches!(
         with(pvc("app", "1", None), Some(prime.clone()), true),
-        Step::Rebind(volume, _) if volume == "pv-1"
+        RestoreStep::Rebind(volume, _) if volume == "pv-1"
     ));
     assert!(matches!(
         with(pvc("app", "1", Some("pv-1")), Some(prime.clone()), true),
-        Step::Finish(RestoreReason::RestoreSucceeded, _)
+        RestoreStep::Finish(RestoreReason::RestoreSucceeded, _)
     ));
     for written in [false, true] {
         let step = with(pvc("app", "1", Some("pv-9")), Some(prime.clone()), written);
         assert_eq!(failed(step), RestoreReason::PopulateHijacked);
     }
     let gone = with(pvc("other", "2", None), Some(prime), true);
-    assert!(matches!(gone, Step::AbandonPvc), "{gone:?}");
+    assert!(matches!(gone, RestoreStep::AbandonPvc), "{gone:?}");
 }
 
 #[test]
@@ -629,7 +633,7 @@ fn repository_pvc_is_rejected_as_target() {
         for status in [json!(null), resolved_status()] {
             let mut facts = facts(json!({ "target": target }), status);
             facts.stored_repository = Some(named.clone());
-            let Step::Fail(RestoreReason::TargetIsRepository, message) = decide(&facts, at(1)) else {
+            let RestoreStep::Fail(RestoreReason::TargetIsRepository, message) = decide(&facts, at(1)) else {
                 panic!("must not write to the repository PVC");
             };
             assert!(message.contains("a/r"), "{message}");
@@ -656,11 +660,11 @@ fn spec_change_discards_progress() {
     let mut status = resolved_status();
     status["observedGeneration"] = json!(1);
     let same = facts(json!({}), status.clone());
-    assert!(matches!(decide(&same, at(3)), Step::StartRestore(..)));
-    let edit = |facts: &Facts| {
+    assert!(matches!(decide(&same, at(3)), RestoreStep::StartRestore(..)));
+    let edit = |facts: &RestoreFacts| {
         let mut view = Restore::clone(&facts.view);
         view.metadata.generation = Some(2);
-        Facts {
+        RestoreFacts {
             view: Arc::new(view),
             ..facts.clone()
         }
@@ -672,15 +676,15 @@ fn spec_change_discards_progress() {
     assert!(!job::is_left_over(&active, Some(&job::current(&same.view))));
     assert!(job::is_left_over(&active, Some(&job::current(&edited.view))));
     edited.leftovers = vec![active];
-    assert!(matches!(decide(&edited, at(3)), Step::DeleteJobs(jobs) if jobs.len() == 1));
+    assert!(matches!(decide(&edited, at(3)), RestoreStep::DeleteJobs(jobs) if jobs.len() == 1));
     edited.leftovers.clear();
-    assert!(matches!(decide(&edited, at(3)), Step::Restart));
+    assert!(matches!(decide(&edited, at(3)), RestoreStep::Restart));
     status["timing"] = json!({ "endTime": at(2).to_string() });
     status["job"] = json!({ "name": "did-it" });
     let written = edit(&facts(json!({}), status));
     assert!(matches!(
         decide(&written, at(3)),
-        Step::Finish(RestoreReason::RestoreSucceeded, _)
+        RestoreStep::Finish(RestoreReason::RestoreSucceeded, _)
     ));
     assert_eq!(job::current(&written.view), "did-it");
 }
@@ -708,7 +712,7 @@ fn running_job_of_a_finished_restore_is_deleted() {
         "its log is kept"
     );
     ended.leftovers = vec![job];
-    assert!(matches!(decide(&ended, at(9)), Step::DeleteJobs(_)));
+    assert!(matches!(decide(&ended, at(9)), RestoreStep::DeleteJobs(_)));
 }
 
 #[test]
@@ -728,7 +732,7 @@ fn each_pvc_is_attempted_once_per_generation() {
     super::finish::mark_attempted(&mut after, &first);
     assert_eq!(after.finished_pvc_uids, ["1"]);
     let failed = populating(status("Failed", "1", &["1"]), both.clone());
-    assert!(matches!(decide(&failed, at(9)), Step::Begin(pvc) if pvc.uid == "2"));
+    assert!(matches!(decide(&failed, at(9)), RestoreStep::Begin(pvc) if pvc.uid == "2"));
     super::act::reset_status(&mut after, &failed);
     assert_eq!(after.finished_pvc_uids, ["1"], "the first PVC stays recorded");
     let second = populating(status("Restoring", "2", &["1"]), both.clone());
@@ -736,13 +740,13 @@ fn each_pvc_is_attempted_once_per_generation() {
     assert_eq!(after.finished_pvc_uids, ["1", "2"]);
     let mut all = populating(status("Failed", "2", &["1", "2"]), both.clone());
     assert!(
-        matches!(decide(&all, at(9)), Step::Idle(None)),
+        matches!(decide(&all, at(9)), RestoreStep::Idle(None)),
         "all PVCs were attempted"
     );
     let mut view = Restore::clone(&all.view);
     view.metadata.generation = Some(2);
     all.view = Arc::new(view);
-    assert!(matches!(decide(&all, at(9)), Step::Begin(pvc) if pvc.uid == "1"));
+    assert!(matches!(decide(&all, at(9)), RestoreStep::Begin(pvc) if pvc.uid == "1"));
     super::act::reset_status(&mut after, &all);
     assert!(
         after.finished_pvc_uids.is_empty(),
@@ -785,14 +789,14 @@ fn success_requires_the_restored_volume() {
     );
     for resolved in ["Snapshot", "NoSnapshot"] {
         let end = |bound| with(json!(resolved), json!("pv-1"), bound, None);
-        assert!(matches!(end(Some("pv-1")), Step::Finish(..)), "{resolved}");
+        assert!(matches!(end(Some("pv-1")), RestoreStep::Finish(..)), "{resolved}");
         assert_eq!(
             failed(end(Some("pv-9"))),
             RestoreReason::PopulateHijacked,
             "{resolved}"
         );
         assert!(
-            matches!(end(None), Step::Rebind(volume, _) if volume == "pv-1"),
+            matches!(end(None), RestoreStep::Rebind(volume, _) if volume == "pv-1"),
             "{resolved}"
         );
     }
@@ -816,7 +820,7 @@ fn snapshot_ownership_is_checked_again_before_writing() {
         facts.owning_namespace = Some(hostname.to_owned());
         let step = decide(&facts, at(3));
         if allowed {
-            assert!(matches!(step, Step::StartRestore(..)), "{step:?}");
+            assert!(matches!(step, RestoreStep::StartRestore(..)), "{step:?}");
         } else {
             assert_eq!(failed(step), RestoreReason::IdentityNotAllowed);
         }

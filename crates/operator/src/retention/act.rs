@@ -1,6 +1,6 @@
 //! Carries out a SnapshotPolicy's retention decision by annotating and deleting Snapshot objects, one at a time.
 
-use super::decide::{Decision, Facts};
+use super::decide::{PolicyDecision, PolicyFacts};
 use super::{REQUEUE_LATER, REQUEUE_SOON, report, sources};
 use crate::cache::foreign_writes;
 use crate::cache::keys::ObjectKey;
@@ -50,8 +50,8 @@ impl Progress {
 /// Prunes Snapshots and updates the policy's status.
 pub async fn apply(
     ctx: &Context,
-    mut facts: Facts,
-    decision: Decision,
+    mut facts: PolicyFacts,
+    decision: PolicyDecision,
     now: Timestamp,
 ) -> Result<Next, Error> {
     let mut progress = Progress::default();
@@ -105,8 +105,8 @@ pub async fn apply(
 /// Removes stale prune annotations and writes the default deletion policy into Snapshots that lack one.
 async fn repair_snapshots(
     ctx: &Context,
-    facts: &Facts,
-    decision: &Decision,
+    facts: &PolicyFacts,
+    decision: &PolicyDecision,
     progress: &mut Progress,
 ) -> Result<(), Error> {
     for view in &decision.stale_prunes {
@@ -127,7 +127,7 @@ async fn repair_snapshots(
 async fn record_pruned_names(
     ctx: &Context,
     policy: &mut Arc<SnapshotPolicy>,
-    decision: &Decision,
+    decision: &PolicyDecision,
 ) -> Result<(), Error> {
     let views = decision.prune.iter().map(|p| &p.view);
     let unscheduled = views.filter(|view| view.schedule_owner().is_none());

@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 /// Facts about one policy.
 #[derive(Debug, Clone)]
-pub struct Facts {
+pub struct PolicyFacts {
     /// The policy.
     pub policy: Arc<SnapshotPolicy>,
     /// One entry for each combination of a source and a repository.
@@ -111,7 +111,7 @@ impl TargetFacts {
 
 /// The outcome of evaluating a policy.
 #[derive(Debug, Clone)]
-pub struct Decision {
+pub struct PolicyDecision {
     /// The `Ready` condition.
     pub ready: bool,
     /// The `Stalled` condition: a user must act.
@@ -146,14 +146,14 @@ pub struct Decision {
 
 /// Collects the inputs of [`decide`] from the cache.
 #[must_use]
-pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> Facts {
+pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> PolicyFacts {
     let mut all = targets::of(cache, &policy);
     let mut selection_problem = None;
     if all.is_empty() {
         all = targets::placeholders(&policy);
         selection_problem = targets::selection_problem(cache, &policy);
     }
-    Facts {
+    PolicyFacts {
         selection_problem,
         targets: all
             .into_iter()
@@ -166,7 +166,7 @@ pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> F
 
 /// Evaluates the policy at `now`.
 #[must_use]
-pub fn decide(facts: &Facts, now: Timestamp) -> Decision {
+pub fn decide(facts: &PolicyFacts, now: Timestamp) -> PolicyDecision {
     let policy = &facts.policy;
     let active: Vec<&Arc<SnapshotView>> = facts.snapshots.iter().filter(|s| counts(s)).collect();
     let last_success = |facts: &TargetFacts| {
@@ -177,7 +177,7 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Decision {
         .status
         .as_ref()
         .and_then(|status| status.retention.as_ref());
-    let mut decision = Decision {
+    let mut decision = PolicyDecision {
         ready: true,
         stalled: false,
         reason: Reason::AsExpected,
@@ -237,7 +237,12 @@ fn inactive(policy: &SnapshotPolicy) -> Option<(Reason, String)> {
     })
 }
 
-fn plan_prunes(facts: &Facts, active: &[&Arc<SnapshotView>], decision: &mut Decision, now: Timestamp) {
+fn plan_prunes(
+    facts: &PolicyFacts,
+    active: &[&Arc<SnapshotView>],
+    decision: &mut PolicyDecision,
+    now: Timestamp,
+) {
     if is_adopting(&facts.policy) {
         // Retention must see all adopted Snapshots at once.
         decision.message =
@@ -369,7 +374,12 @@ fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String>
 
 /// After an upgrade from Kopiur, finds its unfinished prunes that this policy agrees with
 /// (`docs/design/retention.md#prune-annotations`). Only Snapshots that are not terminating can justify them.
-fn inherited_prunes(facts: &Facts, live: &[Completed], keep: Option<&Keep>, now: Timestamp) -> Vec<Prune> {
+fn inherited_prunes(
+    facts: &PolicyFacts,
+    live: &[Completed],
+    keep: Option<&Keep>,
+    now: Timestamp,
+) -> Vec<Prune> {
     let inherited: Vec<&Arc<SnapshotView>> = facts
         .snapshots
         .iter()

@@ -1,13 +1,13 @@
 //! Derives a SnapshotPolicy's gauges from its Snapshots, so that they survive a restart of the operator.
 
-use super::decide::Facts;
+use super::decide::PolicyFacts;
 use crate::cache::views::SnapshotView;
 use crate::metrics::{LastBackup, PolicySummary};
 use holdfast_api::snapshot::SnapshotPhase;
 use jiff::Timestamp;
 
 /// With several targets, sizes add up, and the worst target determines the other values.
-pub(super) fn summarize(facts: &Facts) -> PolicySummary {
+pub(super) fn summarize(facts: &PolicyFacts) -> PolicySummary {
     let in_phase = |phase: SnapshotPhase| -> Vec<&SnapshotView> {
         let all = facts.snapshots.iter().map(|view| &**view);
         all.filter(|view| view.phase() == Some(phase) && view.metadata.deletion_timestamp.is_none())

@@ -1,6 +1,6 @@
 //! Updates a SnapshotPolicy's status after retention has run, and publishes a Warning when a change needs approval.
 
-use super::decide::{Decision, Facts, TargetFacts};
+use super::decide::{PolicyDecision, PolicyFacts, TargetFacts};
 use super::sources::Sources;
 use crate::cache::retention::is_adopting;
 use crate::context::{Context, Error};
@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 /// `pruned` counts the deleted Snapshots, and `completed` means that retention left nothing undone.
 pub async fn update(
     ctx: &Context,
-    facts: &Facts,
-    decision: &Decision,
+    facts: &PolicyFacts,
+    decision: &PolicyDecision,
     sources: &Sources,
     pruned: usize,
     completed: bool,
@@ -88,7 +88,7 @@ fn connected_identity(facts: &TargetFacts) -> Option<&Resolved> {
 }
 
 /// One status entry for each repository.
-fn identities(facts: &Facts, before: &SnapshotPolicyStatus) -> Vec<PolicyResolved> {
+fn identities(facts: &PolicyFacts, before: &SnapshotPolicyStatus) -> Vec<PolicyResolved> {
     let mut entries: Vec<PolicyResolved> = Vec::new();
     for identity in facts.targets.iter().filter_map(connected_identity) {
         if let Some(entry) = entries.iter_mut().find(|e| e.unique_id == identity.unique_id) {
@@ -139,7 +139,7 @@ fn resolved(identity: &Resolved, before: PolicyResolved) -> PolicyResolved {
     }
 }
 
-fn set_conditions(list: &mut Vec<Condition>, facts: &Facts, decision: &Decision, now: Timestamp) {
+fn set_conditions(list: &mut Vec<Condition>, facts: &PolicyFacts, decision: &PolicyDecision, now: Timestamp) {
     let generation = facts.policy.metadata.generation;
     Kstatus {
         ready: decision.ready,

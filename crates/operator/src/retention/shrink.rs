@@ -1,7 +1,7 @@
 //! Exempts a Snapshot from its policy's retention when later backups of the source are much smaller
 //! (`docs/design/retention.md#sources-that-shrink`). The recent sizes are stored in the policy's status.
 
-use super::decide::{Decision, Facts};
+use super::decide::{PolicyDecision, PolicyFacts};
 use crate::cache::retention::{counts, ended_at, group};
 use crate::cache::views::SnapshotView;
 use holdfast_api::policy::{BackupSize, SourceSizes};
@@ -45,7 +45,7 @@ fn store(source: String, history: SizeHistory) -> SourceSizes {
 }
 
 /// Updates the sizes in `decision`, and returns the UIDs of the Snapshots that are exempt.
-pub(super) fn exempt(facts: &Facts, decision: &mut Decision, now: Timestamp) -> BTreeSet<String> {
+pub(super) fn exempt(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Timestamp) -> BTreeSet<String> {
     let backup = |view: &&SnapshotView| {
         Some(Backup {
             id: view.snapshot_id()?.to_owned(),

@@ -1,6 +1,6 @@
 //! Tests of which Snapshots a SnapshotPolicy prunes.
 
-use super::decide::{Facts, TargetFacts, decide};
+use super::decide::{PolicyFacts, TargetFacts, decide};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::SnapshotView;
 use crate::identity::{IdentityError, Resolved};
@@ -33,7 +33,7 @@ fn snapshot(n: i64, change: impl FnOnce(&mut Value)) -> Arc<SnapshotView> {
     Arc::new(serde_json::from_value(object).unwrap())
 }
 
-fn facts(spec: Value, snapshots: Vec<Arc<SnapshotView>>) -> Facts {
+fn facts(spec: Value, snapshots: Vec<Arc<SnapshotView>>) -> PolicyFacts {
     let mut full = json!({ "repository": { "name": "r" }, "sources": [{ "pvc": { "name": "data" } }] });
     for (key, value) in spec.as_object().unwrap() {
         full[key] = value.clone();
@@ -44,7 +44,7 @@ fn facts(spec: Value, snapshots: Vec<Arc<SnapshotView>>) -> Facts {
     }))
     .unwrap();
     let policy = Arc::new(policy);
-    Facts {
+    PolicyFacts {
         selection_problem: None,
         targets: vec![TargetFacts {
             namespace_excluded: false,
@@ -67,7 +67,7 @@ fn facts(spec: Value, snapshots: Vec<Arc<SnapshotView>>) -> Facts {
     }
 }
 
-fn pruned(facts: &Facts) -> Vec<String> {
+fn pruned(facts: &PolicyFacts) -> Vec<String> {
     decide(facts, now())
         .prune
         .iter()

@@ -1,7 +1,7 @@
 //! Carries out a SnapshotSchedule's plan: creates the Snapshots that are due, and cleans up replaced and
 //! failed ones.
 
-use super::observe::Observed;
+use super::observe::ObservedSchedule;
 use super::report::{report, slot_of, write_status};
 use super::{cleanup, create, history, replace};
 use crate::cache::keys::ObjectKey;
@@ -22,7 +22,7 @@ use std::time::Duration;
 pub async fn apply(
     ctx: &Context,
     key: &ObjectKey,
-    observed: &Observed,
+    observed: &ObservedSchedule,
     plan: SchedulePlan,
     now: Timestamp,
 ) -> Result<Next, Error> {
@@ -38,7 +38,7 @@ pub async fn apply(
         report(ctx, observed, &plan, now).await?;
         return Ok(requeue(wake_at, now));
     };
-    if observed.facts.pinned != Some(slot) {
+    if observed.facts.recorded_slot != Some(slot) {
         // `runOnCreate`: record the time first, since it determines the name. The write triggers another
         // reconcile.
         let recorded = slot_of(observed, slot);
@@ -68,7 +68,7 @@ pub async fn apply(
 }
 
 /// Publishes an event for the policies that this run skipped.
-async fn report_skipped(ctx: &Context, observed: &Observed, plan: &SchedulePlan, slot: Timestamp) {
+async fn report_skipped(ctx: &Context, observed: &ObservedSchedule, plan: &SchedulePlan, slot: Timestamp) {
     let mut skipped = BTreeMap::<Reason, Vec<String>>::new();
     for (member, turn) in observed.ready.iter().zip(&plan.turns) {
         match turn {
@@ -115,7 +115,7 @@ pub(super) fn cascade(schedule: &SnapshotSchedule) -> CascadePolicy {
 }
 
 /// Copies an edited `onScheduleDelete` to existing Snapshots.
-async fn propagate_cascade(ctx: &Context, observed: &Observed) -> Result<(), Error> {
+async fn propagate_cascade(ctx: &Context, observed: &ObservedSchedule) -> Result<(), Error> {
     let wanted = cascade(&observed.schedule);
     if wanted == CascadePolicy::Unknown {
         return Ok(());

@@ -4,7 +4,7 @@
 //! duplicate.
 
 use super::act;
-use super::observe::Observed;
+use super::observe::ObservedSchedule;
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::targets::Target;
@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 pub async fn snapshot(
     ctx: &Context,
     key: &ObjectKey,
-    observed: &Observed,
+    observed: &ObservedSchedule,
     target: &Target,
     name: &str,
 ) -> Result<(), Error> {

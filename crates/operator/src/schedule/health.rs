@@ -1,6 +1,6 @@
 //! Detects a SnapshotSchedule that no longer produces successful backups.
 
-use super::observe::{Observed, ScheduledPolicy};
+use super::observe::{ObservedSchedule, ScheduledPolicy};
 use crate::repository_state::usage;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::reasons::Reason;
@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use kube::ResourceExt;
 
 /// The time of the policy's last success, or else the time at which the schedule began to cover it.
-fn baseline(observed: &Observed, member: &ScheduledPolicy) -> Timestamp {
+fn baseline(observed: &ObservedSchedule, member: &ScheduledPolicy) -> Timestamp {
     let succeeded = member
         .children
         .iter()
@@ -29,7 +29,7 @@ fn baseline(observed: &Observed, member: &ScheduledPolicy) -> Timestamp {
         .fold(observed.facts.created_at, Timestamp::max)
 }
 
-fn deadline(observed: &Observed, member: &ScheduledPolicy) -> Option<Timestamp> {
+fn deadline(observed: &ObservedSchedule, member: &ScheduledPolicy) -> Option<Timestamp> {
     let timetable = observed.timetable.as_ref().ok()?;
     let mut since = baseline(observed, member);
     if member.target.is_selected() {
@@ -53,7 +53,7 @@ fn deadline(observed: &Observed, member: &ScheduledPolicy) -> Option<Timestamp> 
 }
 
 /// The next time at which a policy can become overdue without a watch event.
-pub fn next_check(observed: &Observed, now: Timestamp) -> Option<Timestamp> {
+pub fn next_check(observed: &ObservedSchedule, now: Timestamp) -> Option<Timestamp> {
     let deadlines = observed
         .ready
         .iter()
@@ -62,7 +62,7 @@ pub fn next_check(observed: &Observed, now: Timestamp) -> Option<Timestamp> {
 }
 
 /// The reason and message for the first policy whose backups wait for quota, fail or are overdue.
-pub fn problem(observed: &Observed, now: Timestamp) -> Option<(Reason, String)> {
+pub fn problem(observed: &ObservedSchedule, now: Timestamp) -> Option<(Reason, String)> {
     for child in &observed.children {
         if let Some(message) = usage::exceeded_message(child) {
             return Some((

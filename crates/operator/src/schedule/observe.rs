@@ -15,7 +15,7 @@ use jiff::{SignedDuration, Timestamp};
 use std::sync::Arc;
 
 /// A SnapshotSchedule with its policies and Snapshots, and the decision inputs derived from them.
-pub struct Observed {
+pub struct ObservedSchedule {
     /// The object.
     pub schedule: Arc<SnapshotSchedule>,
     /// The targets of the ready policies, in the same order as `facts.policies`.
@@ -41,7 +41,7 @@ pub struct ScheduledPolicy {
 }
 
 /// Reads the cache.
-pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) -> Observed {
+pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) -> ObservedSchedule {
     let uid = schedule.metadata.uid.clone().unwrap_or_default();
     let children = ctx.cache.snapshots_of_schedule(&uid);
     let policies = policies(ctx, key, &schedule);
@@ -88,12 +88,12 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
             ConcurrencyPolicy::Unknown => Concurrency::Unknown,
         },
         policies: ready.iter().map(runs).collect(),
-        pinned: next.map(|s| s.at),
+        recorded_slot: next.map(|s| s.at),
         last: status.last_schedule.as_ref().map(|s| s.at),
         timetable_changed: next.is_some_and(|s| !same_timetable(s, times, &effective)),
     };
     let timetable = timetable(&schedule, &effective, &uid);
-    Observed {
+    ObservedSchedule {
         schedule,
         ready,
         children,

@@ -4,7 +4,7 @@
 //! The deletion controller stops their Jobs and keeps any data that they wrote
 //! (`docs/design/deletion.md#deletions-by-the-operator`).
 
-use super::observe::Observed;
+use super::observe::ObservedSchedule;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::repository_state::prune;
@@ -26,7 +26,7 @@ pub fn running<'a>(runs: &'a [Arc<SnapshotView>], new: &str) -> impl Iterator<It
 /// Deletes the running Snapshots. Fails with a conflict if one has changed, for example by finishing.
 pub async fn apply(
     ctx: &Context,
-    observed: &Observed,
+    observed: &ObservedSchedule,
     runs: &[Arc<SnapshotView>],
     new: &str,
 ) -> Result<(), Error> {

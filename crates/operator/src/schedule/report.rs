@@ -1,6 +1,6 @@
 //! Updates a SnapshotSchedule's status: next and last run, consecutive failures and conditions.
 
-use super::observe::Observed;
+use super::observe::ObservedSchedule;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
@@ -17,7 +17,12 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 /// Marks the schedule as stalled by an invalid spec.
-pub async fn invalid(ctx: &Context, observed: &Observed, why: &str, now: Timestamp) -> Result<Next, Error> {
+pub async fn invalid(
+    ctx: &Context,
+    observed: &ObservedSchedule,
+    why: &str,
+    now: Timestamp,
+) -> Result<Next, Error> {
     ctx.metrics
         .schedule_stalled(&ObjectKey::of(&*observed.schedule), Some(true));
     let generation = observed.schedule.metadata.generation;
@@ -37,7 +42,7 @@ pub async fn invalid(ctx: &Context, observed: &Observed, why: &str, now: Timesta
 }
 
 /// The status entry for a run. It names no Snapshot if the run can have several.
-pub fn slot_of(observed: &Observed, at: Timestamp) -> Slot {
+pub fn slot_of(observed: &ObservedSchedule, at: Timestamp) -> Slot {
     let schedule = &observed.schedule;
     let several = schedule.spec.policy_selector.is_some()
         || observed
@@ -59,7 +64,7 @@ pub fn slot_of(observed: &Observed, at: Timestamp) -> Slot {
 pub async fn write_status(
     ctx: &Context,
 
-    observed: &Observed,
+    observed: &ObservedSchedule,
     change: impl FnOnce(&mut SnapshotScheduleStatus),
 ) -> Result<(), Error> {
     let before = observed.schedule.status.clone().unwrap_or_default();
@@ -76,12 +81,12 @@ pub async fn write_status(
 pub async fn report(
     ctx: &Context,
 
-    observed: &Observed,
+    observed: &ObservedSchedule,
     plan: &SchedulePlan,
     now: Timestamp,
 ) -> Result<(), Error> {
     let generation = observed.schedule.metadata.generation;
-    let pin = slot_of(observed, plan.pin);
+    let next_slot = slot_of(observed, plan.next_slot);
     let (failures, succeeded) = history(&observed.children);
     let (mut ready, mut reason, mut message) = ready_condition(plan.wait, plan.missed);
     if ready && let Some((state, problem)) = super::health::problem(observed, now) {
@@ -94,7 +99,7 @@ pub async fn report(
         if let Some(slot) = plan.run {
             status.last_schedule = Some(slot_of(observed, slot));
         }
-        status.next_schedule = Some(pin.clone());
+        status.next_schedule = Some(next_slot.clone());
         status.consecutive_failures = failures;
         if let Some(snapshot) = succeeded {
             let at = snapshot.metadata.creation_timestamp.as_ref().map_or(now, |t| t.0);
@@ -128,7 +133,7 @@ pub async fn report(
 /// Sets the conditions that appear only once their problem has occurred.
 fn report_flags(
     list: &mut Vec<Condition>,
-    observed: &Observed,
+    observed: &ObservedSchedule,
     wait: Option<ScheduleWait>,
     generation: Option<i64>,
     now: Timestamp,

@@ -10,7 +10,7 @@ use holdfast_api::conditions::{self, SERVER_READY, SERVER_UNPROTECTED};
 use holdfast_api::server::Server;
 use holdfast_api::{ClusterRepository, names};
 use holdfast_core::reasons::Reason;
-use holdfast_core::server::Plan;
+use holdfast_core::server::ServerPlan;
 use holdfast_runtime::condition_set::ConditionSet;
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read::find;
@@ -22,7 +22,7 @@ use std::time::Duration;
 const RESYNC: Next = Next::After(Duration::from_secs(300));
 const POLL: Next = Next::After(Duration::from_secs(15));
 
-pub async fn apply(ctx: &Context, view: &RepositoryView, plan: Plan<'_>) -> Result<Next, Error> {
+pub async fn apply(ctx: &Context, view: &RepositoryView, plan: ServerPlan<'_>) -> Result<Next, Error> {
     if let Some(old) = plan.remove_from {
         Box::pin(Ui::new(ctx, view, old).remove()).await?;
     }

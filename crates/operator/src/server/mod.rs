@@ -13,7 +13,7 @@ use crate::context::{Context, Error};
 use crate::jobs::StartError;
 use crate::repository_state::status;
 use holdfast_api::names;
-use holdfast_core::server::{Facts, decide};
+use holdfast_core::server::{ServerFacts, decide};
 use holdfast_runtime::queue::Next;
 
 /// Reconciles the web UI of one Repository or ClusterRepository.
@@ -30,14 +30,14 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     Box::pin(act::apply(ctx, &view, plan)).await
 }
 
-fn observe<'a>(ctx: &'a Context, view: &'a RepositoryView) -> Facts<'a> {
+fn observe<'a>(ctx: &'a Context, view: &'a RepositoryView) -> ServerFacts<'a> {
     let server = view
         .spec
         .server
         .as_deref()
         .filter(|_| view.metadata.deletion_timestamp.is_none());
     let default_namespace = view.job_namespace(&ctx.settings.namespace);
-    Facts {
+    ServerFacts {
         enabled: ctx.settings.kopia_ui,
         desired: server.map(|server| server.namespace.as_deref().unwrap_or(default_namespace)),
         recorded: view.status.server.as_ref().and_then(|s| s.namespace.as_deref()),

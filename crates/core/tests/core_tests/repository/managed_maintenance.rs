@@ -2,10 +2,12 @@
 //! repository.
 
 use holdfast_core::reasons::Reason;
-use holdfast_core::repository::managed_maintenance::{Facts, ManagedAction, ManagedState, decide};
+use holdfast_core::repository::managed_maintenance::{
+    ManagedAction, ManagedMaintenanceFacts, ManagedState, decide,
+};
 
 /// A connected kopia repository without `spec.maintenance`.
-const BASELINE: Facts = Facts {
+const BASELINE: ManagedMaintenanceFacts = ManagedMaintenanceFacts {
     enabled: None,
     records_owner: true,
     settled: true,
@@ -15,9 +17,9 @@ const BASELINE: Facts = Facts {
     own: ManagedState::Absent,
 };
 
-type Change = fn(&mut Facts);
+type Change = fn(&mut ManagedMaintenanceFacts);
 
-fn with(change: Change) -> Facts {
+fn with(change: Change) -> ManagedMaintenanceFacts {
     let mut facts = BASELINE;
     change(&mut facts);
     facts
@@ -71,7 +73,7 @@ fn suspended_or_unconnected_repository_changes_nothing() {
     assert_eq!(decide(&none), (ManagedAction::Keep, Reason::MaintenancePending));
     for enabled in [None, Some(true), Some(false)] {
         for own in [ManagedState::UpToDate, ManagedState::Differs] {
-            let facts = Facts { enabled, own, ..none };
+            let facts = ManagedMaintenanceFacts { enabled, own, ..none };
             assert_eq!(
                 decide(&facts),
                 (ManagedAction::Keep, Reason::MaintenanceConfigured)
@@ -89,7 +91,7 @@ fn overlapping_repository_has_no_managed_maintenance() {
                 ManagedState::UpToDate,
                 ManagedState::Differs,
             ] {
-                let facts = Facts {
+                let facts = ManagedMaintenanceFacts {
                     enabled,
                     settled,
                     own,

@@ -100,7 +100,7 @@ impl Cluster {
 
     /// Runs one reconcile and returns whether it created a Snapshot.
     fn reconcile(&mut self) -> Result<bool, TestCaseError> {
-        let due = self.facts.pinned.unwrap_or(self.facts.created_at);
+        let due = self.facts.recorded_slot.unwrap_or(self.facts.created_at);
         self.facts.policies = vec![self.runs(&snapshot_name("s", due))];
         let plan = decide(&self.facts, &self.timetable, self.now).unwrap();
         prop_assert!(plan.wake_at.is_some() || plan.wait.is_some(), "never requeued");
@@ -140,9 +140,12 @@ impl Cluster {
             self.facts.last = Some(slot);
         }
         if plan.wait.is_none() {
-            prop_assert!(plan.pin > self.now || plan.run.is_some(), "a due slot is left");
+            prop_assert!(
+                plan.next_slot > self.now || plan.run.is_some(),
+                "a due slot is left"
+            );
         }
-        self.facts.pinned = Some(plan.pin);
+        self.facts.recorded_slot = Some(plan.next_slot);
         Ok(new)
     }
 
@@ -182,7 +185,7 @@ proptest! {
                 starting_deadline: deadline.map(SignedDuration::from_secs),
                 concurrency,
                 policies: Vec::new(),
-                pinned: None,
+                recorded_slot: None,
                 last: None,
                 timetable_changed: false,
             },
@@ -279,17 +282,17 @@ fn twenty_day_outage_causes_one_catch_up_run() {
         starting_deadline: None,
         concurrency: Concurrency::Forbid,
         policies: vec![Runs::default()],
-        pinned: Some("2026-01-01T03:00:00Z".parse().unwrap()),
+        recorded_slot: Some("2026-01-01T03:00:00Z".parse().unwrap()),
         last: Some("2025-12-31T03:00:00Z".parse().unwrap()),
         timetable_changed: false,
     };
     let plan = decide(&facts, &timetable, on).unwrap();
-    assert_eq!((plan.run, plan.missed), (facts.pinned, None));
+    assert_eq!((plan.run, plan.missed), (facts.recorded_slot, None));
     facts.last = plan.run;
-    facts.pinned = Some(plan.pin);
+    facts.recorded_slot = Some(plan.next_slot);
     let plan = decide(&facts, &timetable, on).unwrap();
     assert_eq!(
-        (plan.run, plan.pin),
+        (plan.run, plan.next_slot),
         (None, "2026-01-22T03:00:00Z".parse().unwrap())
     );
 }
@@ -310,7 +313,7 @@ fn backend_outage_leaves_one_waiting_run() {
             starting_deadline: None,
             concurrency,
             policies: vec![Runs::default()],
-            pinned: Some(start),
+            recorded_slot: Some(start),
             last: None,
             timetable_changed: false,
         };
@@ -329,7 +332,7 @@ fn backend_outage_leaves_one_waiting_run() {
             } else if plan.wait.is_some() {
                 assert_eq!(plan.wait, Some(waits));
             }
-            facts.pinned = Some(plan.pin);
+            facts.recorded_slot = Some(plan.next_slot);
         }
         assert_eq!(runs, 1, "{concurrency:?}");
     }

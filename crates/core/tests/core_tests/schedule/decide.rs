@@ -53,7 +53,7 @@ fn facts() -> ScheduleFacts {
         starting_deadline: None,
         concurrency: Concurrency::Forbid,
         policies: vec![Runs::default()],
-        pinned: Some(at("2026-01-02T03:00:00Z")),
+        recorded_slot: Some(at("2026-01-02T03:00:00Z")),
         last: None,
         timetable_changed: false,
     }
@@ -237,25 +237,25 @@ fn jitter_longer_than_interval_loses_no_slots() {
 fn first_reconcile_only_records_next_slot() {
     let plan = daily(
         &ScheduleFacts {
-            pinned: None,
+            recorded_slot: None,
             ..facts()
         },
         "2026-01-02T02:00:00Z",
     );
-    assert_eq!((plan.run, plan.pin), (None, at("2026-01-02T03:00:00Z")));
-    assert_eq!(plan.wake_at, Some(plan.pin));
+    assert_eq!((plan.run, plan.next_slot), (None, at("2026-01-02T03:00:00Z")));
+    assert_eq!(plan.wake_at, Some(plan.next_slot));
 }
 
 #[test]
 fn run_on_create_uses_creation_time_once() {
     let new = ScheduleFacts {
-        pinned: None,
+        recorded_slot: None,
         run_on_create: true,
         ..facts()
     };
     let plan = daily(&new, "2026-01-01T00:00:02Z");
     assert_eq!(
-        (plan.run, plan.pin),
+        (plan.run, plan.next_slot),
         (Some(new.created_at), at("2026-01-01T03:00:00Z"))
     );
     let again = ScheduleFacts {
@@ -274,26 +274,26 @@ fn run_on_create_uses_creation_time_once() {
 fn a_due_slot_runs_and_several_missed_ones_run_once() {
     let plan = daily(&facts(), "2026-01-02T03:00:00Z");
     assert_eq!(
-        (plan.run, plan.pin),
+        (plan.run, plan.next_slot),
         (Some(at("2026-01-02T03:00:00Z")), at("2026-01-03T03:00:00Z"))
     );
     let plan = daily(&facts(), "2026-01-09T12:00:00Z");
     assert_eq!(
-        (plan.run, plan.pin),
+        (plan.run, plan.next_slot),
         (Some(at("2026-01-02T03:00:00Z")), at("2026-01-10T03:00:00Z"))
     );
     let before = daily(&facts(), "2026-01-02T02:59:59Z");
-    assert_eq!((before.run, before.pin), (None, at("2026-01-02T03:00:00Z")));
+    assert_eq!((before.run, before.next_slot), (None, at("2026-01-02T03:00:00Z")));
 }
 
 #[test]
 fn slot_that_already_ran_only_advances_next_schedule() {
     let ran = ScheduleFacts {
-        last: facts().pinned,
+        last: facts().recorded_slot,
         ..facts()
     };
     let plan = daily(&ran, "2026-01-02T03:00:10Z");
-    assert_eq!((plan.run, plan.pin), (None, at("2026-01-03T03:00:00Z")));
+    assert_eq!((plan.run, plan.next_slot), (None, at("2026-01-03T03:00:00Z")));
 }
 
 #[test]
@@ -305,7 +305,7 @@ fn slot_past_starting_deadline_is_skipped() {
     assert!(daily(&strict, "2026-01-02T03:01:00Z").run.is_some());
     let plan = daily(&strict, "2026-01-02T03:01:01Z");
     assert_eq!((plan.run, plan.missed), (None, Some(at("2026-01-02T03:00:00Z"))));
-    assert_eq!(plan.pin, at("2026-01-03T03:00:00Z"));
+    assert_eq!(plan.next_slot, at("2026-01-03T03:00:00Z"));
 }
 
 #[test]
@@ -320,7 +320,7 @@ fn forbid_waits_for_the_active_run_and_allow_does_not() {
         (None, Some(ScheduleWait::PreviousRunActive))
     );
     assert_eq!(
-        (plan.pin, plan.wake_at),
+        (plan.next_slot, plan.wake_at),
         (at("2026-01-02T03:00:00Z"), None),
         "the slot is kept until a watch event"
     );
@@ -378,8 +378,8 @@ fn unstarted_run_skips_later_slots() {
         let plan = daily(&parked, "2026-01-02T03:00:00Z");
         assert_eq!((plan.run, plan.wait), (None, Some(wait)));
         assert_eq!(
-            (plan.missed, plan.pin),
-            (facts().pinned, at("2026-01-03T03:00:00Z")),
+            (plan.missed, plan.next_slot),
+            (facts().recorded_slot, at("2026-01-03T03:00:00Z")),
             "the skipped slot must not replace the run later"
         );
     }
@@ -397,7 +397,7 @@ fn slot_waits_only_if_all_policies_are_blocked() {
         [Turn::Run, Turn::Wait(ScheduleWait::PreviousRunActive), Turn::Run]
     );
     assert_eq!(
-        plan.pin,
+        plan.next_slot,
         at("2026-01-03T03:00:00Z"),
         "blocked policies skip the slot"
     );
@@ -406,7 +406,7 @@ fn slot_waits_only_if_all_policies_are_blocked() {
         (plan.run, plan.wait),
         (None, Some(ScheduleWait::PreviousRunActive))
     );
-    assert_eq!(plan.pin, at("2026-01-02T03:00:00Z"));
+    assert_eq!(plan.next_slot, at("2026-01-02T03:00:00Z"));
     let mixed = ScheduleFacts {
         concurrency: Concurrency::Replace,
         ..several(vec![PARKED, UNREADABLE])
@@ -426,7 +426,7 @@ fn too_many_policies_run_none() {
     assert_eq!(daily(&many(MAX_POLICIES), now).turns.len(), MAX_POLICIES);
     let plan = daily(&many(MAX_POLICIES + 1), now);
     assert_eq!((plan.run, plan.wait), (None, Some(ScheduleWait::FanoutTooLarge)));
-    assert_eq!(plan.missed, facts().pinned);
+    assert_eq!(plan.missed, facts().recorded_slot);
 }
 
 #[test]
@@ -474,9 +474,9 @@ fn suspended_schedule_skips_slots() {
         ..facts()
     };
     let plan = daily(&suspended, "2026-01-02T03:00:00Z");
-    assert_eq!((plan.run, plan.missed), (None, facts().pinned));
+    assert_eq!((plan.run, plan.missed), (None, facts().recorded_slot));
     assert_eq!(
-        (plan.pin, plan.wait),
+        (plan.next_slot, plan.wait),
         (at("2026-01-03T03:00:00Z"), Some(ScheduleWait::Suspended))
     );
 }
@@ -488,7 +488,7 @@ fn edited_schedule_recomputes_next_slot() {
         ..facts()
     };
     let plan = daily(&edited, "2026-01-05T00:00:00Z");
-    assert_eq!((plan.run, plan.pin), (None, at("2026-01-05T03:00:00Z")));
+    assert_eq!((plan.run, plan.next_slot), (None, at("2026-01-05T03:00:00Z")));
 }
 
 #[test]

@@ -62,7 +62,7 @@ pub fn credential_consumer<'a>(ctx: &Context, view: &'a SnapshotView) -> Consume
     Consumer {
         owner: Owner::of(view),
         repository: view.recorded_repository(),
-        unique_id: view.pinned_unique_id(),
+        unique_id: view.recorded_unique_id(),
         requested: policy.is_some_and(|p| p.spec.credential_projection.iter().any(|c| c.enabled)),
     }
 }

@@ -52,11 +52,11 @@ fn missing(view: &SnapshotView, output: &Output, others: &[Arc<SnapshotView>]) -
     let OperationResult::BackedUp { vanished, .. } = &outcome.result else {
         return Vec::new();
     };
-    let unique_id = view.pinned_unique_id();
+    let unique_id = view.recorded_unique_id();
     others
         .iter()
         .filter(|other| other.metadata.deletion_timestamp.is_none() && other.uid() != view.uid())
-        .filter(|other| unique_id.is_some() && other.pinned_unique_id() == unique_id)
+        .filter(|other| unique_id.is_some() && other.recorded_unique_id() == unique_id)
         .filter(|other| {
             let id = other.snapshot_id().map(short_id);
             id.is_some_and(|id| vanished.iter().any(|missing| missing == id))

@@ -85,7 +85,7 @@ pub fn choose_fallback_user(
             other.phase(),
             Some(SnapshotPhase::Succeeded | SnapshotPhase::Failed)
         ) && other.recorded_pvc() == Some(pvc)
-            && other.pinned_unique_id() == repository.unique_id()
+            && other.recorded_unique_id() == repository.unique_id()
     });
     let previous = others.into_iter().max_by_key(|other| {
         let created = other.metadata.creation_timestamp.as_ref().map(|time| time.0);
