@@ -14,6 +14,7 @@ use crate::cache::Cache;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::retention::is_policy_managed;
 use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::targets;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::approval::Approval;
 use holdfast_api::policy::{PolicyIdentity, ResolvedIdentity};
@@ -23,6 +24,7 @@ use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::identity::{self, Defaults, InForce, Overrides, PolicyContext, SourceIdentity};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::Source;
+use std::sync::Arc;
 
 /// The identity of a policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -469,4 +471,23 @@ pub fn source(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Option
         Err(IdentityError::Invalid(_)) => return None,
     };
     Some(source_of(&named, policy))
+}
+
+/// Whether the policy backs up `wanted`. `if_invalid` answers for a target that has no valid identity.
+#[must_use]
+pub fn backs_up(
+    cache: &Cache,
+    policy: &Arc<SnapshotPolicy>,
+    wanted: &Source,
+    if_invalid: &dyn Fn() -> bool,
+) -> bool {
+    let key = ObjectKey::of(&**policy);
+    // A selected PVC counts while it is missing, as a named one does.
+    let candidates = match policy.spec.pvc_at(&key.namespace, &wanted.path) {
+        Some(pvc) => targets::of_pvc(policy, pvc),
+        None => targets::of(cache, policy),
+    };
+    candidates
+        .iter()
+        .any(|target| source(cache, &key, &target.reduced()).map_or_else(if_invalid, |own| own == *wanted))
 }

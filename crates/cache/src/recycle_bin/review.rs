@@ -8,7 +8,7 @@ use super::{SourceKey, as_snapshot, class, decode, storage_id};
 use crate::keys::{self, ObjectKey, QueueKey, RepositoryKey};
 use crate::queue::BatchJob;
 use crate::views::{RepositoryView, SnapshotView};
-use crate::{Cache, CachedNamespace, Term, facts, identity, targets};
+use crate::{Cache, CachedNamespace, Term, facts};
 use holdfast_api::bin::{DeletedSnapshotStatus, Hold, HoldReason};
 use holdfast_api::repository::RepositoryPhase;
 use holdfast_api::{DeletedSnapshot, names};
@@ -26,6 +26,14 @@ use std::sync::Arc;
 /// Actions per reconcile, and expired entries per plan. The rest follows in later reconciles.
 const LIMIT: usize = 500;
 
+/// Whether a policy backs up a source. The last argument answers for a policy whose identity is invalid.
+pub type BacksUp = fn(
+    &Cache,
+    &Arc<holdfast_api::SnapshotPolicy>,
+    &holdfast_protocol::work::Source,
+    &dyn Fn() -> bool,
+) -> bool;
+
 /// The inputs of a review besides the cache.
 pub struct Inputs<'a> {
     /// The repository's unique ID.
@@ -36,6 +44,7 @@ pub struct Inputs<'a> {
     pub jobs: &'a [BatchJob],
     /// The operator's settings.
     pub settings: &'a Settings,
+    pub backs_up: BacksUp,
     /// The current time.
     pub now: Timestamp,
 }
@@ -524,17 +533,9 @@ impl<'a> SourceReview<'a> {
                     .iter()
                     .any(|(e, _)| e.spec.snapshot.policy.as_ref() == Some(&key.name))
             };
-            // A selected PVC counts while it is missing, as a named one does.
-            let candidates = || match policy.spec.pvc_at(&key.namespace, &self.key.source.path) {
-                Some(pvc) => targets::of_pvc(&policy, pvc),
-                None => targets::of(self.cache, &policy),
-            };
             key.namespace == self.key.namespace
                 && policy.metadata.deletion_timestamp.is_none()
-                && candidates().iter().any(|target| {
-                    identity::source(self.cache, &key, &target.reduced())
-                        .map_or_else(named, |source| source == self.key.source)
-                })
+                && (self.inputs.backs_up)(self.cache, &policy, &self.key.source, &named)
         })
     }
 }

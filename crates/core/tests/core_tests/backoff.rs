@@ -1,7 +1,7 @@
 //! Tests the delays between retries.
 
 use holdfast_core::backoff::{MEMBER, REPOSITORY};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 fn at(text: &str) -> Timestamp {
     format!("{text}Z").parse().unwrap()

@@ -8,10 +8,9 @@ use crate::cache::retention::missing_deletion_policy;
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::identity;
-use crate::jobs;
 use crate::jobs::credentials::projection::Projection;
 use crate::jobs::pod::privileged;
-use crate::jobs::{Blocked, Mover, MoverJob, Owner, Progress, Source, StartError, backup, job_name};
+use crate::jobs::{self, Blocked, Mover, MoverJob, Owner, Progress, Source, StartError, backup, job_name};
 use crate::repository_state::backups;
 use crate::repository_state::snapshot_status::{update, update_conditions};
 use holdfast_api::conditions::{

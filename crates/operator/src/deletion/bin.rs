@@ -50,6 +50,7 @@ pub(super) fn review(ctx: &Context, key: &QueueKey, jobs: &[BatchJob], now: Time
     };
     let mut review = ctx.bin_reviews.lock().remove(unique_id).unwrap_or_default();
     let inputs = Inputs {
+        backs_up: crate::identity::backs_up,
         unique_id,
         operator_namespace: &ctx.settings.namespace,
         jobs,

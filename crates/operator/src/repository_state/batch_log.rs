@@ -4,8 +4,7 @@
 //! The log is used to replicate deletions and to detect deleted snapshots that reappear. A batch is logged before
 //! its Job is created, and its result before any finalizer is removed.
 
-use crate::cache::keys::ObjectKey;
-use crate::cache::keys::name_repository;
+use crate::cache::keys::{ObjectKey, name_repository};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use holdfast_protocol::work::Source;

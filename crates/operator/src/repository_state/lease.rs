@@ -5,8 +5,7 @@
 //! carries the resourceVersion, and a new leader rewrites the Lease first, so a former leader's updates fail with a
 //! conflict. If the named Job does not exist, no deletion is running.
 
-use crate::cache::keys::ObjectKey;
-use crate::cache::keys::{name_repository, parse_repository};
+use crate::cache::keys::{ObjectKey, name_repository, parse_repository};
 use crate::context::{Context, Error};
 use holdfast_api::names;
 use holdfast_core::deletion::QueueLatch;

@@ -3,14 +3,12 @@
 use super::decide::RestoreStep;
 use super::observe::RestoreFacts;
 use super::pvcs::Pvc;
-use super::user;
-use super::{credentials, finish, job, pvcs, report, session};
+use super::{credentials, finish, job, pvcs, report, session, user};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
-use crate::jobs;
 use crate::jobs::pod::{colocation, privileged};
-use crate::jobs::{Mover, MoverJob, Owner, StartError, Workloads};
+use crate::jobs::{self, Mover, MoverJob, Owner, StartError, Workloads};
 use holdfast_api::restore::{
     AccessFindings, PvcIdentity, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus,
 };

@@ -1,10 +1,9 @@
 //! Chooses the next step for a Restore. Performs no I/O.
 
-use super::job;
 use super::observe::{Populate, RestoreFacts, Target, wait_start};
 use super::pvcs::Pvc;
 use super::source::{self, Query, Source};
-use super::user;
+use super::{job, user};
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::jobs::{MoverJob, UNEXPECTED_RESULT};

@@ -6,9 +6,8 @@
 //! IDs from pods, snapshot tags and the status are untrusted: user and group 0 are ignored.
 
 use crate::context::Error;
-use crate::jobs::MOVER_UID;
 use crate::jobs::pod::security::{backup_user, groups_of, non_root};
-use crate::jobs::{Mover, Workloads};
+use crate::jobs::{MOVER_UID, Mover, Workloads};
 use holdfast_api::Restore;
 use holdfast_api::mover::{MoverDefaults, MoverSpec};
 use holdfast_api::restore::{AccessFindings, RecordedUser};

@@ -4,8 +4,7 @@
 //! A policy requests one scan per identity and repository. The request is recorded in the policy's status
 //! last, so a crash can repeat a scan but never lose one.
 
-use crate::cache::keys;
-use crate::cache::keys::ObjectKey;
+use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::identity::source;

@@ -48,7 +48,7 @@ fn cron() -> impl Strategy<Value = String> {
 
 /// An event between two reconciles.
 #[derive(Debug, Clone)]
-enum Step {
+enum ClusterEvent {
     /// The clock moves by this many seconds, possibly backward.
     Clock(i64),
     /// The operator crashes after creating Snapshots and before updating the status.
@@ -61,15 +61,15 @@ enum Step {
     Suspend(bool),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = ClusterEvent> {
     prop_oneof![
-        6 => (1_i64..7_200).prop_map(Step::Clock),
-        2 => (86_400_i64..30 * 86_400).prop_map(Step::Clock),
-        1 => (-90_000_i64..-1).prop_map(Step::Clock),
-        2 => Just(Step::Crash),
-        3 => Just(Step::Begin),
-        3 => Just(Step::End),
-        1 => any::<bool>().prop_map(Step::Suspend),
+        6 => (1_i64..7_200).prop_map(ClusterEvent::Clock),
+        2 => (86_400_i64..30 * 86_400).prop_map(ClusterEvent::Clock),
+        1 => (-90_000_i64..-1).prop_map(ClusterEvent::Clock),
+        2 => Just(ClusterEvent::Crash),
+        3 => Just(ClusterEvent::Begin),
+        3 => Just(ClusterEvent::End),
+        1 => any::<bool>().prop_map(ClusterEvent::Suspend),
     ]
 }
 
@@ -199,7 +199,7 @@ proptest! {
         prop_assert_eq!(cluster.settle()?, u32::from(run_on_create));
         for step in steps {
             match step {
-                Step::Clock(seconds) => {
+                ClusterEvent::Clock(seconds) => {
                     cluster.now += SignedDuration::from_secs(seconds);
                     let new = cluster.settle()?;
                     prop_assert!(new <= 1, "{new} runs for one stretch");
@@ -207,14 +207,14 @@ proptest! {
                         prop_assert_eq!(new, 0, "a clock that goes back makes nothing due");
                     }
                 }
-                Step::Crash => cluster.crash = true,
-                Step::Begin => cluster.existing.values_mut().for_each(|begun| *begun = true),
-                Step::End => {
+                ClusterEvent::Crash => cluster.crash = true,
+                ClusterEvent::Begin => cluster.existing.values_mut().for_each(|begun| *begun = true),
+                ClusterEvent::End => {
                     cluster.existing.retain(|_, begun| !*begun);
                     // A slot that was waiting runs now, once.
                     prop_assert!(cluster.settle()? <= 1);
                 }
-                Step::Suspend(suspend) => cluster.facts.suspend = suspend,
+                ClusterEvent::Suspend(suspend) => cluster.facts.suspend = suspend,
             }
         }
         // At most one backup is waiting, and no Snapshot was created twice.

@@ -1,7 +1,7 @@
 //! Tests the history limit for failed runs.
 
 use holdfast_core::schedule::history::{FailedRun, beyond_limit};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 fn at(text: &str) -> Timestamp {
     format!("{text}Z").parse().unwrap()

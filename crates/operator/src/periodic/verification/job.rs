@@ -1,8 +1,7 @@
 //! Describes the Job that verifies a SnapshotPolicy's backups.
 
 use super::{Mode, last_run, projects_credentials};
-use crate::cache::keys;
-use crate::cache::keys::ObjectKey;
+use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::identity;

@@ -674,6 +674,7 @@ async fn review_of_thousands_of_entries_reads_only_the_sources_that_changed() {
     let mut review = Review::default();
     let mut run = || {
         let inputs = Inputs {
+            backs_up: holdfast_operator::identity::backs_up,
             unique_id: "id",
             operator_namespace: "holdfast-system",
             jobs: &[],
