@@ -9,12 +9,10 @@ use std::fmt;
 pub struct ObjectKey {
     /// Empty for a cluster-scoped object.
     pub namespace: String,
-    /// `metadata.name`.
     pub name: String,
 }
 
 impl ObjectKey {
-    /// Builds a key.
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self {
             namespace: namespace.into(),

@@ -39,19 +39,13 @@ use views::{JobView, RepositoryView, SnapshotView};
 /// A key that needs to be reconciled.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Dirty {
-    /// A repository object.
     Repository(RepositoryKey),
-    /// A SnapshotPolicy.
     Policy(ObjectKey),
-    /// A SnapshotSchedule.
     Schedule(ObjectKey),
     /// A Snapshot that is not being deleted.
     Snapshot(ObjectKey),
-    /// A Restore.
     Restore(ObjectKey),
-    /// A Maintenance.
     Maintenance(ObjectKey),
-    /// A RepositoryReplication.
     Replication(ObjectKey),
     /// The pending Snapshot deletions of one repository.
     DeletionQueue(QueueKey),
@@ -144,7 +138,6 @@ impl Cache {
         self.read().everything()
     }
 
-    /// A repository object.
     #[must_use]
     pub fn repository(&self, key: &RepositoryKey) -> Option<Arc<RepositoryView>> {
         self.read().repositories.get(key).cloned()
@@ -177,7 +170,6 @@ impl Cache {
         Some(metadata.clone())
     }
 
-    /// A policy.
     #[must_use]
     pub fn policy(&self, key: &ObjectKey) -> Option<Arc<SnapshotPolicy>> {
         self.read().policies.get(key).cloned()
@@ -217,13 +209,11 @@ impl Cache {
         keys.filter_map(|key| state.policies.get(key).cloned()).collect()
     }
 
-    /// A schedule.
     #[must_use]
     pub fn schedule(&self, key: &ObjectKey) -> Option<Arc<SnapshotSchedule>> {
         self.read().schedules.get(key).cloned()
     }
 
-    /// A Snapshot.
     #[must_use]
     pub fn snapshot(&self, key: &ObjectKey) -> Option<Arc<SnapshotView>> {
         self.read().snapshots.get(key)
@@ -248,7 +238,6 @@ impl Cache {
         self.read().bin.has(unique_id)
     }
 
-    /// A Restore.
     #[must_use]
     pub fn restore(&self, key: &ObjectKey) -> Option<Arc<Restore>> {
         self.read().restores.get(key).cloned()
@@ -291,13 +280,11 @@ impl Cache {
             .collect()
     }
 
-    /// A Maintenance.
     #[must_use]
     pub fn maintenance(&self, key: &ObjectKey) -> Option<Arc<Maintenance>> {
         self.read().maintenances.get(key).cloned()
     }
 
-    /// A RepositoryReplication.
     #[must_use]
     pub fn replication(&self, key: &ObjectKey) -> Option<Arc<RepositoryReplication>> {
         self.read().replications.get(key).cloned()
@@ -399,7 +386,6 @@ impl Cache {
             .collect()
     }
 
-    /// Snapshots of a policy.
     #[must_use]
     pub fn snapshots_of_policy(&self, policy: &ObjectKey) -> Vec<Arc<SnapshotView>> {
         self.snapshots_with([Term::Policy(policy.clone())])
@@ -540,7 +526,6 @@ impl Cache {
 /// A terminating Snapshot that still has Holdfast's finalizer.
 #[derive(Debug, Clone)]
 pub struct Pending {
-    /// The object.
     pub snapshot: Arc<SnapshotView>,
     /// When this process first saw the deletion, by the local clock.
     pub first_seen: Timestamp,

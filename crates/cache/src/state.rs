@@ -21,34 +21,22 @@ use std::sync::Arc;
 /// The kinds that are watched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// Repository.
     Repository,
-    /// ClusterRepository.
     ClusterRepository,
-    /// SnapshotPolicy.
     Policy,
-    /// SnapshotSchedule.
     Schedule,
-    /// Snapshot.
     Snapshot,
-    /// DeletedSnapshot.
     DeletedSnapshot,
-    /// Restore.
     Restore,
-    /// Maintenance.
     Maintenance,
-    /// RepositoryReplication.
     Replication,
     /// Jobs labelled as managed by Holdfast.
     Job,
-    /// Namespace.
     Namespace,
-    /// PersistentVolumeClaim.
     Pvc,
 }
 
 impl Kind {
-    /// Every kind.
     pub const ALL: [Kind; 12] = [
         Kind::Repository,
         Kind::ClusterRepository,
@@ -70,19 +58,13 @@ impl Kind {
 pub enum Observed {
     /// Either repository kind.
     Repository(Box<RepositoryView>),
-    /// A policy.
     Policy(Box<SnapshotPolicy>),
-    /// A schedule.
     Schedule(Box<SnapshotSchedule>),
-    /// A Snapshot.
     Snapshot(Box<SnapshotView>),
     /// An entry of a recycle bin.
     DeletedSnapshot(Box<DeletedSnapshot>),
-    /// A Restore.
     Restore(Box<Restore>),
-    /// A Maintenance.
     Maintenance(Box<Maintenance>),
-    /// A RepositoryReplication.
     Replication(Box<RepositoryReplication>),
     /// A Job managed by Holdfast.
     Job(Box<JobView>),
@@ -123,7 +105,6 @@ pub struct PvcView {
 pub struct NamespaceView {
     /// The namespace has a deletion timestamp.
     pub terminating: bool,
-    /// `metadata.labels`.
     pub labels: BTreeMap<String, String>,
 }
 
@@ -152,7 +133,6 @@ pub enum Change {
     GoneUnreadable(Kind, ObjectKey),
     /// A list starts. Objects missing from the list are removed when it ends.
     ListBegins(Kind),
-    /// The list ended.
     ListEnds(Kind),
 }
 

@@ -40,11 +40,8 @@ thread_local! {
 /// A field value by which Snapshots can be looked up.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Term<'a> {
-    /// `metadata.namespace`.
     Namespace(&'a str),
-    /// `metadata.uid`.
     Uid(&'a str),
-    /// The SnapshotPolicy.
     Policy(ObjectKey),
     /// The UID of the owning SnapshotSchedule.
     Schedule(&'a str),

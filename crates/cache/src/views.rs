@@ -30,7 +30,6 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Resource, Serialize, Deserialize)]
 #[resource(inherit = Snapshot)]
 pub struct SnapshotView {
-    /// Standard object metadata.
     pub metadata: ObjectMeta,
     /// The part of the spec that decisions read.
     #[serde(default)]
@@ -43,7 +42,6 @@ pub struct SnapshotView {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct SnapshotSpecView {
-    /// The policy.
     pub policy_ref: Option<PolicyRef>,
     /// Whether deleting the object deletes its data.
     pub deletion_policy: Option<DeletionPolicy>,
@@ -67,9 +65,7 @@ pub struct SnapshotSpecView {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct SnapshotStatusView {
-    /// Phase.
     pub phase: Option<SnapshotPhase>,
-    /// Origin.
     pub origin: Option<Origin>,
     /// The snapshot in the repository.
     pub snapshot: Option<RecordedSnapshot>,
@@ -106,7 +102,6 @@ pub struct SnapshotStatusView {
 #[derive(Debug, Clone, Resource, Serialize, Deserialize)]
 #[resource(inherit = SnapshotSchedule)]
 pub struct ScheduleView {
-    /// Standard object metadata.
     pub metadata: ObjectMeta,
     /// The part of the spec that decisions read.
     #[serde(default)]
@@ -144,13 +139,11 @@ impl From<&SnapshotSchedule> for ScheduleView {
 }
 
 impl SnapshotView {
-    /// Namespace and name.
     #[must_use]
     pub fn key(&self) -> ObjectKey {
         ObjectKey::of(self)
     }
 
-    /// `metadata.uid`.
     #[must_use]
     pub fn uid(&self) -> &str {
         self.metadata.uid.as_deref().unwrap_or_default()
@@ -334,7 +327,6 @@ impl SnapshotView {
 pub struct RepositoryView {
     /// Kind, namespace and name.
     pub key: RepositoryKey,
-    /// Standard object metadata.
     pub metadata: ObjectMeta,
     /// The spec fields common to both kinds.
     pub spec: RepositorySpec,
@@ -434,7 +426,6 @@ impl RepositoryView {
         self.key.namespace().or(configured).unwrap_or(operator_namespace)
     }
 
-    /// `metadata.uid`.
     #[must_use]
     pub fn uid(&self) -> &str {
         self.metadata.uid.as_deref().unwrap_or_default()
@@ -537,7 +528,6 @@ impl RepositoryView {
 #[derive(Debug, Clone, Resource, Serialize, Deserialize)]
 #[resource(inherit = Job)]
 pub struct JobView {
-    /// Standard object metadata.
     pub metadata: ObjectMeta,
     /// The part of the spec that decisions read.
     #[serde(default)]
@@ -596,7 +586,6 @@ pub enum JobState {
 }
 
 impl JobView {
-    /// Namespace and name.
     #[must_use]
     pub fn key(&self) -> ObjectKey {
         ObjectKey::of(self)
@@ -683,7 +672,6 @@ impl JobView {
             .any(|c| c.reason.as_deref() == Some("DeadlineExceeded"))
     }
 
-    /// `metadata.uid`.
     #[must_use]
     pub fn uid(&self) -> &str {
         self.metadata.uid.as_deref().unwrap_or_default()

@@ -41,7 +41,6 @@ pub struct Context {
     pub foreign: Foreign,
     /// Publishes Kubernetes events.
     pub events: Events,
-    /// Prometheus metrics.
     pub metrics: BackupMetrics,
     /// Snapshot listings and progress uploaded by Jobs.
     pub results: Results,
@@ -51,7 +50,6 @@ pub struct Context {
     pub cluster: String,
     /// This process's unique holder identity in Leases.
     pub identity: String,
-    /// The work queues.
     pub queues: Queues,
     /// Prevents conflicting Jobs from starting on the same repository.
     pub locks: Locks,
@@ -130,17 +128,12 @@ pub struct Endpoint {
 pub struct Queues {
     /// Repositories of both kinds.
     pub repositories: Arc<Queue<RepositoryKey>>,
-    /// Policies.
     pub policies: Arc<Queue<ObjectKey>>,
-    /// Schedules.
     pub schedules: Arc<Queue<ObjectKey>>,
     /// Snapshots that are not being deleted.
     pub snapshots: Arc<Queue<ObjectKey>>,
-    /// Restores.
     pub restores: Arc<Queue<ObjectKey>>,
-    /// Maintenances.
     pub maintenances: Arc<Queue<ObjectKey>>,
-    /// RepositoryReplications.
     pub replications: Arc<Queue<ObjectKey>>,
     /// Repositories with pending deletions.
     pub deletions: Arc<Queue<QueueKey>>,

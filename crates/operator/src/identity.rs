@@ -65,7 +65,6 @@ pub enum IdentityError {
 }
 
 impl IdentityError {
-    /// The condition reason.
     #[must_use]
     pub fn reason(&self) -> Reason {
         match self {
@@ -74,7 +73,6 @@ impl IdentityError {
         }
     }
 
-    /// The condition message.
     #[must_use]
     pub fn message(&self) -> String {
         match self {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 pub struct Clock(Arc<dyn Fn() -> Timestamp + Send + Sync>);
 
 impl Clock {
-    /// The system clock.
     #[must_use]
     pub fn system() -> Self {
         Self::new(Timestamp::now)
@@ -21,7 +20,6 @@ impl Clock {
         Self(Arc::new(now))
     }
 
-    /// The current time.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         (self.0)()

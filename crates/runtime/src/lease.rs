@@ -163,7 +163,6 @@ impl View {
     }
 }
 
-/// What to do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseStep {
     /// Create the missing Lease.

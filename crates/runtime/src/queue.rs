@@ -70,7 +70,6 @@ impl<K> Default for Queue<K> {
 }
 
 impl<K: Clone + Eq + Hash + Ord> Queue<K> {
-    /// Creates an empty queue.
     #[must_use]
     pub fn new() -> Arc<Self> {
         Arc::default()

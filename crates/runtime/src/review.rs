@@ -48,7 +48,6 @@ pub struct Reviews {
 }
 
 impl Reviews {
-    /// Wraps a reviewer.
     #[must_use]
     pub fn new(reviewer: Arc<dyn Reviewer>) -> Self {
         Self {

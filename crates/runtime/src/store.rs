@@ -37,7 +37,6 @@ pub struct Key {
 }
 
 impl Key {
-    /// Creates a key.
     pub fn new(group: impl Into<String>, item: impl Into<String>) -> Self {
         let group = group.into();
         let item = item.into();
@@ -57,9 +56,7 @@ impl Key {
 /// A record as it was read.
 #[derive(Debug, Clone)]
 pub struct Stored<T> {
-    /// The record's key.
     pub key: Key,
-    /// The record's value.
     pub value: T,
     /// The ConfigMap's metadata.
     pub metadata: ObjectMeta,

@@ -40,7 +40,6 @@ pub enum Cause {
     /// The task returned an error with this message.
     #[error("failed: {0}")]
     Failed(String),
-    /// The task panicked.
     #[error(transparent)]
     Panicked(Panicked),
 }

@@ -59,7 +59,6 @@ pub struct Authority {
     pub key: Option<PrivateKey>,
     /// Creation time.
     pub made: Timestamp,
-    /// Expiry time.
     pub not_after: Timestamp,
 }
 
@@ -77,7 +76,6 @@ pub struct Leaf {
     pub names: Vec<String>,
     /// Start of validity.
     pub not_before: Timestamp,
-    /// Expiry time.
     pub not_after: Timestamp,
 }
 

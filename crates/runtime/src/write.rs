@@ -78,7 +78,6 @@ impl Writer {
         Self { client, leadership }
     }
 
-    /// Creates an object.
     pub async fn create<K: Object + Serialize>(&self, api: &Api<K>, object: &K) -> Result<K> {
         let body = serde_json::to_vec(object).map_err(kube::Error::SerdeError)?;
         self.send_fenced(api, |url| url.create(&post_params(), body))

@@ -56,11 +56,8 @@ pub enum JournalEntry {
 /// A snapshot's source, `username@hostname:path`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Identity<'a> {
-    /// User.
     pub username: &'a str,
-    /// Host.
     pub hostname: &'a str,
-    /// Path of the source.
     pub path: &'a str,
 }
 
@@ -73,7 +70,6 @@ pub struct Found<'a> {
     pub recorded: Recorded,
     /// The snapshot's source.
     pub identity: Identity<'a>,
-    /// The journal entry.
     pub journal_entry: JournalEntry,
     /// The snapshot is pinned in the repository.
     pub pinned: bool,
@@ -87,7 +83,6 @@ pub struct Found<'a> {
 /// The SnapshotPolicy that may adopt the snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Adopter<'a> {
-    /// Namespace of the policy.
     pub namespace: &'a str,
     /// Identity of one of the policy's sources.
     pub identity: Identity<'a>,

@@ -16,18 +16,14 @@ const MAX_BYTES: usize = 253;
 /// The `username@hostname` part of a snapshot source.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SourceIdentity {
-    /// User name.
     pub username: String,
-    /// Host name.
     pub hostname: String,
 }
 
 /// A policy's `spec.identity`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Overrides<'a> {
-    /// User name.
     pub username: Option<&'a str>,
-    /// Host name.
     pub hostname: Option<&'a str>,
 }
 
@@ -43,13 +39,10 @@ pub struct Defaults<'a> {
 /// The SnapshotPolicy whose identity is resolved.
 #[derive(Debug, Clone, Copy)]
 pub struct PolicyContext<'a> {
-    /// Namespace of the policy.
     pub namespace: &'a str,
     /// Name of the policy.
     pub policy: &'a str,
-    /// Labels of the policy.
     pub labels: Option<&'a BTreeMap<String, String>>,
-    /// Annotations of the policy.
     pub annotations: Option<&'a BTreeMap<String, String>>,
     /// `spec.identityDefaults.cluster` of the repository.
     pub cluster: Option<&'a str>,

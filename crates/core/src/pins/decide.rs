@@ -36,7 +36,6 @@ pub struct PinFacts {
     pub next_attempt_at: Option<Timestamp>,
 }
 
-/// The next action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PinStep {
     /// No Job is needed or possible; report this reason.

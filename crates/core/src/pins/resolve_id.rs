@@ -11,22 +11,18 @@ use jiff::Timestamp;
 /// The snapshot as recorded in a Snapshot object.
 #[derive(Debug, Clone, Copy)]
 pub struct Recorded<'a> {
-    /// The object's UID.
     pub uid: &'a str,
     /// The recorded snapshot ID.
     pub id: &'a str,
     /// Start time reported by the repository.
     pub start: Option<Timestamp>,
-    /// Cluster of the object.
     pub cluster: &'a str,
 }
 
 /// A listed snapshot with the same source.
 #[derive(Debug, Clone, Copy)]
 pub struct Found<'a> {
-    /// Snapshot ID.
     pub id: &'a str,
-    /// Start time.
     pub start: Timestamp,
     /// Value of the cluster tag.
     pub cluster: Option<&'a str>,

@@ -43,7 +43,6 @@ pub enum ManagedState {
 pub enum ManagedAction {
     /// No change.
     Keep,
-    /// Create the object.
     Create,
     /// Update the object from the repository's spec.
     Update,

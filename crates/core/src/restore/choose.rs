@@ -6,17 +6,12 @@ use std::collections::BTreeSet;
 /// A snapshot in a repository listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
-    /// Snapshot ID.
     pub id: String,
-    /// User name.
     pub username: String,
-    /// Host name.
     pub hostname: String,
-    /// Source path.
     pub path: String,
     /// Name of the source PVC, if recorded.
     pub pvc: Option<String>,
-    /// Start time.
     pub start: Timestamp,
     /// UID of the cluster that took it, if recorded.
     pub cluster: Option<String>,
@@ -25,9 +20,7 @@ pub struct Candidate {
 /// Selection criteria.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wanted {
-    /// User name.
     pub username: String,
-    /// Host name.
     pub hostname: String,
     /// Source path; optional if the identity has only one.
     pub path: Option<String>,

@@ -5,7 +5,6 @@ use jiff::{SignedDuration, Timestamp};
 /// The Restore's `onMissingSnapshot`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnMissing {
-    /// The Restore fails.
     Fail,
     /// The target is left empty.
     Continue,
@@ -16,7 +15,6 @@ pub enum OnMissing {
 pub enum Missing {
     /// Keep retrying until this time.
     RetryUntil(Timestamp),
-    /// Fail the Restore.
     Fail,
     /// Leave the target empty.
     Continue,

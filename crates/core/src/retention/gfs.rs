@@ -47,13 +47,11 @@ impl Keep {
 /// A Snapshot that completed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Completed {
-    /// UID of the object.
     pub uid: String,
     /// Recorded snapshot id.
     pub id: String,
     /// Source and repository. Retention applies to each group separately.
     pub group: String,
-    /// When the snapshot ended.
     pub ended_at: Timestamp,
     /// `spec.pin` is set, or any client pinned the snapshot in the repository.
     pub pinned: bool,
@@ -80,7 +78,6 @@ pub enum KeepReason {
     Monthly,
     /// The newest of a year.
     Annual,
-    /// Pinned.
     Pinned,
     /// Another object that is kept records the same snapshot.
     SameSnapshot,

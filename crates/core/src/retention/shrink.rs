@@ -14,7 +14,6 @@ const RECOVERY: SignedDuration = SignedDuration::from_hours(7 * 24);
 pub struct Backup {
     /// The snapshot's ID in the repository, which survives re-adoption.
     pub id: String,
-    /// When the backup ended.
     pub ended_at: Timestamp,
     /// Logical size.
     pub bytes: u64,

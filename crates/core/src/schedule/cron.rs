@@ -23,7 +23,6 @@ pub enum ScheduleError {
     Hash {
         /// The field that contains the token.
         field: Field,
-        /// The token.
         token: String,
         /// Smallest value of the field.
         min: u32,

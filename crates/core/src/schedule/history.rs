@@ -8,7 +8,6 @@ use jiff::Timestamp;
 /// The limit if the schedule sets none.
 pub const DEFAULT_LIMIT: u32 = 10;
 
-/// A run that failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailedRun {
     /// UID of the Snapshot.

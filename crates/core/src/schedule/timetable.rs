@@ -8,7 +8,6 @@ use crate::hash::fnv1a;
 use croner::Cron;
 use jiff::{SignedDuration, Timestamp, tz::TimeZone, tz::TimeZoneDatabase};
 
-/// Maximum jitter.
 pub const MAX_JITTER: SignedDuration = SignedDuration::from_hours(24);
 
 /// A parsed schedule.

@@ -114,7 +114,6 @@ pub struct CatalogPlan<'a> {
     pub uncertain: usize,
 }
 
-/// One planned adoption.
 #[derive(Debug)]
 pub struct PlannedAdoption<'a> {
     pub adoptee: Adoptee<'a>,

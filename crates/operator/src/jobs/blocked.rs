@@ -6,7 +6,6 @@ use holdfast_core::reasons::Reason;
 /// An obstacle that the controller reports in a condition and checks again later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Blocked {
-    /// The condition reason.
     pub reason: Reason,
     /// The cause and the remedy.
     pub message: String,

@@ -51,7 +51,6 @@ pub struct Guard {
 /// The operation that must finish first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Blocker {
-    /// The kind of operation.
     pub operation: Operation,
     /// For messages, such as `Job apps/nightly` or `pod nightly-x7k2p`.
     pub holder: String,

@@ -20,7 +20,6 @@ use std::sync::Arc;
 #[derive(Debug, Clone)]
 pub struct RestoreFacts {
     pub view: Arc<Restore>,
-    /// Validation errors.
     pub spec_errors: Vec<String>,
     pub target: Target,
     /// Set until a snapshot is recorded.

@@ -29,7 +29,6 @@ use std::sync::Arc;
 /// Facts about one policy.
 #[derive(Debug, Clone)]
 pub struct PolicyFacts {
-    /// The policy.
     pub policy: Arc<SnapshotPolicy>,
     /// One entry for each combination of a source and a repository.
     pub targets: Vec<TargetFacts>,
@@ -116,9 +115,7 @@ pub struct PolicyDecision {
     pub ready: bool,
     /// The `Stalled` condition: a user must act.
     pub stalled: bool,
-    /// The condition reason.
     pub reason: Reason,
-    /// The condition message.
     pub message: String,
     /// The number of successful Snapshots that retention considers.
     pub active: usize,

@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 /// A SnapshotSchedule with its policies and Snapshots, and the decision inputs derived from them.
 pub struct ObservedSchedule {
-    /// The object.
     pub schedule: Arc<SnapshotSchedule>,
     /// The targets of the ready policies, in the same order as `facts.policies`.
     pub ready: Vec<ScheduledPolicy>,
