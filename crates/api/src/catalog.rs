@@ -105,10 +105,8 @@ pub struct CatalogStatus {
     /// Consecutive failed scans.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub failures: u32,
-    /// Scan scheduled to rediscover data whose Snapshot objects were removed.
+    /// Scan that the operator has scheduled, for example because Snapshots were deleted.
     pub scan_due: Option<ScanDue>,
-    /// Time of the next scan that verifies that deleted snapshots are still absent.
-    pub next_deletion_check_at: Option<Timestamp>,
     /// Start time of the last complete scan.
     pub last_scan_started_at: Option<Timestamp>,
     /// ConfigMaps that record retained snapshots. Used to detect their loss.

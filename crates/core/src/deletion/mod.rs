@@ -8,7 +8,7 @@
 //!
 //! - [`guard`]: per-Snapshot rules 1 to 8; [`breaker`]: rule 9, the threshold; [`ack`]: user approval.
 //! - [`batch`]: Job contents; [`exclusive`]: ordering with backups; [`split`]: crashing Jobs.
-//! - [`verification`]: scans after a deletion; [`messages`]: condition and event text.
+//! - [`messages`]: condition and event text.
 
 pub mod ack;
 pub mod batch;
@@ -24,7 +24,6 @@ mod requeue;
 pub mod settings;
 pub mod split;
 pub mod verdict;
-pub mod verification;
 pub mod wave;
 
 pub use facts::*;

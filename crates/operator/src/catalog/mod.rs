@@ -32,7 +32,7 @@ use crate::repository_state::access::allows;
 use crate::repository_state::batch_log::BatchLog;
 use crate::repository_state::journal::Journal;
 use crate::repository_state::scan::{self, ScanRequest, ScanSummary};
-use crate::repository_state::{status, usage, verification};
+use crate::repository_state::{status, usage};
 use holdfast_api::catalog::ForeignSnapshots;
 use holdfast_api::repository::{RepositoryStatus, StorageStats};
 use holdfast_core::identity::SourceIdentity;
@@ -144,7 +144,6 @@ async fn synchronize(
         record_scan(status, request, Ok(summary.clone()), now);
         let catalog = status.catalog.get_or_insert_default();
         catalog.other_clusters.clone_from(&other_clusters);
-        catalog.next_deletion_check_at = verification::next_scan(ctx, view, &log, Some(started), now);
         catalog.last_scan_started_at = Some(started);
         journal.report(status, all_recorded_at, now);
     })

@@ -17,8 +17,6 @@ use std::time::Duration;
 
 /// Sources named in a message.
 const MAX_NAMED: usize = 3;
-/// A verification scan that is due this soon makes another scan unnecessary.
-const SCAN_SOON: SignedDuration = SignedDuration::from_mins(15);
 
 impl Reconciler<'_> {
     pub(super) async fn report_bin(&mut self) -> Result<(), Error> {
@@ -148,12 +146,11 @@ fn held_message(view: &RepositoryView, (count, since): (usize, Timestamp)) -> St
     )
 }
 
-/// Whether the bin shrank and no scan is imminent. If entries were deleted without their data, a scan discovers it.
+/// Whether the bin shrank and no scan is scheduled. If entries were deleted without their data, a scan discovers it.
 fn has_lost_entries(status: &RepositoryStatus, bin: Option<&BinStatus>, now: Timestamp) -> bool {
     let count = |bin: Option<&BinStatus>| bin.map_or(0, |bin| bin.snapshots);
     let before = status.deletion_protection.as_ref().and_then(|p| p.bin.as_ref());
-    let scan = status.catalog.as_ref().and_then(|c| c.next_deletion_check_at);
-    count(bin) < count(before) && scan.is_none_or(|at| at.duration_since(now) > SCAN_SOON)
+    count(bin) < count(before) && !scan::is_scheduled(status, now)
 }
 
 /// Formats a window in the notation of the spec.

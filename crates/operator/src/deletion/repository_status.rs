@@ -8,12 +8,12 @@ use crate::cache::facts::{self, ANNOTATION_KEYS};
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::RepositoryView;
 use crate::context::Error;
-use crate::repository_state::status;
+use crate::repository_state::{scan, status};
 use holdfast_api::conditions::{self, DELETION_JOBS_FAILING};
 use holdfast_api::repository::{DeletionJobsStatus, DeletionProtectionStatus, RepositoryStatus};
 use holdfast_core::backoff;
 use holdfast_core::deletion::split::{self, SplitState, SplitStep};
-use holdfast_core::deletion::{LatchChange, Plan, QueueLatchChange, messages, verification};
+use holdfast_core::deletion::{LatchChange, Plan, QueueLatchChange, messages};
 use holdfast_core::reasons::Reason;
 use std::sync::Arc;
 
@@ -167,21 +167,20 @@ impl Reconciler<'_> {
         Ok(())
     }
 
-    /// Ends the backoff after a Job reported results, and schedules a verification scan if it deleted anything.
+    /// Ends the backoff after a Job reported results, and requests a scan if it deleted anything.
     pub(super) async fn record_success(
         &mut self,
         view: &RepositoryView,
         job_uid: &str,
         deleted_any: bool,
     ) -> Result<(), Error> {
+        let ctx = self.ctx;
         let kind = DELETION_JOBS_FAILING;
         let now = self.now;
         let generation = view.metadata.generation;
         self.update_repository(view, |status| {
             if deleted_any {
-                let catalog = status.catalog.get_or_insert_default();
-                catalog.next_deletion_check_at =
-                    Some(verification::scheduled(catalog.next_deletion_check_at, now));
+                scan::schedule_later(ctx, status, now);
             }
             // Once per Job, because two consecutive results restore the full batch size.
             if let Some(protection) = &mut status.deletion_protection

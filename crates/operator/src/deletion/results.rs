@@ -87,26 +87,12 @@ impl Reconciler<'_> {
         release_repository(ctx, self.key, lease, self.now).await
     }
 
-    /// Logs the deleted snapshots and schedules their verification. Must precede the removal of finalizers.
+    /// Logs the deleted snapshots and requests a scan. Must precede the removal of finalizers.
     async fn log_deleted(&mut self, batch: &BatchJob, results: &[MemberResult]) -> Result<(), Error> {
         let deleted: Vec<&str> = std::iter::zip(&batch.members, results)
             .filter_map(|(uid, result)| result.code.confirms().then_some(uid.as_str()))
             .collect();
-        let mut running = match Backups::of(self.ctx, self.key) {
-            Some(backups) => backups.list().await?,
-            None => Vec::new(),
-        };
-        running.retain(|job| !job.is_stopped());
-        let running: Vec<&str> = running.iter().map(|job| job.uid()).collect();
-        batch_log::confirm(
-            self.ctx,
-            &batch.unique_id,
-            &batch.job.key(),
-            &deleted,
-            &running,
-            self.now,
-        )
-        .await?;
+        batch_log::confirm(self.ctx, &batch.unique_id, &batch.job.key(), &deleted, self.now).await?;
         if let Some(view) = self.repository(&batch.repository) {
             self.record_success(&view, batch.job.uid(), !deleted.is_empty())
                 .await?;

@@ -9,8 +9,8 @@ use crate::cache::views::RepositoryView;
 use crate::catalog;
 use crate::context::{Context, Error};
 use crate::jobs::{self, Mover, MoverJob, Owner, StartError, UNEXPECTED_RESULT, short_hash};
+use crate::repository_state::access;
 use crate::repository_state::scan::{self, ScanRequest};
-use crate::repository_state::{access, verification};
 use holdfast_api::format::{Ecc, Epoch, Parameters};
 use holdfast_api::names;
 use holdfast_api::repository::{ConnectionStatus, Create, RepositoryPhase, StorageStats};
@@ -47,7 +47,7 @@ pub async fn apply(
             record_failure(ctx, facts, reason, &message, retry_at, now).await?;
             (facts.bootstrap.clone(), POLL)
         }
-        RepositoryStep::List(request) => (None, start_scan(ctx, facts, &request, now).await?),
+        RepositoryStep::List(request) => (None, start_scan(ctx, facts, &request).await?),
         RepositoryStep::Listed(job) => {
             record_scan(ctx, facts, &job).await?;
             (Some(*job), Next::Settled)
@@ -238,18 +238,7 @@ fn scan_id(facts: &RepositoryFacts, request: &ScanRequest) -> String {
     format!("{}-{}", facts.view.uid(), short_hash(&format!("{request:?}")))
 }
 
-async fn start_scan(
-    ctx: &Context,
-    facts: &RepositoryFacts,
-    request: &ScanRequest,
-    now: Timestamp,
-) -> Result<Next, Error> {
-    let catalog = facts.view.status.catalog.clone().unwrap_or_default();
-    if request.is_verification_only(&catalog)
-        && let Some(at) = verification::postpone(ctx, &facts.view, now).await?
-    {
-        return Ok(at.duration_since(now).into());
-    }
+async fn start_scan(ctx: &Context, facts: &RepositoryFacts, request: &ScanRequest) -> Result<Next, Error> {
     let measure = crate::repository_state::usage::is_charged(ctx, &facts.view);
     let mut mover = mover(ctx, &facts.view, names::OP_LIST, Operation::List { measure });
     mover.active_deadline_seconds = LIST_DEADLINE_SECONDS;

@@ -1,10 +1,10 @@
 //! Logs which snapshots each delete Job (a batch) was given and which it deleted, in ConfigMaps that are kept for
-//! 24 hours in the operator's namespace (`docs/design/deletion.md#verification-scans`).
+//! 24 hours in the operator's namespace (`docs/design/deletion.md#reappeared-snapshots`).
 //!
 //! The log is used to replicate deletions and to detect deleted snapshots that reappear. A batch is logged before
 //! its Job is created, and its result before any finalizer is removed.
 
-use crate::cache::keys::{ObjectKey, name_repository};
+use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use holdfast_protocol::work::Source;
@@ -40,18 +40,14 @@ pub struct LogEntry {
 /// One delete Job, stored under the repository's unique ID and the Job's name.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Batch {
-    /// The repository object, as formatted by [`name_repository`].
-    pub repository: String,
+struct Batch {
     submitted_at: Timestamp,
     entries: Vec<LogEntry>,
     /// Unset until the Job has reported a result for each snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub confirmed_at: Option<Timestamp>,
+    confirmed_at: Option<Timestamp>,
     /// UIDs of the Snapshots whose data the Job deleted.
-    pub confirmed: BTreeSet<String>,
-    /// UIDs of the backup Jobs that were still running when the delete Job finished.
-    pub concurrent_backups: BTreeSet<String>,
+    confirmed: BTreeSet<String>,
 }
 
 impl Record for Batch {
@@ -68,7 +64,7 @@ impl Batch {
 }
 
 /// All records of one repository.
-pub struct BatchLog(pub(super) Vec<Batch>);
+pub struct BatchLog(Vec<Batch>);
 
 impl BatchLog {
     /// Reads the log from the API server. Fails on a corrupt record, because skipping it would hide recent deletions.
@@ -123,12 +119,10 @@ pub async fn append(
     now: Timestamp,
 ) -> Result<(), Error> {
     let batch = Batch {
-        repository: name_repository(&repository.key),
         submitted_at: now,
         entries,
         confirmed_at: None,
         confirmed: BTreeSet::new(),
-        concurrent_backups: BTreeSet::new(),
     };
     let store = ctx.store();
     let key = Key::new(repository.unique_id().unwrap_or_default(), job.to_string());
@@ -138,13 +132,12 @@ pub async fn append(
     expire(ctx, now).await
 }
 
-/// Records, once, the Snapshot UIDs that the Job deleted and the UIDs of the backup Jobs still running.
+/// Records, once, the Snapshot UIDs that the Job deleted.
 pub async fn confirm(
     ctx: &Context,
     unique_id: &str,
     job: &ObjectKey,
     deleted: &[&str],
-    backups: &[&str],
     now: Timestamp,
 ) -> Result<(), Error> {
     let store = ctx.store::<Batch>();
@@ -155,7 +148,6 @@ pub async fn confirm(
     };
     record.value.confirmed_at = Some(now);
     record.value.confirmed = deleted.iter().map(ToString::to_string).collect();
-    record.value.concurrent_backups = backups.iter().map(ToString::to_string).collect();
     store.put(&key, Some(&record), &record.value).await
 }
 

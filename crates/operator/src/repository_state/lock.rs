@@ -100,7 +100,7 @@ pub fn has_exclusive_deletes(ctx: &Context, unique_id: &str) -> bool {
     repositories.iter().any(|view| is_exclusive(ctx, view))
 }
 
-pub(super) fn is_exclusive(ctx: &Context, view: &RepositoryView) -> bool {
+fn is_exclusive(ctx: &Context, view: &RepositoryView) -> bool {
     engine_is_exclusive(view.spec.engine) || ctx.settings.exclusive_deletes
 }
 

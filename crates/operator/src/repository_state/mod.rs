@@ -14,4 +14,3 @@ pub mod scan;
 pub mod snapshot_status;
 pub mod status;
 pub mod usage;
-pub mod verification;

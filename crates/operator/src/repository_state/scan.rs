@@ -15,7 +15,7 @@ use jiff::{SignedDuration, Timestamp};
 
 /// Maximum delay after the first request.
 const MAX_DELAY: SignedDuration = SignedDuration::from_secs(600);
-/// Delay before repeating a scan that left work unfinished.
+/// Delay of a scan that no user waits for: after a delete Job, or after a scan that left work unfinished.
 const RESCAN_DELAY: SignedDuration = SignedDuration::from_secs(600);
 
 /// The request that a scan Job was created for.
@@ -25,14 +25,6 @@ pub struct ScanRequest {
     pub requested: Option<String>,
     /// The due time that triggered the scan, from `scanDue` or the refresh interval.
     pub due: Option<String>,
-}
-
-impl ScanRequest {
-    /// Whether the scan only verifies that deleted snapshots are still absent.
-    #[must_use]
-    pub fn is_verification_only(&self, catalog: &CatalogStatus) -> bool {
-        self.requested.is_none() && self.due.is_none() && catalog.last_refresh_at.is_some()
-    }
 }
 
 /// When to scan next.
@@ -85,13 +77,36 @@ pub fn schedule(ctx: &Context, status: &mut RepositoryStatus, now: Timestamp) {
     *due = debounce(due.as_ref(), min_delay, now).or(due.take());
 }
 
+/// Like [`schedule`] for a scan that no user waits for, so that consecutive delete Jobs share one scan.
+pub fn schedule_later(ctx: &Context, status: &mut RepositoryStatus, now: Timestamp) {
+    let catalog = status.catalog.get_or_insert_default();
+    catalog.scan_due.get_or_insert(ScanDue {
+        since: now,
+        at: now + RESCAN_DELAY,
+    });
+    if !is_scheduled(status, now) {
+        schedule(ctx, status, now);
+    }
+}
+
+/// Whether a scan will start after `now`.
+#[must_use]
+pub fn is_scheduled(status: &RepositoryStatus, now: Timestamp) -> bool {
+    let due = status
+        .catalog
+        .as_ref()
+        .and_then(|catalog| catalog.scan_due.as_ref());
+    due.is_some_and(|due| due.at > now)
+}
+
 /// Returns the new due time for a request at `now`, or `None` if `recorded` can stay.
 #[must_use]
 fn debounce(recorded: Option<&ScanDue>, min_delay: SignedDuration, now: Timestamp) -> Option<ScanDue> {
     // Longer than the minimum, so that most requests need no status update.
     let delay = min_delay * 3 / 2;
-    // A past due time may belong to a running scan, which does not cover this request.
-    let Some(due) = recorded.filter(|d| d.at > now) else {
+    // A past due time may belong to a running scan, which does not cover this request. A distant one is
+    // brought forward.
+    let Some(due) = recorded.filter(|d| d.at > now && d.at <= now + delay) else {
         return Some(ScanDue {
             since: now,
             at: now + delay,
@@ -144,11 +159,7 @@ pub fn next_scan(
     let wanted_at = if requested.is_some() || catalog.last_refresh_at.is_none() {
         Some(now)
     } else {
-        // Every scan also verifies earlier deletions.
-        [due, catalog.next_deletion_check_at, rescan]
-            .into_iter()
-            .flatten()
-            .min()
+        [due, rescan].into_iter().flatten().min()
     };
     let Some(wanted_at) = wanted_at else {
         return NextScan::None;
@@ -327,6 +338,11 @@ mod tests {
     }
 
     #[test]
+    fn request_brings_a_distant_scan_forward() {
+        assert_eq!(debounce(Some(&due(0, 600)), MIN_DELAY, at(10)), Some(due(10, 55)));
+    }
+
+    #[test]
     fn request_during_a_scan_remains_open() {
         let mut catalog = listed_once();
         catalog.scan_due = Some(due(10, 50));
@@ -436,8 +452,6 @@ mod tests {
         let NextScan::Now(request) = next_scan(&catalog, None, hour, at(3_601)) else {
             panic!("due")
         };
-        // A periodic scan must not be postponed like a verification scan.
-        assert!(!request.is_verification_only(&catalog));
         let after = after_scan(catalog, &request, &Ok(ScanSummary::default()), at(3_610));
         assert_eq!(next_scan(&after, None, hour, at(3_611)), NextScan::At(at(7_210)));
 

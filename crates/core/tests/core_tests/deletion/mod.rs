@@ -16,7 +16,6 @@ mod properties;
 mod scenarios;
 mod split;
 mod support;
-mod verification;
 
 #[cfg(doc)]
 use holdfast_core::deletion::DeletionQueue;

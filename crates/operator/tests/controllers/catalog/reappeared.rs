@@ -1,4 +1,4 @@
-//! Tests for verification scans, which detect deleted snapshots that reappear, and for cleanup after a crash.
+//! Tests for scans that detect deleted snapshots that reappear, and for cleanup after a crash.
 
 use crate::fixture::{Fixture, JOBS, record, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
@@ -69,7 +69,7 @@ fn adopting_policy(fixture: &Fixture, uid: &str) {
 }
 
 /// Applies a complete listing that started after all confirmed deletions.
-async fn verify(fixture: &Fixture, names: &[String]) {
+async fn scan_later(fixture: &Fixture, names: &[String]) {
     let listing: Vec<ListedSnapshot> = names.iter().map(|name| listed(name)).collect();
     // The listing counts only if it starts well after the batch.
     scan_after(fixture, &listing, SignedDuration::from_hours(1)).await;
@@ -109,13 +109,13 @@ async fn deleted(threshold: u32, count: usize) -> (Fixture, Vec<String>) {
 }
 
 #[tokio::test]
-async fn batch_journals_deletions_and_schedules_verification() {
+async fn batch_journals_deletions_and_requests_a_scan() {
     let (fixture, _) = deleted(10, 2).await;
     let maps = fixture.server.under(MAPS);
     assert_eq!(maps.len(), 1);
     assert_eq!(record(&maps[0].1)["confirmed"], json!(["u-s00", "u-s01"]));
     assert!(!record(&maps[0].1)["confirmedAt"].is_null());
-    let at: Timestamp = repository(&fixture)["status"]["catalog"]["nextDeletionCheckAt"]
+    let at: Timestamp = repository(&fixture)["status"]["catalog"]["scanDue"]["at"]
         .as_str()
         .unwrap()
         .parse()
@@ -142,14 +142,7 @@ async fn batch_journals_deletions_and_schedules_verification() {
         .rposition(|p| p.contains("/snapshots/") && !p.ends_with("/status"))
         .unwrap();
     assert!(journal < finalizer && journal < status);
-    // Nothing reappeared, so the next scan is the final one, shortly before the journal expires.
-    verify(&fixture, &[]).await;
-    let at: Timestamp = repository(&fixture)["status"]["catalog"]["nextDeletionCheckAt"]
-        .as_str()
-        .unwrap()
-        .parse()
-        .unwrap();
-    assert!(at.duration_since(Timestamp::now()) > SignedDuration::from_hours(22));
+    scan_later(&fixture, &[]).await;
     assert!(warnings(&fixture).is_empty());
 }
 
@@ -161,7 +154,7 @@ async fn snapshot_in_another_tenants_repository_cannot_hide_a_reappeared_id() {
         s["status"]["snapshot"]["kopiaSnapshotID"] = json!("id-s00");
         s["status"]["resolved"] = json!({ "repository": { "name": "own" }, "uniqueId": "own" });
     });
-    verify(&fixture, &names).await;
+    scan_later(&fixture, &names).await;
     assert_eq!(warnings(&fixture).len(), 1);
 }
 
@@ -199,13 +192,13 @@ async fn reappeared_snapshots_are_discovered_and_never_deleted() {
 async fn reappeared_snapshot_stays_protected_after_the_deletion_log_expires() {
     let (fixture, names) = deleted(10, 1).await;
     adopting_policy(&fixture, "current");
-    verify(&fixture, &names).await;
+    scan_later(&fixture, &names).await;
     let tomorrow = Timestamp::now() + SignedDuration::from_hours(25);
     collect_garbage(&fixture.ctx, tomorrow).await.unwrap();
-    verify(&fixture, &names).await;
+    scan_later(&fixture, &names).await;
     assert_eq!(snapshots(&fixture), ["discovered Retain"]);
     adopting_policy(&fixture, "re-created");
-    verify(&fixture, &names).await;
+    scan_later(&fixture, &names).await;
     assert_eq!(snapshots(&fixture), ["adopted Retain"]);
 }
 
@@ -217,7 +210,7 @@ async fn reappeared_snapshot_is_discovered_but_not_adopted_if_the_journal_is_not
         fixture
             .server
             .on_write(move |write, _| write.path.contains("/configmaps").then_some(code));
-        verify(&fixture, &names).await;
+        scan_later(&fixture, &names).await;
         assert_eq!(snapshots(&fixture), ["discovered Retain"]);
         assert_eq!(
             fixture.condition(&repository(&fixture), "JournalIncomplete").0,
@@ -241,7 +234,7 @@ async fn snapshot_that_is_restored_with_its_object_is_not_reported() {
         s["metadata"]["deletionTimestamp"] = Value::Null;
         s["status"]["snapshot"]["kopiaSnapshotID"] = json!("id-s00");
     });
-    verify(&fixture, &names).await;
+    scan_later(&fixture, &names).await;
     assert!(snapshots(&fixture).len() == 1 && warnings(&fixture).is_empty());
 }
 
@@ -258,10 +251,10 @@ fn corrupt(fixture: &Fixture, kind: &str) -> String {
 async fn corrupt_record_fails_the_scan_until_its_config_map_is_deleted() {
     for kind in ["holdfast-batch-", "holdfast-journal-"] {
         let (fixture, names) = deleted(10, 1).await;
-        verify(&fixture, &names).await;
+        scan_later(&fixture, &names).await;
         let path = corrupt(&fixture, kind);
         adopting_policy(&fixture, "current");
-        verify(&fixture, &names).await;
+        scan_later(&fixture, &names).await;
         assert_eq!(snapshots(&fixture), ["discovered Retain"]);
         let error = || repository(&fixture)["status"]["catalog"]["lastError"].clone();
         assert!(
@@ -270,7 +263,7 @@ async fn corrupt_record_fails_the_scan_until_its_config_map_is_deleted() {
             error()
         );
         fixture.server.remove(&path);
-        verify(&fixture, &names).await;
+        scan_later(&fixture, &names).await;
         assert!(error().is_null(), "{}", error());
         assert!(!snapshots(&fixture).contains(&"adopted Delete".to_owned()));
     }

@@ -1,15 +1,13 @@
 //! Tests for exclusive deletes. Backup Jobs that have not started are suspended during a batch and resumed
 //! afterwards.
 
-use crate::catalog::reappeared::scan_after;
 use crate::fake_api::Handling;
-use crate::fixture::{Fixture, repository_path, snapshot_path};
+use crate::fixture::{Fixture, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::keys::QueueKey;
-use holdfast_operator::cache::views::{JobView, RepositoryView};
+use holdfast_operator::cache::views::JobView;
 use holdfast_operator::cache::{Change, Dirty, Observed};
 use holdfast_operator::deletion::gc::collect_garbage;
-use holdfast_operator::repository_state::verification;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -427,90 +425,4 @@ async fn garbage_collection_resumes_backup_of_deleted_repository() {
     );
     collect_garbage(&fixture.ctx, Timestamp::now()).await.unwrap();
     assert_eq!(is_suspended(&fixture), (false, false));
-}
-
-// Verification scans after a backup that overlapped a batch.
-
-fn view(fixture: &Fixture) -> RepositoryView {
-    let object = fixture.server.get(&repository_path()).unwrap();
-    RepositoryView::namespaced(serde_json::from_value(object).unwrap())
-}
-
-fn due(fixture: &Fixture) -> Timestamp {
-    let repository = fixture.server.get(&repository_path()).unwrap();
-    let at = &repository["status"]["catalog"]["nextDeletionCheckAt"];
-    at.as_str().unwrap().parse().unwrap()
-}
-
-#[tokio::test]
-async fn first_verification_waits_for_overlapping_backup() {
-    let fixture = fixture(true);
-    fixture.snapshot("a", json!({}));
-    backup(&fixture, |job| job["status"] = json!({ "active": 1, "ready": 1 }));
-    fixture.reconcile().await;
-    let lease = fixture.lease_path();
-    let long_ago = (Timestamp::now() - SignedDuration::from_mins(11)).to_string();
-    fixture.server.edit(&lease, |l| {
-        l["metadata"]["annotations"]["kopiur.home-operations.com/deletion-waiting-since"] = json!(long_ago);
-    });
-    fixture.reconcile().await;
-    let (path, _) = fixture.job().expect("the batch starts after the timeout");
-    fixture.finish(&path, Some("D"), None);
-    fixture.reconcile().await;
-    let journal = fixture.journals().into_iter().next().unwrap().1;
-    assert_eq!(
-        crate::fixture::record(&journal)["concurrentBackups"],
-        json!(["j-nightly"])
-    );
-
-    // The scan is due ten minutes after the batch, but the backup is still running.
-    let ten = SignedDuration::from_mins(10);
-    let first = due(&fixture);
-    let postponed = verification::postpone(&fixture.ctx, &view(&fixture), first)
-        .await
-        .unwrap();
-    assert_eq!(postponed, Some(first + ten));
-    assert_eq!(due(&fixture), first + ten);
-    // A user-requested scan does not count as the first verification.
-    scan_after(&fixture, &[], SignedDuration::ZERO).await;
-    let ahead = due(&fixture).duration_since(Timestamp::now());
-    assert!(ahead > SignedDuration::from_mins(9) && ahead <= ten, "{ahead}");
-    // The backup ends seven minutes after the batch.
-    let ended = first - SignedDuration::from_mins(3);
-    let ended = Timestamp::from_second(ended.as_second()).unwrap();
-    fixture.server.edit(NIGHTLY, |job| {
-        job["status"] = json!({ "conditions": [
-            { "type": "Complete", "status": "True", "lastTransitionTime": ended.to_string() },
-        ] });
-    });
-    fixture.server.edit(&repository_path(), |r| {
-        r["status"]["catalog"]["lastScanStartedAt"] = Value::Null;
-    });
-    let postponed = verification::postpone(&fixture.ctx, &view(&fixture), first)
-        .await
-        .unwrap();
-    assert_eq!(postponed, Some(ended + ten));
-    let now_due = verification::postpone(&fixture.ctx, &view(&fixture), ended + ten)
-        .await
-        .unwrap();
-    assert_eq!(now_due, None, "due ten minutes after the backup");
-}
-
-#[tokio::test]
-async fn verification_is_not_postponed_without_overlap() {
-    let fixture = fixture(true);
-    fixture.snapshot("a", json!({}));
-    fixture.reconcile().await;
-    let (path, _) = fixture.job().unwrap();
-    fixture.finish(&path, Some("D"), None);
-    fixture.reconcile().await;
-    let journal = fixture.journals().into_iter().next().unwrap().1;
-    assert_eq!(crate::fixture::record(&journal)["concurrentBackups"], json!([]));
-    let at = due(&fixture);
-    assert_eq!(
-        verification::postpone(&fixture.ctx, &view(&fixture), at)
-            .await
-            .unwrap(),
-        None
-    );
 }

@@ -372,7 +372,7 @@ async fn deletion_does_not_wait_for_the_ledger_and_a_scan_catches_up() {
     let cluster = cluster.restarted();
     server.on_write(|_, _| None);
     assert_eq!(cluster.used().await, (200, 2));
-    assert!(server.get(&repository_path()).unwrap()["status"]["catalog"]["nextDeletionCheckAt"].is_string());
+    assert!(server.get(&repository_path()).unwrap()["status"]["catalog"]["scanDue"]["at"].is_string());
     cluster.scan(&[(1, 100)]).await;
     assert_eq!(cluster.used().await, (100, 1));
 }

@@ -193,7 +193,7 @@ async fn play() {
         cluster.left.windows(6).all(|w| w[5] < w[0]),
         "progress never stalls for a minute"
     );
-    // The first verification scan is due only after ten minutes.
+    // The scan is due only after ten minutes.
     let lists = server.writes(&Method::POST, "/jobs");
     let lists = lists
         .iter()
@@ -201,7 +201,7 @@ async fn play() {
     assert_eq!(lists.count(), 0, "no scan has run");
     let nas = server.get(&repository_path("nas")).unwrap();
     assert!(
-        !nas["status"]["catalog"]["nextDeletionCheckAt"].is_null(),
+        !nas["status"]["catalog"]["scanDue"]["at"].is_null(),
         "a scan is scheduled"
     );
     // Three writes per Snapshot (assignment, outcome, finalizer), plus one if it had to wait.

@@ -233,6 +233,11 @@ pub fn is_true(object: &Value, kind: &str) -> bool {
 /// Summarizes the final state, leaving out timestamps, counters and resource versions.
 pub fn end(objects: &Objects, model: &Model) -> Value {
     let mut summary: BTreeMap<String, Value> = BTreeMap::new();
+    let mut records = objects
+        .by_path
+        .values()
+        .filter(|object| object["data"]["value"].is_string());
+    let has_deleted = records.any(|object| crate::fixture::record(object)["confirmed"][0].is_string());
     for (path, object) in &objects.by_path {
         let Some(api_path) = ApiPath::parse(path) else {
             continue;
@@ -262,7 +267,7 @@ pub fn end(objects: &Objects, model: &Model) -> Value {
                 // A scan follows if the reported size of the bin fell, but a short stay is not always reported.
                 "scan": !object["status"]["catalog"]["scanDue"].is_null() && protection["recoveryWindow"].is_null(),
                 "binned": protection["bin"]["snapshots"],
-                "look": !object["status"]["catalog"]["nextDeletionCheckAt"].is_null(),
+                "scanAfterDeleteJob": has_deleted && !object["status"]["catalog"]["scanDue"].is_null(),
                 "invalid": protection["invalidAcknowledgement"],
                 "held": condition(object, "MassDeletionHeld"),
                 "failing": condition(object, "DeletionJobsFailing").map(|c| c.0),

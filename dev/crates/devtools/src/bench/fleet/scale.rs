@@ -149,7 +149,7 @@ impl Benchmark<'_> {
             .installation
             .lab
             .api::<Repository>(&self.tenants.get(0).namespace);
-        let patch = Patch::Merge(json!({ "status": { "catalog": { "nextDeletionCheckAt": null } } }));
+        let patch = Patch::Merge(json!({ "status": { "catalog": { "scanDue": null } } }));
         repositories
             .patch_status(REPOSITORY, &Default::default(), &patch)
             .await?;

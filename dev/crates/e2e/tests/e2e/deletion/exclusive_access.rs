@@ -22,8 +22,6 @@ use std::time::Duration;
 const UNSCHEDULABLE_CPU: &str = "100000";
 /// Timeout for CPU-throttled containers.
 const THROTTLED_TIMEOUT: Duration = Duration::from_secs(420);
-/// Delay between a delete Job and its verification scan.
-const VERIFICATION_DELAY: SignedDuration = SignedDuration::from_mins(10);
 
 /// A CPU limit that lets a container start but makes a backup outlast the batch window.
 fn throttled_cpu() -> &'static str {
@@ -202,19 +200,12 @@ async fn delete_job_excludes_backups_only_if_the_engine_requires_it() -> Result<
         let after = |ran: &MoverRun| deletion.to.is_some_and(|end| end <= ran.from);
         assert!(backups[1..].iter().all(after), "{deletion:?} {backups:?}");
 
-        // A verification scan is scheduled.
         let status = scenario.repository_ready().await?.status.unwrap_or_default();
-        let due = status
-            .catalog
-            .and_then(|c| c.next_deletion_check_at)
-            .context("no verification scan is scheduled")?;
-        let ended = deletion.to.context("the delete Job's end")?;
-        let pause = due.duration_since(ended);
-        assert!(
-            pause >= VERIFICATION_DELAY && pause < VERIFICATION_DELAY + SignedDuration::from_mins(2),
-            "{pause:#}"
+        let catalog = status.catalog.unwrap_or_default();
+        ensure!(
+            catalog.scan_due.is_some() || catalog.last_scan_started_at >= deletion.to,
+            "no scan follows the delete Job"
         );
-        assert!(due > Timestamp::now());
         Ok(())
     })
     .await

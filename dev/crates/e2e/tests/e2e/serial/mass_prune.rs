@@ -116,7 +116,7 @@ async fn drain(large: &Scenario, small: &Scenario, members: &[Member], single: &
     let lived: Vec<f64> = batches.iter().filter_map(lifetime).collect();
     println!(
         "{prunes} prunes in {:.0} s: {} batches, at most {} concurrent, running for {lived:.0?} s; \
-         {scans} verification scans; the other repository's deletion took {:.0} s and finished during \
+         {scans} scans; the other repository's deletion took {:.0} s and finished during \
          batch {meanwhile}",
         whole.as_secs_f64(),
         batches.len(),
@@ -162,13 +162,13 @@ async fn drain(large: &Scenario, small: &Scenario, members: &[Member], single: &
     ensure!(left.windows(2).all(|w| w[1] <= w[0]), "{left:?}");
     let steps = left.windows(2).filter(|w| w[1] < w[0]).count();
     ensure!(steps >= batches.len() / 2, "{left:?}");
-    // Verification scans run every ten minutes, not per batch.
+    // Scans run every ten minutes, not per batch.
     let due = usize::try_from(whole.as_secs() / 600)?;
     ensure!(scans <= due + 1, "{scans} listings in {whole:?}");
     let catalog = large.repository_ready().await?.status.and_then(|s| s.catalog);
     ensure!(
-        catalog.is_some_and(|c| c.next_deletion_check_at.is_some()),
-        "no verification scan is scheduled"
+        catalog.is_some_and(|c| c.scan_due.is_some() || scans > 0),
+        "no scan is scheduled"
     );
     let (in_large, in_small) = tokio::try_join!(large.count(), small.count())?;
     ensure!(
