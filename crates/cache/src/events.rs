@@ -6,13 +6,7 @@ use k8s_openapi::api::core::v1::ObjectReference;
 
 impl Subject for SnapshotView {
     fn reference(&self) -> ObjectReference {
-        match &self.spec.bin_entry {
-            None => reference("Snapshot", &self.metadata),
-            Some(entry) => ObjectReference {
-                namespace: Some(entry.namespace.clone()),
-                ..reference("DeletedSnapshot", &self.metadata)
-            },
-        }
+        reference("Snapshot", &self.metadata)
     }
 }
 

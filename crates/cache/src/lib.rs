@@ -7,12 +7,9 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-pub mod dry_run;
 mod events;
-pub mod facts;
 pub mod foreign_writes;
 pub mod keys;
-pub mod queue;
 pub mod recycle_bin;
 pub mod retention;
 mod selection;
@@ -23,14 +20,12 @@ mod tests;
 pub mod views;
 
 use holdfast_api::shared::LabelSelector;
-use holdfast_api::{
-    DeletedSnapshot, Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule,
-};
+use holdfast_api::{Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule};
 use jiff::Timestamp;
 use keys::{ObjectKey, QueueKey, RepositoryKey};
 use parking_lot::{RwLock, RwLockReadGuard};
 use state::State;
-pub use state::{Change, Kind, NamespaceView, Observed, PvcView};
+pub use state::{Change, Kind, NamespaceView, Observed, PvcView, is_excluded};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 pub use store::Term;
@@ -69,7 +64,8 @@ pub enum CachedNamespace {
 }
 
 impl CachedNamespace {
-    fn of(view: Option<&NamespaceView>) -> Self {
+    #[must_use]
+    pub fn of(view: Option<&NamespaceView>) -> Self {
         match view {
             Some(view) if view.terminating => Self::Terminating,
             Some(_) => Self::Live,
@@ -114,22 +110,26 @@ impl Cache {
     }
 
     /// Whether the cache has exactly this version of the Snapshot, and therefore every earlier change to any Snapshot.
-    /// False during a relist, which delivers objects in the order of their names. For a bin entry, the same holds for
-    /// the changes to any entry.
+    /// False during a relist, which delivers objects in the order of their names.
     #[must_use]
     pub fn has_caught_up_with(&self, written: &SnapshotView) -> bool {
         let state = self.read();
-        if let Some(key) = &written.spec.bin_entry {
-            let version = state
-                .bin
-                .get(key)
-                .and_then(|entry| entry.metadata.resource_version.clone());
-            return !state.listing.contains_key(&Kind::DeletedSnapshot)
-                && version == written.metadata.resource_version;
-        }
         let cached = state.snapshots.get(&written.key());
         !state.listing.contains_key(&Kind::Snapshot)
             && cached.is_some_and(|view| view.metadata.resource_version == written.metadata.resource_version)
+    }
+
+    /// Whether the cache shows this Snapshot, decodable or not, as terminating with Holdfast's finalizer.
+    #[must_use]
+    pub fn has_pending_deletion(&self, key: &ObjectKey, uid: &str) -> bool {
+        let state = self.read();
+        let undecodable = state
+            .undecodable_deletions
+            .get(key)
+            .map(|p| Arc::clone(&p.snapshot));
+        undecodable
+            .or_else(|| state.snapshots.get(key))
+            .is_some_and(|known| known.is_pending_deletion() && known.uid() == uid)
     }
 
     /// Returns every key, for a full resync.
@@ -217,25 +217,6 @@ impl Cache {
     #[must_use]
     pub fn snapshot(&self, key: &ObjectKey) -> Option<Arc<SnapshotView>> {
         self.read().snapshots.get(key)
-    }
-
-    /// An entry of a recycle bin.
-    #[must_use]
-    pub fn bin_entry(&self, key: &ObjectKey) -> Option<Arc<DeletedSnapshot>> {
-        self.read().bin.get(key)
-    }
-
-    /// The bin entries that are stored in a namespace, sorted by name.
-    #[must_use]
-    pub fn bin_entries_in(&self, namespace: &str) -> Vec<Arc<DeletedSnapshot>> {
-        let stored = self.read().bin.with_prefix(namespace, "");
-        recycle_bin::decode(&stored)
-    }
-
-    /// Whether the bin of the repository with this unique ID has entries.
-    #[must_use]
-    pub fn has_bin_entries(&self, unique_id: &str) -> bool {
-        self.read().bin.has(unique_id)
     }
 
     #[must_use]
@@ -404,7 +385,7 @@ impl Cache {
         &self,
         queue: &QueueKey,
         snapshot_id: &str,
-        except: &ObjectKey,
+        except: Option<&ObjectKey>,
     ) -> Option<ObjectKey> {
         self.read().other_reference(queue, snapshot_id, except)
     }

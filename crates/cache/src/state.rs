@@ -1073,11 +1073,11 @@ impl State {
         &self,
         queue: &QueueKey,
         id: &str,
-        except: &ObjectKey,
+        except: Option<&ObjectKey>,
     ) -> Option<ObjectKey> {
         self.references(queue, id)
             .map(|s| s.key())
-            .find(|key| key != except)
+            .find(|key| Some(key) != except)
     }
 
     pub(super) fn references<'a>(
@@ -1134,7 +1134,8 @@ impl State {
 
 /// Whether `allowed` is known to exclude the namespace. Every real namespace has a label, so missing labels mean that a
 /// selector cannot be evaluated.
-pub(super) fn is_excluded(allowed: &AllowedNamespaces, name: &str, view: Option<&NamespaceView>) -> bool {
+#[must_use]
+pub fn is_excluded(allowed: &AllowedNamespaces, name: &str, view: Option<&NamespaceView>) -> bool {
     match view.filter(|view| !view.labels.is_empty()) {
         Some(view) => !allows(allowed, name, &view.labels),
         None => allowed.selector.is_none() && !allows(allowed, name, &BTreeMap::new()),

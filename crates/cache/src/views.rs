@@ -17,9 +17,9 @@ use holdfast_api::snapshot::{
 };
 use holdfast_api::source_options;
 use holdfast_api::{SnapshotSchedule, conditions, names};
+use holdfast_core::deletion::{Policy, guard};
 use holdfast_core::identity::pattern::Pattern;
 use holdfast_protocol::work::Source;
-use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
 use kube::Resource;
@@ -56,9 +56,6 @@ pub struct SnapshotSpecView {
     /// Selects one of the policy's repositories.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repository: Option<Box<RepositoryRef>>,
-    /// Set if the view stands for this DeletedSnapshot ([`crate::recycle_bin::as_snapshot`]). Never read from an object.
-    #[serde(skip)]
-    pub bin_entry: Option<Box<ObjectKey>>,
 }
 
 /// The part of a Snapshot's status that decisions read.
@@ -303,6 +300,29 @@ impl SnapshotView {
     #[must_use]
     pub fn restarted_pod(&self) -> Option<&str> {
         self.status.as_ref()?.hooks.as_ref()?.restarted_pod.as_deref()
+    }
+
+    /// The deletion policy that applies, which the origin can force to Retain.
+    #[must_use]
+    pub fn effective_policy(&self) -> Policy {
+        let spec = self.spec.deletion_policy.map(|p| match p {
+            DeletionPolicy::Delete => Policy::Delete,
+            DeletionPolicy::Retain => Policy::Retain,
+            DeletionPolicy::Orphan => Policy::Orphan,
+            DeletionPolicy::Unknown => Policy::Unknown,
+        });
+        let status = self.status.as_ref().and_then(|s| s.origin).map(Origin::as_str);
+        guard::effective_policy(
+            spec,
+            guard::Origin::parse(self.label(names::ORIGIN_LABEL)),
+            guard::Origin::parse(status),
+        )
+    }
+
+    /// Whether the Snapshot's effective deletion policy may delete its data.
+    #[must_use]
+    pub fn deletes_data(&self) -> bool {
+        !matches!(self.effective_policy(), Policy::Retain | Policy::Orphan)
     }
 
     /// Whether the backup skipped unreadable files.
@@ -692,17 +712,6 @@ impl JobView {
     #[must_use]
     pub fn is_suspended_for_batch(&self) -> bool {
         self.spec.suspend == Some(true) && self.annotation(names::SUSPENDED_AT).is_some()
-    }
-
-    /// When the Job finished or was suspended.
-    #[must_use]
-    pub fn ended_at(&self) -> Option<Timestamp> {
-        let conditions = self.status.iter().flat_map(|s| &s.conditions);
-        let ends = conditions.filter(|c| {
-            c.status == "True" && ["Complete", "Failed", "Suspended"].contains(&c.type_.as_str())
-        });
-        ends.filter_map(|c| c.last_transition_time.as_ref().map(|t| t.0))
-            .max()
     }
 
     /// Whether the Job succeeded or failed.

@@ -6,7 +6,6 @@
 //! Callers pass an explicit unknown value for anything they cannot read, never a default.
 
 pub mod backoff;
-pub mod bin;
 pub mod catalog;
 pub mod deletion;
 pub mod hash;
@@ -14,7 +13,9 @@ pub mod identity;
 pub mod jobs;
 pub mod periodic;
 pub mod pins;
+pub mod purge;
 pub mod reasons;
+pub mod recycle_bin;
 pub mod repository;
 pub mod repository_state;
 pub mod restore;

@@ -1,9 +1,9 @@
 //! The state shared by all backup controllers: API client, cache, settings and work queues.
 
 use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
-use crate::cache::recycle_bin::Review;
 use crate::cache::{Cache, Dirty};
 use crate::metrics::BackupMetrics;
+use crate::recycle_bin::Review;
 use crate::repository_state::lock::Locks;
 use crate::settings::Settings;
 use holdfast_quota::snapshot_quota::SnapshotQuota;

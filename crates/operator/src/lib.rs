@@ -16,6 +16,8 @@ pub mod jobs;
 pub mod metrics;
 pub mod periodic;
 mod pins;
+pub mod purge;
+pub mod recycle_bin;
 pub mod repository;
 pub mod repository_state;
 pub mod restore;

@@ -4,8 +4,8 @@
 //! a key is its own artifact. Record names are stable across releases. Tenants must not be allowed to write
 //! Backups (`docs/design/quota.md#artifact-identity`).
 
-use holdfast_core::deletion::names::label_part;
 use holdfast_core::hash::hex_digest_of;
+use holdfast_core::purge::names::label_part;
 use std::collections::BTreeMap;
 
 /// A kind of strategy.

@@ -7,7 +7,7 @@
 //!
 //! Only deletions that would destroy data and were not requested by retention reach this rule.
 
-use super::facts::{HeldCondition, MemberFacts, RepositoryFacts};
+use super::facts::{HeldCondition, RepositoryFacts, SnapshotFacts};
 use super::guard::is_own_prune;
 use super::settings::Settings;
 use super::verdict::{DeleteReason, HeldReason, Verdict};
@@ -82,7 +82,7 @@ pub(super) fn is_at(count: usize, threshold: u32) -> bool {
 /// `latest_held_deletion_at` does not apply to prunes annotated before their deletion, so retention continues during a
 /// hold.
 #[must_use]
-pub fn is_latched(member: &MemberFacts, latest_held_deletion_at: Option<Timestamp>) -> bool {
+pub fn is_latched(member: &SnapshotFacts, latest_held_deletion_at: Option<Timestamp>) -> bool {
     let by_condition = match member.held {
         HeldCondition::NotHeld => false,
         HeldCondition::Held { .. } | HeldCondition::Unreadable => true,
@@ -94,7 +94,7 @@ pub fn is_latched(member: &MemberFacts, latest_held_deletion_at: Option<Timestam
 
 /// `deletionTimestamp` has second precision. An annotation from the same second came first, because only
 /// non-terminating objects are annotated (except during an upgrade).
-fn annotated_before_deletion(member: &MemberFacts) -> bool {
+fn annotated_before_deletion(member: &SnapshotFacts) -> bool {
     is_own_prune(member, false)
         && !member.reannotated
         && member

@@ -4,6 +4,8 @@
 //! Every input that can be unknown has an explicit value for that, which never makes a deletion more likely.
 //! Deletion timestamps come from the API server in whole seconds; other times use the operator's clock.
 
+use crate::purge::ExpiredEntry;
+use crate::purge::exclusive::Writers;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,18 +18,18 @@ pub struct DeletionQueue {
     /// Repository objects with the same unique ID. An object whose ID is unknown has its own queue.
     pub repositories: Vec<RepositoryFacts>,
     /// Terminating Snapshots of this repository that still have the Holdfast finalizer.
-    pub members: Vec<MemberFacts>,
+    pub snapshots: Vec<SnapshotFacts>,
     /// Snapshots with no recorded repository that may belong here but are decided in another queue. They
     /// count toward the threshold (`docs/design/deletion.md#count`) but get no [`crate::deletion::Decision`].
-    pub without_repository: Vec<MemberFacts>,
+    pub without_repository: Vec<SnapshotFacts>,
     /// The queue's delete Job, until it is cleaned up.
     pub live: Option<LiveBatch>,
     /// Hold state stored independently of the repository objects.
     pub latch: Option<QueueLatch>,
-    /// UIDs of the members with the annotation `…/undelete`.
+    /// UIDs of the Snapshots with the annotation `…/undelete`.
     pub undelete: BTreeSet<String>,
-    /// UIDs of the members that stand for expired bin entries. They appear as prunes and do not enter the bin again.
-    pub expired: BTreeSet<String>,
+    /// The entries of the recycle bin whose data is due for deletion, without duplicates.
+    pub expired: Vec<ExpiredEntry>,
     /// Whether the caches behind these facts have synced.
     pub cache: CacheSync,
     /// Another operator manages this API group, so nothing is decided
@@ -35,10 +37,10 @@ pub struct DeletionQueue {
     pub foreign_manager: bool,
     /// The Snapshot CRD is being deleted (`docs/design/deletion.md#crd-deletion`).
     pub crd_terminating: bool,
-    /// Size limit of the next batch after delete Jobs crashed ([`crate::deletion::split`]).
+    /// Size limit of the next batch after delete Jobs crashed ([`crate::purge::split`]).
     pub max_batch_size: Option<usize>,
-    /// Concurrent backups; `None` if the engine needs no exclusive access ([`crate::deletion::exclusive`]).
-    pub writers: Option<super::exclusive::Writers>,
+    /// Concurrent backups; `None` if the engine needs no exclusive access ([`crate::purge::exclusive`]).
+    pub writers: Option<Writers>,
     /// A maintenance Job is running, which blocks delete Jobs for every engine ([`crate::periodic::maintenance`]).
     pub maintenance: bool,
     /// Number of active delete Jobs in the cluster. Used only when a limit is set.
@@ -69,18 +71,8 @@ pub enum CacheSync {
 /// Identifies a Repository or ClusterRepository by kind, namespace and name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RepositoryKey {
-    /// The namespaced kind.
-    Repository {
-        /// Namespace of the object.
-        namespace: String,
-        /// Name of the object.
-        name: String,
-    },
-    /// The cluster-scoped kind.
-    ClusterRepository {
-        /// Name of the object.
-        name: String,
-    },
+    Repository { namespace: String, name: String },
+    ClusterRepository { name: String },
 }
 
 impl RepositoryKey {
@@ -102,7 +94,6 @@ impl RepositoryKey {
         }
     }
 
-    /// The object's name.
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
@@ -123,7 +114,6 @@ impl fmt::Display for RepositoryKey {
 /// Facts about one Repository or ClusterRepository object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RepositoryFacts {
-    /// Identity of the object.
     pub key: RepositoryKey,
     /// `spec.deletionProtection.threshold`; `None` means [`crate::deletion::Settings::default_threshold`].
     /// The breaker is disabled only if every object of the queue sets 0.
@@ -177,12 +167,9 @@ pub enum OnNamespaceDelete {
 
 /// Facts about one Snapshot that is being deleted (`docs/design/deletion.md#decision-inputs`).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MemberFacts {
-    /// UID of the object.
+pub struct SnapshotFacts {
     pub uid: String,
-    /// Namespace of the object.
     pub namespace: String,
-    /// Name of the object.
     pub name: String,
     /// `metadata.deletionTimestamp`.
     pub deleted_at: Timestamp,
@@ -207,7 +194,7 @@ pub struct MemberFacts {
     /// State of the Snapshot's namespace.
     pub namespace_state: NamespaceState,
     /// `status.resolved.repository`.
-    pub pin: Option<RepositoryKey>,
+    pub recorded_repository: Option<RepositoryKey>,
     /// The recorded repository, or else the one that the Snapshot's policy currently refers to.
     pub repository: Resolution,
     /// `status.snapshot` with source and start time.
@@ -224,7 +211,7 @@ pub struct MemberFacts {
     pub attempts: u32,
     /// `status.deletion.nextAttemptAt`.
     pub next_attempt_at: Option<Timestamp>,
-    /// Every delete Job with this Snapshot crashed, so it gets its own Job ([`crate::deletion::split`]).
+    /// Every delete Job with this Snapshot crashed, so it gets its own Job ([`crate::purge::split`]).
     pub isolated: bool,
     /// Bytes that this Snapshot adds to the job spec.
     pub document_bytes: usize,
@@ -309,7 +296,6 @@ pub enum Owner {
 /// State of a Snapshot's namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum NamespaceState {
-    /// The namespace is active.
     Live,
     /// The namespace is confirmed to be terminating.
     Terminating,
@@ -342,7 +328,6 @@ pub struct RecordedSnapshot {
 /// Whether another non-terminating Snapshot records the same snapshot ID.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Sharing {
-    /// Not shared.
     Alone,
     /// Shared with this Snapshot (`namespace/name`).
     WithLive(String),
@@ -380,7 +365,6 @@ pub enum HeldCondition {
 /// The namespace in which a delete Job would run: the Repository's, or the operator's for a ClusterRepository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum JobNamespace {
-    /// The namespace is active.
     Active,
     /// The namespace is terminating and rejects new Jobs.
     Terminating,
@@ -393,11 +377,10 @@ pub enum JobNamespace {
 /// A queue's delete Job. It stays active until every result is recorded and the Job is cleaned up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LiveBatch {
-    /// Name of the Job.
     pub job: String,
     /// The Job's repository object.
     pub repository: RepositoryKey,
-    /// UIDs of the Snapshots in the Job.
+    /// UIDs of the Snapshots and bin entries in the Job.
     pub members: Vec<String>,
     /// A container may have started. Unknown counts as started.
     pub started: bool,

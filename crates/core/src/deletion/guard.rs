@@ -6,8 +6,8 @@
 //! these rules.
 
 use super::facts::{
-    Cascade, JobNamespace, MemberFacts, NamespaceState, OnNamespaceDelete, OwnMover, Owner, Policy, PrunedBy,
-    Resolution, Sharing,
+    Cascade, JobNamespace, NamespaceState, OnNamespaceDelete, OwnMover, Owner, Policy, PrunedBy, Resolution,
+    Sharing, SnapshotFacts,
 };
 use super::verdict::{NoDataReason, OrphanReason, RetainReason, Rule, Verdict, Wait};
 use jiff::SignedDuration;
@@ -42,7 +42,7 @@ pub enum Guarded {
 
 /// Applies rules 1 to 8 in order.
 #[must_use]
-pub fn evaluate(member: &MemberFacts, context: &Context) -> Guarded {
+pub fn evaluate(member: &SnapshotFacts, context: &Context) -> Guarded {
     if let Some((verdict, rule)) = skip(member)
         .or_else(|| crd_terminating(context))
         .or_else(|| nothing_recorded(member))
@@ -69,7 +69,7 @@ pub fn evaluate(member: &MemberFacts, context: &Context) -> Guarded {
 }
 
 /// Rule 1: the skip annotation overrides everything else.
-fn skip(member: &MemberFacts) -> Option<(Verdict, Rule)> {
+fn skip(member: &SnapshotFacts) -> Option<(Verdict, Rule)> {
     member
         .skip
         .then_some((Verdict::Orphan(OrphanReason::Skip), Rule::Skip))
@@ -83,7 +83,7 @@ fn crd_terminating(context: &Context) -> Option<(Verdict, Rule)> {
 }
 
 /// Rule 3: without a recorded id there is nothing to delete, unless a mover could still record one.
-fn nothing_recorded(member: &MemberFacts) -> Option<(Verdict, Rule)> {
+fn nothing_recorded(member: &SnapshotFacts) -> Option<(Verdict, Rule)> {
     if member.snapshot.is_some() {
         return None;
     }
@@ -95,7 +95,7 @@ fn nothing_recorded(member: &MemberFacts) -> Option<(Verdict, Rule)> {
 }
 
 /// Returns the reason, if any, to wait for the Snapshot's backup Job.
-pub(crate) fn own_mover(member: &MemberFacts) -> Option<Wait> {
+pub(crate) fn own_mover(member: &SnapshotFacts) -> Option<Wait> {
     match member.mover {
         OwnMover::None => None,
         OwnMover::Running => Some(Wait::BackupJobRunning),
@@ -105,7 +105,7 @@ pub(crate) fn own_mover(member: &MemberFacts) -> Option<Wait> {
 }
 
 /// Rule 4: the Snapshot's namespace or the delete Job's namespace is terminating.
-fn namespace(member: &MemberFacts, context: &Context) -> Option<(Verdict, Rule)> {
+fn namespace(member: &SnapshotFacts, context: &Context) -> Option<(Verdict, Rule)> {
     match (member.namespace_state, context.on_namespace_delete) {
         (NamespaceState::Terminating, OnNamespaceDelete::Orphan | OnNamespaceDelete::Unknown) => {
             return Some((
@@ -131,7 +131,7 @@ fn namespace(member: &MemberFacts, context: &Context) -> Option<(Verdict, Rule)>
 }
 
 /// The Snapshot's namespace is terminating and the repository sets `onNamespaceDelete: Delete`.
-fn opted_in_teardown(member: &MemberFacts, context: &Context) -> bool {
+fn opted_in_teardown(member: &SnapshotFacts, context: &Context) -> bool {
     member.namespace_state == NamespaceState::Terminating
         && context.on_namespace_delete == OnNamespaceDelete::Delete
 }
@@ -143,7 +143,7 @@ enum AnnotationEffect {
 }
 
 /// Rule 5: deletions requested by the operator. A latched deletion stays external even if it is annotated.
-fn operator_requested(member: &MemberFacts, context: &Context) -> AnnotationEffect {
+fn operator_requested(member: &SnapshotFacts, context: &Context) -> AnnotationEffect {
     if !prune_annotation_is_fresh(member) {
         return AnnotationEffect::External;
     }
@@ -178,7 +178,7 @@ fn operator_requested(member: &MemberFacts, context: &Context) -> AnnotationEffe
 }
 
 /// Rule 6: deleting a schedule keeps the data unless `onScheduleDelete` is Delete.
-fn schedule_guard(member: &MemberFacts, context: &Context) -> Option<(Verdict, Rule)> {
+fn schedule_guard(member: &SnapshotFacts, context: &Context) -> Option<(Verdict, Rule)> {
     if member.policy != Policy::Delete || opted_in_teardown(member, context) {
         return None;
     }
@@ -199,7 +199,7 @@ fn schedule_guard(member: &MemberFacts, context: &Context) -> Option<(Verdict, R
 }
 
 /// Rule 7: the policy keeps the data.
-fn policy(member: &MemberFacts) -> Option<(Verdict, Rule)> {
+fn policy(member: &SnapshotFacts) -> Option<(Verdict, Rule)> {
     let verdict = match member.policy {
         Policy::Delete => return None,
         Policy::Retain => Verdict::Retain(RetainReason::Policy),
@@ -210,7 +210,7 @@ fn policy(member: &MemberFacts) -> Option<(Verdict, Rule)> {
 }
 
 /// Rule 8: another Snapshot still refers to the data, or the repository is unknown.
-fn shared_or_unknown(member: &MemberFacts, context: &Context) -> Option<(Verdict, Rule)> {
+fn shared_or_unknown(member: &SnapshotFacts, context: &Context) -> Option<(Verdict, Rule)> {
     let verdict = match &member.sharing {
         Sharing::WithLive(_) => Verdict::Retain(RetainReason::SharedSnapshot),
         Sharing::Unknown => Verdict::Wait(Wait::SharingUnknown),
@@ -218,7 +218,11 @@ fn shared_or_unknown(member: &MemberFacts, context: &Context) -> Option<(Verdict
             Resolution::Gone => Verdict::Orphan(OrphanReason::RepositoryUnknown),
             Resolution::Unreadable => Verdict::Wait(Wait::RepositoryUnreadable),
             Resolution::Resolved(key)
-                if !context.in_queue || member.pin.as_ref().is_some_and(|pin| pin != key) =>
+                if !context.in_queue
+                    || member
+                        .recorded_repository
+                        .as_ref()
+                        .is_some_and(|recorded| recorded != key) =>
             {
                 Verdict::Wait(Wait::RepositoryMismatch)
             }
@@ -231,7 +235,7 @@ fn shared_or_unknown(member: &MemberFacts, context: &Context) -> Option<(Verdict
 /// Whether the deletion is external and destructive for some value of its unknown inputs, and therefore
 /// counts toward the threshold (`docs/design/deletion.md#count`).
 #[must_use]
-pub fn could_be_destructive(member: &MemberFacts, context: &Context) -> bool {
+pub fn could_be_destructive(member: &SnapshotFacts, context: &Context) -> bool {
     let certain = member.skip
         || context.crd_terminating
         || (member.snapshot.is_none() && member.mover == OwnMover::None)
@@ -259,7 +263,7 @@ pub fn could_be_destructive(member: &MemberFacts, context: &Context) -> bool {
 }
 
 /// Whether the prune annotation exempts the deletion from the breaker.
-fn exempt_by_annotation(member: &MemberFacts, context: &Context, torn_down: bool) -> bool {
+fn exempt_by_annotation(member: &SnapshotFacts, context: &Context, torn_down: bool) -> bool {
     prune_annotation_is_fresh(member)
         && match member.pruned_by {
             PrunedBy::None | PrunedBy::Unknown => false,
@@ -271,7 +275,7 @@ fn exempt_by_annotation(member: &MemberFacts, context: &Context, torn_down: bool
 
 /// Whether retention or the history limit just requested this deletion and it was never held.
 #[must_use]
-pub fn is_own_prune(member: &MemberFacts, latched: bool) -> bool {
+pub fn is_own_prune(member: &SnapshotFacts, latched: bool) -> bool {
     !latched
         && prune_annotation_is_fresh(member)
         && matches!(member.pruned_by, PrunedBy::Retention | PrunedBy::FailedHistory)
@@ -281,7 +285,7 @@ pub fn is_own_prune(member: &MemberFacts, latched: bool) -> bool {
 /// (`docs/design/retention.md#prune-annotations`). A stale annotation must not let a later deletion bypass
 /// the breaker.
 #[must_use]
-pub fn prune_annotation_is_fresh(member: &MemberFacts) -> bool {
+pub fn prune_annotation_is_fresh(member: &SnapshotFacts) -> bool {
     let Some(pruned_at) = member.pruned_at else {
         return false;
     };
@@ -358,4 +362,23 @@ pub fn effective_policy(spec: Option<Policy>, label: Option<Origin>, status: Opt
     } else {
         spec.unwrap_or(Policy::Delete)
     }
+}
+
+/// Returns the missing fact, if any, that keeps a Snapshot with a Delete verdict out of a batch.
+#[must_use]
+pub fn uncertainty(member: &SnapshotFacts) -> Option<Wait> {
+    let namespace = match member.namespace_state {
+        // A terminating namespace under `onNamespaceDelete: Orphan` never yields a Delete verdict.
+        NamespaceState::Live | NamespaceState::Terminating => None,
+        NamespaceState::Unreadable => Some(Wait::NamespaceUnreadable),
+    };
+    let owner = match member.owner {
+        Owner::None | Owner::Alive | Owner::Gone | Owner::Replaced | Owner::Terminating => None,
+        Owner::Unknown => Some(Wait::OwnerUnknown),
+    };
+    let source = match &member.snapshot {
+        Some(snapshot) if snapshot.source.is_some() => None,
+        Some(_) | None => Some(Wait::SourceNotRecorded),
+    };
+    namespace.or(owner).or_else(|| own_mover(member)).or(source)
 }

@@ -4,7 +4,7 @@
 //! keep the data. A wait message says how the wait ends. No message promises a periodic rescan.
 
 use super::ack::{parse, render};
-use super::facts::{MemberFacts, Owner, RepositoryKey, Sharing};
+use super::facts::{Owner, RepositoryKey, Sharing, SnapshotFacts};
 use super::plan::{Decision, RepositoryPlan};
 use super::verdict::{NoDataReason, OrphanReason, RetainReason, Verdict, Wait, Withdraw};
 use jiff::Timestamp;
@@ -52,7 +52,7 @@ pub fn skip_command(keys: AnnotationKeys<'_>, namespace: &str, name: &str) -> St
 
 /// Message of the `DeletionHeld` condition and `SnapshotDeletionHeld` event; `None` if nothing is held.
 #[must_use]
-pub fn held(keys: AnnotationKeys<'_>, repository: &RepositoryPlan, member: &MemberFacts) -> Option<String> {
+pub fn held(keys: AnnotationKeys<'_>, repository: &RepositoryPlan, member: &SnapshotFacts) -> Option<String> {
     let hold = repository.hold.as_ref()?;
     Some(format!(
         "{}. No backup data is deleted without approval. To approve all deletions held so far on {}: \
@@ -144,7 +144,7 @@ pub fn invalid_acknowledgement(keys: AnnotationKeys<'_>, value: &str) -> String 
 #[must_use]
 pub fn describe(
     keys: AnnotationKeys<'_>,
-    member: &MemberFacts,
+    member: &SnapshotFacts,
     decision: &Decision,
     wave: Option<&RepositoryPlan>,
 ) -> String {
@@ -173,6 +173,16 @@ pub fn describe(
                 reason.reason()
             )
         }
+    }
+}
+
+/// Event message for an expired bin entry that is removed without deleting its data.
+#[must_use]
+pub fn describe_entry(keys: AnnotationKeys<'_>, decision: &Decision) -> String {
+    if let Verdict::Orphan(reason) = decision.verdict {
+        orphaned(keys, reason)
+    } else {
+        "The snapshot left the recycle bin with its data, which a scan will discover.".to_owned()
     }
 }
 
@@ -215,7 +225,7 @@ fn orphaned(keys: AnnotationKeys<'_>, reason: OrphanReason) -> String {
 
 /// Condition and event message for a deleted Snapshot whose data is retained.
 #[must_use]
-pub fn retained(member: &MemberFacts, reason: RetainReason) -> String {
+pub fn retained(member: &SnapshotFacts, reason: RetainReason) -> String {
     let next_step = "The next repository scan lists it as a Snapshot with origin: discovered";
     match reason {
         RetainReason::ScheduleDelete => {

@@ -3,26 +3,21 @@
 //!
 //! The entry point, [`wave()`], plans all pending deletions of one physical repository (a deletion queue).
 //! When an input is unknown, the deletion counts toward the threshold but is not carried out. The caller
-//! applies the [`Plan`] in its documented order. Before creating a delete Job, it plans again from uncached
-//! reads and submits only the result of [`Plan::confirm`].
+//! applies the [`DeletionPlan`] in its documented order. Before creating a delete Job, it plans again from uncached
+//! reads and submits only the result of [`DeletionPlan::confirm`].
 //!
 //! - [`guard`]: per-Snapshot rules 1 to 8; [`breaker`]: rule 9, the threshold; [`ack`]: user approval.
-//! - [`batch`]: Job contents; [`exclusive`]: ordering with backups; [`split`]: crashing Jobs.
-//! - [`messages`]: condition and event text.
+//! - [`messages`]: condition and event text; [`crate::purge`]: the Jobs that delete the data.
 
 pub mod ack;
-pub mod batch;
 pub mod breaker;
-pub mod exclusive;
 pub mod facts;
 pub mod guard;
 pub mod messages;
-pub mod names;
 pub mod plan;
 mod report;
 mod requeue;
 pub mod settings;
-pub mod split;
 pub mod verdict;
 pub mod wave;
 

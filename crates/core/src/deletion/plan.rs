@@ -6,21 +6,22 @@
 //!    recorded acknowledgement, then raise `latestHeldDeletionAt`.
 //! 2. For each Snapshot, set `DeletionHeld` (one event per transition) or `DeletionBlocked`, or remove the
 //!    finalizer.
-//! 3. Cancel the active Job, or submit a new one: read uncached, plan again, [`Plan::confirm`], assign,
+//! 3. Cancel the active Job, or submit a new one: read uncached, plan again, [`DeletionPlan::confirm`], assign,
 //!    create.
 //! 4. Clear latches that are no longer needed and update the repositories' conditions.
 
 use super::breaker::is_at;
 use super::facts::{QueueLatch, RecordedAcknowledgement, RepositoryKey};
 use super::verdict::{DeleteReason, Rule, Verdict, Wait, Withdraw};
+use crate::purge::names::job_name;
 use crate::reasons::Reason;
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
 /// The actions for one deletion queue at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Plan {
-    /// One decision per Snapshot, ordered by `deletionTimestamp`, then UID.
+pub struct DeletionPlan {
+    /// One decision per Snapshot, ordered by `deletionTimestamp`, then UID, followed by one per expired bin entry.
     pub decisions: Vec<Decision>,
     /// One plan per repository object, ordered by key.
     pub repositories: Vec<RepositoryPlan>,
@@ -34,17 +35,48 @@ pub struct Plan {
     pub wake_at: Option<Timestamp>,
 }
 
-impl Plan {
+impl DeletionPlan {
+    /// Restricts an earlier plan's `batch` to the Snapshots that this plan would also delete from the same
+    /// repository object, and renames the Job accordingly. Returns `None` if none remain.
+    ///
+    /// `self` must be planned from uncached reads of the batch's repository, owners, namespaces and
+    /// Snapshots.
+    #[must_use]
+    pub fn confirm(&self, batch: &Batch) -> Option<Batch> {
+        let decisions: BTreeMap<&str, _> = self.decisions.iter().map(|d| (d.uid.as_str(), d)).collect();
+        let alone = batch.members.len() == 1;
+        let members: Vec<String> = batch
+            .members
+            .iter()
+            .filter(|uid| {
+                decisions.get(uid.as_str()).is_some_and(|decision| {
+                    // Deferral does not make a deletion unsafe: the second plan may split batches
+                    // differently.
+                    let eligible = match decision.deferred_by {
+                        None => alone || decision.has_recorded_repository,
+                        Some(Wait::NextBatch) => true,
+                        Some(Wait::BatchIsolated) => alone,
+                        Some(_) => false,
+                    };
+                    decision.verdict.deletes()
+                        && eligible
+                        && decision.repository.as_ref() == Some(&batch.repository)
+                })
+            })
+            .cloned()
+            .collect();
+        let job_name = job_name(&batch.repository, &members).ok()?;
+        Some(Batch {
+            repository: batch.repository.clone(),
+            members,
+            job_name,
+        })
+    }
+
     /// The decision for the Snapshot with this UID.
     #[must_use]
     pub fn decision(&self, uid: &str) -> Option<&Decision> {
         self.decisions.iter().find(|decision| decision.uid == uid)
-    }
-
-    /// The queue's threshold; `None` while nothing can be decided.
-    #[must_use]
-    pub fn threshold(&self) -> Option<u32> {
-        self.repositories.first()?.threshold
     }
 
     /// Whether a batch is blocked only by other Jobs on the repository. The caller records when the wait
@@ -74,15 +106,14 @@ impl Plan {
     }
 }
 
-/// The decision for one terminating Snapshot.
+/// The decision for one terminating Snapshot or expired bin entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
-    /// UID of the Snapshot.
     pub uid: String,
     /// The Snapshot's repository object, if it belongs to this queue.
     pub repository: Option<RepositoryKey>,
     /// `status.resolved.repository` is set. Otherwise the Snapshot never shares a batch.
-    pub pinned: bool,
+    pub has_recorded_repository: bool,
     /// Whether the data is deleted, kept or held.
     pub verdict: Verdict,
     /// The rule of `docs/design/deletion.md#deletion-rules` that matched.
@@ -129,14 +160,13 @@ pub enum HeldChange {
     /// Set to True and emit `SnapshotDeletionHeld`, after the latch is stored.
     Set,
     /// Set to False with this reason, in the write that assigns the Snapshot to a batch. Skipped if
-    /// [`Plan::confirm`] drops the Snapshot.
+    /// [`DeletionPlan::confirm`] drops the Snapshot.
     Clear(DeleteReason),
 }
 
 /// Status updates for one repository object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RepositoryPlan {
-    /// Identity of the object.
     pub key: RepositoryKey,
     /// Update to `status.deletionProtection.acknowledgement`.
     pub acknowledgement: AcknowledgementChange,
@@ -183,7 +213,6 @@ impl RepositoryPlan {
 /// Update to the recorded acknowledgement, which takes effect only once stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AcknowledgementChange {
-    /// No change.
     Keep,
     /// Store this acknowledgement before acting on it.
     Record(RecordedAcknowledgement),
@@ -194,7 +223,6 @@ pub enum AcknowledgementChange {
 /// Update to the queue's stored latch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QueueLatchChange {
-    /// No change.
     Keep,
     /// Store this latch before marking any Snapshot as held.
     Write(QueueLatch),
@@ -205,7 +233,6 @@ pub enum QueueLatchChange {
 /// Update to a repository object's `latestHeldDeletionAt`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LatchChange {
-    /// No change.
     Keep,
     /// Store this time before marking any Snapshot as held.
     Raise(Timestamp),

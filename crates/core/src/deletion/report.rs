@@ -5,9 +5,10 @@
 
 use super::ack::Acknowledgement;
 use super::breaker::Breaker;
-use super::facts::{HeldCondition, MemberFacts, QueueLatch, RepositoryFacts};
+use super::facts::{HeldCondition, QueueLatch, RepositoryFacts, SnapshotFacts};
 use super::plan::{
-    AcknowledgementChange, Decision, HeldChange, Hold, LatchChange, Plan, QueueLatchChange, RepositoryPlan,
+    AcknowledgementChange, Decision, DeletionPlan, HeldChange, Hold, LatchChange, QueueLatchChange,
+    RepositoryPlan,
 };
 use super::verdict::{Rule, Verdict, Wait};
 use super::wave::{Evaluation, QueueFacts};
@@ -16,15 +17,15 @@ use std::collections::BTreeMap;
 
 /// A plan in which every deletion waits and nothing is written.
 pub(super) fn undecided(
-    members: &[&MemberFacts],
+    members: &[&SnapshotFacts],
     repositories: &[&RepositoryFacts],
     wait: Wait,
     wake_at: Timestamp,
-) -> Plan {
-    let decide = |member: &&MemberFacts| Decision {
+) -> DeletionPlan {
+    let decide = |member: &&SnapshotFacts| Decision {
         uid: member.uid.clone(),
         repository: None,
-        pinned: member.pin.is_some(),
+        has_recorded_repository: member.recorded_repository.is_some(),
         verdict: Verdict::Wait(wait),
         rule: Rule::DeletionQueue,
         deferred_by: Some(wait),
@@ -39,7 +40,7 @@ pub(super) fn undecided(
         count: 0,
         hold: None,
     };
-    Plan {
+    DeletionPlan {
         decisions: members.iter().map(decide).collect(),
         repositories: repositories.iter().map(plan).collect(),
         latch: QueueLatchChange::Keep,
@@ -166,7 +167,7 @@ impl Evaluation<'_> {
         Decision {
             uid: self.member.uid.clone(),
             repository: self.repository.map(|index| repositories[index].key.clone()),
-            pinned: self.member.pin.is_some(),
+            has_recorded_repository: self.member.recorded_repository.is_some(),
             verdict: self.verdict,
             rule: self.rule,
             deferred_by: self.verdict.wait().or(self.deferred_by),

@@ -10,7 +10,7 @@ pub struct Settings {
     pub quiet_window: SignedDuration,
     /// Maximum number of Snapshots per batch; 0 is treated as 1.
     pub max_members: usize,
-    /// Maximum sum of [`crate::deletion::MemberFacts::document_bytes`] per batch.
+    /// Maximum sum of [`crate::deletion::SnapshotFacts::document_bytes`] per batch.
     pub max_bytes: usize,
     /// `maxConcurrentDeleteJobs`: cluster-wide limit on delete Jobs; 0 is unlimited.
     pub max_jobs: u32,
@@ -46,7 +46,7 @@ impl Default for Settings {
             max_jobs: 0,
             paused: false,
             default_threshold: 10,
-            default_recovery_window: crate::bin::DEFAULT_WINDOW,
+            default_recovery_window: crate::recycle_bin::DEFAULT_WINDOW,
             start_within: SignedDuration::from_mins(5),
             recheck: SignedDuration::from_secs(15),
         }

@@ -3,7 +3,8 @@
 use crate::reasons::Reason;
 use jiff::Timestamp;
 
-/// The outcome for a terminating Snapshot.
+/// The outcome for a terminating Snapshot or an expired bin entry. Where a Snapshot loses its finalizer, an entry
+/// is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Verdict {
     /// The Snapshot is in a delete Job that may have started; wait for the result.
@@ -34,20 +35,6 @@ impl Verdict {
             Self::Wait(reason) => reason.reason(),
             Self::Held(reason) => reason.reason(),
             Self::Delete(reason) => reason.reason(),
-        }
-    }
-
-    /// The kind of verdict, for a metric label.
-    #[must_use]
-    pub fn kind(self) -> &'static str {
-        match self {
-            Self::InFlight => "InFlight",
-            Self::NoData(_) => "NoData",
-            Self::Orphan(_) => "Orphan",
-            Self::Retain(_) => "Retain",
-            Self::Wait(_) => "Wait",
-            Self::Held(_) => "Held",
-            Self::Delete(_) => "Delete",
         }
     }
 
@@ -165,6 +152,8 @@ crate::causes! {
         BreakerDisabled => BelowThreshold,
         /// A recorded acknowledgement covers the deletion.
         Acknowledged => Acknowledged,
+        /// An entry of the recycle bin has expired.
+        Expired => Pruned,
     }
 }
 crate::causes! {
@@ -290,50 +279,25 @@ pub enum Rule {
     DeletionQueue,
     /// Before rule 1: a container may have started.
     InFlight,
-    /// Rule 1.
     Skip,
-    /// Rule 2.
     ApiGoingAway,
-    /// Rule 3.
     NothingRecorded,
-    /// Rule 4.
     Namespace,
-    /// Rule 5.
     PruneAnnotation,
-    /// Rule 6.
     ScheduleGuard,
-    /// Rule 7.
     Policy,
-    /// Rule 8.
     SharedOrUnknown,
-    /// Rule 9.
     Breaker,
+    /// The rules for an expired bin entry, whose Snapshot has already passed the others.
+    Expiry,
 }
 
 impl Rule {
-    /// The rule's name in CLI output and docs.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::DeletionQueue => "Precondition",
-            Self::InFlight => "InFlight",
-            Self::Skip => "SkipAnnotation",
-            Self::ApiGoingAway => "APIGoingAway",
-            Self::NothingRecorded => "NothingRecorded",
-            Self::Namespace => "NamespaceTeardown",
-            Self::PruneAnnotation => "PruneAnnotation",
-            Self::ScheduleGuard => "ScheduleGuard",
-            Self::Policy => "DeletionPolicy",
-            Self::SharedOrUnknown => "SharedOrUnknown",
-            Self::Breaker => "MassDeletionBreaker",
-        }
-    }
-
-    /// The rule's number in `docs/design/deletion.md#deletion-rules`; 0 for preconditions.
+    /// The rule's number in `docs/design/deletion.md#deletion-rules`; 0 if it has none.
     #[must_use]
     pub fn number(self) -> u8 {
         match self {
-            Self::DeletionQueue | Self::InFlight => 0,
+            Self::DeletionQueue | Self::InFlight | Self::Expiry => 0,
             Self::Skip => 1,
             Self::ApiGoingAway => 2,
             Self::NothingRecorded => 3,

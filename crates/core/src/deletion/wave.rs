@@ -1,32 +1,37 @@
 //! Plans all pending snapshot deletions of one repository: applies the per-Snapshot rules, checks the
 //! mass-deletion threshold and selects the next delete Job.
 //!
-//! The [`Plan`] is independent of input order and takes O(n log n) in the number of pending deletions.
+//! The [`DeletionPlan`] is independent of input order and takes O(n log n) in the number of pending deletions.
 //! Duplicate UIDs are ignored. While caches are unsynced or another operator is running, every deletion
 //! waits.
 
 use super::ack::{self, Acknowledgement};
-use super::batch::{self, Candidate, after};
 use super::breaker::{self, Breaker};
-use super::exclusive::{self, Turn, Writers};
 use super::facts::{
-    CacheSync, DeletionQueue, LiveBatch, MemberFacts, OnNamespaceDelete, RepositoryFacts, RepositoryKey,
-    Resolution,
+    CacheSync, DeletionQueue, OnNamespaceDelete, RepositoryFacts, RepositoryKey, Resolution, SnapshotFacts,
 };
 use super::guard::{self, Context, Guarded};
-use super::plan::{Batch, Plan};
+use super::plan::{Decision, DeletionPlan, HeldChange};
 use super::report::undecided;
 use super::requeue::Requeue;
 use super::settings::Settings;
-use super::verdict::{DeleteReason, HeldReason, RetainReason, Rule, Verdict, Wait, Withdraw};
+use super::verdict::{DeleteReason, HeldReason, RetainReason, Rule, Verdict, Wait};
+use crate::purge::batch::{self, Candidate, after};
+use crate::purge::{self, ExpiredEntry};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, HashSet};
 
-/// Decides the verdict for every Snapshot in `queue` and whether to submit a batch.
+/// Decides the verdict for every member of `queue` and whether to submit a batch.
+///
+/// 1. Applies rules 1 to 8 to each Snapshot, counts the deletions that may be destructive, and applies the breaker.
+/// 2. Sends unapproved deletions to the recycle bin.
+/// 3. Passes the remaining deletions and the expired bin entries to [`purge`], which selects the batch.
+///
+/// A deletion with an unknown input counts toward the threshold, but is neither binned nor submitted.
 #[must_use]
-pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> DeletionPlan {
     let repositories = sorted_repositories(queue);
-    let members = sorted_members(&queue.members);
+    let members = sorted_members(&queue.snapshots);
     if queue.foreign_manager {
         return undecided(
             &members,
@@ -55,33 +60,55 @@ pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan 
     for member in &mut evaluations {
         member.apply_breaker(breaker);
     }
-    block_shared_ids(&mut evaluations, &queue.without_repository);
+    let blocked_ids = block_shared_ids(&mut evaluations, &queue.without_repository);
     facts.divert_to_bin(&mut evaluations, queue, now);
-    let mut requeue = Requeue::new(now, after(now, settings.recheck));
-    let withdraw = facts.live_batch(&mut evaluations, now, &mut requeue);
-    let submit = facts.select_batch(&mut evaluations, now);
 
-    for member in &evaluations {
+    let mut candidates: Vec<_> = evaluations
+        .iter()
+        .filter_map(|member| facts.candidate(member))
+        .collect();
+    let mut entries = Vec::new();
+    for entry in &queue.expired {
+        let decision = facts.decide_entry(entry, queue, &blocked_ids);
+        if decision.verdict.deletes() && decision.deferred_by.is_none() {
+            candidates.extend(entry.candidate(queue));
+        }
+        entries.push(decision);
+    }
+    let purge = purge::plan(queue, candidates, settings, now);
+    let purge_wait = |uid: &str| purge.waits.get(uid).copied();
+
+    let mut requeue = Requeue::new(now, after(now, settings.recheck));
+    if let Some(start_by) = purge.start_by {
+        requeue.at(start_by);
+    }
+    for entry in &mut entries {
+        entry.deferred_by = entry.deferred_by.or(purge_wait(&entry.uid));
+        requeue.waits(entry.verdict, entry.deferred_by);
+    }
+    for member in &mut evaluations {
+        member.deferred_by = member.deferred_by.or(purge_wait(&member.member.uid));
         requeue.waits(member.verdict, member.deferred_by);
     }
     let latch_needed = evaluations.iter().any(|m| m.latched && m.could_be_destructive);
     let plans = facts.repository_plans(&evaluations, acknowledgements, breaker, latch_needed, now);
     let latch = facts.queue_latch(&plans, latch_needed, queue.latch.as_ref());
-    Plan {
+    DeletionPlan {
         decisions: evaluations
             .into_iter()
             .map(|member| member.decide(&facts.repositories))
+            .chain(entries)
             .collect(),
         repositories: plans,
         latch,
-        submit,
-        withdraw,
+        submit: purge.submit,
+        withdraw: purge.withdraw,
         wake_at: requeue.earliest(),
     }
 }
 
-fn sorted_members(members: &[MemberFacts]) -> Vec<&MemberFacts> {
-    let mut sorted: Vec<&MemberFacts> = members.iter().collect();
+fn sorted_members(members: &[SnapshotFacts]) -> Vec<&SnapshotFacts> {
+    let mut sorted: Vec<&SnapshotFacts> = members.iter().collect();
     sorted.sort_by(|a, b| (a.deleted_at, &a.uid).cmp(&(b.deleted_at, &b.uid)));
     let mut seen = HashSet::with_capacity(sorted.len());
     sorted.retain(|member| seen.insert(member.uid.as_str()));
@@ -98,14 +125,10 @@ fn sorted_repositories(queue: &DeletionQueue) -> Vec<&RepositoryFacts> {
 /// Inputs shared by all Snapshots in the queue.
 pub(super) struct QueueFacts<'a> {
     pub(super) repositories: Vec<&'a RepositoryFacts>,
-    pub(super) live: Option<&'a LiveBatch>,
-    pub(super) live_members: HashSet<&'a str>,
+    /// UIDs of the members of a delete Job that may have started.
+    in_flight: HashSet<&'a str>,
     pub(super) crd_terminating: bool,
     pub(super) latest_held_deletion_at: Option<Timestamp>,
-    pub(super) job_cap_reached: bool,
-    pub(super) max_batch_size: Option<usize>,
-    pub(super) writers: Option<&'a Writers>,
-    pub(super) maintenance: bool,
     pub(super) settings: &'a Settings,
     pub(super) threshold: u32,
     /// Thresholds of the queue's repository objects, including those deleted during a hold.
@@ -114,9 +137,8 @@ pub(super) struct QueueFacts<'a> {
 
 /// Intermediate state of one Snapshot while the rules are applied.
 pub(super) struct Evaluation<'a> {
-    pub(super) member: &'a MemberFacts,
+    pub(super) member: &'a SnapshotFacts,
     pub(super) repository: Option<usize>,
-    pub(super) in_batch: bool,
     pub(super) latched: bool,
     pub(super) could_be_destructive: bool,
     pub(super) covered: bool,
@@ -146,23 +168,19 @@ impl<'a> QueueFacts<'a> {
                 .max(),
             thresholds,
             repositories,
-            live: queue.live.as_ref(),
-            live_members: queue
+            in_flight: queue
                 .live
                 .iter()
+                .filter(|live| live.started)
                 .flat_map(|live| live.members.iter().map(String::as_str))
                 .collect(),
             crd_terminating: queue.crd_terminating,
-            job_cap_reached: settings.max_jobs != 0 && queue.live_jobs_in_cluster >= settings.max_jobs,
-            max_batch_size: queue.max_batch_size,
-            writers: queue.writers.as_ref(),
-            maintenance: queue.maintenance,
             threshold: breaker::strictest_threshold(&queue.repositories, settings),
             settings,
         }
     }
 
-    fn context(&self, member: &MemberFacts, repository: Option<usize>) -> Context {
+    fn context(&self, member: &SnapshotFacts, repository: Option<usize>) -> Context {
         Context {
             crd_terminating: self.crd_terminating,
             on_namespace_delete: repository.map_or(OnNamespaceDelete::Unknown, |index| {
@@ -174,7 +192,7 @@ impl<'a> QueueFacts<'a> {
     }
 
     /// Applies the in-flight check and rules 1 to 8 (`docs/design/deletion.md#deletion-rules`).
-    fn guard(&self, member: &'a MemberFacts) -> Evaluation<'a> {
+    fn guard(&self, member: &'a SnapshotFacts) -> Evaluation<'a> {
         let repository = match &member.repository {
             Resolution::Resolved(key) => self
                 .repositories
@@ -183,8 +201,7 @@ impl<'a> QueueFacts<'a> {
             Resolution::Gone | Resolution::Unreadable => None,
         };
         let context = self.context(member, repository);
-        let in_batch = self.live_members.contains(member.uid.as_str());
-        let in_flight = in_batch && self.live.is_some_and(|live| live.started);
+        let in_flight = self.in_flight.contains(member.uid.as_str());
         let guarded = if in_flight {
             Guarded::Decided(Verdict::InFlight, Rule::InFlight)
         } else {
@@ -202,7 +219,6 @@ impl<'a> QueueFacts<'a> {
         Evaluation {
             member,
             repository,
-            in_batch,
             latched: context.latched,
             could_be_destructive: if in_flight {
                 // The Job may delete the data regardless of the current facts.
@@ -242,8 +258,8 @@ impl<'a> QueueFacts<'a> {
         let mut count = 0;
         for member in evaluations.iter_mut() {
             // An acknowledgement does not cover a Snapshot that records another repository object.
-            let recorded_here = match (&member.member.pin, &member.member.repository) {
-                (Some(pin), Resolution::Resolved(key)) => pin == key,
+            let recorded_here = match (&member.member.recorded_repository, &member.member.repository) {
+                (Some(recorded), Resolution::Resolved(key)) => recorded == key,
                 (Some(_), Resolution::Gone | Resolution::Unreadable) => false,
                 (None, _) => true,
             };
@@ -281,6 +297,50 @@ impl<'a> QueueFacts<'a> {
         }
     }
 
+    /// `None` unless the rules allow deleting the Snapshot's data now.
+    fn candidate(&self, evaluation: &Evaluation<'a>) -> Option<Candidate<'a>> {
+        let (Verdict::Delete(reason), None) = (evaluation.verdict, evaluation.deferred_by) else {
+            return None;
+        };
+        let snapshot = evaluation.member;
+        Some(Candidate {
+            uid: &snapshot.uid,
+            repository: self.repositories[evaluation.repository?],
+            reason,
+            deleted_at: snapshot.deleted_at,
+            first_seen: snapshot.first_seen,
+            attempts: snapshot.attempts,
+            next_attempt_at: snapshot.next_attempt_at,
+            isolated: snapshot.recorded_repository.is_none() || snapshot.isolated,
+            document_bytes: snapshot.document_bytes,
+        })
+    }
+
+    fn decide_entry(
+        &self,
+        entry: &ExpiredEntry,
+        queue: &DeletionQueue,
+        blocked_ids: &HashSet<&str>,
+    ) -> Decision {
+        let (verdict, rule) = if self.in_flight.contains(entry.uid.as_str()) {
+            (Verdict::InFlight, Rule::InFlight)
+        } else {
+            (entry.verdict(queue), Rule::Expiry)
+        };
+        let blocked = verdict.deletes() && blocked_ids.contains(entry.snapshot_id.as_str());
+        Decision {
+            uid: entry.uid.clone(),
+            repository: entry
+                .repository_in(queue)
+                .map(|repository| repository.key.clone()),
+            has_recorded_repository: true,
+            verdict,
+            rule,
+            deferred_by: verdict.wait().or(blocked.then_some(Wait::SharedWithPending)),
+            held_change: HeldChange::Keep,
+        }
+    }
+
     /// Sends unapproved deletions to the bin after the quiet window, and undeleted ones at once
     /// (`docs/design/bin.md#entering-the-bin`). No Job is needed, so other Jobs and backoffs do not delay them.
     fn divert_to_bin(&self, evaluations: &mut [Evaluation<'a>], queue: &DeletionQueue, now: Timestamp) {
@@ -290,29 +350,22 @@ impl<'a> QueueFacts<'a> {
         for evaluation in evaluations {
             let member = evaluation.member;
             let own = evaluation.repository.map(|index| self.repositories[index]);
-            let Some(own) = own.filter(|_| !queue.expired.contains(&member.uid)) else {
+            let Some(own) = own else {
                 continue;
             };
             let verdict = evaluation.verdict;
             if queue.undelete.contains(&member.uid) && (verdict.deletes() || verdict.is_held()) {
                 evaluation.verdict = Verdict::Retain(RetainReason::MovedToBin);
                 let unconnected = (!own.connected).then_some(Wait::RepositoryNotConnected);
-                evaluation.deferred_by = batch::uncertainty(member).or(unconnected);
-            } else if let Verdict::Delete(reason) = verdict
-                && enabled
-                && reason != DeleteReason::Acknowledged
-            {
-                evaluation.verdict = Verdict::Retain(RetainReason::MovedToBin);
-                let stopped = batch::stopped(&self.repositories, own, self.settings);
+                evaluation.deferred_by = guard::uncertainty(member).or(unconnected);
+            } else if enabled && verdict.deletes() && verdict != Verdict::Delete(DeleteReason::Acknowledged) {
+                let stopped = batch::stopped(&queue.repositories, own, self.settings);
                 evaluation.deferred_by = evaluation.deferred_by.or(stopped);
-                if evaluation.deferred_by.is_none() {
+                let candidate = self.candidate(evaluation);
+                evaluation.verdict = Verdict::Retain(RetainReason::MovedToBin);
+                if let Some(candidate) = candidate {
                     waiting.push(evaluation);
-                    let repository = &own.key;
-                    candidates.push(Candidate {
-                        member,
-                        repository,
-                        reason,
-                    });
+                    candidates.push(candidate);
                 }
             }
         }
@@ -320,106 +373,6 @@ impl<'a> QueueFacts<'a> {
         for (evaluation, until) in waiting.into_iter().zip(windows) {
             evaluation.deferred_by = until.map(Wait::QuietWindow);
         }
-    }
-
-    /// Defers the Snapshots of a Job that has not started, and decides whether to cancel the Job.
-    fn live_batch(
-        &self,
-        evaluations: &mut [Evaluation<'_>],
-        now: Timestamp,
-        requeue: &mut Requeue,
-    ) -> Option<Withdraw> {
-        let live = self.live.filter(|live| !live.started)?;
-        let start_by = after(live.created_at, self.settings.start_within);
-        requeue.at(start_by);
-        let mut found = 0;
-        let mut deletable = true;
-        for member in evaluations.iter().filter(|member| member.in_batch) {
-            found += 1;
-            let stopped = member.repository.and_then(|index| {
-                batch::stopped(&self.repositories, self.repositories[index], self.settings)
-            });
-            deletable &= member.verdict.deletes() && member.deferred_by.is_none() && stopped.is_none();
-        }
-        // A missing Snapshot had its finalizer removed manually, possibly to keep the data.
-        deletable &= found == self.live_members.len();
-        let withdraw = if !deletable {
-            Some(Withdraw::MemberNotDeletable)
-        } else if start_by <= now {
-            Some(Withdraw::NotStarted)
-        } else {
-            None
-        };
-        for member in evaluations
-            .iter_mut()
-            .filter(|member| member.in_batch && member.deferred_by.is_none())
-        {
-            member.deferred_by = Some(if withdraw.is_some() {
-                Wait::JobCancelling
-            } else {
-                Wait::JobNotStarted
-            });
-        }
-        withdraw
-    }
-
-    /// Selects the batch to submit and records why every other deletion is deferred.
-    fn select_batch(&self, evaluations: &mut [Evaluation<'a>], now: Timestamp) -> Option<Batch> {
-        let mut eligible: Vec<usize> = Vec::new();
-        let mut candidates: Vec<Candidate<'a>> = Vec::new();
-        for (position, member) in evaluations.iter_mut().enumerate() {
-            let Verdict::Delete(reason) = member.verdict else {
-                continue;
-            };
-            if member.deferred_by.is_some() {
-                continue;
-            }
-            let Some(own) = member.repository.map(|index| self.repositories[index]) else {
-                member.deferred_by = Some(Wait::RepositoryMismatch);
-                continue;
-            };
-            member.deferred_by = batch::stopped(&self.repositories, own, self.settings)
-                .or_else(|| batch::backing_off(member.member, own, self.settings, now))
-                .or_else(|| self.live.map(|_| Wait::BatchRunning));
-            if member.deferred_by.is_none() {
-                eligible.push(position);
-                candidates.push(Candidate {
-                    member: member.member,
-                    repository: &own.key,
-                    reason,
-                });
-            }
-        }
-        let mut ready: Vec<Candidate<'a>> = Vec::new();
-        let windows = batch::quiet_window(&candidates, self.settings, now);
-        let writers = self
-            .writers
-            .and_then(|writers| match exclusive::turn(writers, now) {
-                Turn::Alone | Turn::ConcurrentWithWriters => None,
-                Turn::AfterWriters(until) => Some(Wait::BackupsRunning(until)),
-                Turn::BackupsHavePriority(until) => Some(Wait::BackupsHavePriority(until)),
-            });
-        for ((position, candidate), window) in eligible.into_iter().zip(candidates).zip(windows) {
-            evaluations[position].deferred_by = match window {
-                Some(until) => Some(Wait::QuietWindow(until)),
-                None if self.job_cap_reached => Some(Wait::JobLimitReached),
-                None if self.maintenance => Some(Wait::MaintenanceRunning),
-                None if writers.is_some() => writers,
-                None => {
-                    ready.push(candidate);
-                    Some(batch::left_behind(&candidate))
-                }
-            };
-        }
-        let submit = batch::cut(&ready, self.settings, self.max_batch_size)?;
-        let in_batch: HashSet<&str> = submit.members.iter().map(String::as_str).collect();
-        for member in evaluations
-            .iter_mut()
-            .filter(|member| in_batch.contains(member.member.uid.as_str()))
-        {
-            member.deferred_by = None;
-        }
-        Some(submit)
     }
 }
 
@@ -431,14 +384,17 @@ impl Evaluation<'_> {
             Guarded::External => self.verdict = breaker::evaluate(breaker, self.covered, self.latched),
         }
         if self.verdict.deletes() {
-            self.deferred_by = batch::uncertainty(self.member);
+            self.deferred_by = guard::uncertainty(self.member);
         }
     }
 }
 
-/// Blocks deletions whose snapshot ID is also recorded by a held or waiting Snapshot.
-fn block_shared_ids(evaluations: &mut [Evaluation<'_>], without_repository: &[MemberFacts]) {
-    fn id(member: &MemberFacts) -> Option<&str> {
+/// Blocks deletions whose snapshot ID is also recorded by a held or waiting Snapshot, and returns those IDs.
+fn block_shared_ids<'a>(
+    evaluations: &mut [Evaluation<'a>],
+    without_repository: &'a [SnapshotFacts],
+) -> HashSet<&'a str> {
+    fn id(member: &SnapshotFacts) -> Option<&str> {
         member.snapshot.as_ref().map(|snapshot| snapshot.id.as_str())
     }
     let blocked_ids: HashSet<&str> = evaluations
@@ -451,9 +407,7 @@ fn block_shared_ids(evaluations: &mut [Evaluation<'_>], without_repository: &[Me
         .filter_map(|member| id(member.member))
         .chain(without_repository.iter().filter_map(id))
         .collect();
-    if blocked_ids.is_empty() {
-        return;
-    }
+
     for member in evaluations
         .iter_mut()
         .filter(|member| member.verdict.deletes() && member.deferred_by.is_none())
@@ -462,4 +416,5 @@ fn block_shared_ids(evaluations: &mut [Evaluation<'_>], without_repository: &[Me
             member.deferred_by = Some(Wait::SharedWithPending);
         }
     }
+    blocked_ids
 }

@@ -14,6 +14,8 @@ mod differential;
 mod identity;
 mod jobs;
 mod periodic;
+mod purge;
+mod recycle_bin;
 mod repository;
 mod restore;
 mod retention;

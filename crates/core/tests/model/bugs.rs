@@ -4,8 +4,8 @@
 
 use super::model::Decide;
 use holdfast_core::deletion::{
-    AcknowledgementChange, DeletionQueue, HeldCondition, Owner, Plan, RecordedAcknowledgement, Settings,
-    Sharing, ack, wave,
+    AcknowledgementChange, DeletionPlan, DeletionQueue, HeldCondition, Owner, RecordedAcknowledgement,
+    Settings, Sharing, ack, wave,
 };
 use jiff::Timestamp;
 
@@ -58,7 +58,7 @@ fn changed(queue: &DeletionQueue, change: impl FnOnce(&mut DeletionQueue)) -> De
     queue
 }
 
-fn off_by_one(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+fn off_by_one(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> DeletionPlan {
     let queue = changed(queue, |queue| {
         for repository in &mut queue.repositories {
             repository.threshold = repository.threshold.map(|t| if t == 0 { 0 } else { t + 1 });
@@ -67,7 +67,7 @@ fn off_by_one(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Pla
     wave(&queue, settings, now)
 }
 
-fn weakest_threshold(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+fn weakest_threshold(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> DeletionPlan {
     let queue = changed(queue, |queue| {
         if queue.repositories.iter().any(|r| r.threshold == Some(0)) {
             for repository in &mut queue.repositories {
@@ -78,19 +78,19 @@ fn weakest_threshold(queue: &DeletionQueue, settings: &Settings, now: Timestamp)
     wave(&queue, settings, now)
 }
 
-fn no_latch(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+fn no_latch(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> DeletionPlan {
     let queue = changed(queue, |queue| {
         for repository in &mut queue.repositories {
             repository.latest_held_deletion_at = None;
         }
-        for member in &mut queue.members {
+        for member in &mut queue.snapshots {
             member.held = HeldCondition::NotHeld;
         }
     });
     wave(&queue, settings, now)
 }
 
-fn unrecorded(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+fn unrecorded(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> DeletionPlan {
     let queue = changed(queue, |queue| {
         for repository in &mut queue.repositories {
             let parsed = repository.acknowledgement.as_deref().and_then(ack::parse);
@@ -106,7 +106,7 @@ fn unrecorded(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Pla
     wave(&queue, settings, now)
 }
 
-fn unclamped(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+fn unclamped(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> DeletionPlan {
     let mut plan = wave(queue, settings, now);
     for repository in &mut plan.repositories {
         // Neither rejected nor clamped.
@@ -126,7 +126,7 @@ fn unclamped(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan
     plan
 }
 
-fn any_object(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+fn any_object(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> DeletionPlan {
     let queue = changed(queue, |queue| {
         let acknowledged = queue
             .repositories
@@ -143,9 +143,9 @@ fn any_object(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Pla
     wave(&queue, settings, now)
 }
 
-fn stale_annotations(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+fn stale_annotations(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> DeletionPlan {
     let queue = changed(queue, |queue| {
-        for member in &mut queue.members {
+        for member in &mut queue.snapshots {
             if member.pruned_at.is_some() {
                 member.pruned_at = Some(member.deleted_at);
             }
@@ -154,20 +154,20 @@ fn stale_annotations(queue: &DeletionQueue, settings: &Settings, now: Timestamp)
     wave(&queue, settings, now)
 }
 
-fn no_schedule_guard(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+fn no_schedule_guard(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> DeletionPlan {
     let queue = changed(queue, |queue| {
-        for member in &mut queue.members {
+        for member in &mut queue.snapshots {
             member.owner = Owner::Alive;
         }
     });
     wave(&queue, settings, now)
 }
 
-fn no_live_batch(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+fn no_live_batch(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> DeletionPlan {
     wave(&changed(queue, |queue| queue.live = None), settings, now)
 }
 
-fn judged_in_flight(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+fn judged_in_flight(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> DeletionPlan {
     let mut plan = wave(queue, settings, now);
     let again = wave(&changed(queue, |queue| queue.live = None), settings, now);
     for (decision, other) in plan.decisions.iter_mut().zip(again.decisions) {
@@ -178,16 +178,16 @@ fn judged_in_flight(queue: &DeletionQueue, settings: &Settings, now: Timestamp) 
     plan
 }
 
-fn no_sharing(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+fn no_sharing(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> DeletionPlan {
     let queue = changed(queue, |queue| {
-        for member in &mut queue.members {
+        for member in &mut queue.snapshots {
             member.sharing = Sharing::Alone;
         }
     });
     wave(&queue, settings, now)
 }
 
-fn ignores_acknowledgement(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+fn ignores_acknowledgement(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> DeletionPlan {
     let queue = changed(queue, |queue| {
         for repository in &mut queue.repositories {
             repository.acknowledgement = None;

@@ -8,9 +8,9 @@ use super::state::{
 };
 use super::state::{JobName, Mask};
 use holdfast_core::deletion::{
-    Batch, Cascade, DeletionQueue, HeldCondition, JobNamespace, LiveBatch, MemberFacts, NamespaceState,
-    OnNamespaceDelete, OwnMover, Owner, Policy, PrunedBy, RecordedAcknowledgement, RecordedSnapshot,
-    RepositoryFacts, RepositoryKey, Resolution, Settings, Sharing,
+    Batch, Cascade, DeletionQueue, HeldCondition, JobNamespace, LiveBatch, NamespaceState, OnNamespaceDelete,
+    OwnMover, Owner, Policy, PrunedBy, RecordedAcknowledgement, RecordedSnapshot, RepositoryFacts,
+    RepositoryKey, Resolution, Settings, Sharing, SnapshotFacts,
 };
 use holdfast_core::deletion::{CacheSync, ack};
 use jiff::{SignedDuration, Timestamp};
@@ -115,7 +115,7 @@ fn repository(index: usize, facts: &Repository) -> RepositoryFacts {
     }
 }
 
-fn member(index: usize, cache: &Cache, schedule: Schedule, at: u8) -> MemberFacts {
+fn member(index: usize, cache: &Cache, schedule: Schedule, at: u8) -> SnapshotFacts {
     let object = &cache.objects[index];
     let (pruned_by, pruned_at) = match (object.pruned, has_stale_annotation(index)) {
         (true, _) => (PrunedBy::Retention, Some(time(at))),
@@ -125,7 +125,7 @@ fn member(index: usize, cache: &Cache, schedule: Schedule, at: u8) -> MemberFact
         ),
         (false, false) => (PrunedBy::None, None),
     };
-    MemberFacts {
+    SnapshotFacts {
         uid: uid(index),
         namespace: "app".into(),
         name: uid(index),
@@ -148,7 +148,7 @@ fn member(index: usize, cache: &Cache, schedule: Schedule, at: u8) -> MemberFact
             (true, Schedule::Recreated) => Owner::Replaced,
         },
         namespace_state: NamespaceState::Live,
-        pin: Some(key(repository_of(index))),
+        recorded_repository: Some(key(repository_of(index))),
         repository: Resolution::Resolved(key(repository_of(index))),
         snapshot: Some(RecordedSnapshot {
             id: format!("s{}", snapshot(index)),
@@ -207,7 +207,7 @@ pub fn queue(
         repositories: (0..REPOSITORIES)
             .map(|index| repository(index, &repositories[index]))
             .collect(),
-        members: (0..MEMBERS)
+        snapshots: (0..MEMBERS)
             .filter(|&index| !has(done, index))
             .filter_map(|index| {
                 let at = cache.objects[index].deleting()?;

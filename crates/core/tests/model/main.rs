@@ -8,7 +8,6 @@
 
 #![allow(clippy::disallowed_types, reason = "the model check reports its duration")]
 
-mod bin;
 mod bugs;
 mod drain;
 mod facts;
@@ -18,6 +17,7 @@ mod oracle;
 mod plan;
 mod properties;
 mod reconcile;
+mod recycle_bin;
 mod state;
 mod users;
 mod watch;

@@ -10,14 +10,14 @@ use super::state::{
     State, Violations, bit, has,
 };
 use super::watch::VIEWS;
-use holdfast_core::deletion::{DeletionQueue, Plan, Settings, wave};
+use holdfast_core::deletion::{DeletionPlan, DeletionQueue, Settings, wave};
 use jiff::Timestamp;
 use stateright::Property;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-pub type Decide = fn(&DeletionQueue, &Settings, Timestamp) -> Plan;
+pub type Decide = fn(&DeletionQueue, &Settings, Timestamp) -> DeletionPlan;
 
 /// A bug injected into the controller or mover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

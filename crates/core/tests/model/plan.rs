@@ -8,7 +8,7 @@ use super::state::{
     Cache, JobAction, JobName, MEMBERS, Phase, Reconcile, Recording, State, Step, bit, done, has,
     repository_of,
 };
-use holdfast_core::deletion::{AcknowledgementChange, HeldChange, LatchChange, Plan};
+use holdfast_core::deletion::{AcknowledgementChange, DeletionPlan, HeldChange, LatchChange};
 
 /// The steps of a reconcile that applies a plan.
 pub const PLAN_STEPS: [Step; 26] = [
@@ -56,7 +56,7 @@ pub const RESULT_STEPS: [Step; 11] = [
 ];
 
 /// Stores the parts of `plan` that later steps apply.
-pub fn store_plan(reconcile: &mut Reconcile, plan: &Plan, state: &State, cache: &Cache) {
+pub fn store_plan(reconcile: &mut Reconcile, plan: &DeletionPlan, state: &State, cache: &Cache) {
     let in_job = state
         .jobs
         .iter()

@@ -31,9 +31,9 @@ impl Model {
             }
         }
         for (index, repository) in state.repositories.iter().enumerate() {
-            let pinned =
+            let has_deletion =
                 (0..MEMBERS).any(|m| repository_of(m) == index && state.objects[m].deleting().is_some());
-            if self.user_actions.acknowledge && pinned {
+            if self.user_actions.acknowledge && has_deletion {
                 let notes = [
                     Annotation::Garbage,
                     Annotation::At(state.clock),

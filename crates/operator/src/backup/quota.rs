@@ -5,7 +5,6 @@
 //! against it; otherwise a policy that exactly fills its quota would never run again.
 
 use super::observe::BackupInputs;
-use crate::cache::facts::deletes_data;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{keys, retention};
 use crate::context::Context;
@@ -132,7 +131,7 @@ async fn request_scan(ctx: &Context, repository: &RepositoryView, since: Timesta
     let now = ctx.clock.now();
     let catalog = repository.status.catalog.as_ref();
     let last = catalog
-        .filter(|c| c.scan_due.is_none())
+        .filter(|c| !scan::is_imminent(ctx, c, now))
         .and_then(|c| c.last_refresh_at);
     if last.is_some_and(|at| at < since)
         && let Err(error) = scan::request(ctx, repository, now).await
@@ -175,7 +174,7 @@ fn replaced_snapshots(
         .into_iter()
         .map(|prune| prune.view);
     let replaced = pruned
-        .filter(|view| deletes_data(view) && view.annotation(names::SKIP_SNAPSHOT_CLEANUP).is_none())
+        .filter(|view| view.deletes_data() && view.annotation(names::SKIP_SNAPSHOT_CLEANUP).is_none())
         .filter_map(|view| Some(usage::stored(&ctx.cache, &view)?.at))
         .collect();
     (replaced, previous.map(|stored| stored.at))

@@ -122,6 +122,7 @@ fn planned<'a>(
         started: at(STARTED),
         listing,
         snapshots: &given.snapshots,
+        binned: &[],
         in_flight: &given.in_flight,
         limits: given.limits,
         adoption: Inputs {

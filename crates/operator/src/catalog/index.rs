@@ -6,11 +6,12 @@ use super::adopt::{Adoptee, PauseReason};
 use super::plan::{PlannedAdoption, Removal, Scan, is_discovered};
 use super::{adopted, discovered};
 use crate::cache::keys::ObjectKey;
+use crate::cache::recycle_bin::SourceKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::repository_state::journal::{fingerprint, fingerprint_of, stricter};
 use holdfast_api::shared::{DeletionPolicy, Origin};
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{conditions, names};
+use holdfast_api::{DeletedSnapshot, conditions, names};
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::Timestamp;
@@ -169,7 +170,26 @@ impl<'a> Index<'a> {
                 index.add_created_by_scan(scan, view);
             }
         }
+        for entry in scan.binned {
+            index.add_binned(entry);
+        }
         index
+    }
+
+    fn add_binned(&mut self, entry: &'a DeletedSnapshot) {
+        let id = entry.spec.snapshot.id.as_str();
+        self.recorded.entry(id).or_default();
+        self.managed.insert(id);
+        let source = SourceKey::of(entry).source;
+        match (entry.spec.snapshot.timing.start_time, self.listed.contains(id)) {
+            (Some(start), false) => _ = self.renamed.insert(fingerprint(&source, start)),
+            (Some(start), true) if start.subsec_nanosecond() != 0 => _ = self.exact.insert((source, start)),
+            (None, false) => {
+                let paused = PauseReason::Renamed(ObjectKey::of(entry));
+                self.ambiguities.sources.insert(source, paused);
+            }
+            (_, true) => {}
+        }
     }
 
     /// Indexes an object that records `id` in this repository or in an unknown one.

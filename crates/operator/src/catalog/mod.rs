@@ -23,16 +23,16 @@ mod tests;
 mod vanished;
 mod write;
 
+use crate::cache::CachedNamespace;
 use crate::cache::Term;
 use crate::cache::views::RepositoryView;
-use crate::cache::{CachedNamespace, recycle_bin};
 use crate::context::{Context, Error};
 use crate::identity;
 use crate::repository_state::access::allows;
 use crate::repository_state::batch_log::BatchLog;
 use crate::repository_state::journal::Journal;
 use crate::repository_state::scan::{self, ScanRequest, ScanSummary};
-use crate::repository_state::{status, usage};
+use crate::repository_state::{binned, status, usage};
 use holdfast_api::catalog::ForeignSnapshots;
 use holdfast_api::repository::{RepositoryStatus, StorageStats};
 use holdfast_core::identity::SourceIdentity;
@@ -68,16 +68,17 @@ async fn synchronize(
 ) -> Result<(), Error> {
     let unique_id = view.unique_id().unwrap_or_default();
     let log = BatchLog::load(ctx, unique_id).await?;
-    let snapshots = recycle_bin::with_entries(&ctx.cache, view, || {
-        let mut snapshots = ctx.cache.snapshots_with(related(unique_id, listing));
-        // A tenant can set any label, and can make a backup to its own repository report any snapshot ID.
-        let queue = ctx.cache.queue_of(&view.key);
-        snapshots.retain(|s| {
-            (s.snapshot_id().is_some() && ctx.cache.could_belong_to(s, &queue))
-                || !ctx.cache.is_outsider(&queue, &s.key().namespace)
-        });
-        snapshots
+    // A snapshot that enters or leaves the bin has both objects for a moment, so reading the entries before and after
+    // the Snapshots misses none.
+    let mut binned = binned::entries(&ctx.cache, view);
+    let mut snapshots = ctx.cache.snapshots_with(related(unique_id, listing));
+    // A tenant can set any label, and can make a backup to its own repository report any snapshot ID.
+    let queue = ctx.cache.queue_of(&view.key);
+    snapshots.retain(|s| {
+        (s.snapshot_id().is_some() && ctx.cache.could_belong_to(s, &queue))
+            || !ctx.cache.is_outsider(&queue, &s.key().namespace)
     });
+    binned.extend(binned::entries(&ctx.cache, view));
     // After reading the cache: an object that is gone from the cache is already in the journal.
     let mut journal = Journal::load(ctx, view).await?;
     let mut adopters = adopt::adopters(&ctx.cache, view);
@@ -92,6 +93,7 @@ async fn synchronize(
         listing,
         &log.deleted_before(started),
         &snapshots,
+        &binned,
         &journal.entries,
     );
     if !reappeared.is_empty() {
@@ -104,6 +106,7 @@ async fn synchronize(
         started,
         listing,
         snapshots: &snapshots,
+        binned: &binned,
         in_flight: &log.in_flight_since(started),
         limits: Limits::of(
             view.spec.catalog.as_ref().and_then(|c| c.retain.as_ref()),

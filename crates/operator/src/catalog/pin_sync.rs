@@ -41,7 +41,11 @@ pub fn changes<'a>(scan: &Scan<'a>) -> Vec<(Arc<SnapshotView>, &'a ListedSnapsho
         })
     };
     let objects = || scan.snapshots.iter().filter(|view| !is_discovered(view));
-    let recorded: HashSet<&str> = objects().filter_map(|view| view.snapshot_id()).collect();
+    let binned = scan.binned.iter().map(|entry| entry.spec.snapshot.id.as_str());
+    let recorded: HashSet<&str> = objects()
+        .filter_map(|view| view.snapshot_id())
+        .chain(binned)
+        .collect();
     let uids: HashSet<&str> = objects().map(|view| view.uid()).collect();
     objects()
         .filter(|view| listing_applies(view, scan))

@@ -11,9 +11,9 @@ use super::{discovered, pin_sync};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::repository_state::snapshot_status::{pin_is_older_than, pin_result_lost_at};
-use holdfast_api::names;
 use holdfast_api::repository::CatalogRetain;
 use holdfast_api::shared::Origin;
+use holdfast_api::{DeletedSnapshot, names};
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::{SignedDuration, Timestamp};
@@ -29,6 +29,8 @@ pub struct Scan<'a> {
     pub listing: &'a [ListedSnapshot],
     /// The Snapshot objects that may refer to this repository or to a listed snapshot.
     pub snapshots: &'a [Arc<SnapshotView>],
+    /// The entries of the recycle bin, possibly with duplicates. Their snapshots are neither discovered nor adopted.
+    pub binned: &'a [Arc<DeletedSnapshot>],
     /// IDs that a delete Job may have deleted since the scan started.
     pub in_flight: &'a HashSet<String>,
     pub limits: Limits,

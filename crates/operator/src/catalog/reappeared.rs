@@ -11,6 +11,7 @@ use crate::context::{Context, Error};
 use crate::repository_state::batch_log::LogEntry;
 use crate::repository_state::journal::{self, Entries, Entry, NewEntry};
 use crate::repository_state::lease::DeletionLease;
+use holdfast_api::DeletedSnapshot;
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
@@ -21,17 +22,22 @@ use std::sync::Arc;
 /// A listed snapshot, and the record of its deletion.
 pub type Reappeared<'a> = (&'a ListedSnapshot, &'a LogEntry);
 
-/// Returns the `deleted` snapshots that are listed, unless a Snapshot manages them again or an earlier scan has
+/// Returns the `deleted` snapshots that are listed, unless an object manages them again or an earlier scan has
 /// already recorded them in the journal.
 #[must_use]
 pub fn find<'a>(
     listing: &'a [ListedSnapshot],
     deleted: &HashMap<&str, (&'a LogEntry, Timestamp)>,
     snapshots: &[Arc<SnapshotView>],
+    binned: &[Arc<DeletedSnapshot>],
     journal: &Entries,
 ) -> Vec<Reappeared<'a>> {
     let managed = snapshots.iter().filter(|view| !is_discovered(view));
-    let managed: HashSet<&str> = managed.filter_map(|view| view.snapshot_id()).collect();
+    let binned = binned.iter().map(|entry| entry.spec.snapshot.id.as_str());
+    let managed: HashSet<&str> = managed
+        .filter_map(|view| view.snapshot_id())
+        .chain(binned)
+        .collect();
     let reappeared = |listed: &'a ListedSnapshot| {
         let id = listed.snapshot_id.as_str();
         let (deletion, confirmed_at) = *deleted.get(id)?;

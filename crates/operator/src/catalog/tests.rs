@@ -127,6 +127,7 @@ fn scan_within(
         started: at(STARTED),
         listing,
         snapshots,
+        binned: &[],
         in_flight: &in_flight,
         limits,
         adoption: Inputs {

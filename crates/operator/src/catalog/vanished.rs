@@ -226,6 +226,7 @@ mod tests {
             started: at(STARTED),
             listing,
             snapshots: &snapshots,
+            binned: &[],
             in_flight: &in_flight,
             limits: Limits::default(),
             adoption: Inputs {

@@ -6,7 +6,7 @@ use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::context::{Context, Error};
 use crate::jobs::driver::limits;
 use crate::periodic::{maintenance, replication};
-use crate::{backup, deletion, repository, restore, retention, schedule};
+use crate::{backup, deletion, purge, repository, restore, retention, schedule};
 use holdfast_api::events;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::reasons::Reason;
@@ -147,21 +147,21 @@ async fn resync(ctx: Arc<Context>, end: CancellationToken) {
 
 /// Periodically deletes the Jobs, Leases and ConfigMaps that a crash left behind.
 async fn collect_garbage(ctx: Arc<Context>, end: CancellationToken) {
-    let mut pause = deletion::gc::INITIAL_DELAY;
+    let mut pause = purge::gc::INITIAL_DELAY;
     loop {
         tokio::select! {
             biased;
             () = end.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
         }
-        pause = deletion::gc::INTERVAL;
+        pause = purge::gc::INTERVAL;
         if !ctx.leadership.is_leader() {
             continue;
         }
         if let Err(error) = crate::jobs::reclaim_staged_volumes(&ctx).await {
             tracing::warn!(%error, "cannot reclaim temporary volumes; retrying in an hour");
         }
-        match deletion::gc::collect_garbage(&ctx, ctx.clock.now()).await {
+        match purge::gc::collect_garbage(&ctx, ctx.clock.now()).await {
             Ok(()) | Err(Error::Conflict | Error::NotLeader) => {}
             Err(error @ (Error::Api(_) | Error::Corrupt { .. } | Error::Build(_))) => {
                 tracing::warn!(%error, "cannot clean up leftover objects; retrying in an hour");
@@ -185,7 +185,7 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
         return Ok(Next::Settled);
     }
     if view.annotation(holdfast_api::names::DELETE_NOW).is_some() {
-        return Box::pin(deletion::delete_now(ctx, &view)).await;
+        return Box::pin(crate::recycle_bin::delete_now(ctx, &view)).await;
     }
     match Box::pin(backup::reconcile(ctx, Arc::clone(&view))).await? {
         Some(next) => Ok(next),

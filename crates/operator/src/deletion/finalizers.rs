@@ -1,39 +1,39 @@
 //! Removes the finalizer from terminating Snapshots whose data is retained or needs no deletion. The event that explains
 //! why is emitted first, so a crash can duplicate the event but not lose it.
 
-use super::snapshot_status::{Written, deletion_status};
-use super::{RETRY_DELAY, Reconciler, bin};
-use crate::cache::views::SnapshotView;
-use crate::cache::{facts, recycle_bin};
+use super::member::Member;
+use super::member_status::Written;
+use super::{RETRY_DELAY, Reconciler};
 use crate::context::{Context, Error};
 use crate::metrics::DeletionOutcome;
+use crate::recycle_bin;
+use crate::repository_state::binned;
 use holdfast_api::names;
-use holdfast_core::deletion::{Decision, Plan, RetainReason, Verdict};
+use holdfast_core::deletion::{Decision, DeletionPlan, RetainReason, Verdict};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::events::Published;
 use holdfast_runtime::tasks::{run_all, wait_until};
 use kube::runtime::events::EventType::{self, Normal, Warning};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 impl Reconciler<'_> {
     /// Removes the finalizers that the plan allows, except for the UIDs in `keep`. A conflict is returned only after all
     /// Snapshots were tried.
-    pub(super) async fn remove_finalizers(
+    pub(crate) async fn remove_finalizers(
         &mut self,
-        plan: &Plan,
+        plan: &DeletionPlan,
         keep: &BTreeSet<String>,
     ) -> Result<(), Error> {
-        let mut views = Vec::new();
+        let mut members = Vec::new();
         let mut removals = Vec::new();
         for decision in &plan.decisions {
             if decision.finalizes()
-                && !bin::enters_bin(decision)
+                && !recycle_bin::enters_bin(decision)
                 && !keep.contains(&decision.uid)
-                && let Some(view) = self.observed.views.get(&decision.uid)
+                && let Some(member) = self.observed.members.get(&decision.uid)
             {
-                views.push(view);
-                removals.push(self.remove_with_event(plan, decision, view));
+                members.push(member);
+                removals.push(self.remove_with_event(plan, decision, member));
             }
         }
         let mut results = Vec::new();
@@ -54,52 +54,46 @@ impl Reconciler<'_> {
             self.requeue_after(RETRY_DELAY);
             return Ok(());
         }
-        wait_until_removed(self.ctx, &views).await;
+        wait_until_removed(self.ctx, &members).await;
         results.into_iter().try_for_each(Written::or_retry)
     }
 
     /// Also returns the event's reason if the namespace accepts no events.
     async fn remove_with_event<'d>(
         &self,
-        plan: &Plan,
+        plan: &DeletionPlan,
         decision: &'d Decision,
-        view: &SnapshotView,
+        member: &Member,
     ) -> Result<(Written, &'d Decision, Option<Reason>), Error> {
         let ctx = self.ctx;
         ctx.leadership.guard()?;
         let mut dropped_event = None;
-        if let Some((kind, reason, note)) = event(view, decision.verdict, self.explain(plan, decision)) {
+        if let Some((kind, reason, note)) = event(member, decision.verdict, self.explain(plan, decision)) {
             let published = ctx
                 .events
-                .publish(view, kind, reason, &note, "KeepSnapshot")
+                .publish(member, kind, reason, &note, "KeepSnapshot")
                 .await;
             dropped_event = (published == Published::NamespaceTerminating).then_some(reason);
         }
-        let written = remove(ctx, view).await?;
+        let written = remove(ctx, member).await?;
         if let (Written::Yes, Some(outcome)) = (written, metric(decision.verdict)) {
-            ctx.metrics.deletion(&view.key().namespace, outcome);
+            ctx.metrics.deletion(member.tenant(), outcome);
         }
         Ok((written, decision, dropped_event))
     }
 }
 
-fn event(view: &SnapshotView, verdict: Verdict, message: String) -> Option<(EventType, Reason, String)> {
-    let error = deletion_status(view).and_then(|d| d.last_error.as_deref());
+fn event(member: &Member, verdict: Verdict, message: String) -> Option<(EventType, Reason, String)> {
+    let error = member.deletion().and_then(|d| d.last_error.as_deref());
     let error = error.unwrap_or_default();
     Some(match verdict {
-        Verdict::Orphan(_) if facts::is_never_seen(view) => {
+        Verdict::Orphan(_) if member.is_never_seen() => {
             (Warning, Reason::SnapshotOrphaned, format!("{error} {message}"))
         }
         Verdict::Orphan(_) => (Normal, Reason::SnapshotOrphaned, message),
         Verdict::Retain(reason) => match reason {
             RetainReason::ScheduleDelete => (Warning, Reason::SnapshotRetainedOnScheduleDelete, message),
             RetainReason::PolicyDelete => (Warning, Reason::SnapshotRetainedOnPolicyDelete, message),
-            RetainReason::PruneCancelled if view.spec.bin_entry.is_some() => {
-                let note = format!(
-                    "The snapshot left the recycle bin with its data, which a scan will discover. {error}"
-                );
-                (Warning, Reason::PruneCancelled, note)
-            }
             RetainReason::PruneCancelled => (Warning, Reason::PruneCancelled, format!("{message} {error}")),
             RetainReason::Policy
             | RetainReason::ReplacedRun
@@ -125,29 +119,30 @@ fn metric(verdict: Verdict) -> Option<DeletionOutcome> {
 }
 
 /// Removes the finalizer of a Snapshot that does not enter the bin, or deletes an expired entry.
-pub async fn remove(ctx: &Context, view: &SnapshotView) -> Result<Written, Error> {
-    if let Some(entry) = &view.spec.bin_entry {
-        return Written::classify(view, bin::delete_by_uid(ctx, entry, view.uid()).await);
-    }
+pub async fn remove(ctx: &Context, member: &Member) -> Result<Written, Error> {
+    let key = member.key();
+    let view = match member {
+        Member::Snapshot(view) => &**view,
+        Member::Entry { entry, .. } => {
+            return Written::classify(&key, recycle_bin::delete_entry(ctx, entry).await);
+        }
+    };
     // An interrupted move to the bin may have left an entry, which would later delete data that must stay.
-    if let Some(entry) = recycle_bin::entry_of(&ctx.cache, &ctx.settings.namespace, view) {
-        match Written::classify(view, bin::delete_entry(ctx, &entry).await)? {
+    if let Some(entry) = binned::entry_of(&ctx.cache, &ctx.settings.namespace, view) {
+        match Written::classify(&key, recycle_bin::delete_entry(ctx, &entry).await)? {
             Written::Yes => {}
             failed @ (Written::Conflict | Written::Rejected) => return Ok(failed),
         }
     }
-    Written::classify(view, ctx.writer.remove_finalizer(view, names::FINALIZER).await)
+    Written::classify(&key, ctx.writer.remove_finalizer(view, names::FINALIZER).await)
 }
 
-/// Waits briefly for the cache to drop the Snapshots, so that the next reconcile does not repeat events and metrics.
-pub async fn wait_until_removed(ctx: &Context, views: &[&Arc<SnapshotView>]) {
+/// Waits briefly for the cache to drop the members, so that the next reconcile does not repeat events and metrics.
+pub async fn wait_until_removed(ctx: &Context, members: &[&Member]) {
     wait_until(3, || {
-        !views.iter().any(|view| {
-            if let Some(entry) = &view.spec.bin_entry {
-                return ctx.cache.bin_entry(entry).is_some();
-            }
-            let cached = ctx.cache.snapshot(&view.key());
-            cached.is_some_and(|cached| cached.uid() == view.uid() && cached.is_pending_deletion())
+        !members.iter().any(|member| match member {
+            Member::Snapshot(_) => ctx.cache.has_pending_deletion(&member.key(), member.uid()),
+            Member::Entry { .. } => ctx.cache.bin_entry(&member.key()).is_some(),
         })
     })
     .await;

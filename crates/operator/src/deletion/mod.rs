@@ -1,5 +1,6 @@
 //! The deletion controller decides whether the data of each terminating Snapshot is deleted, moved to the recycle
-//! bin, retained or held for approval, runs the delete Jobs, and removes the finalizers (`docs/design/deletion.md`).
+//! bin, retained or held for approval, and removes the finalizers (`docs/design/deletion.md`).
+//! [`crate::recycle_bin`] manages the bin, and [`crate::purge`] runs the delete Jobs.
 //!
 //! One reconcile covers all terminating Snapshots of one repository (its deletion queue), so that a mass deletion is seen
 //! as a whole. The decision is the pure function [`wave`]; it runs on the cache, and again on uncached reads before a
@@ -7,46 +8,39 @@
 //! interrupted at any point. The order of writes matters for safety and is mirrored by the model check in
 //! `holdfast-core`.
 
-mod bin;
-mod bin_status;
-mod finalizers;
-pub mod gc;
-mod kopiur_jobs;
+pub(crate) mod facts;
+pub(crate) mod finalizers;
+pub(crate) mod member;
+pub(crate) mod member_status;
 mod observe;
-mod outcome;
-mod preflight;
-mod prunes;
+pub(crate) mod preflight;
+pub(crate) mod queue;
 mod repository_status;
-mod results;
 mod retained;
-mod snapshot_status;
-mod submit;
 mod waiting;
 
-pub use bin::delete_now;
-
 use crate::cache::keys::{QueueKey, RepositoryKey};
-use crate::cache::queue::{CacheMisses, Observed, Uncached, queue};
-use crate::cache::recycle_bin::Findings;
 use crate::context::{Context, Error};
+use crate::recycle_bin::Findings;
 use crate::repository_state::backups::Backups;
 use crate::repository_state::lease::DeletionLease;
 use holdfast_api::names;
-use holdfast_core::deletion::{Plan, QueueLatchChange, Settings, exclusive, messages, wave};
+use holdfast_core::deletion::{DeletionPlan, QueueLatchChange, Settings, messages, wave};
 use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
-use snapshot_status::StatusUpdate;
+use member_status::StatusUpdate;
+use queue::{ObservedQueue, QueueInputs, Uncached, queue};
 use std::time::Duration;
 
 /// Requeue delay for the cache to show a write.
-const CACHE_DELAY: Duration = Duration::from_millis(500);
+pub(crate) const CACHE_DELAY: Duration = Duration::from_millis(500);
 /// Requeue delay when a delete Job could not be created.
-const BLOCKED_DELAY: Duration = Duration::from_secs(5);
+pub(crate) const BLOCKED_DELAY: Duration = Duration::from_secs(5);
 /// Requeue delay while waiting for a watch event, in case it never arrives.
-const POLL_DELAY: Duration = Duration::from_secs(15);
+pub(crate) const POLL_DELAY: Duration = Duration::from_secs(15);
 /// Requeue delay after the API server rejected a write.
-const RETRY_DELAY: Duration = Duration::from_secs(30);
-const MAX_DELAY: Duration = Duration::from_secs(60);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(30);
+pub(crate) const MAX_DELAY: Duration = Duration::from_secs(60);
 /// Status updates sent before submitting, so that a large held deletion does not delay prunes. The recorded hold
 /// already covers the remaining Snapshots.
 const UPDATES_BEFORE_SUBMIT: usize = 100;
@@ -54,21 +48,35 @@ const UPDATES_BEFORE_SUBMIT: usize = 100;
 const UPDATES_DURING_JOB: usize = 200;
 
 /// The state of one reconcile.
-struct Reconciler<'a> {
-    ctx: &'a Context,
-    key: &'a QueueKey,
-    now: Timestamp,
+pub(crate) struct Reconciler<'a> {
+    pub ctx: &'a Context,
+    pub key: &'a QueueKey,
+    pub now: Timestamp,
     /// `None` if the queue is idle or the repository's unique ID is unknown.
-    lease: Option<DeletionLease>,
-    cache_misses: CacheMisses,
+    pub lease: Option<DeletionLease>,
+    inputs: QueueInputs,
     /// Status updates replace the repository objects here, so that later updates have the current resourceVersion.
-    observed: Observed,
+    pub observed: ObservedQueue,
     /// The review of the recycle bin. Its expired entries are part of `observed`.
-    bin: Findings,
+    pub bin: Findings,
     requeue: Option<Duration>,
 }
 
 /// Reconciles one repository's deletion queue. Must not run concurrently for the same key.
+///
+/// 1. Takes over the repository's Lease, finds its delete Jobs and reviews its recycle bin.
+/// 2. If a Job has finished, records its results and returns, because they make the observed state stale.
+/// 3. Plans the whole queue.
+/// 4. Records holds, removes the finalizers of Snapshots that keep their data, and moves Snapshots to or from the bin.
+/// 5. Creates or cancels a delete Job.
+/// 6. Clears finished holds and reports on the repository objects.
+///
+/// A finalizer is removed only after a decision to keep the data, or after a Job has confirmed that the data is gone.
+/// A write that the API server rejects for one Snapshot does not stop the others.
+///
+/// # Errors
+/// [`Error::NotLeader`] if this replica no longer leads, [`Error::Conflict`] if an object changed after it was read,
+/// or the error of a failed API request. Calling again is always safe.
 pub async fn reconcile(ctx: &Context, key: &QueueKey) -> Result<Next, Error> {
     ctx.leadership.guard()?;
     if !ctx.cache.is_synced() {
@@ -86,7 +94,7 @@ pub async fn reconcile(ctx: &Context, key: &QueueKey) -> Result<Next, Error> {
     let plan = reconciler.plan();
     let remaining = reconciler.apply(&plan).await?;
     // Boxed because the future is large enough to overflow the stack in debug builds.
-    let submitted = Box::pin(reconciler.submit(&plan)).await;
+    let submitted = Box::pin(reconciler.purge(&plan)).await;
     // Update statuses even if Job creation failed.
     reconciler.write_statuses(remaining).await?;
     submitted?;
@@ -97,7 +105,7 @@ pub async fn reconcile(ctx: &Context, key: &QueueKey) -> Result<Next, Error> {
 }
 
 impl Reconciler<'_> {
-    fn plan(&mut self) -> Plan {
+    fn plan(&mut self) -> DeletionPlan {
         let plan = wave(&self.observed.queue, &settings(self.ctx), self.now);
         if let Some(at) = plan.wake_at {
             // Slightly late, so that the deadline has passed.
@@ -114,7 +122,7 @@ impl Reconciler<'_> {
     }
 
     /// Applies the part of the plan that deletes no data. Returns the status updates left for after submitting.
-    async fn apply(&mut self, plan: &Plan) -> Result<Vec<StatusUpdate>, Error> {
+    async fn apply(&mut self, plan: &DeletionPlan) -> Result<Vec<StatusUpdate>, Error> {
         if let (QueueLatchChange::Write(latch), Some(lease)) = (&plan.latch, &mut self.lease) {
             lease.set_latch(self.ctx, Some(latch)).await?;
         }
@@ -137,51 +145,15 @@ impl Reconciler<'_> {
         Ok(remaining)
     }
 
-    /// Cancels or creates a delete Job. If there is none, resumes backups.
-    async fn submit(&mut self, plan: &Plan) -> Result<(), Error> {
-        if let Some(reason) = plan.withdraw {
-            self.cancel_jobs(reason).await?;
-        } else if let Some(batch) = &plan.submit {
-            self.submit_batch(batch).await?;
-        } else if self.job_is_slow() {
-            self.cancel_outdated_jobs().await?;
-        }
-        let idle = exclusive::resume_writers(!self.observed.jobs.is_empty(), plan.submit.is_some());
-        if let Some(backups) = Backups::of(self.ctx, self.key) {
-            let waiting = self.lease.as_ref().is_some_and(|l| l.waiting_since().is_some());
-            let cleared = backups.clear_stale_suspensions().await?;
-            let resumed = !idle || backups.resume(waiting).await?;
-            if !cleared || !resumed {
-                self.requeue_after(RETRY_DELAY);
-            }
-        }
-        Ok(())
-    }
-
-    /// Records since when the next delete Job has been waiting, so that a restart does not reset the timeout.
-    async fn record_wait(&mut self, plan: &Plan) -> Result<(), Error> {
-        if plan.waits_for_writers() || plan.submit.is_none() {
-            self.set_waiting(plan.waits_for_writers()).await?;
-        }
-        Ok(())
-    }
-
-    async fn set_waiting(&mut self, waiting: bool) -> Result<(), Error> {
-        match &mut self.lease {
-            Some(lease) => lease.set_waiting(self.ctx, waiting.then_some(self.now)).await,
-            None => Ok(()),
-        }
-    }
-
-    fn requeue_after(&mut self, delay: Duration) {
+    pub(crate) fn requeue_after(&mut self, delay: Duration) {
         self.requeue = Some(self.requeue.map_or(delay, |earlier| earlier.min(delay)));
     }
 
-    fn time_until(&self, at: Timestamp) -> Duration {
+    pub(crate) fn time_until(&self, at: Timestamp) -> Duration {
         Duration::try_from(at.duration_since(self.now)).unwrap_or_default()
     }
 
-    fn export_metrics(&self, plan: &Plan) {
+    fn export_metrics(&self, plan: &DeletionPlan) {
         let export = |key: Option<&RepositoryKey>| {
             let pending = plan.decisions.iter().filter(|d| d.repository.as_ref() == key);
             let held = pending.clone().filter(|d| d.verdict.is_held()).count();
@@ -200,8 +172,8 @@ impl Reconciler<'_> {
 /// While another operator manages the same API group, only resumes backups that Holdfast suspended and reports the pause
 /// once on each terminating Snapshot (`docs/design/runtime.md#other-operators`).
 async fn pause_for_other_operator(ctx: &Context, key: &QueueKey, evidence: &str) -> Result<Next, Error> {
-    let mut observed = observe_cache(ctx, key);
-    let mut done = observed.views.is_empty();
+    let mut observed = queue(ctx, key, &[], &QueueInputs::default(), &Uncached::default());
+    let mut done = observed.members.is_empty();
     if let Some(backups) = Backups::of(ctx, key) {
         done &= backups.try_resume().await?;
         done &= backups.clear_stale_suspensions().await?;
@@ -209,7 +181,7 @@ async fn pause_for_other_operator(ctx: &Context, key: &QueueKey, evidence: &str)
     observed.queue.foreign_manager = true;
     let now = ctx.clock.now();
     for decision in wave(&observed.queue, &settings(ctx), now).decisions {
-        if let (Some(view), Some(wait)) = (observed.views.get(&decision.uid), decision.waits_for())
+        if let (Some(view), Some(wait)) = (observed.members.get(&decision.uid), decision.waits_for())
             && ctx.foreign.should_notify(&decision.uid)
         {
             let message = format!("{} ({evidence})", messages::waiting(wait));
@@ -224,26 +196,7 @@ async fn pause_for_other_operator(ctx: &Context, key: &QueueKey, evidence: &str)
     })
 }
 
-/// Computes the plan from the cache alone, without API requests. Used by benchmarks.
-#[must_use]
-pub fn preview(ctx: &Context, key: &QueueKey, now: Timestamp) -> Plan {
-    wave(&observe_cache(ctx, key).queue, &settings(ctx), now)
-}
-
-fn observe_cache(ctx: &Context, key: &QueueKey) -> Observed {
-    let cache_misses = CacheMisses::default();
-    let uncached = Uncached::default();
-    queue(
-        &ctx.cache,
-        &ctx.settings.namespace,
-        key,
-        &[],
-        &cache_misses,
-        &uncached,
-    )
-}
-
-fn settings(ctx: &Context) -> Settings {
+pub(crate) fn settings(ctx: &Context) -> Settings {
     Settings {
         max_jobs: ctx.settings.max_concurrent_delete_jobs,
         paused: ctx.settings.deletions_paused,

@@ -2,16 +2,19 @@
 //! stale cache cannot cause data loss (`docs/design/deletion.md#submitting-a-batch`).
 //!
 //! This covers the repository objects and the Snapshots' schedules, policies and namespaces. Snapshots are too many to
-//! list for every Job, so the controller instead waits until the cache shows a write that it has just made (ADR 22).
+//! list for every Job, so the controller instead waits until the cache shows a write that it has just made.
 //! Any read error ends the reconcile.
 
+use super::member::Member;
+use super::queue::{ObservedQueue, Uncached, UnseenDeletion, queue};
+use super::{Reconciler, settings};
 use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
-use crate::cache::queue::{Observed, Uncached, UnseenDeletion};
 use crate::cache::views::SnapshotView;
 use crate::cache::{NamespaceView, Term};
 use crate::context::{Context, Error};
 use crate::repository_state::status;
 use holdfast_api::decode::Decoded;
+use holdfast_core::deletion::{DeletionPlan, wave};
 use holdfast_protocol::work::Source;
 use holdfast_runtime::read::{self, find};
 use holdfast_runtime::tasks::wait_until;
@@ -25,10 +28,26 @@ use std::sync::Arc;
 /// How long to wait for the watch to deliver a write before listing all Snapshots instead.
 const BARRIER_SECONDS: u32 = 5;
 
+impl Reconciler<'_> {
+    /// Reads the objects related to the Snapshots with these UIDs, and plans again.
+    pub(crate) async fn replan(
+        &self,
+        repository: &RepositoryKey,
+        uids: &[String],
+        uncached: &mut Uncached,
+    ) -> Result<(ObservedQueue, DeletionPlan), Error> {
+        let ctx = self.ctx;
+        read_related(ctx, &self.observed, repository, uids, uncached).await?;
+        let observed = queue(ctx, self.key, &self.observed.jobs, &self.inputs, uncached);
+        let plan = wave(&observed.queue, &settings(ctx), self.now);
+        Ok((observed, plan))
+    }
+}
+
 /// Reads the queue's repository objects.
 pub async fn read_repositories(
     ctx: &Context,
-    observed: &Observed,
+    observed: &ObservedQueue,
     uncached: &mut Uncached,
 ) -> Result<(), Error> {
     for key in observed.repositories.keys() {
@@ -39,24 +58,25 @@ pub async fn read_repositories(
 }
 
 /// Reads the objects related to the Snapshots with these UIDs. Each namespace is read only once.
-pub async fn read_related(
+async fn read_related(
     ctx: &Context,
-    observed: &Observed,
+    observed: &ObservedQueue,
     repository: &RepositoryKey,
     uids: &[String],
     uncached: &mut Uncached,
 ) -> Result<(), Error> {
-    let members: Vec<_> = uids.iter().filter_map(|uid| observed.views.get(uid)).collect();
+    let members: Vec<_> = uids.iter().filter_map(|uid| observed.members.get(uid)).collect();
     let job_namespace = repository.namespace().unwrap_or(&ctx.settings.namespace);
     let mut namespaces = BTreeSet::from([job_namespace.to_owned()]);
     let mut schedules = BTreeSet::new();
     let mut policies = BTreeSet::new();
-    for view in members {
-        let namespace = view.key().namespace;
+    for member in members {
+        let namespace = member.tenant();
+        namespaces.insert(namespace.to_owned());
+        let Some(view) = member.snapshot() else { continue };
         let owner = view.schedule_owner();
-        schedules.extend(owner.map(|(_, name)| ObjectKey::new(&namespace, name)));
+        schedules.extend(owner.map(|(_, name)| ObjectKey::new(namespace, name)));
         policies.extend(view.policy().filter(|_| !view.has_recorded_repository()));
-        namespaces.insert(namespace);
     }
     for key in schedules {
         let schedule = find(&ctx.api(&key.namespace), &key.name).await?;
@@ -82,22 +102,19 @@ pub async fn read_related(
 pub async fn synchronize_snapshots(
     ctx: &Context,
     key: &QueueKey,
-    members: &[&Arc<SnapshotView>],
-    written: &[Arc<SnapshotView>],
+    members: &[Member],
+    written: &[Member],
     uncached: &mut Uncached,
 ) -> Result<(), Error> {
     // Whether an entry may expire depends on the Snapshots that the Job finds in the repository, not on their count.
-    let needs_barrier = members.iter().any(|view| view.spec.bin_entry.is_none());
-    let written: Vec<_> = written
-        .iter()
-        .filter(|view| view.spec.bin_entry.is_none())
-        .collect();
+    let needs_barrier = members.iter().any(|member| member.snapshot().is_some());
+    let written: Vec<_> = written.iter().filter_map(Member::snapshot).collect();
     let caught_up = || written.iter().any(|view| ctx.cache.has_caught_up_with(view));
     if needs_barrier && (written.is_empty() || !wait_until(BARRIER_SECONDS, caught_up).await) {
         tracing::info!(queue = %key, "cannot prove that the cache is current; listing all Snapshots");
         return read_snapshots(ctx, key, members, uncached).await;
     }
-    let starts: HashSet<_> = members.iter().filter_map(|view| source_and_start(view)).collect();
+    let starts: HashSet<_> = members.iter().filter_map(source_and_start).collect();
     for second in starts.iter().map(|(_, second)| *second).collect::<BTreeSet<_>>() {
         for view in ctx.cache.snapshots_with([Term::StartSecond(second)]) {
             let id = confusable_id(&starts, &view).filter(|_| ctx.cache.could_belong_to(&view, key));
@@ -108,12 +125,13 @@ pub async fn synchronize_snapshots(
 }
 
 /// Waits until the cache shows one of the assignments to bin entries among `written`. Returns false if it does not.
-pub async fn synchronize_entries(ctx: &Context, written: &[Arc<SnapshotView>]) -> bool {
-    let entries: Vec<_> = written
-        .iter()
-        .filter(|view| view.spec.bin_entry.is_some())
-        .collect();
-    let caught_up = || entries.iter().any(|view| ctx.cache.has_caught_up_with(view));
+pub async fn synchronize_entries(ctx: &Context, written: &[Member]) -> bool {
+    let entries: Vec<_> = written.iter().filter_map(Member::entry).collect();
+    let caught_up = || {
+        entries
+            .iter()
+            .any(|entry| ctx.cache.has_caught_up_with_entry(entry))
+    };
     entries.is_empty() || wait_until(BARRIER_SECONDS, caught_up).await
 }
 
@@ -128,7 +146,10 @@ fn protected_id(view: &SnapshotView) -> Option<&str> {
 /// Does not check which repository the Snapshot uses; callers must skip Snapshots of other repositories.
 fn confusable_id(starts: &HashSet<(Source, i64)>, view: &SnapshotView) -> Option<String> {
     let id = protected_id(view)?;
-    starts.contains(&source_and_start(view)?).then(|| id.to_owned())
+    let start = view.status.as_ref()?.timing.as_ref()?.start_time?;
+    starts
+        .contains(&(view.source()?, start.as_second()))
+        .then(|| id.to_owned())
 }
 
 /// Lists all Snapshots to find those that share data with the batch, those that the Job could confuse with a snapshot
@@ -136,14 +157,14 @@ fn confusable_id(starts: &HashSet<(Source, i64)>, view: &SnapshotView) -> Option
 pub async fn read_snapshots(
     ctx: &Context,
     key: &QueueKey,
-    members: &[&Arc<SnapshotView>],
+    members: &[Member],
     uncached: &mut Uncached,
 ) -> Result<(), Error> {
     let ids: HashSet<String> = members
         .iter()
-        .filter_map(|view| Some(view.snapshot_id()?.to_owned()))
+        .filter_map(|member| Some(member.snapshot_id()?.to_owned()))
         .collect();
-    let starts: HashSet<_> = members.iter().filter_map(|view| source_and_start(view)).collect();
+    let starts: HashSet<_> = members.iter().filter_map(source_and_start).collect();
     let mut sharing = Vec::new();
     let mut terminating = Vec::new();
     for_each(ctx, |item: Decoded<SnapshotView>| {
@@ -175,9 +196,8 @@ fn could_belong_to(ctx: &Context, key: &QueueKey, item: &Decoded<SnapshotView>) 
     }
 }
 
-fn source_and_start(view: &SnapshotView) -> Option<(Source, i64)> {
-    let start = view.status.as_ref()?.timing.as_ref()?.start_time?;
-    Some((view.source()?, start.as_second()))
+fn source_and_start(member: &Member) -> Option<(Source, i64)> {
+    Some((member.source()?, member.start_time()?.as_second()))
 }
 
 /// Whether the cache has every terminating Snapshot of this repository that the API server has.

@@ -4,22 +4,23 @@
 //! If an entry cannot be saved, the finalizer stays until the gap is recorded in the repository's Lease, which pauses
 //! adoption. Uninstalling the operator is never blocked.
 
-use super::snapshot_status::StatusUpdate;
+use super::member::Member;
+use super::member_status::StatusUpdate;
 use super::{RETRY_DELAY, Reconciler};
 use crate::cache::CachedNamespace;
 use crate::cache::keys::QueueKey;
-use crate::cache::views::SnapshotView;
 use crate::context::Error;
 use crate::repository_state::journal::{self, Entry, NewEntry, WRITE_FAILED, WriteReport};
 use crate::repository_state::lease::DeletionLease;
 use crate::repository_state::scan;
 use holdfast_api::conditions;
 use holdfast_api::shared::DeletionPolicy;
-use holdfast_core::deletion::{Decision, NoDataReason, OrphanReason, Plan, Policy, RetainReason, Verdict};
+use holdfast_core::deletion::{
+    Decision, DeletionPlan, NoDataReason, OrphanReason, Policy, RetainReason, Verdict,
+};
 use holdfast_core::reasons::Reason;
 use jiff::SignedDuration;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 /// How long after a Snapshot's deletion transient errors are retried before a gap is recorded instead.
 const RETRY_PERIOD: SignedDuration = SignedDuration::from_mins(5);
@@ -29,7 +30,7 @@ const BLOCKED: &str = "Cannot remove the finalizer: the deletion policy and pin 
 
 impl Reconciler<'_> {
     /// Runs before finalizers are removed, so that a crash costs an extra scan instead of hiding retained data.
-    pub(super) async fn request_scans(&mut self, plan: &Plan) -> Result<(), Error> {
+    pub(crate) async fn request_scans(&mut self, plan: &DeletionPlan) -> Result<(), Error> {
         let keys: BTreeSet<_> = plan
             .decisions
             .iter()
@@ -55,7 +56,7 @@ impl Reconciler<'_> {
     }
 
     /// Writes the journal entries. Returns the UIDs of the Snapshots that must keep their finalizer for now.
-    pub(super) async fn record_retained(&mut self, plan: &Plan) -> Result<BTreeSet<String>, Error> {
+    pub(crate) async fn record_retained(&mut self, plan: &DeletionPlan) -> Result<BTreeSet<String>, Error> {
         let entries = plan.decisions.iter().filter_map(|d| self.entry(d)).collect();
         let report = journal::record(self.ctx, entries).await?;
         self.track_config_maps(&report).await?;
@@ -64,35 +65,42 @@ impl Reconciler<'_> {
         }
         self.requeue_after(RETRY_DELAY);
         let blocked = self.record_gaps(plan, &report).await?;
-        let block = |view| StatusUpdate::new(view, self.now).blocked(Reason::ApiRequestRejected, BLOCKED);
+        let block = |member| StatusUpdate::new(member, self.now).blocked(Reason::ApiRequestRejected, BLOCKED);
         let updates = blocked.iter().map(block).collect();
         self.write_statuses(updates).await?;
-        Ok(blocked.iter().map(|view| view.uid().to_owned()).collect())
+        Ok(blocked.iter().map(|member| member.uid().to_owned()).collect())
     }
 
     fn entry(&self, decision: &Decision) -> Option<NewEntry> {
-        let view = self.observed.views.get(&decision.uid)?;
-        if !needs_entry(decision.verdict) || view.is_discovered() {
+        let member = self.observed.members.get(&decision.uid)?;
+        if !needs_entry(decision.verdict) {
             return None;
         }
-        let policy = view.policy().and_then(|key| self.ctx.cache.policy(&key));
+        let (deletion_policy, pinned) = match member {
+            Member::Snapshot(view) if view.is_discovered() => return None,
+            Member::Snapshot(view) => (view.effective_policy(), view.spec.pin),
+            Member::Entry { entry, .. } => (Policy::Delete, entry.spec.snapshot.pin),
+        };
+        let start = member.source().zip(member.start_time());
+        let policy = member.policy().and_then(|key| self.ctx.cache.policy(&key));
         // A policy created after the deletion merely has the same name.
-        let policy = policy.filter(|p| p.metadata.creation_timestamp <= view.metadata.deletion_timestamp);
+        let policy =
+            policy.filter(|p| p.metadata.creation_timestamp.as_ref().map(|t| t.0) <= member.deleted_at());
         let repository = decision.repository.as_ref().and_then(|key| self.repository(key));
-        let unique_id = view
+        let unique_id = member
             .recorded_unique_id()
             .or_else(|| repository.as_ref()?.unique_id());
         Some(NewEntry {
             unique_id: unique_id.unwrap_or_default().to_owned(),
-            snapshot_id: view.snapshot_id()?.to_owned(),
+            snapshot_id: member.snapshot_id()?.to_owned(),
             entry: Entry {
-                policy: recorded_policy(self.observed.member(&decision.uid)?.policy, decision.verdict),
-                pinned: view.spec.pin,
+                policy: recorded_policy(deletion_policy, decision.verdict),
+                pinned,
                 policy_uid: policy.and_then(|policy| policy.metadata.uid.clone()),
                 cascade: decision.verdict == Verdict::Retain(RetainReason::ScheduleDelete),
-                snapshot_uid: view.uid().to_owned(),
+                snapshot_uid: member.uid().to_owned(),
                 at: Some(self.ctx.clock.now()),
-                fingerprint: journal::fingerprint_of(view),
+                fingerprint: start.map(|(source, start)| journal::fingerprint(&source, start)),
                 missing_since: None,
             },
         })
@@ -113,43 +121,39 @@ impl Reconciler<'_> {
     }
 
     /// Records a gap for the entries that will not be retried. Returns the Snapshots that have neither entry nor gap.
-    async fn record_gaps(
-        &mut self,
-        plan: &Plan,
-        report: &WriteReport,
-    ) -> Result<Vec<Arc<SnapshotView>>, Error> {
+    async fn record_gaps(&mut self, plan: &DeletionPlan, report: &WriteReport) -> Result<Vec<Member>, Error> {
         let namespace_gone = self.ctx.cache.namespace(&self.ctx.settings.namespace) != CachedNamespace::Live;
         let mut blocked = Vec::new();
-        let mut gaps: BTreeMap<String, Vec<(Arc<SnapshotView>, bool)>> = BTreeMap::new();
+        let mut gaps: BTreeMap<String, Vec<(Member, bool)>> = BTreeMap::new();
         for uid in report.rejected.union(&report.failed) {
-            let (Some(view), Some(decision)) = (self.observed.views.get(uid), plan.decision(uid)) else {
+            let (Some(member), Some(decision)) = (self.observed.members.get(uid), plan.decision(uid)) else {
                 continue;
             };
             let uninstalling =
                 namespace_gone || decision.verdict == Verdict::Orphan(OrphanReason::ApiGoingAway);
-            let deleted = view.metadata.deletion_timestamp.as_ref();
-            let timed_out = deleted.is_some_and(|t| self.now.duration_since(t.0) >= RETRY_PERIOD);
+            let deleted = member.deleted_at();
+            let timed_out = deleted.is_some_and(|at| self.now.duration_since(at) >= RETRY_PERIOD);
             if !(report.rejected.contains(uid) || timed_out || uninstalling) {
-                blocked.push(Arc::clone(view));
+                blocked.push(member.clone());
                 continue;
             }
             let unique_id = match self.key {
                 QueueKey::Physical(id) => id.as_str(),
                 QueueKey::Unconnected(_) | QueueKey::Unresolved => {
-                    view.recorded_unique_id().unwrap_or_default()
+                    member.recorded_unique_id().unwrap_or_default()
                 }
             };
-            let views = gaps.entry(unique_id.to_owned()).or_default();
-            views.push((Arc::clone(view), uninstalling));
+            let members = gaps.entry(unique_id.to_owned()).or_default();
+            members.push((member.clone(), uninstalling));
         }
-        for (unique_id, mut views) in gaps {
+        for (unique_id, mut members) in gaps {
             match self.record_gap(&unique_id).await {
-                Ok(()) => self.report_gap(&views).await?,
+                Ok(()) => self.report_gap(&members).await?,
                 Err(Error::NotLeader) => return Err(Error::NotLeader),
                 Err(error) => {
                     tracing::warn!(unique_id, %error, "cannot note in the Lease that retained snapshots were not recorded");
-                    views.retain(|(_, uninstalling)| !uninstalling);
-                    blocked.extend(views.into_iter().map(|(view, _)| view));
+                    members.retain(|(_, uninstalling)| !uninstalling);
+                    blocked.extend(members.into_iter().map(|(member, _)| member));
                 }
             }
         }
@@ -167,7 +171,7 @@ impl Reconciler<'_> {
     }
 
     /// Reports the gap on the repository objects or, if there are none, on the Snapshots. Best effort.
-    async fn report_gap(&mut self, views: &[(Arc<SnapshotView>, bool)]) -> Result<(), Error> {
+    async fn report_gap(&mut self, members: &[(Member, bool)]) -> Result<(), Error> {
         let kind = conditions::JOURNAL_INCOMPLETE;
         let action = "RecordRetainedSnapshot";
         let now = self.now;
@@ -184,11 +188,11 @@ impl Reconciler<'_> {
             }
         }
         if self.observed.repositories.is_empty() {
-            for (view, _) in views {
-                tracing::warn!(snapshot = %view.key(), "{WRITE_FAILED}");
+            for (member, _) in members {
+                tracing::warn!(snapshot = %member.key(), "{WRITE_FAILED}");
                 self.ctx
                     .events
-                    .warn(view, Reason::JournalIncomplete, WRITE_FAILED, action)
+                    .warn(member, Reason::JournalIncomplete, WRITE_FAILED, action)
                     .await;
             }
         }

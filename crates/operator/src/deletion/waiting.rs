@@ -4,17 +4,17 @@
 //! To limit API traffic during a mass deletion, a wait that normally ends within seconds is reported only if few
 //! Snapshots are affected or it lasts unusually long.
 
-use super::snapshot_status::{StatusUpdate, Written, assigned_job};
+use super::member_status::{StatusUpdate, Written};
+use super::queue::missing_job;
 use super::{CACHE_DELAY, RETRY_DELAY, Reconciler};
-use crate::cache::facts::ANNOTATION_KEYS;
 use crate::cache::keys::RepositoryKey;
-use crate::cache::queue::missing_job;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
-use crate::jobs;
+use crate::jobs::{self, NoResult};
+use crate::repository_state::acknowledgement::ANNOTATION_KEYS;
 use holdfast_api::conditions::{self, DELETION_BLOCKED};
 use holdfast_api::names;
-use holdfast_core::deletion::{Decision, HeldChange, Plan, Verdict, Wait, messages};
+use holdfast_core::deletion::{Decision, DeletionPlan, HeldChange, Verdict, Wait, messages};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::events::Published;
 use holdfast_runtime::tasks::run_all;
@@ -39,17 +39,22 @@ const HELD_ACTION: &str = "AcknowledgeMassDeletion";
 
 impl Reconciler<'_> {
     /// Explains a decision to the user.
-    pub(super) fn explain(&self, plan: &Plan, decision: &Decision) -> String {
+    pub(crate) fn explain(&self, plan: &DeletionPlan, decision: &Decision) -> String {
         let key = decision.repository.as_ref();
         let repository = plan.repositories.iter().find(|r| Some(&r.key) == key);
-        let member = self.observed.member(&decision.uid);
-        member.map_or_else(String::new, |m| {
-            messages::describe(ANNOTATION_KEYS, m, decision, repository)
-        })
+        let member = self.observed.snapshot_facts(&decision.uid);
+        member.map_or_else(
+            || messages::describe_entry(ANNOTATION_KEYS, decision),
+            |m| messages::describe(ANNOTATION_KEYS, m, decision, repository),
+        )
     }
 
     /// Returns the status changes of the Snapshots that are neither removed, submitted nor already `updated`.
-    pub(super) fn status_updates(&self, plan: &Plan, updated: &BTreeSet<String>) -> Vec<StatusUpdate> {
+    pub(crate) fn status_updates(
+        &self,
+        plan: &DeletionPlan,
+        updated: &BTreeSet<String>,
+    ) -> Vec<StatusUpdate> {
         let waits = plan.decisions.iter().filter_map(Decision::waits_for);
         let report_short = waits.filter(|wait| is_short(*wait)).count() <= FEW || self.job_is_slow();
         let skipped: BTreeSet<_> = plan
@@ -66,35 +71,44 @@ impl Reconciler<'_> {
             .collect()
     }
 
-    fn status_update(&self, plan: &Plan, decision: &Decision, report_short: bool) -> Option<StatusUpdate> {
-        let view = self.observed.views.get(&decision.uid)?;
+    fn status_update(
+        &self,
+        plan: &DeletionPlan,
+        decision: &Decision,
+        report_short: bool,
+    ) -> Option<StatusUpdate> {
+        let member = self.observed.members.get(&decision.uid)?;
         let message = || self.explain(plan, decision);
-        let mut update = StatusUpdate::new(view, self.now);
+        let mut update = StatusUpdate::new(member, self.now);
         // The assigned Job was cancelled or never created.
-        if assigned_job(view).is_some() && !self.observed.is_in_batch(&decision.uid) {
+        if member.assigned_job().is_some() && !self.observed.is_in_batch(&decision.uid) {
             update = update.unassigned();
         }
         // The repository reports why expired entries wait.
-        if view.spec.bin_entry.is_some() {
+        let Some(view) = member.snapshot() else {
             return Some(update);
-        }
+        };
         if decision.held_change == HeldChange::Set {
             return Some(update.held(decision.verdict.reason(), &message(), decision.repository.clone()));
         }
         Some(match decision.waits_for() {
-            Some(wait) if should_report(wait, view, report_short) || self.has_new_cause(wait, view) => {
+            Some(wait)
+                if should_report(wait, view, report_short) || self.startup_obstacle(wait).is_some() =>
+            {
                 update.blocked(wait.reason(), &self.wait_message(wait, message()))
             }
             Some(_) => update,
             // The skip annotation was added after the Job may have started.
-            None if decision.verdict == Verdict::InFlight && self.observed.member(&decision.uid)?.skip => {
+            None if decision.verdict == Verdict::InFlight
+                && self.observed.snapshot_facts(&decision.uid)?.skip =>
+            {
                 update.condition(DELETION_BLOCKED, false, decision.reason(), &message())
             }
             None => update.unblocked(decision.reason(), &message()),
         })
     }
 
-    pub(super) fn job_is_slow(&self) -> bool {
+    pub(crate) fn job_is_slow(&self) -> bool {
         let created = self
             .observed
             .jobs
@@ -104,20 +118,21 @@ impl Reconciler<'_> {
     }
 
     /// Why a slow delete Job has not started.
-    fn startup_obstacle(&self, wait: Wait) -> Option<&str> {
-        let cause = self.observed.jobs.first()?.pending_reason.as_str();
-        (wait == Wait::JobNotStarted && self.job_is_slow() && !cause.is_empty()).then_some(cause)
-    }
-
-    /// Compares only the summary before the colon, because the details name a different pod on every attempt.
-    fn has_new_cause(&self, wait: Wait, view: &SnapshotView) -> bool {
-        let summary = self
-            .startup_obstacle(wait)
-            .and_then(|cause| cause.split_once(':'));
-        let mut reported = view.status.iter().flat_map(|status| &status.conditions);
-        summary.is_some_and(|(summary, _)| {
-            !reported.any(|c| c.type_ == DELETION_BLOCKED && c.message.contains(summary))
-        })
+    fn startup_obstacle(&self, wait: Wait) -> Option<String> {
+        let batch = self
+            .observed
+            .jobs
+            .first()
+            .filter(|_| wait == Wait::JobNotStarted && self.job_is_slow())?;
+        let cause = batch.not_started.as_ref()?;
+        // A rejection names a different pod on every attempt, which would rewrite every Snapshot of a large batch.
+        if matches!(cause, NoResult::PodRejected(_)) && batch.members.len() > FEW {
+            return Some(format!(
+                "the API server rejected the pod; see the events of Job {}",
+                batch.job.key()
+            ));
+        }
+        Some(cause.to_string())
     }
 
     fn wait_message(&self, wait: Wait, message: String) -> String {
@@ -133,7 +148,7 @@ impl Reconciler<'_> {
     }
 
     /// Writes the updates and requeues if any fails. Returns whether one was rejected.
-    pub(super) async fn write_statuses(&mut self, updates: Vec<StatusUpdate>) -> Result<bool, Error> {
+    pub(crate) async fn write_statuses(&mut self, updates: Vec<StatusUpdate>) -> Result<bool, Error> {
         let ctx = self.ctx;
         let mut rejected = false;
         let mut without_event: BTreeMap<RepositoryKey, usize> = BTreeMap::new();
@@ -161,18 +176,18 @@ impl Reconciler<'_> {
 
     /// Stops the running backup Jobs of terminating Snapshots and records the results of finished ones. Returns the UIDs
     /// of the Snapshots whose status may have been written.
-    pub(super) async fn finish_backups(&self, plan: &Plan) -> Result<BTreeSet<String>, Error> {
+    pub(crate) async fn finish_backups(&self, plan: &DeletionPlan) -> Result<BTreeSet<String>, Error> {
         let ctx = self.ctx;
         let mut updated = BTreeSet::new();
         for decision in &plan.decisions {
             let (Some(view), Some(wait @ (Wait::BackupJobRunning | Wait::BackupResultPending))) =
-                (self.observed.views.get(&decision.uid), decision.waits_for())
+                (self.observed.snapshot(&decision.uid), decision.waits_for())
             else {
                 continue;
             };
             let mut backups = ctx.cache.jobs_of_snapshot(view);
             let uncached =
-                missing_job(&ctx.cache, view).and_then(|key| self.cache_misses.present_jobs.get(&key));
+                missing_job(&ctx.cache, view).and_then(|key| self.inputs.misses.present_jobs.get(&key));
             backups.extend(uncached.cloned());
             backups.retain(|job| job.label(names::OP_LABEL) == Some(names::OP_BACKUP));
             for mut job in backups {
@@ -213,9 +228,13 @@ async fn write(ctx: &Context, update: StatusUpdate) -> Result<(Written, Option<R
     let (Written::Yes, Some((note, repository))) = (written, update.hold_event) else {
         return Ok((written, None));
     };
-    let event = ctx
-        .events
-        .publish(&update.view, EventType::Warning, HELD_REASON, &note, HELD_ACTION);
+    let event = ctx.events.publish(
+        &update.member,
+        EventType::Warning,
+        HELD_REASON,
+        &note,
+        HELD_ACTION,
+    );
     let dropped = event.await == Published::NamespaceTerminating;
     Ok((written, repository.filter(|_| dropped)))
 }

@@ -6,12 +6,11 @@
 
 use super::lease::DeletionLease;
 use super::lock::{self, Operation};
-use crate::cache::facts;
 use crate::cache::keys::{ObjectKey, QueueKey};
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use holdfast_api::{conditions, names};
-use holdfast_core::deletion::exclusive::{self, Turn, Writers};
+use holdfast_core::purge::exclusive::{self, Turn, Writers};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::write::WriteError;
 use jiff::Timestamp;
@@ -82,7 +81,7 @@ impl<'a> Backups<'a> {
             let has_run = status.ready > 0 || status.failed > 0 || status.succeeded > 0;
             if has_run
                 || job.spec.suspend == Some(true)
-                || facts::started(&job, &lock::pods(&self.ctx.client, &job).await?)
+                || lock::may_have_started(&job, &lock::pods(&self.ctx.client, &job).await?)
             {
                 running += 1;
             } else {

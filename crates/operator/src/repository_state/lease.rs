@@ -9,7 +9,7 @@ use crate::cache::keys::{ObjectKey, name_repository, parse_repository};
 use crate::context::{Context, Error};
 use holdfast_api::names;
 use holdfast_core::deletion::QueueLatch;
-use holdfast_core::deletion::names::queue_lease_name;
+use holdfast_core::purge::names::queue_lease_name;
 use holdfast_runtime::leader::Role;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;

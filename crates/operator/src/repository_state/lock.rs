@@ -11,7 +11,7 @@ use crate::context::{Context, Error};
 use holdfast_api::decode::Undecodable;
 use holdfast_api::names;
 use holdfast_api::repository::Engine;
-use holdfast_core::deletion::names::repository_label;
+use holdfast_core::purge::names::repository_label;
 pub use holdfast_core::repository_state::lock::Operation;
 use holdfast_core::repository_state::lock::{Rule, needs_lock, rule};
 use holdfast_runtime::read;
@@ -287,6 +287,35 @@ async fn list_pods(api: &Api<Pod>, selector: &str) -> Result<Vec<Pod>, kube::Err
         .into_iter()
         .map(|pod| pod.0.unwrap_or_else(unknown))
         .collect())
+}
+
+/// Whether any container of the Job may have started. A pod that the Job counted but that no longer exists
+/// may have run.
+#[must_use]
+pub fn may_have_started(job: &JobView, pods: &[Pod]) -> bool {
+    let counted = job
+        .status
+        .as_ref()
+        .is_some_and(|s| s.active > 0 || s.failed > 0 || s.succeeded > 0 || s.terminating > 0);
+    if pods.is_empty() {
+        return counted || job.is_terminal();
+    }
+    job.is_terminal() || pods.iter().any(pod_started)
+}
+
+fn pod_started(pod: &Pod) -> bool {
+    let Some(status) = &pod.status else {
+        return false;
+    };
+    if !matches!(status.phase.as_deref(), None | Some("Pending")) {
+        return true;
+    }
+    status.container_statuses.iter().flatten().any(|c| {
+        let state = c.state.as_ref();
+        c.restart_count > 0
+            || c.started == Some(true)
+            || state.is_some_and(|s| s.running.is_some() || s.terminated.is_some())
+    })
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ pub mod acknowledgement;
 pub mod adoption;
 pub mod backups;
 pub mod batch_log;
+pub mod binned;
 pub mod journal;
 pub mod lease;
 pub mod lock;

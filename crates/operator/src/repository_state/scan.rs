@@ -73,8 +73,7 @@ pub async fn request(ctx: &Context, repository: &RepositoryView, now: Timestamp)
 /// Records a scan request in the status.
 pub fn schedule(ctx: &Context, status: &mut RepositoryStatus, now: Timestamp) {
     let due = &mut status.catalog.get_or_insert_default().scan_due;
-    let min_delay = SignedDuration::from_secs(ctx.settings.scan_delay_seconds.into());
-    *due = debounce(due.as_ref(), min_delay, now).or(due.take());
+    *due = debounce(due.as_ref(), min_delay(ctx), now).or(due.take());
 }
 
 /// Like [`schedule`] for a scan that no user waits for, so that consecutive delete Jobs share one scan.
@@ -99,11 +98,28 @@ pub fn is_scheduled(status: &RepositoryStatus, now: Timestamp) -> bool {
     due.is_some_and(|due| due.at > now)
 }
 
+/// Whether a scan is due no later than one that [`schedule`] would record at `now`.
+#[must_use]
+pub fn is_imminent(ctx: &Context, catalog: &CatalogStatus, now: Timestamp) -> bool {
+    catalog
+        .scan_due
+        .as_ref()
+        .is_some_and(|due| due.at <= now + delay(min_delay(ctx)))
+}
+
+fn min_delay(ctx: &Context) -> SignedDuration {
+    SignedDuration::from_secs(ctx.settings.scan_delay_seconds.into())
+}
+
+/// Longer than the minimum, so that most requests need no status update.
+fn delay(min_delay: SignedDuration) -> SignedDuration {
+    min_delay * 3 / 2
+}
+
 /// Returns the new due time for a request at `now`, or `None` if `recorded` can stay.
 #[must_use]
 fn debounce(recorded: Option<&ScanDue>, min_delay: SignedDuration, now: Timestamp) -> Option<ScanDue> {
-    // Longer than the minimum, so that most requests need no status update.
-    let delay = min_delay * 3 / 2;
+    let delay = delay(min_delay);
     // A past due time may belong to a running scan, which does not cover this request. A distant one is
     // brought forward.
     let Some(due) = recorded.filter(|d| d.at > now && d.at <= now + delay) else {

@@ -1,16 +1,19 @@
 //! Reports Snapshots, confirmed deletions and repository listings to quota accounting
 //! (`docs/design/quota.md#holdfast-snapshots`). Does nothing if quota is disabled.
 
-use crate::cache::keys::ObjectKey;
+use super::binned::entries_named;
+use crate::cache::Cache;
+use crate::cache::keys::{self, ObjectKey};
+use crate::cache::recycle_bin::SourceKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
-use crate::cache::{Cache, recycle_bin};
 use crate::context::{Context, Error};
 use holdfast_api::bin::Cause;
 use holdfast_api::shared::Origin;
-use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::snapshot::{SnapshotPhase, Stats, Timing};
 use holdfast_api::{DeletedSnapshot, conditions};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::work::Source;
 use holdfast_quota::snapshot_quota::SnapshotQuota;
 use holdfast_quota_core::snapshots::{Listed, Listing, SnapshotFact, Stage, Stored, entry, location};
 use jiff::Timestamp;
@@ -32,7 +35,7 @@ pub fn connect(ctx: &Context, quota: Arc<dyn SnapshotQuota>) {
             let entries = match only {
                 None => cache.bin_entries_in(namespace),
                 Some(names) => {
-                    let named = |name: &String| recycle_bin::entries_named(&cache, namespace, name);
+                    let named = |name: &String| entries_named(&cache, namespace, name);
                     names.iter().flat_map(named).collect()
                 }
             };
@@ -72,16 +75,33 @@ pub fn fact(cache: &Cache, view: &SnapshotView) -> SnapshotFact {
 
 /// Describes a bin entry under the name of its Snapshot, so that a change to either makes quota accounting read both.
 fn binned(cache: &Cache, entry: &DeletedSnapshot) -> SnapshotFact {
-    let mut fact = fact(cache, &recycle_bin::as_snapshot(entry));
-    fact.name.clone_from(&entry.spec.snapshot.name);
-    if let Stage::Owns(stored) = fact.stage {
-        fact.stage = if entry.spec.cause == Cause::Routine {
-            Stage::Pruned(stored)
-        } else {
-            Stage::Discovered(stored)
-        };
+    let snapshot = &entry.spec.snapshot;
+    let repository =
+        keys::resolve(&snapshot.repository, &snapshot.namespace).and_then(|key| cache.repository(&key));
+    let stored = describe(
+        repository.as_deref(),
+        (!snapshot.unverified).then_some(snapshot.unique_id.as_str()),
+        &snapshot.id,
+        Some(SourceKey::of(entry).source),
+        Some(&snapshot.timing),
+        snapshot.stats.as_ref(),
+    );
+    SnapshotFact {
+        uid: entry.uid().unwrap_or_default(),
+        name: snapshot.name.clone(),
+        version: entry.resource_version().unwrap_or_default(),
+        created_at: None,
+        policy: snapshot
+            .policy
+            .as_ref()
+            .unwrap_or(&snapshot.identity.username)
+            .clone(),
+        stage: match stored {
+            Some(stored) if entry.spec.cause == Cause::Routine => Stage::Pruned(stored),
+            Some(stored) => Stage::Discovered(stored),
+            None => Stage::NoData,
+        },
     }
-    fact
 }
 
 /// The data that a Snapshot records, unless it has vanished.
@@ -89,29 +109,40 @@ fn binned(cache: &Cache, entry: &DeletedSnapshot) -> SnapshotFact {
 pub fn stored(cache: &Cache, view: &SnapshotView) -> Option<Stored> {
     let id = view.snapshot_id().filter(|_| !view.is_vanished())?;
     let repository = view.recorded_repository().and_then(|key| cache.repository(&key));
-    if repository.as_deref().is_some_and(shows_the_past) {
+    let status = view.status.as_ref()?;
+    describe(
+        repository.as_deref(),
+        view.recorded_unique_id(),
+        id,
+        view.source(),
+        status.timing.as_ref(),
+        status.stats.as_ref(),
+    )
+}
+
+fn describe(
+    repository: Option<&RepositoryView>,
+    unique_id: Option<&str>,
+    id: &str,
+    source: Option<Source>,
+    timing: Option<&Timing>,
+    stats: Option<&Stats>,
+) -> Option<Stored> {
+    if repository.is_some_and(shows_the_past) {
         return None;
     }
     // Snapshots taken by Kopiur record no unique ID.
-    let unique_id = view
-        .recorded_unique_id()
-        .or(repository.as_deref().and_then(RepositoryView::unique_id))?;
-    let status = view.status.as_ref()?;
-    let stats = status.stats.as_ref();
+    let unique_id = unique_id.or(repository.and_then(RepositoryView::unique_id))?;
     Some(Stored {
         at: location(unique_id, id),
         snapshot: entry(
-            &view.source().map(|source| source.to_string()).unwrap_or_default(),
-            status
-                .timing
-                .as_ref()
-                .and_then(|timing| timing.start_time.or(timing.end_time)),
+            &source.map(|source| source.to_string()).unwrap_or_default(),
+            timing.and_then(|timing| timing.start_time.or(timing.end_time)),
             stats.map(|stats| stats.size_bytes),
             stats.and_then(|stats| stats.bytes_new),
         ),
         first_of_source: stats.is_some_and(|stats| stats.first_of_source),
         storage: repository
-            .as_deref()
             .filter(|r| r.unique_id() == Some(unique_id))
             .and_then(storage),
     })
@@ -144,10 +175,10 @@ fn shows_the_past(repository: &RepositoryView) -> bool {
     repository.storage().point_in_time().is_some()
 }
 
-/// Reports that a delete Job confirmed the deletion of a Snapshot's data from the repository `unique_id`.
-pub fn deleted(ctx: &Context, unique_id: &str, view: &SnapshotView) {
-    if let (Some(quota), Some(id)) = (ctx.quota.get(), view.snapshot_id()) {
-        quota.deleted(&view.key().namespace, location(unique_id, id));
+/// Reports that a delete Job confirmed the deletion of a namespace's snapshot from the repository `unique_id`.
+pub fn deleted(ctx: &Context, unique_id: &str, namespace: &str, snapshot_id: &str) {
+    if let Some(quota) = ctx.quota.get() {
+        quota.deleted(namespace, location(unique_id, snapshot_id));
     }
 }
 

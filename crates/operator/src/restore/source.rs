@@ -2,11 +2,11 @@
 //! snapshot belongs to the Restore's namespace or to one that allows the restore.
 
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
-use crate::cache::recycle_bin;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{Cache, ResolvedTo};
 use crate::context::{Context, Error};
 use crate::identity;
+use crate::repository_state::binned;
 use crate::targets::{self, Target};
 use holdfast_api::approval::Approval;
 use holdfast_api::restore::{FromIdentity, FromPolicy, Resolution, ResolvedRestore};
@@ -240,15 +240,14 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
     };
     let view = repository.as_ref().and_then(|key| ctx.cache.repository(key));
     let binned = view.as_ref().map_or_else(Vec::new, |view| {
-        recycle_bin::ids_of(&ctx.cache, view, namespace, source.clone())
+        binned::ids_of(&ctx.cache, view, namespace, source.clone())
     });
     // The cache shows an undelete at once, so the wait needs no Jobs. A browse session also serves the bin.
     let waits = !binned.is_empty()
         && super::session::token_hash(restore).is_none()
         && !allows_empty(restore)
-        && view.is_some_and(|view| {
-            !recycle_bin::has_other_snapshot(&ctx.cache, &view, namespace, &source, &binned)
-        });
+        && view
+            .is_some_and(|view| !binned::has_other_snapshot(&ctx.cache, &view, namespace, &source, &binned));
     if waits {
         return Source::Pending(RestoreReason::OnlyBinned, only_binned_message(restore));
     }

@@ -4,7 +4,6 @@
 
 use super::shrink;
 use crate::cache::Cache;
-use crate::cache::facts::deletes_data;
 use crate::cache::keys::ObjectKey;
 use crate::cache::retention::{
     completed, counts, ended_at, group, is_adopting, is_policy_managed, is_recent_safety_backup, keep,
@@ -380,7 +379,7 @@ fn inherited_prunes(
     let inherited: Vec<&Arc<SnapshotView>> = facts
         .snapshots
         .iter()
-        .filter(|s| is_pruned_by_kopiur(s) && deletes_data(s))
+        .filter(|s| is_pruned_by_kopiur(s) && s.deletes_data())
         .collect();
     if inherited.is_empty() {
         return Vec::new();

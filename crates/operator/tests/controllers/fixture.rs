@@ -33,6 +33,11 @@ pub fn record(config_map: &Value) -> Value {
     serde_json::from_str(config_map["data"]["value"].as_str().unwrap()).unwrap()
 }
 
+pub fn job_spec(job: &Value) -> Value {
+    let text = &job["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/job-spec"];
+    serde_json::from_str(text.as_str().unwrap()).unwrap()
+}
+
 pub struct Fixture {
     pub server: Server,
     pub ctx: Context,

@@ -49,7 +49,7 @@ fn near_future_value_is_clamped_once() {
         AcknowledgementChange::Keep,
         "later reconciles use the record"
     );
-    queue.members = members(10, 4_000);
+    queue.snapshots = members(10, 4_000);
     assert_eq!(
         held(&wave(&queue, &Settings::default(), t(5_000))),
         10,
@@ -174,7 +174,7 @@ fn rendered_timestamp_round_trips() {
 #[test]
 fn acknowledgement_does_not_cover_other_repository_object() {
     let mut elsewhere = member("a", 100);
-    elsewhere.pin = Some(other());
+    elsewhere.recorded_repository = Some(other());
     let mut queue = queue_with_threshold(2, vec![elsewhere, member("b", 200)]);
     queue.repositories.push(repository(other()));
     acknowledge(&mut queue.repositories[0], 150);
@@ -207,7 +207,7 @@ fn far_future_value_is_clamped_unless_rejected_before() {
     }
     // A rejected value stays rejected after its time has passed.
     queue.repositories[0].rejected_acknowledgement = queue.repositories[0].acknowledgement.clone();
-    queue.members = members(10, 1_000_900);
+    queue.snapshots = members(10, 1_000_900);
     let later = wave(&queue, &Settings::default(), t(1_001_500));
     assert!(later.repositories[0].invalid_acknowledgement.is_some());
     assert_eq!(later.repositories[0].acknowledgement, AcknowledgementChange::Keep);

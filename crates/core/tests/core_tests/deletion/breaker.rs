@@ -16,7 +16,7 @@ fn marked(mut queue: DeletionQueue) -> DeletionQueue {
             LatchChange::Keep => {}
         }
     }
-    for member in &mut queue.members {
+    for member in &mut queue.snapshots {
         if plan.decision(&member.uid).unwrap().held_change == HeldChange::Set {
             member.held = HeldCondition::Held { since: now() };
         }
@@ -98,7 +98,7 @@ fn the_repository_condition_follows_the_hold() {
     );
     // Nine pending deletions remain held if they are latched.
     let mut rescued = marked(queue(members(10, 100)));
-    rescued.members.pop();
+    rescued.snapshots.pop();
     assert_eq!(condition(&rescued), Some((true, Reason::ThresholdExceeded)));
 }
 
@@ -106,7 +106,7 @@ fn the_repository_condition_follows_the_hold() {
 fn unsynced_cache_waits_and_requeues_in_15_seconds() {
     let mut cold = queue(members(3, 100));
     cold.cache = CacheSync::Cold;
-    cold.members.push(prune("p", 100));
+    cold.snapshots.push(prune("p", 100));
     cold.repositories[0].latest_held_deletion_at = Some(t(5));
     let plan = decide(&cold);
     assert!(
@@ -129,7 +129,7 @@ fn unsynced_cache_waits_and_requeues_in_15_seconds() {
 fn other_operator_blocks_all_decisions() {
     let mut foreign = queue(vec![
         member("a", 100),
-        MemberFacts {
+        SnapshotFacts {
             skip: true,
             ..member("s", 100)
         },
@@ -147,9 +147,9 @@ fn other_operator_blocks_all_decisions() {
 
 #[test]
 fn snapshots_retained_on_schedule_delete_do_not_count() {
-    let mut pending: Vec<MemberFacts> = members(50, 100)
+    let mut pending: Vec<SnapshotFacts> = members(50, 100)
         .into_iter()
-        .map(|m| MemberFacts {
+        .map(|m| SnapshotFacts {
             owner: Owner::Gone,
             ..m
         })
@@ -169,11 +169,11 @@ fn in_flight_deletions_count() {
     assert_eq!(decision_for(&plan, "m0002").verdict, HELD);
     assert_eq!(decision_for(&plan, "m0000").verdict, Verdict::InFlight);
     // The running Job may delete them despite these edits.
-    queue.members[0].skip = true;
-    queue.members[1].policy = Policy::Retain;
+    queue.snapshots[0].skip = true;
+    queue.snapshots[1].policy = Policy::Retain;
     assert_eq!(decide(&queue).repositories[0].count, 3);
-    queue.members[0].pruned_by = PrunedBy::Retention;
-    queue.members[0].pruned_at = Some(t(100));
+    queue.snapshots[0].pruned_by = PrunedBy::Retention;
+    queue.snapshots[0].pruned_at = Some(t(100));
     assert_eq!(
         decide(&queue).repositories[0].count,
         2,
@@ -196,7 +196,7 @@ fn first_hold_latches_latest_deletion_time() {
 #[test]
 fn invariant_2_hold_remains_when_count_drops() {
     let mut wave = marked(queue(members(12, 100)));
-    wave.members.drain(..3);
+    wave.snapshots.drain(..3);
     let plan = decide(&wave);
     assert_eq!(plan.repositories[0].count, 9);
     assert_eq!(held(&plan), 9);
@@ -207,7 +207,7 @@ fn invariant_2_hold_remains_when_count_drops() {
 fn invariant_2_condition_or_latest_held_deletion_alone_keeps_hold() {
     let wave = marked(queue(members(12, 100)));
     let mut without_record = wave.clone();
-    without_record.members.truncate(2);
+    without_record.snapshots.truncate(2);
     without_record.repositories[0].latest_held_deletion_at = None;
     assert_eq!(held(&decide(&without_record)), 2);
     assert_eq!(
@@ -217,8 +217,8 @@ fn invariant_2_condition_or_latest_held_deletion_alone_keeps_hold() {
     );
 
     let mut without_condition = wave;
-    without_condition.members.truncate(2);
-    for member in &mut without_condition.members {
+    without_condition.snapshots.truncate(2);
+    for member in &mut without_condition.snapshots {
         member.held = HeldCondition::NotHeld;
     }
     assert_eq!(held(&decide(&without_condition)), 2);
@@ -229,7 +229,7 @@ fn invariant_2_condition_or_latest_held_deletion_alone_keeps_hold() {
             .all(|d| d.held_change == HeldChange::Set)
     );
 
-    without_condition.members[0].held = HeldCondition::Unreadable;
+    without_condition.snapshots[0].held = HeldCondition::Unreadable;
     without_condition.repositories[0].latest_held_deletion_at = None;
     assert_eq!(
         decision_for(&decide(&without_condition), "m0000").verdict,
@@ -276,8 +276,8 @@ fn strictest_nonzero_threshold_applies() {
 #[test]
 fn two_objects_over_one_bucket_share_one_wave() {
     let mut pending = members(5, 100);
-    pending.extend((0..5).map(|n| MemberFacts {
-        pin: Some(other()),
+    pending.extend((0..5).map(|n| SnapshotFacts {
+        recorded_repository: Some(other()),
         repository: Resolution::Resolved(other()),
         namespace: "tenant".into(),
         ..member(&format!("o{n}"), 120)
@@ -330,7 +330,7 @@ fn latch_is_cleared_after_last_latched_deletion() {
     let plan = decide(&wave);
     assert_eq!(submitted(&plan).len(), 12);
     assert_eq!(plan.repositories[0].latest_held_deletion_at, LatchChange::Keep);
-    wave.members.clear();
+    wave.snapshots.clear();
     assert_eq!(
         decide(&wave).repositories[0].latest_held_deletion_at,
         LatchChange::Clear
@@ -340,7 +340,7 @@ fn latch_is_cleared_after_last_latched_deletion() {
 #[test]
 fn latch_is_cleared_when_all_data_is_retained() {
     let mut wave = marked(queue(members(12, 100)));
-    for member in &mut wave.members {
+    for member in &mut wave.snapshots {
         member.policy = Policy::Retain;
     }
     assert_eq!(
@@ -353,8 +353,8 @@ fn latch_is_cleared_when_all_data_is_retained() {
 fn removing_acknowledgement_holds_remaining_deletions() {
     let mut wave = marked(queue(members(12, 100)));
     acknowledge(&mut wave.repositories[0], 100);
-    wave.members.truncate(3);
-    for member in &mut wave.members {
+    wave.snapshots.truncate(3);
+    for member in &mut wave.snapshots {
         member.held = HeldCondition::NotHeld;
     }
     wave.repositories[0].acknowledgement = None;
@@ -369,10 +369,10 @@ fn removing_acknowledgement_holds_remaining_deletions() {
 #[test]
 fn rules_that_keep_data_win_over_a_latch() {
     let mut wave = marked(queue(members(12, 100)));
-    wave.members[0].skip = true;
-    wave.members[1].policy = Policy::Retain;
-    wave.members[2].owner = Owner::Gone;
-    wave.members[3].sharing = Sharing::WithLive("app/x".into());
+    wave.snapshots[0].skip = true;
+    wave.snapshots[1].policy = Policy::Retain;
+    wave.snapshots[2].owner = Owner::Gone;
+    wave.snapshots[3].sharing = Sharing::WithLive("app/x".into());
     let plan = decide(&wave);
     assert_eq!(held(&plan), 8);
     assert!((0..4).all(|n| decision_for(&plan, &format!("m{n:04}")).finalizes()));
@@ -381,27 +381,27 @@ fn rules_that_keep_data_win_over_a_latch() {
 #[test]
 fn prune_annotation_does_not_end_latch() {
     let mut wave = marked(queue(members(12, 100)));
-    wave.members.truncate(1);
-    wave.members[0].pruned_by = PrunedBy::Retention;
-    wave.members[0].pruned_at = Some(t(110));
+    wave.snapshots.truncate(1);
+    wave.snapshots[0].pruned_by = PrunedBy::Retention;
+    wave.snapshots[0].pruned_at = Some(t(110));
     assert_eq!(held(&decide(&wave)), 1, "DeletionHeld is True");
-    wave.members[0].held = HeldCondition::NotHeld;
+    wave.snapshots[0].held = HeldCondition::NotHeld;
     assert_eq!(
         held(&decide(&wave)),
         1,
         "annotated after deletion, within the latch"
     );
-    wave.members[0].pruned_at = Some(t(900));
-    wave.members[0].reannotated = true;
+    wave.snapshots[0].pruned_at = Some(t(900));
+    wave.snapshots[0].reannotated = true;
     assert_eq!(held(&decide(&wave)), 1, "annotated again during an upgrade");
-    wave.members[0].pruned_at = Some(t(100));
+    wave.snapshots[0].pruned_at = Some(t(100));
     assert_eq!(
         held(&decide(&wave)),
         1,
         "annotated again in the second of the deletion"
     );
-    wave.members[0].reannotated = false;
-    wave.members[0].pruned_at = Some(t(100));
+    wave.snapshots[0].reannotated = false;
+    wave.snapshots[0].pruned_at = Some(t(100));
     assert_eq!(
         submitted(&decide(&wave)),
         ["m0000"],
@@ -412,8 +412,10 @@ fn prune_annotation_does_not_end_latch() {
 #[test]
 fn invariant_6_prunes_continue_during_hold() {
     let mut wave = marked(queue(members(700, 100)));
-    wave.members.extend((0..30).map(|n| prune(&format!("p{n}"), 100)));
-    wave.members.extend((0..30).map(|n| prune(&format!("q{n}"), 500)));
+    wave.snapshots
+        .extend((0..30).map(|n| prune(&format!("p{n}"), 100)));
+    wave.snapshots
+        .extend((0..30).map(|n| prune(&format!("q{n}"), 500)));
     let plan = decide(&wave);
     assert_eq!(held(&plan), 700);
     assert_eq!(submitted(&plan).len(), 60);
@@ -439,8 +441,8 @@ fn namespaces_of_a_hold_are_counted() {
 #[test]
 fn latch_and_threshold_survive_repository_object_deletion() {
     let mut queue = queue_with_threshold(3, members(5, 100));
-    for member in &mut queue.members {
-        (member.pin, member.repository) = (Some(other()), Resolution::Resolved(other()));
+    for member in &mut queue.snapshots {
+        (member.recorded_repository, member.repository) = (Some(other()), Resolution::Resolved(other()));
     }
     queue.repositories.push(RepositoryFacts {
         threshold: Some(0),

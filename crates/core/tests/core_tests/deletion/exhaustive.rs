@@ -63,7 +63,7 @@ fn repositories() -> [Resolution; 3] {
 }
 
 /// Calls `check` with every input combination of rules 1 to 8 (`docs/design/deletion.md#deletion-rules`).
-fn every_combination(skips: &[bool], owners: &[Owner], mut check: impl FnMut(&MemberFacts, &Context)) {
+fn every_combination(skips: &[bool], owners: &[Owner], mut check: impl FnMut(&SnapshotFacts, &Context)) {
     let recorded = member("a", 100).snapshot;
     let snapshots = [
         (recorded.clone(), OwnMover::None),
@@ -99,9 +99,9 @@ fn every_combination(skips: &[bool], owners: &[Owner], mut check: impl FnMut(&Me
 }
 
 fn remaining_combinations(
-    m: &mut MemberFacts,
+    m: &mut SnapshotFacts,
     owners: &[Owner],
-    check: &mut impl FnMut(&MemberFacts, &Context),
+    check: &mut impl FnMut(&SnapshotFacts, &Context),
 ) {
     for cascade in CASCADES {
         for &owner in owners {
@@ -128,7 +128,7 @@ fn remaining_combinations(
 }
 
 /// Whether any rule protects the data.
-fn a_guard_applies(m: &MemberFacts, c: &Context) -> bool {
+fn a_guard_applies(m: &SnapshotFacts, c: &Context) -> bool {
     let torn_down = m.namespace_state == NamespaceState::Terminating;
     let opted_in = torn_down && c.on_namespace_delete == OnNamespaceDelete::Delete;
     let fresh = m.pruned_at == Some(t(90));
@@ -221,7 +221,7 @@ fn full_decision_submits_only_certain_deletions() {
             for namespace_state in NAMESPACES {
                 for cascade in CASCADES {
                     for pruned_by in PRUNED_BY {
-                        let m = MemberFacts {
+                        let m = SnapshotFacts {
                             owner,
                             mover,
                             namespace_state,
@@ -250,9 +250,9 @@ fn full_decision_submits_only_certain_deletions() {
     assert!(submitted_some && held_some);
 }
 
-fn variants(base: &MemberFacts) -> Vec<MemberFacts> {
+fn variants(base: &SnapshotFacts) -> Vec<SnapshotFacts> {
     let mut all = Vec::new();
-    for pin in [Some(nas()), None] {
+    for recorded in [Some(nas()), None] {
         for held in [HeldCondition::NotHeld, HeldCondition::Held { since: t(200) }] {
             for pruned_at in [Some(t(90)), None] {
                 for snapshot in [
@@ -264,8 +264,8 @@ fn variants(base: &MemberFacts) -> Vec<MemberFacts> {
                         start: None,
                     }),
                 ] {
-                    all.push(MemberFacts {
-                        pin: pin.clone(),
+                    all.push(SnapshotFacts {
+                        recorded_repository: recorded.clone(),
                         held,
                         pruned_at,
                         snapshot,
@@ -278,7 +278,7 @@ fn variants(base: &MemberFacts) -> Vec<MemberFacts> {
     all
 }
 
-fn check_alone(m: &MemberFacts, queue: &DeletionQueue, plan: &Plan) {
+fn check_alone(m: &SnapshotFacts, queue: &DeletionQueue, plan: &DeletionPlan) {
     let repository = &queue.repositories[0];
     assert_eq!(plan.decisions.len(), 1);
     let decision = &plan.decisions[0];

@@ -8,8 +8,8 @@ use holdfast_core::deletion::*;
 const KEPT_BY_SCHEDULE: Verdict = Verdict::Retain(RetainReason::ScheduleDelete);
 const BELOW: Verdict = Verdict::Delete(DeleteReason::BelowThreshold);
 
-fn owned(owner: Owner, cascade: Cascade) -> MemberFacts {
-    MemberFacts {
+fn owned(owner: Owner, cascade: Cascade) -> SnapshotFacts {
+    SnapshotFacts {
         owner,
         cascade,
         ..member("a", 100)
@@ -26,7 +26,7 @@ fn external_destructive_deletion_counts() {
 #[test]
 fn retain_and_orphan_do_not_count() {
     for policy in [Policy::Retain, Policy::Orphan] {
-        let plan = decide(&queue(vec![MemberFacts {
+        let plan = decide(&queue(vec![SnapshotFacts {
             policy,
             ..member("a", 100)
         }]));
@@ -37,7 +37,7 @@ fn retain_and_orphan_do_not_count() {
 
 #[test]
 fn the_skip_annotation_excludes_from_the_count() {
-    let plan = decide(&queue(vec![MemberFacts {
+    let plan = decide(&queue(vec![SnapshotFacts {
         skip: true,
         ..member("a", 100)
     }]));
@@ -56,7 +56,7 @@ fn retention_prune_is_deleted_but_not_counted() {
 
 #[test]
 fn finalizer_is_removed_without_snapshot_id() {
-    let plan = decide(&queue(vec![MemberFacts {
+    let plan = decide(&queue(vec![SnapshotFacts {
         snapshot: None,
         ..member("a", 100)
     }]));
@@ -75,7 +75,7 @@ fn unfinished_backup_job_waits_and_counts() {
         (OwnMover::Unread, Wait::BackupResultPending),
         (OwnMover::Unknown, Wait::BackupJobUnknown),
     ] {
-        let plan = decide(&queue(vec![MemberFacts {
+        let plan = decide(&queue(vec![SnapshotFacts {
             snapshot: None,
             mover,
             ..member("a", 100)
@@ -87,8 +87,8 @@ fn unfinished_backup_job_waits_and_counts() {
 
 #[test]
 fn unresolved_snapshot_counts_in_every_candidate_queue() {
-    let unrecorded = MemberFacts {
-        pin: None,
+    let unrecorded = SnapshotFacts {
+        recorded_repository: None,
         repository: Resolution::Unreadable,
         ..member("u", 100)
     };
@@ -107,7 +107,7 @@ fn unresolved_snapshot_counts_in_every_candidate_queue() {
     );
 
     let unresolved_queue = DeletionQueue {
-        members: vec![unrecorded],
+        snapshots: vec![unrecorded],
         cache: CacheSync::Synced,
         ..DeletionQueue::default()
     };
@@ -119,7 +119,7 @@ fn unresolved_snapshot_counts_in_every_candidate_queue() {
 
 #[test]
 fn unreadable_namespace_counts_but_is_not_submitted() {
-    let unreadable = MemberFacts {
+    let unreadable = SnapshotFacts {
         namespace_state: NamespaceState::Unreadable,
         ..member("a", 100)
     };
@@ -134,7 +134,7 @@ fn unreadable_namespace_counts_but_is_not_submitted() {
 
 #[test]
 fn schedule_retain_applies_in_unreadable_namespace() {
-    let child = MemberFacts {
+    let child = SnapshotFacts {
         namespace_state: NamespaceState::Unreadable,
         ..owned(Owner::Gone, Cascade::Retain)
     };
@@ -178,10 +178,10 @@ fn recreated_schedule_retains_data() {
 
 #[test]
 fn cascade_delete_is_subject_to_threshold() {
-    let children = |count: usize| -> Vec<MemberFacts> {
+    let children = |count: usize| -> Vec<SnapshotFacts> {
         members(count, 100)
             .into_iter()
-            .map(|m| MemberFacts {
+            .map(|m| SnapshotFacts {
                 owner: Owner::Gone,
                 cascade: Cascade::Delete,
                 ..m
@@ -207,7 +207,7 @@ fn unowned_snapshot_follows_deletion_policy() {
         (Policy::Orphan, Verdict::Orphan(OrphanReason::Policy)),
     ] {
         assert_eq!(
-            verdict_alone(MemberFacts {
+            verdict_alone(SnapshotFacts {
                 policy,
                 ..owned(Owner::None, Cascade::Retain)
             }),
@@ -281,7 +281,7 @@ fn operator_deletions_follow_prune_table_and_are_not_held() {
         ),
     ];
     for (pruned_by, policy, verdict) in table {
-        let annotated = MemberFacts {
+        let annotated = SnapshotFacts {
             pruned_by,
             policy,
             owner: Owner::Gone,
@@ -302,7 +302,7 @@ fn operator_deletions_follow_prune_table_and_are_not_held() {
 #[test]
 fn unknown_prune_annotation_is_external() {
     assert_eq!(PrunedBy::parse(Some("garbage")), PrunedBy::Unknown);
-    let annotated = |pruned_by| MemberFacts {
+    let annotated = |pruned_by| SnapshotFacts {
         pruned_by,
         pruned_at: Some(t(100)),
         ..owned(Owner::Gone, Cascade::Retain)
@@ -324,7 +324,7 @@ fn unknown_prune_annotation_is_external() {
 #[test]
 fn prune_annotation_is_valid_within_60_seconds() {
     for (pruned, counts) in [(39, false), (40, true), (100, true), (160, true), (161, false)] {
-        let annotated = MemberFacts {
+        let annotated = SnapshotFacts {
             pruned_at: Some(t(pruned)),
             ..prune("a", 100)
         };
@@ -340,7 +340,7 @@ fn prune_annotation_is_valid_within_60_seconds() {
         );
     }
     assert_eq!(
-        verdict_alone(MemberFacts {
+        verdict_alone(SnapshotFacts {
             pruned_at: None,
             ..prune("a", 100)
         }),
@@ -351,7 +351,7 @@ fn prune_annotation_is_valid_within_60_seconds() {
 
 #[test]
 fn upgrade_prune_annotation_never_expires() {
-    let reannotated = MemberFacts {
+    let reannotated = SnapshotFacts {
         pruned_at: Some(t(900)),
         reannotated: true,
         ..prune("a", 100)
@@ -364,7 +364,7 @@ fn upgrade_prune_annotation_never_expires() {
 
 #[test]
 fn skip_overrides_prune_hold_and_namespace_deletion() {
-    let all = MemberFacts {
+    let all = SnapshotFacts {
         skip: true,
         held: HeldCondition::Held { since: t(200) },
         snapshot: None,
@@ -400,14 +400,14 @@ fn crd_deletion_keeps_data() {
 fn terminating_namespace_without_repository_orphans() {
     for policy in [Policy::Delete, Policy::Retain, Policy::Orphan, Policy::Unknown] {
         for repository in [Resolution::Gone, Resolution::Unreadable] {
-            let gone = MemberFacts {
+            let gone = SnapshotFacts {
                 policy,
                 repository,
                 namespace_state: NamespaceState::Terminating,
                 ..member("a", 100)
             };
             let unresolved_queue = DeletionQueue {
-                members: vec![gone],
+                snapshots: vec![gone],
                 cache: CacheSync::Synced,
                 ..DeletionQueue::default()
             };
@@ -445,7 +445,7 @@ fn namespace_delete_bypasses_schedule_guard_but_not_breaker() {
 #[test]
 fn namespace_delete_allows_prune_during_hold() {
     let mut queue = torn_down(OnNamespaceDelete::Delete, prune("p", 500));
-    queue.members.extend(members(10, 100));
+    queue.snapshots.extend(members(10, 100));
     let plan = decide(&queue);
     assert_eq!(held(&plan), 10);
     assert_eq!(submitted(&plan), ["p"]);
@@ -453,7 +453,7 @@ fn namespace_delete_allows_prune_during_hold() {
 
 #[test]
 fn policy_cascade_is_external_under_namespace_delete() {
-    let annotated = MemberFacts {
+    let annotated = SnapshotFacts {
         pruned_by: PrunedBy::PolicyCascade,
         ..prune("a", 100)
     };
@@ -465,11 +465,11 @@ fn policy_cascade_is_external_under_namespace_delete() {
 #[test]
 fn retain_and_orphan_are_never_held() {
     let mut pending = members(10, 100);
-    pending.push(MemberFacts {
+    pending.push(SnapshotFacts {
         policy: Policy::Retain,
         ..member("r", 100)
     });
-    pending.push(MemberFacts {
+    pending.push(SnapshotFacts {
         policy: Policy::Orphan,
         ..member("o", 100)
     });
@@ -507,7 +507,7 @@ fn discovered_unknown_or_conflicting_origin_is_retained() {
 
 #[test]
 fn completed_replaced_run_keeps_snapshot() {
-    let replaced = MemberFacts {
+    let replaced = SnapshotFacts {
         pruned_by: PrunedBy::ReplacedRun,
         ..prune("a", 100)
     };
@@ -532,14 +532,14 @@ fn unusable_job_namespace_orphans_and_unreadable_waits() {
         (JobNamespace::Active, BELOW),
     ] {
         assert_eq!(
-            verdict_alone(MemberFacts {
+            verdict_alone(SnapshotFacts {
                 job_namespace,
                 ..member("a", 100)
             }),
             verdict
         );
     }
-    let plan = decide(&queue(vec![MemberFacts {
+    let plan = decide(&queue(vec![SnapshotFacts {
         job_namespace: JobNamespace::Unknown,
         ..member("a", 100)
     }]));
@@ -549,8 +549,8 @@ fn unusable_job_namespace_orphans_and_unreadable_waits() {
 #[test]
 fn cluster_repository_deletes_for_terminating_namespace() {
     let key = RepositoryKey::ClusterRepository { name: "nas".into() };
-    let m = MemberFacts {
-        pin: Some(key.clone()),
+    let m = SnapshotFacts {
+        recorded_repository: Some(key.clone()),
         repository: Resolution::Resolved(key.clone()),
         namespace_state: NamespaceState::Terminating,
         ..member("a", 100)
@@ -565,7 +565,7 @@ fn cluster_repository_deletes_for_terminating_namespace() {
 
 #[test]
 fn shared_snapshot_is_retained() {
-    let shared = MemberFacts {
+    let shared = SnapshotFacts {
         sharing: Sharing::WithLive("app/b".into()),
         ..member("a", 100)
     };
@@ -574,14 +574,14 @@ fn shared_snapshot_is_retained() {
         Verdict::Retain(RetainReason::SharedSnapshot)
     );
     assert_eq!(
-        verdict_alone(MemberFacts {
+        verdict_alone(SnapshotFacts {
             sharing: shared.sharing,
             ..prune("a", 100)
         }),
         Verdict::Retain(RetainReason::SharedSnapshot)
     );
     assert_eq!(
-        verdict_alone(MemberFacts {
+        verdict_alone(SnapshotFacts {
             sharing: Sharing::Unknown,
             ..member("a", 100)
         }),
@@ -599,7 +599,7 @@ fn objects_sharing_a_snapshot_share_a_batch() {
 #[test]
 fn prune_waits_for_held_object_with_same_id() {
     let mut pending = members(10, 100);
-    let same = MemberFacts {
+    let same = SnapshotFacts {
         snapshot: pending[0].snapshot.clone(),
         ..prune("p", 500)
     };
@@ -615,9 +615,9 @@ fn prune_waits_for_held_object_with_same_id() {
 #[test]
 fn missing_repository_orphans_and_unreadable_waits() {
     let unresolved_queue = |repository| DeletionQueue {
-        members: vec![MemberFacts {
+        snapshots: vec![SnapshotFacts {
             repository,
-            pin: None,
+            recorded_repository: None,
             ..member("a", 100)
         }],
         cache: CacheSync::Synced,
@@ -635,13 +635,13 @@ fn missing_repository_orphans_and_unreadable_waits() {
 
 #[test]
 fn repository_mismatch_waits() {
-    let mismatched = MemberFacts {
-        pin: Some(other()),
+    let mismatched = SnapshotFacts {
+        recorded_repository: Some(other()),
         ..member("a", 100)
     };
     assert_eq!(verdict_alone(mismatched), Verdict::Wait(Wait::RepositoryMismatch));
-    let foreign = MemberFacts {
-        pin: Some(other()),
+    let foreign = SnapshotFacts {
+        recorded_repository: Some(other()),
         repository: Resolution::Resolved(other()),
         ..member("a", 100)
     };
@@ -667,14 +667,14 @@ fn unreadable_owner_waits() {
 #[test]
 fn unrecognized_values_wait() {
     assert_eq!(
-        verdict_alone(MemberFacts {
+        verdict_alone(SnapshotFacts {
             policy: Policy::Unknown,
             ..member("a", 100)
         }),
         Verdict::Wait(Wait::UnknownDeletionPolicy)
     );
     assert_eq!(
-        verdict_alone(MemberFacts {
+        verdict_alone(SnapshotFacts {
             policy: Policy::Unknown,
             ..prune("a", 100)
         }),

@@ -28,7 +28,7 @@ fn hold_message_has_count_threshold_and_commands() {
     let plan = decide(&queue);
     let message = describe(
         KEYS,
-        &queue.members[0],
+        &queue.snapshots[0],
         &plan.decisions[0],
         Some(&plan.repositories[0]),
     );
@@ -50,7 +50,7 @@ fn hold_message_has_count_threshold_and_commands() {
         "{condition}"
     );
     let mut earlier = queue;
-    earlier.members[3].held = HeldCondition::Held { since: t(-60) };
+    earlier.snapshots[3].held = HeldCondition::Held { since: t(-60) };
     let condition = mass_deletion(KEYS, &decide(&earlier).repositories[0]).unwrap();
     assert!(
         condition.contains("12 held for approval since 2027-01-15T07:59:00Z"),
@@ -63,7 +63,7 @@ fn hold_below_threshold_is_explained() {
     let mut queue = queue(members(3, 0));
     queue.repositories[0].latest_held_deletion_at = Some(t(0));
     let plan = decide(&queue);
-    let message = messages::held(KEYS, &plan.repositories[0], &queue.members[0]).unwrap();
+    let message = messages::held(KEYS, &plan.repositories[0], &queue.snapshots[0]).unwrap();
     assert!(
         message.contains("3 deletions") && message.contains("mass deletion that is already held"),
         "{message}"
@@ -72,14 +72,14 @@ fn hold_below_threshold_is_explained() {
 
 #[test]
 fn message_reports_no_completed_backup() {
-    let early = MemberFacts {
+    let early = SnapshotFacts {
         owner: Owner::Gone,
         snapshot: None,
         ..member("a", 0)
     };
     let queue = queue(vec![early]);
     let plan = decide(&queue);
-    let message = describe(KEYS, &queue.members[0], &plan.decisions[0], None);
+    let message = describe(KEYS, &queue.snapshots[0], &plan.decisions[0], None);
     assert!(message.contains("never completed a backup"), "{message}");
     assert!(!message.contains("kept"), "{message}");
 }
@@ -87,7 +87,7 @@ fn message_reports_no_completed_backup() {
 #[test]
 fn the_retain_message_promises_no_timer() {
     for owner in [Owner::Gone, Owner::Replaced, Owner::Terminating] {
-        let m = MemberFacts {
+        let m = SnapshotFacts {
             owner,
             ..member("a", 0)
         };
@@ -199,13 +199,13 @@ fn a_hold_lists_at_most_eight_namespaces() {
 #[test]
 fn in_flight_message_reports_late_skip_annotation() {
     let message_for = |skip: bool| {
-        let mut in_flight = queue(vec![MemberFacts {
+        let mut in_flight = queue(vec![SnapshotFacts {
             skip,
             ..member("a", 0)
         }]);
         in_flight.live = Some(live("snapdel-nas-0", &["a"], true));
         let plan = decide(&in_flight);
-        describe(KEYS, &in_flight.members[0], &plan.decisions[0], None)
+        describe(KEYS, &in_flight.snapshots[0], &plan.decisions[0], None)
     };
     assert!(
         message_for(true).contains("was set too late"),
@@ -220,12 +220,12 @@ fn in_flight_message_reports_late_skip_annotation() {
 
 #[test]
 fn orphan_message_gives_cause() {
-    let message_for = |change: fn(&mut MemberFacts)| {
+    let message_for = |change: fn(&mut SnapshotFacts)| {
         let mut snapshot = member("a", 0);
         change(&mut snapshot);
         let queue = queue(vec![snapshot]);
         let plan = decide(&queue);
-        describe(KEYS, &queue.members[0], &plan.decisions[0], None)
+        describe(KEYS, &queue.snapshots[0], &plan.decisions[0], None)
     };
     let skipped = message_for(|m| m.skip = true);
     assert!(skipped.contains(KEYS.skip_snapshot_cleanup), "{skipped}");
@@ -267,45 +267,12 @@ fn future_and_malformed_acknowledgements_are_distinguished() {
     assert!(garbage.contains("not an RFC 3339 time"), "{garbage}");
 }
 
-/// Metrics, conditions and the decision table use these strings.
-#[test]
-fn verdict_kinds_and_rule_names_are_stable() {
-    let verdicts = [
-        (Verdict::InFlight, "InFlight"),
-        (Verdict::NoData(NoDataReason::NothingRecorded), "NoData"),
-        (Verdict::Orphan(OrphanReason::Skip), "Orphan"),
-        (Verdict::Retain(RetainReason::ScheduleDelete), "Retain"),
-        (Verdict::Wait(Wait::CacheNotSynced), "Wait"),
-        (Verdict::Held(HeldReason::MassDeletionBreaker), "Held"),
-        (Verdict::Delete(DeleteReason::OperatorPrune), "Delete"),
-    ];
-    for (verdict, kind) in verdicts {
-        assert_eq!(verdict.kind(), kind, "{verdict:?}");
-    }
-    let rules = [
-        (Rule::DeletionQueue, "Precondition"),
-        (Rule::InFlight, "InFlight"),
-        (Rule::Skip, "SkipAnnotation"),
-        (Rule::ApiGoingAway, "APIGoingAway"),
-        (Rule::NothingRecorded, "NothingRecorded"),
-        (Rule::Namespace, "NamespaceTeardown"),
-        (Rule::PruneAnnotation, "PruneAnnotation"),
-        (Rule::ScheduleGuard, "ScheduleGuard"),
-        (Rule::Policy, "DeletionPolicy"),
-        (Rule::SharedOrUnknown, "SharedOrUnknown"),
-        (Rule::Breaker, "MassDeletionBreaker"),
-    ];
-    for (rule, name) in rules {
-        assert_eq!(rule.name(), name, "{rule:?}");
-    }
-}
-
 #[test]
 fn plan_has_threshold_only_when_synced() {
-    assert_eq!(decide(&queue(members(1, 0))).threshold(), Some(10));
+    assert_eq!(decide(&queue(members(1, 0))).repositories[0].threshold, Some(10));
     let off = queue_with_threshold(0, members(1, 0));
-    assert_eq!(decide(&off).threshold(), Some(0));
+    assert_eq!(decide(&off).repositories[0].threshold, Some(0));
     let mut cold = queue(members(1, 0));
     cold.cache = CacheSync::Cold;
-    assert_eq!(decide(&cold).threshold(), None);
+    assert_eq!(decide(&cold).repositories[0].threshold, None);
 }

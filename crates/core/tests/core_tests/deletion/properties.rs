@@ -1,7 +1,5 @@
 //! Property tests of the snapshot deletion invariants (`docs/design.md#invariants`) on random inputs.
 
-mod bin;
-
 use crate::deletion::support::*;
 use holdfast_core::deletion::*;
 use proptest::collection::vec;
@@ -27,7 +25,7 @@ fn odd<T: Clone + std::fmt::Debug + 'static>(usual: T, odd: Vec<T>) -> impl Stra
     (0_u8..8, select(odd)).prop_map(move |(n, odd)| if n == 0 { odd } else { usual.clone() })
 }
 
-fn any_member() -> impl Strategy<Value = MemberFacts> {
+fn any_member() -> impl Strategy<Value = SnapshotFacts> {
     let request = (
         0_i64..30,
         prop::bool::weighted(0.05),
@@ -87,10 +85,10 @@ fn any_member() -> impl Strategy<Value = MemberFacts> {
     );
     (request, inputs, state).prop_map(|(request, inputs, state)| {
         let (at, skip, pruned_by, skew, reannotated, id) = request;
-        let (policy, cascade, owner, namespace_state, pin, mover, job_namespace, sharing) = inputs;
+        let (policy, cascade, owner, namespace_state, recorded, mover, job_namespace, sharing) = inputs;
         let (held, resolution, attempts, next_attempt_at, snapshot, first_seen) = state;
-        let resolved = pin.clone().unwrap_or_else(nas);
-        MemberFacts {
+        let resolved = recorded.clone().unwrap_or_else(nas);
+        SnapshotFacts {
             deleted_at: t(500 + at),
             first_seen: t(first_seen),
             skip,
@@ -101,7 +99,7 @@ fn any_member() -> impl Strategy<Value = MemberFacts> {
             cascade,
             owner,
             namespace_state,
-            pin,
+            recorded_repository: recorded,
             repository: match resolution {
                 0 => Resolution::Resolved(resolved),
                 1 => Resolution::Gone,
@@ -200,7 +198,7 @@ fn any_queue() -> impl Strategy<Value = DeletionQueue> {
                 }
                 for (n, member) in without_repository.iter_mut().enumerate() {
                     member.uid = format!("uid-u{n}");
-                    (member.pin, member.repository) = (None, Resolution::Unreadable);
+                    (member.recorded_repository, member.repository) = (None, Resolution::Unreadable);
                 }
                 let live = live_batch.map(|(started, count)| LiveBatch {
                     members: members.iter().take(count).map(|m| m.uid.clone()).collect(),
@@ -214,7 +212,7 @@ fn any_queue() -> impl Strategy<Value = DeletionQueue> {
                     undelete: Default::default(),
                     expired: Default::default(),
                     repositories: std::iter::once(first).chain(second).collect(),
-                    members,
+                    snapshots: members,
                     without_repository,
                     live,
                     cache: if cold { CacheSync::Cold } else { CacheSync::Synced },
@@ -225,11 +223,11 @@ fn any_queue() -> impl Strategy<Value = DeletionQueue> {
         )
 }
 
-fn find<'a>(queue: &'a DeletionQueue, uid: &str) -> &'a MemberFacts {
-    queue.members.iter().find(|m| m.uid == uid).unwrap()
+fn find<'a>(queue: &'a DeletionQueue, uid: &str) -> &'a SnapshotFacts {
+    queue.snapshots.iter().find(|m| m.uid == uid).unwrap()
 }
 
-fn is_latched(queue: &DeletionQueue, m: &MemberFacts) -> bool {
+fn is_latched(queue: &DeletionQueue, m: &SnapshotFacts) -> bool {
     let kept = queue
         .latch
         .as_ref()
@@ -247,7 +245,7 @@ fn is_latched(queue: &DeletionQueue, m: &MemberFacts) -> bool {
     m.held != HeldCondition::NotHeld || (!stamped_before && through.is_some_and(|time| m.deleted_at <= time))
 }
 
-fn is_covered(queue: &DeletionQueue, m: &MemberFacts) -> bool {
+fn is_covered(queue: &DeletionQueue, m: &SnapshotFacts) -> bool {
     let Resolution::Resolved(key) = &m.repository else {
         return false;
     };
@@ -272,7 +270,7 @@ fn latch_is_off(queue: &DeletionQueue) -> bool {
 }
 
 /// Applies the plan, assuming that its delete Job succeeds.
-fn apply(queue: &mut DeletionQueue, plan: &Plan) {
+fn apply(queue: &mut DeletionQueue, plan: &DeletionPlan) {
     for (key, plan) in plan.repositories.iter().map(|p| (&p.key, p)) {
         let facts = queue.repositories.iter_mut().find(|r| r.key == *key).unwrap();
         match &plan.acknowledgement {
@@ -296,11 +294,11 @@ fn apply(queue: &mut DeletionQueue, plan: &Plan) {
         .iter()
         .flat_map(|b| b.members.iter().map(String::as_str))
         .collect();
-    queue.members.retain(|m| {
+    queue.snapshots.retain(|m| {
         let decision = plan.decision(&m.uid).unwrap();
         !decision.finalizes() && !in_batch.contains(&m.uid.as_str())
     });
-    for member in &mut queue.members {
+    for member in &mut queue.snapshots {
         if plan.decision(&member.uid).unwrap().held_change == HeldChange::Set {
             member.held = HeldCondition::Held { since: now() };
         }
@@ -344,7 +342,7 @@ proptest! {
             prop_assert!(!m.skip && m.policy == Policy::Delete && m.mover == OwnMover::None);
             prop_assert_eq!(&m.sharing, &Sharing::Alone);
             prop_assert_eq!(&m.repository, &Resolution::Resolved(batch.repository.clone()));
-            prop_assert!(m.pin.is_some() || batch.members.len() == 1);
+            prop_assert!(m.recorded_repository.is_some() || batch.members.len() == 1);
             prop_assert!(m.namespace_state != NamespaceState::Unreadable && m.owner != Owner::Unknown);
             prop_assert!(m.snapshot.as_ref().unwrap().source.is_some() && m.job_namespace == JobNamespace::Active);
             prop_assert!(m.next_attempt_at.is_none_or(|at| at <= now()));
@@ -372,9 +370,9 @@ proptest! {
         queue.repositories.truncate(1);
         queue.repositories.push(second);
         let before = decide(&queue);
-        let members = queue.members.clone();
+        let members = queue.snapshots.clone();
         apply(&mut queue, &before);
-        queue.members = members;
+        queue.snapshots = members;
         queue.repositories.pop();
         let after = decide(&queue);
         for uid in after.submit.iter().flat_map(|b| &b.members) {
@@ -389,9 +387,9 @@ proptest! {
             prop_assert!(plan.submit.iter().all(|b| !b.members.contains(&decision.uid)));
             let m = find(&queue, &decision.uid);
             let mut latched = queue.clone();
-            let original: Vec<MemberFacts> = latched.members.clone();
+            let original: Vec<SnapshotFacts> = latched.snapshots.clone();
             apply(&mut latched, &plan);
-            latched.members = original;
+            latched.snapshots = original;
             prop_assert!(latched.repositories.iter().any(|r| r.latest_held_deletion_at.is_some_and(|t| m.deleted_at <= t)));
         }
     }
@@ -411,7 +409,7 @@ proptest! {
     fn unknown_input_never_submits_more(queue in any_queue(), which in 0_usize..40, fact in 0_u8..6) {
         let before = decide(&queue);
         let mut uncertain = queue.clone();
-        let Some(m) = uncertain.members.get_mut(which) else { return Ok(()) };
+        let Some(m) = uncertain.snapshots.get_mut(which) else { return Ok(()) };
         let uid = m.uid.clone();
         match fact {
             0 => m.namespace_state = NamespaceState::Unreadable,
@@ -436,12 +434,12 @@ proptest! {
         prop_assert_eq!(&plan, &decide(&queue));
         let mut shuffled = queue.clone();
         shuffled.repositories.reverse();
-        shuffled.members.reverse();
-        let len = shuffled.members.len();
+        shuffled.snapshots.reverse();
+        let len = shuffled.snapshots.len();
         if len > 0 {
-            shuffled.members.rotate_left(turn % len);
-            let twice = shuffled.members[0].clone();
-            shuffled.members.push(twice);
+            shuffled.snapshots.rotate_left(turn % len);
+            let twice = shuffled.snapshots[0].clone();
+            shuffled.snapshots.push(twice);
         }
         prop_assert_eq!(&plan, &decide(&shuffled));
     }
@@ -458,7 +456,7 @@ proptest! {
     #[test]
     fn every_snapshot_is_finalized_submitted_or_explained(queue in any_queue()) {
         let plan = decide(&queue);
-        prop_assert_eq!(plan.decisions.len(), queue.members.len());
+        prop_assert_eq!(plan.decisions.len(), queue.snapshots.len());
         prop_assert!(plan.wake_at.is_none_or(|at| at > now()));
         for decision in &plan.decisions {
 

@@ -4,10 +4,10 @@
 use crate::deletion::support::*;
 use holdfast_core::deletion::*;
 
-fn children(count: usize, cascade: Cascade) -> Vec<MemberFacts> {
-    let child = |(n, m): (usize, MemberFacts)| {
+fn children(count: usize, cascade: Cascade) -> Vec<SnapshotFacts> {
+    let child = |(n, m): (usize, SnapshotFacts)| {
         let second = 100 + i64::try_from(n / 70).unwrap();
-        MemberFacts {
+        SnapshotFacts {
             owner: Owner::Replaced,
             cascade,
             deleted_at: t(second),
@@ -20,7 +20,7 @@ fn children(count: usize, cascade: Cascade) -> Vec<MemberFacts> {
 }
 
 /// Applies a plan as the controller would, with a Job that deletes everything it is given.
-fn apply(queue: &mut DeletionQueue, plan: &Plan, second: i64) -> usize {
+fn apply(queue: &mut DeletionQueue, plan: &DeletionPlan, second: i64) -> usize {
     for (facts, plan) in queue.repositories.iter_mut().zip(&plan.repositories) {
         match &plan.acknowledgement {
             AcknowledgementChange::Keep => {}
@@ -44,9 +44,9 @@ fn apply(queue: &mut DeletionQueue, plan: &Plan, second: i64) -> usize {
         .map(|decision| (decision.uid.as_str(), decision))
         .collect();
     queue
-        .members
+        .snapshots
         .retain(|m| !in_batch.contains(&m.uid) && !decisions[m.uid.as_str()].finalizes());
-    for member in &mut queue.members {
+    for member in &mut queue.snapshots {
         if decisions[member.uid.as_str()].held_change == HeldChange::Set {
             member.held = HeldCondition::Held { since: t(second) };
         }
@@ -59,7 +59,7 @@ fn recreated_schedule_removes_objects_and_keeps_data() {
     let queue = queue(children(700, Cascade::Retain));
     for second in 100..125 {
         let mut so_far = queue.clone();
-        so_far.members.retain(|m| m.deleted_at <= t(second));
+        so_far.snapshots.retain(|m| m.deleted_at <= t(second));
         let plan = wave(&so_far, &Settings::default(), t(second));
         assert!(plan.submit.is_none());
         assert_eq!(plan.repositories[0].count, 0);
@@ -78,10 +78,10 @@ fn cascade_of_700_is_held_then_deleted_in_four_batches() {
     let mut pruned = 0;
     for second in 100..130 {
         queue
-            .members
+            .snapshots
             .extend(all.iter().filter(|m| m.deleted_at == t(second)).cloned());
         let prune = prune(&format!("p{second}"), second);
-        queue.members.push(prune);
+        queue.snapshots.push(prune);
         let plan = wave(&queue, &Settings::default(), t(second));
         assert!(
             submitted(&plan).iter().all(|name| name.starts_with('p')),
@@ -114,7 +114,7 @@ fn cascade_of_700_is_held_then_deleted_in_four_batches() {
         apply(&mut queue, &plan, second);
     }
     assert_eq!(batches, [200, 200, 200, 100]);
-    assert!(queue.members.is_empty());
+    assert!(queue.snapshots.is_empty());
     assert_eq!(
         queue.repositories[0].latest_held_deletion_at, None,
         "the latch is cleared after the last deletion"

@@ -1,9 +1,10 @@
 //! Builders for deletion test inputs. By default a Snapshot's data is eligible for deletion.
 
 use holdfast_core::deletion::{
-    CacheSync, Cascade, Decision, DeletionQueue, HeldCondition, JobNamespace, LiveBatch, MemberFacts,
-    NamespaceState, OnNamespaceDelete, OwnMover, Owner, Plan, Policy, PrunedBy, RecordedAcknowledgement,
-    RecordedSnapshot, RepositoryFacts, RepositoryKey, Resolution, Settings, Sharing, Verdict, wave,
+    CacheSync, Cascade, Decision, DeletionPlan, DeletionQueue, HeldCondition, JobNamespace, LiveBatch,
+    NamespaceState, OnNamespaceDelete, OwnMover, Owner, Policy, PrunedBy, RecordedAcknowledgement,
+    RecordedSnapshot, RepositoryFacts, RepositoryKey, Resolution, Settings, Sharing, SnapshotFacts, Verdict,
+    wave,
 };
 use jiff::Timestamp;
 
@@ -49,8 +50,8 @@ pub fn repository(key: RepositoryKey) -> RepositoryFacts {
 }
 
 /// An external deletion of a manual Snapshot, at second `at`, old enough for the quiet window.
-pub fn member(name: &str, at: i64) -> MemberFacts {
-    MemberFacts {
+pub fn member(name: &str, at: i64) -> SnapshotFacts {
+    SnapshotFacts {
         uid: format!("uid-{name}"),
         namespace: "app".into(),
         name: name.into(),
@@ -64,7 +65,7 @@ pub fn member(name: &str, at: i64) -> MemberFacts {
         cascade: Cascade::Retain,
         owner: Owner::None,
         namespace_state: NamespaceState::Live,
-        pin: Some(nas()),
+        recorded_repository: Some(nas()),
         repository: Resolution::Resolved(nas()),
         snapshot: Some(RecordedSnapshot {
             id: format!("id-{name}"),
@@ -83,29 +84,29 @@ pub fn member(name: &str, at: i64) -> MemberFacts {
 }
 
 /// A Snapshot just pruned by retention.
-pub fn prune(name: &str, at: i64) -> MemberFacts {
-    MemberFacts {
+pub fn prune(name: &str, at: i64) -> SnapshotFacts {
+    SnapshotFacts {
         pruned_by: PrunedBy::Retention,
         pruned_at: Some(t(at)),
         ..member(name, at)
     }
 }
 
-pub fn members(count: usize, at: i64) -> Vec<MemberFacts> {
+pub fn members(count: usize, at: i64) -> Vec<SnapshotFacts> {
     (0..count).map(|n| member(&format!("m{n:04}"), at)).collect()
 }
 
-pub fn queue(members: Vec<MemberFacts>) -> DeletionQueue {
+pub fn queue(members: Vec<SnapshotFacts>) -> DeletionQueue {
     DeletionQueue {
         repositories: vec![repository(nas())],
-        members,
+        snapshots: members,
         cache: CacheSync::Synced,
         ..DeletionQueue::default()
     }
 }
 
 /// A queue with one repository object that has this threshold.
-pub fn queue_with_threshold(threshold: u32, members: Vec<MemberFacts>) -> DeletionQueue {
+pub fn queue_with_threshold(threshold: u32, members: Vec<SnapshotFacts>) -> DeletionQueue {
     let mut queue = queue(members);
     queue.repositories[0].threshold = Some(threshold);
     queue
@@ -132,33 +133,33 @@ pub fn live(job: &str, members: &[&str], started: bool) -> LiveBatch {
     }
 }
 
-pub fn decide(queue: &DeletionQueue) -> Plan {
+pub fn decide(queue: &DeletionQueue) -> DeletionPlan {
     wave(queue, &Settings::default(), now())
 }
 
 /// The verdict when `member` is the only pending deletion.
-pub fn verdict_alone(member: MemberFacts) -> Verdict {
+pub fn verdict_alone(member: SnapshotFacts) -> Verdict {
     verdict_of(&decide(&queue(vec![member])), 0)
 }
 
 /// A queue with `member` in a terminating namespace.
-pub fn torn_down(on_namespace_delete: OnNamespaceDelete, mut member: MemberFacts) -> DeletionQueue {
+pub fn torn_down(on_namespace_delete: OnNamespaceDelete, mut member: SnapshotFacts) -> DeletionQueue {
     member.namespace_state = NamespaceState::Terminating;
     let mut queue = queue(vec![member]);
     queue.repositories[0].on_namespace_delete = on_namespace_delete;
     queue
 }
 
-pub fn verdict_of(plan: &Plan, index: usize) -> Verdict {
+pub fn verdict_of(plan: &DeletionPlan, index: usize) -> Verdict {
     plan.decisions[index].verdict
 }
 
-pub fn decision_for<'a>(plan: &'a Plan, name: &str) -> &'a Decision {
+pub fn decision_for<'a>(plan: &'a DeletionPlan, name: &str) -> &'a Decision {
     plan.decision(&format!("uid-{name}")).unwrap()
 }
 
 /// Names of the Snapshots in the submitted batch, in order.
-pub fn submitted(plan: &Plan) -> Vec<String> {
+pub fn submitted(plan: &DeletionPlan) -> Vec<String> {
     plan.submit
         .iter()
         .flat_map(|batch| batch.members.iter())
@@ -166,7 +167,7 @@ pub fn submitted(plan: &Plan) -> Vec<String> {
         .collect()
 }
 
-pub fn held(plan: &Plan) -> usize {
+pub fn held(plan: &DeletionPlan) -> usize {
     plan.decisions
         .iter()
         .filter(|decision| decision.verdict.is_held())

@@ -4,9 +4,9 @@
 //! variant is covered, and times lie on and next to each boundary.
 
 use holdfast_core::deletion::{
-    CacheSync, Cascade, DeletionQueue, HeldCondition, JobNamespace, LiveBatch, MemberFacts, NamespaceState,
+    CacheSync, Cascade, DeletionQueue, HeldCondition, JobNamespace, LiveBatch, NamespaceState,
     OnNamespaceDelete, OwnMover, Owner, Policy, PrunedBy, QueueLatch, RecordedAcknowledgement,
-    RecordedSnapshot, RepositoryFacts, RepositoryKey, Resolution, Settings, Sharing,
+    RecordedSnapshot, RepositoryFacts, RepositoryKey, Resolution, Settings, Sharing, SnapshotFacts,
 };
 use jiff::{SignedDuration, Timestamp};
 
@@ -103,8 +103,8 @@ fn key(namespace: &str) -> RepositoryKey {
     }
 }
 
-fn baseline(uid: &str, at: i64) -> MemberFacts {
-    MemberFacts {
+fn baseline(uid: &str, at: i64) -> SnapshotFacts {
+    SnapshotFacts {
         uid: uid.into(),
         namespace: "app".into(),
         name: uid.into(),
@@ -118,7 +118,7 @@ fn baseline(uid: &str, at: i64) -> MemberFacts {
         cascade: Cascade::Retain,
         owner: Owner::None,
         namespace_state: NamespaceState::Live,
-        pin: Some(key("own")),
+        recorded_repository: Some(key("own")),
         repository: Resolution::Resolved(key("own")),
         snapshot: Some(RecordedSnapshot {
             id: uid.into(),
@@ -137,8 +137,8 @@ fn baseline(uid: &str, at: i64) -> MemberFacts {
 }
 
 /// A deletion that counts toward the threshold but is backing off.
-fn counted(uid: &str) -> MemberFacts {
-    MemberFacts {
+fn counted(uid: &str) -> SnapshotFacts {
+    SnapshotFacts {
         attempts: 1,
         next_attempt_at: Some(t(3000)),
         ..baseline(uid, DELETED + 100)
@@ -203,7 +203,7 @@ fn repository(namespace: &str, threshold: Option<u32>) -> RepositoryFacts {
     }
 }
 
-fn member(at: impl Fn(Axis) -> usize) -> MemberFacts {
+fn member(at: impl Fn(Axis) -> usize) -> SnapshotFacts {
     let pruned_by = [
         PrunedBy::None,
         PrunedBy::Unknown,
@@ -231,7 +231,7 @@ fn member(at: impl Fn(Axis) -> usize) -> MemberFacts {
             None,
         ],
     };
-    let mut facts = MemberFacts {
+    let mut facts = SnapshotFacts {
         skip: at(Axis::Skip) == 1,
         pruned_by,
         pruned_at: annotated[at(Axis::PrunedAt)].map(|apart| t(DELETED + apart)),
@@ -289,7 +289,7 @@ fn member(at: impl Fn(Axis) -> usize) -> MemberFacts {
             .iter_mut()
             .for_each(|snapshot| snapshot.source = None),
     }
-    let (pin, resolution) = match at(Axis::Resolution) {
+    let (recorded, resolution) = match at(Axis::Resolution) {
         0 => (Some("own"), Resolution::Resolved(key("own"))),
         1 => (None, Resolution::Resolved(key("own"))),
         2 => (Some("own"), Resolution::Gone),
@@ -300,7 +300,7 @@ fn member(at: impl Fn(Axis) -> usize) -> MemberFacts {
         7 => (Some("far"), Resolution::Resolved(key("far"))),
         _ => (Some("second"), Resolution::Resolved(key("second"))),
     };
-    facts.pin = pin.map(key);
+    facts.recorded_repository = recorded.map(key);
     facts.repository = resolution;
     facts
 }
@@ -343,7 +343,7 @@ pub fn build(point: &Point) -> (DeletionQueue, Settings) {
     for n in 0..at(Axis::Others) {
         members.push(counted(["uid-b", "uid-c", "uid-d"][n]));
     }
-    let twin = |owner| MemberFacts {
+    let twin = |owner| SnapshotFacts {
         owner,
         snapshot: members[0].snapshot.clone(),
         ..baseline("uid-e", DELETED)
@@ -353,8 +353,8 @@ pub fn build(point: &Point) -> (DeletionQueue, Settings) {
         1 => members.push(twin(Owner::Unknown)),
         _ => members.push(twin(Owner::None)),
     }
-    let without_repository = MemberFacts {
-        pin: None,
+    let without_repository = SnapshotFacts {
+        recorded_repository: None,
         repository: Resolution::Unreadable,
         ..counted("uid-f")
     };
@@ -384,11 +384,11 @@ pub fn build(point: &Point) -> (DeletionQueue, Settings) {
         },
         undelete: Default::default(),
         expired: Default::default(),
-        members,
+        snapshots: members,
         without_repository: match at(Axis::Unplaced) {
             0 => Vec::new(),
             1 => vec![without_repository],
-            _ => vec![MemberFacts {
+            _ => vec![SnapshotFacts {
                 namespace_state: NamespaceState::Terminating,
                 ..without_repository
             }],

@@ -4,8 +4,8 @@
 
 use super::compare::Decide;
 use holdfast_core::deletion::{
-    CacheSync, DeletionQueue, HeldCondition, JobNamespace, MemberFacts, OnNamespaceDelete, OwnMover, Owner,
-    Plan, Policy, PrunedBy, RecordedAcknowledgement, Resolution, Rule, Settings, Sharing, wave,
+    CacheSync, DeletionPlan, DeletionQueue, HeldCondition, JobNamespace, OnNamespaceDelete, OwnMover, Owner,
+    Policy, PrunedBy, RecordedAcknowledgement, Resolution, Rule, Settings, Sharing, SnapshotFacts, wave,
 };
 use jiff::{SignedDuration, Timestamp};
 
@@ -16,11 +16,11 @@ fn with_members(
     queue: &DeletionQueue,
     settings: &Settings,
     now: Timestamp,
-    change: fn(&mut MemberFacts),
-) -> Plan {
+    change: fn(&mut SnapshotFacts),
+) -> DeletionPlan {
     let mut queue = queue.clone();
     queue
-        .members
+        .snapshots
         .iter_mut()
         .chain(&mut queue.without_repository)
         .for_each(change);
@@ -32,7 +32,7 @@ fn with_queue(
     settings: &Settings,
     now: Timestamp,
     change: fn(&mut DeletionQueue),
-) -> Plan {
+) -> DeletionPlan {
     let mut queue = queue.clone();
     change(&mut queue);
     wave(&queue, settings, now)

@@ -2,8 +2,8 @@
 //! (`docs/design/deletion.md#decision-inputs`).
 
 use holdfast_core::deletion::{
-    Cascade, DeletionQueue, HeldCondition, JobNamespace, MemberFacts, NamespaceState, OnNamespaceDelete,
-    OwnMover, Owner, Policy, PrunedBy, RepositoryFacts, Resolution, Sharing,
+    Cascade, DeletionQueue, HeldCondition, JobNamespace, NamespaceState, OnNamespaceDelete, OwnMover, Owner,
+    Policy, PrunedBy, RepositoryFacts, Resolution, Sharing, SnapshotFacts,
 };
 use jiff::{SignedDuration, Timestamp};
 
@@ -114,7 +114,7 @@ pub struct Columns {
 }
 
 /// The queue's repository object that the Snapshot resolves to.
-pub fn resolved<'a>(member: &MemberFacts, queue: &'a DeletionQueue) -> Option<&'a RepositoryFacts> {
+pub fn resolved<'a>(member: &SnapshotFacts, queue: &'a DeletionQueue) -> Option<&'a RepositoryFacts> {
     let Resolution::Resolved(key) = &member.repository else {
         return None;
     };
@@ -125,12 +125,17 @@ pub fn resolved<'a>(member: &MemberFacts, queue: &'a DeletionQueue) -> Option<&'
 }
 
 /// Like [`resolved`], but only if it matches any recorded repository.
-pub fn certain<'a>(member: &MemberFacts, queue: &'a DeletionQueue) -> Option<&'a RepositoryFacts> {
-    resolved(member, queue).filter(|repository| member.pin.as_ref().is_none_or(|pin| *pin == repository.key))
+pub fn certain<'a>(member: &SnapshotFacts, queue: &'a DeletionQueue) -> Option<&'a RepositoryFacts> {
+    resolved(member, queue).filter(|repository| {
+        member
+            .recorded_repository
+            .as_ref()
+            .is_none_or(|recorded| *recorded == repository.key)
+    })
 }
 
 /// Whether the prune annotation is recognized, and within 60 s of the deletion or written during an upgrade.
-pub fn annotation_is_valid(member: &MemberFacts) -> bool {
+pub fn annotation_is_valid(member: &SnapshotFacts) -> bool {
     let recognized = match member.pruned_by {
         PrunedBy::Retention
         | PrunedBy::Unjustified
@@ -148,7 +153,7 @@ pub fn annotation_is_valid(member: &MemberFacts) -> bool {
 
 /// Whether the deletion was held before, by its condition or by `latestHeldDeletionAt`. The latter does not apply to
 /// prunes annotated before their deletion.
-pub fn latched(member: &MemberFacts, queue: &DeletionQueue) -> bool {
+pub fn latched(member: &SnapshotFacts, queue: &DeletionQueue) -> bool {
     let by_condition = match member.held {
         HeldCondition::Held { .. } | HeldCondition::Unreadable => true,
         HeldCondition::NotHeld => false,
@@ -185,7 +190,7 @@ fn is_rfc3339(text: &str) -> bool {
 
 /// Whether the Snapshot's repository object has a recorded acknowledgement that matches the annotation and
 /// covers the deletion.
-pub fn covered(member: &MemberFacts, queue: &DeletionQueue) -> bool {
+pub fn covered(member: &SnapshotFacts, queue: &DeletionQueue) -> bool {
     let Some(repository) = certain(member, queue) else {
         return false;
     };
@@ -203,7 +208,7 @@ pub fn covered(member: &MemberFacts, queue: &DeletionQueue) -> bool {
 
 /// The namespace's effect if it is in `state`.
 pub fn namespace_effect(
-    member: &MemberFacts,
+    member: &SnapshotFacts,
     queue: &DeletionQueue,
     state: NamespaceState,
 ) -> NamespaceEffect {
@@ -222,7 +227,7 @@ pub fn namespace_effect(
 
 impl Columns {
     /// The columns of `member`, if its namespace is in `state`.
-    pub fn of(member: &MemberFacts, queue: &DeletionQueue, state: NamespaceState) -> Self {
+    pub fn of(member: &SnapshotFacts, queue: &DeletionQueue, state: NamespaceState) -> Self {
         let namespace_effect = namespace_effect(member, queue, state);
         Self {
             in_flight: queue

@@ -5,12 +5,12 @@
 use super::axes::{NAMES, Point, build, now};
 use super::reference::{Expected, expect};
 use super::space::{BLOCKS, Block, sample};
-use holdfast_core::deletion::{DeletionQueue, Plan, Rule, Settings};
+use holdfast_core::deletion::{DeletionPlan, DeletionQueue, Rule, Settings};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
 /// The decision function under test.
-pub type Decide = fn(&DeletionQueue, &Settings, Timestamp) -> Plan;
+pub type Decide = fn(&DeletionQueue, &Settings, Timestamp) -> DeletionPlan;
 
 /// A disagreement with the reference implementation.
 #[derive(Debug, Clone)]
@@ -43,7 +43,7 @@ fn withdrawal(queue: &DeletionQueue, expected: &[Expected]) -> Option<bool> {
         return Some(false);
     };
     let assigned: Vec<&Expected> = queue
-        .members
+        .snapshots
         .iter()
         .zip(expected)
         .filter(|(member, _)| batch.members.contains(&member.uid))
@@ -91,13 +91,13 @@ pub fn at(point: &Point, decide: Decide, differences: &mut Differences) {
             );
         }
     }
-    assert_eq!(plan.decisions.len(), queue.members.len());
+    assert_eq!(plan.decisions.len(), queue.snapshots.len());
     if let Some(withdrawn) = withdrawal(&queue, &expected)
         && withdrawn != plan.withdraw.is_some()
     {
         note(Rule::InFlight, format!("the Job is withdrawn: {}", !withdrawn));
     }
-    for (member, expected) in queue.members.iter().zip(expected) {
+    for (member, expected) in queue.snapshots.iter().zip(expected) {
         let decision = plan.decision(&member.uid).unwrap();
         if (decision.verdict, decision.rule) != (expected.verdict, expected.rule) {
             note(
@@ -127,8 +127,8 @@ pub fn at(point: &Point, decide: Decide, differences: &mut Differences) {
             note(
                 expected.rule,
                 format!(
-                    "{} waits for {waits:?}, not one of {obstacles:?}",
-                    decision.verdict.kind()
+                    "{:?} waits for {waits:?}, not one of {obstacles:?}",
+                    decision.verdict
                 ),
             );
         }
@@ -136,8 +136,8 @@ pub fn at(point: &Point, decide: Decide, differences: &mut Differences) {
             note(
                 expected.rule,
                 format!(
-                    "{} submitted: {submitted}, with {obstacles:?}",
-                    decision.verdict.kind()
+                    "{:?} submitted: {submitted}, with {obstacles:?}",
+                    decision.verdict
                 ),
             );
         }

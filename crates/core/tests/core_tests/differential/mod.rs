@@ -38,7 +38,7 @@ fn every_rule_has_a_row() {
         Rule::SharedOrUnknown,
         Rule::Breaker,
     ] {
-        assert!(rows::ROWS.iter().any(|row| row.rule == rule), "{}", rule.name());
+        assert!(rows::ROWS.iter().any(|row| row.rule == rule), "{rule:?}");
     }
 }
 

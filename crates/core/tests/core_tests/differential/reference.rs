@@ -4,8 +4,8 @@
 use super::columns::{Columns, NamespaceEffect, Requester, certain, covered, latched, resolved};
 use super::rows::{Outcome, matching_row};
 use holdfast_core::deletion::{
-    CacheSync, DeleteReason, DeletionQueue, HeldReason, MemberFacts, NamespaceState, OnNamespaceDelete,
-    OwnMover, Owner, RepositoryKey, Rule, Settings, Verdict, Wait,
+    CacheSync, DeleteReason, DeletionQueue, HeldReason, NamespaceState, OnNamespaceDelete, OwnMover, Owner,
+    RepositoryKey, Rule, Settings, SnapshotFacts, Verdict, Wait,
 };
 use jiff::Timestamp;
 
@@ -18,7 +18,7 @@ pub struct Expected {
     pub obstacles: Vec<&'static str>,
 }
 
-/// Returns the expected decision for each of `queue.members`, and the breaker's count.
+/// Returns the expected decision for each of `queue.snapshots`, and the breaker's count.
 pub fn expect(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> (Vec<Expected>, usize) {
     if let Some(wait) = nothing_is_decided(queue) {
         let undecided = Expected {
@@ -26,11 +26,11 @@ pub fn expect(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> (Ve
             rule: Rule::DeletionQueue,
             obstacles: Vec::new(),
         };
-        return (vec![undecided; queue.members.len()], 0);
+        return (vec![undecided; queue.snapshots.len()], 0);
     }
     let count = count(queue);
     let mut all: Vec<Expected> = queue
-        .members
+        .snapshots
         .iter()
         .map(|member| {
             let row = matching_row(&Columns::of(member, queue, member.namespace_state));
@@ -47,15 +47,15 @@ pub fn expect(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> (Ve
         })
         .collect();
     let uncertain: Vec<bool> = queue
-        .members
+        .snapshots
         .iter()
         .zip(&all)
         .map(|(member, expected)| is_uncertain(member, expected.verdict))
         .collect();
-    for (member, expected) in queue.members.iter().zip(&mut all) {
+    for (member, expected) in queue.snapshots.iter().zip(&mut all) {
         let mut reasons = obstacles(expected.verdict, member, queue, settings, now);
-        let twin = |other: &MemberFacts| other.uid != member.uid && same_snapshot(member, other);
-        let shared = queue.members.iter().zip(&uncertain).any(|(m, d)| *d && twin(m));
+        let twin = |other: &SnapshotFacts| other.uid != member.uid && same_snapshot(member, other);
+        let shared = queue.snapshots.iter().zip(&uncertain).any(|(m, d)| *d && twin(m));
         if expected.verdict.deletes() && (shared || queue.without_repository.iter().any(twin)) {
             reasons.push("SharedWithPending");
         }
@@ -86,7 +86,7 @@ fn threshold(queue: &DeletionQueue, settings: &Settings) -> usize {
 }
 
 /// The possible states of the Snapshot's namespace.
-fn possible_states(member: &MemberFacts) -> &'static [NamespaceState] {
+fn possible_states(member: &SnapshotFacts) -> &'static [NamespaceState] {
     match member.namespace_state {
         NamespaceState::Live => &[NamespaceState::Live],
         NamespaceState::Terminating => &[NamespaceState::Terminating],
@@ -95,7 +95,7 @@ fn possible_states(member: &MemberFacts) -> &'static [NamespaceState] {
 }
 
 /// Whether the deletion is unacknowledged and, in the worst case, external and destructive.
-fn counts(member: &MemberFacts, queue: &DeletionQueue) -> bool {
+fn counts(member: &SnapshotFacts, queue: &DeletionQueue) -> bool {
     !covered(member, queue)
         && possible_states(member).iter().any(|state| {
             let columns = Columns::of(member, queue, *state);
@@ -108,7 +108,7 @@ fn counts(member: &MemberFacts, queue: &DeletionQueue) -> bool {
 }
 
 /// Like [`counts`] for a Snapshot that may resolve to any of the queue's repository objects.
-fn counts_unplaced(member: &MemberFacts, queue: &DeletionQueue) -> bool {
+fn counts_unplaced(member: &SnapshotFacts, queue: &DeletionQueue) -> bool {
     let opted_in = queue
         .repositories
         .iter()
@@ -131,7 +131,7 @@ fn counts_unplaced(member: &MemberFacts, queue: &DeletionQueue) -> bool {
 
 /// The breaker's count.
 fn count(queue: &DeletionQueue) -> usize {
-    let placed = queue.members.iter().filter(|member| counts(member, queue));
+    let placed = queue.snapshots.iter().filter(|member| counts(member, queue));
     let without_repository = queue
         .without_repository
         .iter()
@@ -150,7 +150,7 @@ fn latch_applies(queue: &DeletionQueue, settings: &Settings) -> bool {
         })
 }
 
-fn breaker(member: &MemberFacts, queue: &DeletionQueue, settings: &Settings, count: usize) -> Verdict {
+fn breaker(member: &SnapshotFacts, queue: &DeletionQueue, settings: &Settings, count: usize) -> Verdict {
     let threshold = threshold(queue, settings);
     if covered(member, queue) {
         Verdict::Delete(DeleteReason::Acknowledged)
@@ -168,7 +168,7 @@ fn breaker(member: &MemberFacts, queue: &DeletionQueue, settings: &Settings, cou
 /// A wait reason and its predicate.
 type Obstacle = (
     &'static str,
-    fn(&MemberFacts, &DeletionQueue, &Settings, Timestamp) -> bool,
+    fn(&SnapshotFacts, &DeletionQueue, &Settings, Timestamp) -> bool,
 );
 
 /// Unknown inputs of the Snapshot itself.
@@ -219,7 +219,7 @@ const OBSTACLES: &[Obstacle] = &[
 ];
 
 /// Whether this Snapshot blocks other deletions of the same snapshot ID.
-fn is_uncertain(member: &MemberFacts, verdict: Verdict) -> bool {
+fn is_uncertain(member: &SnapshotFacts, verdict: Verdict) -> bool {
     let undecided = verdict.is_held() || verdict.wait().is_some();
     let doubt = |(_, applies): &Obstacle| {
         // These predicates read only the Snapshot.
@@ -233,7 +233,7 @@ fn is_uncertain(member: &MemberFacts, verdict: Verdict) -> bool {
     undecided || (verdict.deletes() && UNCERTAINTIES.iter().any(doubt))
 }
 
-fn same_snapshot(first: &MemberFacts, other: &MemberFacts) -> bool {
+fn same_snapshot(first: &SnapshotFacts, other: &SnapshotFacts) -> bool {
     match (&first.snapshot, &other.snapshot) {
         (Some(first), Some(other)) => first.id == other.id,
         (None, _) | (_, None) => false,
@@ -241,7 +241,7 @@ fn same_snapshot(first: &MemberFacts, other: &MemberFacts) -> bool {
 }
 
 /// Whether the Snapshot is assigned to a Job that has not started.
-fn bound(member: &MemberFacts, queue: &DeletionQueue) -> bool {
+fn bound(member: &SnapshotFacts, queue: &DeletionQueue) -> bool {
     queue
         .live
         .as_ref()
@@ -250,7 +250,7 @@ fn bound(member: &MemberFacts, queue: &DeletionQueue) -> bool {
 
 fn obstacles(
     verdict: Verdict,
-    member: &MemberFacts,
+    member: &SnapshotFacts,
     queue: &DeletionQueue,
     settings: &Settings,
     now: Timestamp,
@@ -275,30 +275,31 @@ fn add_batch_waits(all: &mut [Expected], queue: &DeletionQueue, settings: &Setti
         let mut ready: Vec<usize> = (0..all.len())
             .filter(|index| all[*index].verdict.deletes() && all[*index].obstacles.is_empty())
             .collect();
-        ready.sort_by_key(|index| (queue.members[*index].deleted_at, &queue.members[*index].uid));
+        ready.sort_by_key(|index| (queue.snapshots[*index].deleted_at, &queue.snapshots[*index].uid));
         ready
     };
     let external = |expected: &Expected| expected.verdict != Verdict::Delete(DeleteReason::OperatorPrune);
-    let object = |index: usize| resolved(&queue.members[index], queue).map(|r| &r.key);
+    let object = |index: usize| resolved(&queue.snapshots[index], queue).map(|r| &r.key);
     let fresh = |all: &[Expected], index: usize| {
-        queue.members[index].attempts == 0
+        queue.snapshots[index].attempts == 0
             && all[index].verdict != Verdict::Delete(DeleteReason::Acknowledged)
     };
     let candidates = ready(all);
     let mut quiet = Vec::new();
     for index in candidates.iter().copied().filter(|index| fresh(all, *index)) {
-        let alone = queue.members[index].pin.is_none();
+        let alone = queue.snapshots[index].recorded_repository.is_none();
         let oldest = candidates
             .iter()
             .copied()
             .filter(|other| {
-                let together =
-                    !alone && queue.members[*other].pin.is_some() && object(*other) == object(index);
+                let together = !alone
+                    && queue.snapshots[*other].recorded_repository.is_some()
+                    && object(*other) == object(index);
                 // External deletions do not share the window of an older prune.
                 let same_kind = external(&all[*other]) || !external(&all[index]);
                 *other == index || (together && same_kind && fresh(all, *other))
             })
-            .map(|other| queue.members[other].first_seen)
+            .map(|other| queue.snapshots[other].first_seen)
             .min();
         if oldest.is_some_and(|seen| now.duration_since(seen) < settings.quiet_window) {
             quiet.push(index);
@@ -310,7 +311,7 @@ fn add_batch_waits(all: &mut [Expected], queue: &DeletionQueue, settings: &Setti
     let capped = settings.max_jobs > 0 && queue.live_jobs_in_cluster >= settings.max_jobs;
     let ready = ready(all);
     for index in ready.iter().copied() {
-        let alone = queue.members[index].pin.is_none();
+        let alone = queue.snapshots[index].recorded_repository.is_none();
         let first = ready[0];
         if capped {
             all[index].obstacles.push("JobLimitReached");
@@ -318,7 +319,7 @@ fn add_batch_waits(all: &mut [Expected], queue: &DeletionQueue, settings: &Setti
             // The oldest is always submitted.
         } else if alone {
             all[index].obstacles.push("BatchIsolated");
-        } else if queue.members[first].pin.is_none() || object(index) != object(first) {
+        } else if queue.snapshots[first].recorded_repository.is_none() || object(index) != object(first) {
             all[index].obstacles.push("NextBatch");
         }
     }

@@ -5,9 +5,9 @@ use crate::context::Context;
 use crate::jobs::{Mover, Owner};
 use holdfast_api::maintenance::{MaintenanceSpec, TakeoverPolicy};
 use holdfast_api::{Maintenance, names};
-use holdfast_core::deletion::names::repository_label;
 use holdfast_core::periodic::maintenance::Effort;
 use holdfast_core::periodic::maintenance::lease::{cluster_owner, kopiur_owner};
+use holdfast_core::purge::names::repository_label;
 use holdfast_protocol::work::{self, Operation, Ownership};
 
 /// Default Job deadlines, which also limit how long a delete Job waits for maintenance.

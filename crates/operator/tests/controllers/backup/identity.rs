@@ -1,8 +1,8 @@
 //! Tests the username and hostname under which backups are stored, and the effect of changing them.
 
 use crate::deletion::cluster_repository::{SHARED, shared};
+use crate::fixture::job_spec;
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
-use crate::job_spec;
 use axum::http::Method;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::reconcile_snapshot;

@@ -5,7 +5,7 @@ use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
 use holdfast_operator::cache::views::RepositoryView;
 use holdfast_operator::catalog::apply_listing;
-use holdfast_operator::deletion::gc::collect_garbage;
+use holdfast_operator::purge::gc::collect_garbage;
 use holdfast_operator::repository_state::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;

@@ -3,7 +3,7 @@
 use crate::fixture::{Fixture, repository_path, snapshot_path};
 use holdfast_api::names;
 use holdfast_operator::cache::keys::RepositoryKey;
-use holdfast_operator::deletion::gc::collect_garbage;
+use holdfast_operator::purge::gc::collect_garbage;
 use holdfast_operator::repository;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};

@@ -252,7 +252,7 @@ async fn absent_snapshot_without_recorded_repository_is_not_reported_as_deleted(
     fixture.unpinned("a");
     fixture.reconcile().await;
     let (path, job) = fixture.job().unwrap();
-    let document = crate::job_spec(&job);
+    let document = crate::fixture::job_spec(&job);
     assert!(document["operation"]["deleteBatch"]["members"][0]["seenHere"].is_null());
     fixture.finish(&path, Some("N"), None);
     fixture.reconcile().await;
@@ -288,7 +288,7 @@ async fn recorded_unique_id_sets_seen_here() {
         s["status"]["resolved"]["uniqueId"] = json!("id");
     });
     fixture.reconcile().await;
-    let document = crate::job_spec(&fixture.job().unwrap().1);
+    let document = crate::fixture::job_spec(&fixture.job().unwrap().1);
     assert_eq!(
         document["operation"]["deleteBatch"]["members"][0]["seenHere"],
         true

@@ -7,7 +7,7 @@ use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::keys::QueueKey;
 use holdfast_operator::cache::views::JobView;
 use holdfast_operator::cache::{Change, Dirty, Observed};
-use holdfast_operator::deletion::gc::collect_garbage;
+use holdfast_operator::purge::gc::collect_garbage;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::sync::Arc;

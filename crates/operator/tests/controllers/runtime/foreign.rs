@@ -4,7 +4,7 @@ use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use crate::runtime::tenant_faults::set_manager;
 use axum::http::Method;
 use holdfast_operator::controllers;
-use holdfast_operator::deletion::gc::collect_garbage;
+use holdfast_operator::purge::gc::collect_garbage;
 use holdfast_runtime::foreign::Foreign;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;

@@ -6,7 +6,7 @@ use super::scenarios::{Scenario, fails_with, job, running, scenario, skip, step,
 use super::setup::{Setup, snapshot_path};
 use crate::fake_api::objects::Objects;
 use holdfast_core::deletion::RepositoryKey;
-use holdfast_core::deletion::names::job_name;
+use holdfast_core::purge::names::job_name;
 use serde_json::json;
 
 pub fn all() -> Vec<Scenario> {

@@ -4,9 +4,9 @@
 //! The tables describe the first Snapshot; any others only raise the pending count.
 
 use holdfast_core::deletion::{
-    CacheSync, Cascade, DeletionQueue, HeldCondition, JobNamespace, MemberFacts, NamespaceState,
-    OnNamespaceDelete, OwnMover, Owner, Plan, Policy, PrunedBy, RecordedSnapshot, RepositoryFacts,
-    RepositoryKey, Resolution, Settings, Sharing, wave,
+    CacheSync, Cascade, DeletionQueue, HeldCondition, JobNamespace, NamespaceState, OnNamespaceDelete,
+    OwnMover, Owner, Plan, Policy, PrunedBy, RecordedSnapshot, RepositoryFacts, RepositoryKey, Resolution,
+    Settings, Sharing, SnapshotFacts, wave,
 };
 use jiff::{SignedDuration, Timestamp};
 
@@ -50,12 +50,12 @@ impl Scenario {
     }
 
     /// The Snapshot the tables are about.
-    pub(super) fn member(&self) -> Option<&MemberFacts> {
+    pub(super) fn member(&self) -> Option<&SnapshotFacts> {
         self.queue.members.first()
     }
 
     /// Modifies the first Snapshot.
-    pub(super) fn change(&mut self, change: impl Fn(&mut MemberFacts)) {
+    pub(super) fn change(&mut self, change: impl Fn(&mut SnapshotFacts)) {
         self.queue.members.iter_mut().take(1).for_each(change);
     }
 
@@ -67,7 +67,7 @@ impl Scenario {
     /// Adds pending deletions until the threshold is reached.
     pub(super) fn reach_threshold(&mut self) {
         for uid in ["b", "c"] {
-            self.queue.members.push(MemberFacts {
+            self.queue.members.push(SnapshotFacts {
                 deleted_at: LATER,
                 ..snapshot(uid)
             });
@@ -100,8 +100,8 @@ fn repository() -> RepositoryFacts {
     }
 }
 
-fn snapshot(uid: &str) -> MemberFacts {
-    MemberFacts {
+fn snapshot(uid: &str) -> SnapshotFacts {
+    SnapshotFacts {
         uid: uid.into(),
         namespace: "app".into(),
         name: uid.into(),

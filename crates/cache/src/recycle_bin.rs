@@ -1,0 +1,226 @@
+//! Indexes the bin's entries by repository and source, and tracks which sources have changed.
+//!
+//! Many entries are compressed like Snapshots, and decoded after releasing the cache lock.
+
+use crate::keys::ObjectKey;
+use crate::store::{COMPRESS_FROM, Stored};
+use crate::views::SnapshotView;
+use crate::{Cache, Kind};
+use holdfast_api::DeletedSnapshot;
+use holdfast_api::shared::Identity;
+use holdfast_protocol::work::Source;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+/// A source of backups in one namespace.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SourceKey {
+    pub namespace: String,
+    pub source: Source,
+}
+
+impl SourceKey {
+    #[must_use]
+    pub fn of(entry: &DeletedSnapshot) -> Self {
+        let Identity {
+            username,
+            hostname,
+            source_path: path,
+        } = entry.spec.snapshot.identity.clone();
+        Self {
+            namespace: entry.spec.snapshot.namespace.clone(),
+            source: Source {
+                username,
+                hostname,
+                path,
+            },
+        }
+    }
+}
+
+#[derive(Default)]
+struct SourceEntries {
+    /// Changes whenever an entry or a Snapshot of the source does.
+    version: u64,
+    keys: BTreeSet<Arc<ObjectKey>>,
+}
+
+/// All cached entries.
+#[derive(Default)]
+pub(crate) struct Index {
+    entries: BTreeMap<Arc<ObjectKey>, Stored<DeletedSnapshot>>,
+    by_unique_id: HashMap<String, BTreeMap<Arc<SourceKey>, SourceEntries>>,
+    version: u64,
+}
+
+impl Index {
+    /// Adds an entry whose key is not in the index.
+    pub(crate) fn insert(&mut self, entry: Arc<DeletedSnapshot>) {
+        let key = Arc::new(ObjectKey::of(&*entry));
+        let sources = self.by_unique_id.entry(entry.spec.snapshot.unique_id.clone());
+        let source = sources.or_default().entry(Arc::new(SourceKey::of(&entry)));
+        source.or_default().keys.insert(Arc::clone(&key));
+        self.touch(&entry.spec.snapshot.unique_id, &SourceKey::of(&entry));
+        let compress = self.entries.len() >= COMPRESS_FROM;
+        let compressed = compress.then(|| Stored::<DeletedSnapshot>::compress(&entry));
+        let stored = compressed.flatten().unwrap_or(Stored::Decoded(entry));
+        self.entries.insert(key, stored);
+    }
+
+    pub(crate) fn remove(&mut self, key: &ObjectKey) -> Option<Arc<DeletedSnapshot>> {
+        let entry = self.entries.remove(key)?.view();
+        let unique_id = &entry.spec.snapshot.unique_id;
+        let source = SourceKey::of(&entry);
+        self.touch(unique_id, &source);
+        let sources = self.by_unique_id.get_mut(unique_id)?;
+        let keys = &mut sources.get_mut(&source)?.keys;
+        keys.remove(key);
+        if keys.is_empty() {
+            sources.remove(&source);
+        }
+        if sources.is_empty() {
+            self.by_unique_id.remove(unique_id);
+        }
+        Some(entry)
+    }
+
+    /// Marks a source as changed. Returns whether it has entries.
+    fn touch(&mut self, unique_id: &str, source: &SourceKey) -> bool {
+        self.version += 1;
+        let sources = self.by_unique_id.get_mut(unique_id);
+        let found = sources.and_then(|sources| sources.get_mut(source));
+        found.map(|entries| entries.version = self.version).is_some()
+    }
+
+    /// Marks the source of a Snapshot in repository `unique_id` as changed. Returns whether it has entries.
+    pub(crate) fn touch_source_of(&mut self, unique_id: &str, view: &SnapshotView) -> bool {
+        let Some(source) = self.has(unique_id).then(|| view.source()).flatten() else {
+            return false;
+        };
+        let namespace = view.key().namespace;
+        self.touch(unique_id, &SourceKey { namespace, source })
+    }
+
+    /// Marks the sources with entries in a namespace as changed, and returns the unique IDs of their repositories.
+    pub(crate) fn touch_namespace(&mut self, namespace: &str) -> BTreeSet<String> {
+        let mut unique_ids = BTreeSet::new();
+        for stored in self.with_prefix(namespace, "") {
+            let entry = stored.view();
+            self.touch(&entry.spec.snapshot.unique_id, &SourceKey::of(&entry));
+            unique_ids.insert(entry.spec.snapshot.unique_id.clone());
+        }
+        unique_ids
+    }
+
+    fn get(&self, key: &ObjectKey) -> Option<Arc<DeletedSnapshot>> {
+        self.entries.get(key).map(Stored::view)
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &ObjectKey> {
+        self.entries.keys().map(|key| &**key)
+    }
+
+    fn has(&self, unique_id: &str) -> bool {
+        self.by_unique_id.contains_key(unique_id)
+    }
+
+    pub(crate) fn unique_ids(&self) -> impl Iterator<Item = &String> {
+        self.by_unique_id.keys()
+    }
+
+    /// The entries in a namespace whose name starts with `prefix`.
+    fn with_prefix(&self, namespace: &str, prefix: &str) -> Vec<Stored<DeletedSnapshot>> {
+        let from = self
+            .entries
+            .range::<ObjectKey, _>(ObjectKey::new(namespace, prefix)..);
+        let own = from.take_while(|(key, _)| key.namespace == namespace && key.name.starts_with(prefix));
+        own.map(|(_, entry)| entry.clone()).collect()
+    }
+
+    /// The sources of a repository that have entries, each with its version.
+    fn sources(&self, unique_id: &str) -> Vec<(Arc<SourceKey>, u64)> {
+        let sources = self.by_unique_id.get(unique_id).into_iter().flatten();
+        sources
+            .map(|(key, entries)| (Arc::clone(key), entries.version))
+            .collect()
+    }
+
+    fn of_source(&self, unique_id: &str, source: &SourceKey) -> Vec<Stored<DeletedSnapshot>> {
+        let found = self.by_unique_id.get(unique_id).and_then(|all| all.get(source));
+        let keys = found.into_iter().flat_map(|entries| &entries.keys);
+        keys.filter_map(|key| self.entries.get(key).cloned()).collect()
+    }
+
+    fn of_repository(&self, unique_id: &str) -> Vec<Stored<DeletedSnapshot>> {
+        let sources = self.by_unique_id.get(unique_id).into_iter().flatten();
+        let keys = sources.flat_map(|(_, entries)| &entries.keys);
+        keys.filter_map(|key| self.entries.get(key).cloned()).collect()
+    }
+}
+
+impl Cache {
+    /// An entry of a recycle bin.
+    #[must_use]
+    pub fn bin_entry(&self, key: &ObjectKey) -> Option<Arc<DeletedSnapshot>> {
+        self.read().bin.get(key)
+    }
+
+    /// The bin entries that are stored in a namespace, sorted by name.
+    #[must_use]
+    pub fn bin_entries_in(&self, namespace: &str) -> Vec<Arc<DeletedSnapshot>> {
+        self.bin_entries_with_prefix(namespace, "")
+    }
+
+    /// Whether the bin of the repository with this unique ID has entries.
+    #[must_use]
+    pub fn has_bin_entries(&self, unique_id: &str) -> bool {
+        self.read().bin.has(unique_id)
+    }
+
+    /// The bin entries that are stored in a namespace and whose name starts with `prefix`, sorted by name.
+    #[must_use]
+    pub fn bin_entries_with_prefix(&self, namespace: &str, prefix: &str) -> Vec<Arc<DeletedSnapshot>> {
+        let stored = self.read().bin.with_prefix(namespace, prefix);
+        decode(&stored)
+    }
+
+    /// All entries in the bin of the repository with this unique ID. Do not call this for every event.
+    #[must_use]
+    pub fn bin_entries_of(&self, unique_id: &str) -> Vec<Arc<DeletedSnapshot>> {
+        let stored = self.read().bin.of_repository(unique_id);
+        decode(&stored)
+    }
+
+    #[must_use]
+    pub fn bin_entries_of_source(&self, unique_id: &str, source: &SourceKey) -> Vec<Arc<DeletedSnapshot>> {
+        let stored = self.read().bin.of_source(unique_id, source);
+        decode(&stored)
+    }
+
+    /// The sources of a repository that have bin entries. Each has a version that changes whenever one of its entries
+    /// or Snapshots does.
+    #[must_use]
+    pub fn bin_sources(&self, unique_id: &str) -> Vec<(Arc<SourceKey>, u64)> {
+        self.read().bin.sources(unique_id)
+    }
+
+    /// The unique IDs of the repositories whose bin has entries.
+    #[must_use]
+    pub fn bin_repositories(&self) -> Vec<String> {
+        self.read().bin.unique_ids().cloned().collect()
+    }
+
+    /// Like [`Cache::has_caught_up_with`] for bin entries.
+    #[must_use]
+    pub fn has_caught_up_with_entry(&self, written: &DeletedSnapshot) -> bool {
+        let state = self.read();
+        let cached = state.bin.get(&ObjectKey::of(written));
+        !state.listing.contains_key(&Kind::DeletedSnapshot)
+            && cached
+                .is_some_and(|entry| entry.metadata.resource_version == written.metadata.resource_version)
+    }
+}
+
+fn decode(stored: &[Stored<DeletedSnapshot>]) -> Vec<Arc<DeletedSnapshot>> {
+    stored.iter().map(Stored::view).collect()
+}

@@ -1,0 +1,167 @@
+//! Selects the pending snapshot deletions that go into the next delete Job, called a batch
+//! (`docs/design/deletion.md#batches`).
+//!
+//! Only deletions known to be eligible are included, oldest first with ties broken by UID; callers pass
+//! candidates in that order, without duplicates. New, unacknowledged deletions first wait for a short quiet
+//! window. External deletions (those not requested by retention) have their own window, so a cascade that
+//! starts just before a prune is submitted is still counted in full. Setting the operator's clock back only
+//! lengthens the window.
+
+use super::names::job_name;
+use crate::backoff::{self, Backoff};
+use crate::deletion::{Batch, DeleteReason, RepositoryFacts, RepositoryKey, Settings, Wait};
+use jiff::{SignedDuration, Timestamp};
+use std::collections::BTreeMap;
+
+/// Returns the reason, if any, that stops all deletions of the queue or of the repository object `own`.
+#[must_use]
+pub fn stopped(queue: &[RepositoryFacts], own: &RepositoryFacts, settings: &Settings) -> Option<Wait> {
+    if queue.iter().any(|repository| !repository.connected) {
+        Some(Wait::RepositoryNotConnected)
+    } else if queue.iter().any(|repository| repository.suspend) || own.suspend {
+        Some(Wait::RepositorySuspended)
+    } else if own.read_only {
+        Some(Wait::RepositoryReadOnly)
+    } else if settings.paused {
+        Some(Wait::DeletionsPaused)
+    } else {
+        None
+    }
+}
+
+/// Returns the backoff or size limit, if any, that delays this deletion.
+#[must_use]
+pub(crate) fn backing_off(candidate: &Candidate<'_>, settings: &Settings, now: Timestamp) -> Option<Wait> {
+    let until = |backoff: Backoff, time: Option<Timestamp>| time.filter(|t| backoff.waits(*t, now));
+    if let Some(until) = until(backoff::REPOSITORY, candidate.repository.backoff_until) {
+        Some(Wait::RepositoryBackingOff(until))
+    } else if let Some(until) = until(backoff::MEMBER, candidate.next_attempt_at) {
+        Some(Wait::BackingOff(until))
+    } else if candidate.document_bytes > settings.max_bytes {
+        Some(Wait::MetadataTooLarge)
+    } else {
+        None
+    }
+}
+
+/// A Snapshot or an expired bin entry whose data may be deleted.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Candidate<'a> {
+    pub uid: &'a str,
+    pub repository: &'a RepositoryFacts,
+    pub reason: DeleteReason,
+    /// Orders the candidates.
+    pub deleted_at: Timestamp,
+    /// Starts the quiet window.
+    pub first_seen: Timestamp,
+    /// The number of failed attempts.
+    pub attempts: u32,
+    pub next_attempt_at: Option<Timestamp>,
+    /// The candidate gets its own Job, because it records no repository or keeps crashing the mover.
+    pub isolated: bool,
+    /// Bytes that the candidate adds to the job spec.
+    pub document_bytes: usize,
+}
+
+impl Candidate<'_> {
+    /// Acknowledged and retried deletions skip the quiet window.
+    fn waits(&self) -> bool {
+        self.attempts == 0 && self.reason != DeleteReason::Acknowledged
+    }
+
+    fn is_external(&self) -> bool {
+        match self.reason {
+            DeleteReason::OperatorPrune | DeleteReason::Expired => false,
+            DeleteReason::BelowThreshold | DeleteReason::BreakerDisabled | DeleteReason::Acknowledged => true,
+        }
+    }
+}
+
+/// Returns the end of each candidate's quiet window, or `None` if the candidate is ready.
+#[must_use]
+pub(crate) fn quiet_window(
+    candidates: &[Candidate<'_>],
+    settings: &Settings,
+    now: Timestamp,
+) -> Vec<Option<Timestamp>> {
+    // Earliest `first_seen` per repository object, for external deletions and for all. Isolated deletions
+    // have their own window.
+    let mut oldest: BTreeMap<(&RepositoryKey, bool), Timestamp> = BTreeMap::new();
+    for candidate in candidates
+        .iter()
+        .filter(|candidate| candidate.waits() && !candidate.isolated)
+    {
+        let classes: &[bool] = if candidate.is_external() {
+            &[true, false]
+        } else {
+            &[false]
+        };
+        for class in classes {
+            let seen = oldest
+                .entry((&candidate.repository.key, *class))
+                .or_insert(candidate.first_seen);
+            *seen = candidate.first_seen.min(*seen);
+        }
+    }
+    candidates
+        .iter()
+        .map(|candidate| {
+            if !candidate.waits() {
+                return None;
+            }
+            let since = if candidate.isolated {
+                candidate.first_seen
+            } else {
+                *oldest
+                    .get(&(&candidate.repository.key, candidate.is_external()))
+                    .unwrap_or(&candidate.first_seen)
+            };
+            let until = after(since, settings.quiet_window);
+            (until > now).then_some(until)
+        })
+        .collect()
+}
+
+/// Builds the next batch from the oldest ready candidate and those that can share its Job, at most `limit`.
+#[must_use]
+pub(crate) fn cut(ready: &[Candidate<'_>], settings: &Settings, limit: Option<usize>) -> Option<Batch> {
+    let limit = limit.unwrap_or(usize::MAX).min(settings.max_members).max(1);
+    let first = ready.first()?;
+    let mut members = Vec::new();
+    let mut bytes = 0_usize;
+    for candidate in ready {
+        let together = !candidate.isolated && candidate.repository.key == first.repository.key;
+        if first.isolated && members.len() == 1 {
+            break;
+        }
+        if !first.isolated && !together {
+            continue;
+        }
+        bytes = bytes.saturating_add(candidate.document_bytes);
+        if members.len() >= limit || bytes > settings.max_bytes {
+            break;
+        }
+        members.push(candidate.uid.to_owned());
+    }
+    let job_name = job_name(&first.repository.key, &members).ok()?;
+    Some(Batch {
+        repository: first.repository.key.clone(),
+        members,
+        job_name,
+    })
+}
+
+/// Why a ready candidate is not in the submitted batch.
+#[must_use]
+pub(crate) fn left_behind(candidate: &Candidate<'_>) -> Wait {
+    if candidate.isolated {
+        Wait::BatchIsolated
+    } else {
+        Wait::NextBatch
+    }
+}
+
+/// Saturating timestamp addition.
+pub(crate) fn after(time: Timestamp, duration: SignedDuration) -> Timestamp {
+    time.checked_add(duration).unwrap_or(Timestamp::MAX)
+}

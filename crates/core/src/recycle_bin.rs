@@ -1,0 +1,273 @@
+//! The rules of the recycle bin: when a deleted snapshot expires, and when its expiry needs approval
+//! (`docs/design/bin.md`).
+//!
+//! [`assess`] evaluates the entries of one source against the snapshots that the source keeps. [`Clock`] decides how far
+//! expiry may advance. Days are UTC days by snapshot end time, as in retention.
+
+use crate::deletion::RecordedAcknowledgement;
+use crate::purge::batch::after;
+use jiff::{SignedDuration, Timestamp};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The recovery window if neither the repository nor the operator sets one.
+pub const DEFAULT_WINDOW: SignedDuration = SignedDuration::from_hours(7 * 24);
+const DAY: SignedDuration = SignedDuration::from_hours(24);
+/// A flood takes at least this many days of history. Daily backups with jitter displace two within 24 hours.
+const MIN_FLOOD_DAYS: usize = 3;
+/// The longest time between two checks of a bin.
+const CHECK_INTERVAL: SignedDuration = SignedDuration::from_hours(1);
+/// A longer time since the last check means that the clock jumped, or that nobody could watch the bin.
+const MAX_GAP: SignedDuration = SignedDuration::from_hours(2);
+/// Tolerated difference between the clocks of the operator's replicas.
+const MAX_SKEW: SignedDuration = SignedDuration::from_mins(5);
+
+/// How the rules treat the cause of a deletion.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Class {
+    /// A prune that the rules which last kept the snapshot would make too.
+    Routine,
+    /// A routine prune that was part of a flood of backups.
+    Flood,
+    /// An external deletion, or a prune after a retention edit or an adoption.
+    Unusual,
+}
+
+/// Why an entry cannot expire without approval.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hold {
+    /// Too many days would lose their last snapshot. Lasts until the entry is approved or undeleted.
+    Threshold,
+    /// The source would have no snapshot left. Also ends with the next backup.
+    LastSnapshot,
+}
+
+/// A snapshot in the repository.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Backup {
+    /// When the backup ended.
+    pub ended_at: Timestamp,
+    /// The backup skipped unreadable files.
+    pub partial: bool,
+}
+
+impl Backup {
+    fn day(self) -> i64 {
+        self.ended_at.as_second().div_euclid(DAY.as_secs())
+    }
+}
+
+/// A snapshot in the bin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Entry {
+    pub backup: Backup,
+    /// Why it was deleted.
+    pub class: Class,
+    /// When it entered the bin.
+    pub deleted_at: Timestamp,
+    /// The earliest time at which its data is deleted.
+    pub expires_at: Timestamp,
+    /// The hold on its expiry.
+    pub hold: Option<Hold>,
+    /// An approver accepted its loss.
+    pub approved: bool,
+}
+
+impl Entry {
+    /// Whether the data may be deleted, given the result of [`Clock::cutoff`].
+    #[must_use]
+    pub fn is_expired(&self, cutoff: Option<Timestamp>) -> bool {
+        self.hold.is_none() && cutoff.is_some_and(|cutoff| self.expires_at <= cutoff)
+    }
+}
+
+/// When an entry that enters the bin at `deleted_at` expires: after `window`, or for a routine prune after at most a day.
+#[must_use]
+pub fn expiry(class: Class, deleted_at: Timestamp, window: SignedDuration) -> Timestamp {
+    match class {
+        Class::Routine => after(deleted_at, window.min(DAY)),
+        Class::Flood | Class::Unusual => after(deleted_at, window),
+    }
+}
+
+/// The settings of one repository's bin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rules {
+    /// The breaker's threshold, here in days. 0 disables [`Hold::Threshold`].
+    pub threshold: u32,
+    pub window: SignedDuration,
+}
+
+impl Rules {
+    /// Whether the loss of this many days needs approval.
+    #[must_use]
+    pub fn is_reached_by(self, days: usize) -> bool {
+        self.threshold != 0 && days >= self.threshold as usize
+    }
+}
+
+/// What one source would lose if its entries expired. Approved entries and routine prunes are no loss.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Loss {
+    /// Days that would lose their last snapshot to an unusual deletion. These are summed per repository.
+    pub unusual_days: usize,
+    /// Further days that would lose their last snapshot to a flood.
+    pub flood_days: usize,
+    /// Days that keep a snapshot.
+    pub remaining_days: usize,
+}
+
+impl Loss {
+    /// All days that would lose their last snapshot.
+    #[must_use]
+    pub fn days(self) -> usize {
+        self.unusual_days + self.flood_days
+    }
+
+    /// Whether the source would lose more than half of its days.
+    #[must_use]
+    pub fn is_most(self) -> bool {
+        self.days() > self.remaining_days
+    }
+}
+
+/// Updates the class, expiry and hold of one source's `entries`, and returns what the source would lose.
+///
+/// `kept` are the source's other snapshots. `tripped` means that [`Loss::unusual_days`], summed over the repository,
+/// reaches the threshold; the returned loss does not depend on it. `is_backed_up` tells whether a policy still backs up
+/// the source, and is called only if the answer matters. Repeating a call changes nothing.
+pub fn assess(
+    entries: &mut [Entry],
+    kept: &[Backup],
+    rules: Rules,
+    tripped: bool,
+    is_backed_up: impl FnOnce() -> bool,
+) -> Loss {
+    let remaining: BTreeSet<i64> = kept.iter().map(|backup| backup.day()).collect();
+    mark_floods(entries, &remaining, rules);
+    let lost = |class| -> BTreeSet<i64> {
+        let unapproved = entries.iter().filter(|e| e.class == class && !e.approved);
+        let days = unapproved.map(|entry| entry.backup.day());
+        days.filter(|day| !remaining.contains(day)).collect()
+    };
+    let unusual = lost(Class::Unusual);
+    let flooded = lost(Class::Flood);
+    let last = last_snapshot(entries, kept).filter(|_| is_backed_up());
+    for (index, entry) in entries.iter_mut().enumerate() {
+        let day = entry.backup.day();
+        let exceeded = match entry.class {
+            Class::Routine => false,
+            Class::Flood => rules.is_reached_by(flooded.len()) && flooded.contains(&day),
+            Class::Unusual => tripped && unusual.contains(&day),
+        };
+        // Undeleting some of the held entries must not let the others expire.
+        let latched = entry.hold == Some(Hold::Threshold) && rules.threshold != 0;
+        entry.hold = if entry.approved {
+            None
+        } else if exceeded || latched {
+            Some(Hold::Threshold)
+        } else {
+            (last == Some(index)).then_some(Hold::LastSnapshot)
+        };
+    }
+    Loss {
+        unusual_days: unusual.len(),
+        flood_days: flooded.difference(&unusual).count(),
+        remaining_days: remaining.len(),
+    }
+}
+
+/// The index of the newest entry, if no kept snapshot can replace it. A partial snapshot replaces no complete one.
+fn last_snapshot(entries: &[Entry], kept: &[Backup]) -> Option<usize> {
+    let all = entries.iter().enumerate();
+    let (index, newest) = all.max_by_key(|(_, entry)| (!entry.backup.partial, entry.backup.ended_at))?;
+    let replaced = kept.iter().any(|other| !other.partial || newest.backup.partial);
+    (!replaced).then_some(index)
+}
+
+/// Gives the whole window to the prunes of any 24 hours in which the source lost much of its history. Routine prunes
+/// stay in the bin for that long, so the first prunes of a flood are still there when the last ones reveal it.
+fn mark_floods(entries: &mut [Entry], remaining: &BTreeSet<i64>, rules: Rules) {
+    // For each day without a kept snapshot, when retention took its last one.
+    let mut lost: BTreeMap<i64, Timestamp> = BTreeMap::new();
+    for entry in entries.iter().filter(|entry| entry.class != Class::Unusual) {
+        if !remaining.contains(&entry.backup.day()) {
+            let at = lost.entry(entry.backup.day()).or_insert(entry.deleted_at);
+            *at = entry.deleted_at.max(*at);
+        }
+    }
+    let mut history = remaining.clone();
+    history.extend(entries.iter().map(|entry| entry.backup.day()));
+    let mut times: Vec<Timestamp> = lost.into_values().collect();
+    times.sort_unstable();
+    let ends_flood = |(index, end): &(usize, &Timestamp)| {
+        let days = index + 1 - times.partition_point(|at| end.duration_since(*at) >= DAY);
+        days >= MIN_FLOOD_DAYS && (2 * days > history.len() || rules.is_reached_by(days))
+    };
+    let ends: Vec<&Timestamp> = times
+        .iter()
+        .enumerate()
+        .filter(ends_flood)
+        .map(|(_, end)| end)
+        .collect();
+    for entry in entries.iter_mut().filter(|entry| entry.class == Class::Routine) {
+        let next = ends.get(ends.partition_point(|end| **end < entry.deleted_at));
+        if next.is_some_and(|end| end.duration_since(entry.deleted_at) < DAY) {
+            entry.class = Class::Flood;
+            entry.expires_at = expiry(Class::Flood, entry.deleted_at, rules.window).max(entry.expires_at);
+        }
+    }
+}
+
+/// Whether `acknowledgement` approves an entry that has been held since `since`. A value that the operator saw before
+/// the hold began approves nothing, however late its timestamp is.
+#[must_use]
+pub fn approves(acknowledgement: &RecordedAcknowledgement, since: Timestamp) -> bool {
+    since < acknowledgement.seen_at && since.as_second() <= acknowledgement.effective.as_second()
+}
+
+/// The stored progress of expiry in one repository. An entry expires only if it was due at the last check. Entries
+/// are therefore deleted in few Jobs, and a clock jump is noticed before it has any effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Clock {
+    /// The time of the last check.
+    pub checked_at: Timestamp,
+    /// No entry expires before this time.
+    pub paused_until: Option<Timestamp>,
+}
+
+impl Clock {
+    /// Entries that expire up to this time may be deleted. `None` during a pause.
+    #[must_use]
+    pub fn cutoff(self) -> Option<Timestamp> {
+        self.paused_until.is_none().then_some(self.checked_at)
+    }
+
+    /// When to check next. `next_expiry` is the earliest expiry among the entries that are neither held nor expired.
+    #[must_use]
+    pub fn next_check(self, next_expiry: Option<Timestamp>, window: SignedDuration) -> Timestamp {
+        let earliest = after(self.checked_at, (window / 10).max(SignedDuration::from_secs(1)));
+        let wanted = next_expiry.map_or(Timestamp::MAX, |at| at.max(earliest));
+        let wanted = wanted.max(self.paused_until.unwrap_or(wanted));
+        wanted.min(after(self.checked_at, CHECK_INTERVAL))
+    }
+
+    /// The clock to store at `now`. Without a recent check, expiry pauses for a day or the window, whichever is shorter.
+    #[must_use]
+    pub fn advance(
+        stored: Option<Self>,
+        next_expiry: Option<Timestamp>,
+        window: SignedDuration,
+        now: Timestamp,
+    ) -> Self {
+        let recent = |clock: &Self| (-MAX_SKEW..=MAX_GAP).contains(&now.duration_since(clock.checked_at));
+        let paused_until = match stored.filter(recent) {
+            Some(clock) if now < clock.next_check(next_expiry, window) => return clock,
+            Some(clock) => clock.paused_until,
+            None => Some(after(now, window.min(DAY))),
+        };
+        Self {
+            checked_at: now,
+            paused_until: paused_until.filter(|until| *until > now),
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Tests which deletions enter the recycle bin, and when its entries expire.
+
+mod properties;
+
+use crate::deletion::support::*;
+use holdfast_core::deletion::*;
+use holdfast_core::recycle_bin::{self, Backup, Class, Clock, DEFAULT_WINDOW, Entry, Hold, Rules};
+use jiff::SignedDuration;
+
+const DAY: i64 = 86_400;
+const BINNED: Verdict = Verdict::Retain(RetainReason::MovedToBin);
+const RULES: Rules = Rules {
+    threshold: 10,
+    window: DEFAULT_WINDOW,
+};
+
+fn with_bin(threshold: u32, members: Vec<SnapshotFacts>) -> DeletionQueue {
+    let mut queue = queue_with_threshold(threshold, members);
+    queue.repositories[0].recovery_window = None;
+    queue
+}
+
+fn backup(day: i64) -> Backup {
+    Backup {
+        ended_at: t(day * DAY),
+        partial: false,
+    }
+}
+
+fn entry(day: i64, class: Class, deleted: i64) -> Entry {
+    Entry {
+        backup: backup(day),
+        class,
+        deleted_at: t(deleted),
+        expires_at: recycle_bin::expiry(class, t(deleted), DEFAULT_WINDOW),
+        hold: None,
+        approved: false,
+    }
+}
+
+#[test]
+fn only_approved_deletions_skip_the_bin() {
+    for threshold in [0, 10] {
+        let plan = decide(&with_bin(threshold, vec![member("a", 100), prune("p", 100)]));
+        assert_eq!([verdict_of(&plan, 0), verdict_of(&plan, 1)], [BINNED; 2]);
+        assert!(plan.submit.is_none() && plan.decisions.iter().all(Decision::finalizes));
+    }
+    let mut wave = with_bin(3, members(3, 100));
+    assert_eq!(held(&decide(&wave)), 3);
+    acknowledge(&mut wave.repositories[0], 200);
+    assert_eq!(submitted(&decide(&wave)).len(), 3);
+}
+
+#[test]
+fn deletions_enter_the_bin_after_the_quiet_window() {
+    let plan = decide(&with_bin(10, vec![member("a", 995)]));
+    assert_eq!(plan.decisions[0].waits_for(), Some(Wait::QuietWindow(t(1005))));
+}
+
+#[test]
+fn flood_takes_three_days_within_a_day_and_most_or_a_threshold_of_the_history() {
+    for (lost, kept, apart, flood) in [
+        (2, 1, 1, false),
+        (3, 2, 1, true),
+        (3, 3, 1, false),
+        (3, 2, DAY / 2, false),
+        (9, 50, 1, false),
+        (10, 50, 1, true),
+    ] {
+        let mut entries = Vec::from_iter((0..lost).map(|n| entry(n, Class::Routine, n * apart)));
+        let kept = Vec::from_iter((100..100 + kept).map(backup));
+        recycle_bin::assess(&mut entries, &kept, RULES, false, || true);
+        for entry in entries {
+            let waits = entry.expires_at.duration_since(entry.deleted_at) == DEFAULT_WINDOW;
+            assert_eq!(
+                (waits, entry.hold.is_some()),
+                (flood, lost == 10),
+                "{lost} {apart}"
+            );
+        }
+    }
+}
+
+#[test]
+fn days_that_keep_a_snapshot_are_no_loss() {
+    let mut entries = [0, 0, 1].map(|day| entry(day, Class::Unusual, 0));
+    let loss = recycle_bin::assess(&mut entries, &[backup(1)], RULES, true, || true);
+    assert_eq!((loss.unusual_days, loss.is_most()), (1, false));
+    assert_eq!(entries.map(|e| e.hold.is_some()), [true, true, false]);
+}
+
+#[test]
+fn last_complete_snapshot_is_held_while_the_source_is_backed_up() {
+    let partial = Backup {
+        partial: true,
+        ..backup(5)
+    };
+    for backed_up in [true, false] {
+        let mut entries = [0, 1].map(|day| entry(day, Class::Routine, 0));
+        recycle_bin::assess(&mut entries, &[partial], RULES, false, || backed_up);
+        assert_eq!(
+            entries.map(|e| e.hold),
+            [None, backed_up.then_some(Hold::LastSnapshot)]
+        );
+    }
+}
+
+#[test]
+fn acknowledgement_covers_only_holds_that_began_before_it_was_seen() {
+    for (effective, seen, covered) in [(100, 101, true), (99, 101, false), (9_999, 100, false)] {
+        let acknowledgement = RecordedAcknowledgement {
+            value: String::new(),
+            effective: t(effective),
+            seen_at: t(seen),
+        };
+        assert_eq!(recycle_bin::approves(&acknowledgement, t(100)), covered);
+    }
+}
+
+#[test]
+fn expiry_pauses_after_a_gap_in_either_direction() {
+    let stored = Some(Clock {
+        checked_at: t(0),
+        paused_until: None,
+    });
+    let advance = |stored, window, now| Clock::advance(stored, None, window, t(now));
+    assert_eq!(advance(stored, DEFAULT_WINDOW, 7_200).cutoff(), Some(t(7_200)));
+    for now in [7_201, -301] {
+        assert_eq!(
+            advance(stored, DEFAULT_WINDOW, now).paused_until,
+            Some(t(now + DAY))
+        );
+    }
+    assert_eq!(
+        advance(None, SignedDuration::from_secs(20), 0).paused_until,
+        Some(t(20))
+    );
+}

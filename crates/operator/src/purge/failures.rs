@@ -1,0 +1,115 @@
+//! Records failed delete Jobs, and the backoff that follows, on the Repository or ClusterRepository
+//! (`docs/design/deletion.md#failures`).
+
+use crate::cache::views::RepositoryView;
+use crate::context::Error;
+use crate::deletion::{BLOCKED_DELAY, Reconciler};
+use crate::repository_state::scan;
+use holdfast_api::conditions::{self, DELETION_JOBS_FAILING};
+use holdfast_api::repository::DeletionJobsStatus;
+use holdfast_core::backoff;
+use holdfast_core::purge::split::{self, SplitState, SplitStep};
+use holdfast_core::reasons::Reason;
+
+impl Reconciler<'_> {
+    /// Reports that no delete Job can be created.
+    pub(super) async fn report_blocked(
+        &mut self,
+        view: &RepositoryView,
+        reason: Reason,
+        message: &str,
+    ) -> Result<(), Error> {
+        self.requeue_after(BLOCKED_DELAY);
+        self.record_failure(view, None, None, reason, message).await
+    }
+
+    /// Counts a failure against the repository, once per Job, and starts the backoff. `after_crash` is the new batch size
+    /// if the Job crashed without a result.
+    pub(super) async fn record_failure(
+        &mut self,
+        view: &RepositoryView,
+        job_uid: Option<&str>,
+        after_crash: Option<SplitStep>,
+        reason: Reason,
+        message: &str,
+    ) -> Result<(), Error> {
+        let before = view.protection().jobs.unwrap_or_default();
+        if job_uid.is_some() && before.last_counted_job_uid.as_deref() == job_uid {
+            return Ok(());
+        }
+        // A smaller batch size resets the backoff.
+        let halved = matches!(after_crash, Some(SplitStep::Halved(_)));
+        let failures = if halved {
+            1
+        } else {
+            before.failures.saturating_add(1)
+        };
+        // Without a Job, retrying is cheap and should notice a user's fix quickly.
+        let backoff_step = job_uid.map_or(failures.min(2), |_| failures);
+        let crashes = after_crash.map_or_else(|| crash_history(&before), SplitStep::record);
+        let kind = DELETION_JOBS_FAILING;
+        let now = self.now;
+        self.update_repository(view, |status| {
+            status.deletion_protection.get_or_insert_default().jobs = Some(DeletionJobsStatus {
+                failures,
+                next_attempt_at: Some(backoff::REPOSITORY.next(backoff_step, now)),
+                last_counted_job_uid: job_uid.map(str::to_owned).or(before.last_counted_job_uid),
+                jobs_without_result: Some(crashes.times).filter(|times| *times > 0),
+                max_batch_size: crashes.max_batch_size,
+            });
+            let list = &mut status.conditions;
+            let generation = view.metadata.generation;
+            conditions::set(list, kind, true, reason, message, generation, now);
+        })
+        .await?;
+        if before.failures == 0 {
+            self.warn(&view.key, Reason::DeletionJobsFailing, message, "CheckRepository")
+                .await;
+        }
+        Ok(())
+    }
+
+    /// Ends the backoff after a Job reported results, and requests a scan if it deleted anything.
+    pub(super) async fn record_success(
+        &mut self,
+        view: &RepositoryView,
+        job_uid: &str,
+        deleted_any: bool,
+    ) -> Result<(), Error> {
+        let ctx = self.ctx;
+        let kind = DELETION_JOBS_FAILING;
+        let now = self.now;
+        let generation = view.metadata.generation;
+        self.update_repository(view, |status| {
+            if deleted_any {
+                scan::schedule_later(ctx, status, now);
+            }
+            // Once per Job, because two consecutive results restore the full batch size.
+            if let Some(protection) = &mut status.deletion_protection
+                && let Some(jobs) = &protection.jobs
+                && jobs.last_counted_job_uid.as_deref() != Some(job_uid)
+            {
+                let crashes = split::after_result(crash_history(jobs), jobs.failures > 0);
+                protection.jobs = crashes.max_batch_size.map(|limit| DeletionJobsStatus {
+                    last_counted_job_uid: Some(job_uid.to_owned()),
+                    max_batch_size: Some(limit),
+                    ..DeletionJobsStatus::default()
+                });
+            }
+            let list = &mut status.conditions;
+            if conditions::is_true(list, kind) {
+                let message = "The last delete Job reached the repository.";
+                conditions::set(list, kind, false, Reason::AsExpected, message, generation, now);
+            }
+        })
+        .await
+    }
+}
+
+/// The number of Jobs that crashed without a result, and the resulting batch size limit.
+pub fn crash_history(jobs: &DeletionJobsStatus) -> SplitState {
+    SplitState {
+        times: jobs.jobs_without_result.unwrap_or_default(),
+        max_batch_size: jobs.max_batch_size,
+    }
+}

@@ -1,0 +1,106 @@
+//! Finds the delete Jobs of a deletion queue, and determines whether they may have started.
+
+use crate::cache::Pending;
+use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey, parse_repository};
+use crate::cache::views::JobView;
+use crate::context::{Context, Error};
+use crate::deletion::member::Member;
+use crate::jobs::{self, NoResult};
+use crate::repository_state::lease::DeletionLease;
+use crate::repository_state::lock;
+use holdfast_api::names;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// A delete Job that has not been cleaned up yet.
+#[derive(Debug, Clone)]
+pub struct BatchJob {
+    pub job: Arc<JobView>,
+    /// The repository object whose settings the Job uses.
+    pub repository: RepositoryKey,
+    /// UIDs of the Job's members, in the order of its results.
+    pub members: Vec<String>,
+    /// Unique ID of the repository that the Job deletes from.
+    pub unique_id: String,
+    /// Why no container has started. `None` if one may have.
+    pub not_started: Option<NoResult>,
+}
+
+impl BatchJob {
+    #[must_use]
+    pub fn may_have_started(&self) -> bool {
+        self.not_started.is_none()
+    }
+}
+
+/// Returns the queue's delete Jobs, including any that are not in the cache yet.
+pub(crate) async fn delete_jobs(
+    ctx: &Context,
+    key: &QueueKey,
+    lease: Option<&DeletionLease>,
+    pending: &[Pending],
+) -> Result<Vec<BatchJob>, Error> {
+    let mut views = ctx.cache.batch_jobs();
+    views.retain(|job| {
+        let repository = job.annotation(names::JOB_OWNER).and_then(parse_repository);
+        repository.is_some_and(|r| ctx.cache.queue_of(&r) == *key)
+            || matches!(key, QueueKey::Physical(id) if job.annotation(names::DELETE_REPOSITORY_ID) == Some(id))
+    });
+    let assigned = |pending: &Pending| {
+        let repository = pending.snapshot.recorded_repository()?;
+        let namespace = repository.namespace().unwrap_or(&ctx.settings.namespace);
+        Some(ObjectKey::new(
+            namespace,
+            Member::from(&pending.snapshot).assigned_job()?,
+        ))
+    };
+    let mut expected: BTreeSet<ObjectKey> = match lease {
+        Some(lease) => lease.job().into_iter().collect(),
+        // The Repository object was deleted or re-created, so only the Snapshots name the Job.
+        None => pending.iter().filter_map(assigned).collect(),
+    };
+    expected.retain(|key| !views.iter().any(|job| job.key() == *key));
+    for key in expected {
+        let job = lock::get_job(ctx, &key).await?.map(Arc::new);
+        views.extend(job.filter(|j| j.label(names::OP_LABEL) == Some(names::OP_DELETE_BATCH)));
+    }
+    views.sort_by_key(|job| job.key());
+    let mut jobs = Vec::new();
+    for job in views {
+        jobs.extend(inspect(ctx, job).await?);
+    }
+    Ok(jobs)
+}
+
+async fn inspect(ctx: &Context, job: Arc<JobView>) -> Result<Option<BatchJob>, Error> {
+    let (job, not_started) = diagnose(ctx, job).await?;
+    let annotation = |name| job.annotation(name).unwrap_or_default();
+    let Some(repository) = parse_repository(annotation(names::JOB_OWNER)) else {
+        tracing::warn!(job = %job.key(), "ignoring a delete Job that names no repository");
+        return Ok(None);
+    };
+
+    let uids = annotation(names::DELETE_MEMBERS).split(',');
+    Ok(Some(BatchJob {
+        members: uids.filter(|uid| !uid.is_empty()).map(str::to_owned).collect(),
+        unique_id: annotation(names::DELETE_REPOSITORY_ID).to_owned(),
+        repository,
+        not_started,
+        job,
+    }))
+}
+
+/// Returns the Job, marked as finished if only sidecars are left, and the cause if no container can have started.
+async fn diagnose(ctx: &Context, job: Arc<JobView>) -> Result<(Arc<JobView>, Option<NoResult>), Error> {
+    if job.is_terminal() {
+        return Ok((job, None));
+    }
+    let pods = lock::pods(&ctx.client, &job).await?;
+    let started = lock::may_have_started(&job, &pods);
+    if started && pods.is_empty() {
+        return Ok((job, None));
+    }
+    let observed = jobs::driver::output::diagnose(ctx, job, pods).await?;
+    let cause = observed.output.outcome().err().filter(|_| !started).cloned();
+    Ok((observed.job, cause))
+}

@@ -1,0 +1,428 @@
+//! Moves Snapshots into the recycle bin, and carries out what the review of the bin decides (`docs/design/bin.md`).
+//!
+//! In both directions, the new object is created and seen in the cache before the old one is removed. A crash therefore
+//! leaves both, never neither, and an entry does not expire while a Snapshot records its data.
+
+use super::undelete::{pruned_again, undeleted};
+use super::{Action, Findings, ReviewInputs};
+use crate::cache::CachedNamespace;
+use crate::cache::keys::{ObjectKey, QueueKey};
+use crate::cache::views::SnapshotView;
+use crate::context::{Context, Error};
+use crate::deletion::member_status::{StatusUpdate, Written};
+use crate::deletion::queue::Uncached;
+use crate::deletion::{
+    BLOCKED_DELAY, CACHE_DELAY, RETRY_DELAY, Reconciler, facts, finalizers, preflight, settings,
+};
+use crate::metrics::DeletionOutcome;
+use crate::purge::BatchJob;
+use crate::repository_state::binned::{entry_of, policy_key};
+use holdfast_api::bin::Cause;
+use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, diff, names};
+use holdfast_core::deletion::{Decision, DeletionPlan, RetainReason, Rule, Verdict};
+use holdfast_core::reasons::Reason;
+use holdfast_runtime::queue::Next;
+use holdfast_runtime::read;
+use holdfast_runtime::tasks::{run_all, wait_until};
+use holdfast_runtime::write::{Namespaced, WriteError};
+use jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt;
+use kube::api::{ObjectMeta, PropagationPolicy};
+use kube::runtime::events::EventType;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
+
+/// Snapshots moved per reconcile, so that the uncached reads before the move stay recent.
+const MOVES_PER_RECONCILE: usize = 500;
+/// An older entry that an interrupted move left behind is replaced, so that the window starts with the move.
+const MAX_ENTRY_AGE: SignedDuration = SignedDuration::from_mins(5);
+const CACHE_SECONDS: u32 = 3;
+const PINNED: &str = "The snapshot was not deleted because it is pinned. Remove the pin, after undeleting the snapshot \
+    if it is in the recycle bin, and request the deletion again.";
+const MANAGED: &str = "The snapshot was not deleted because it belongs to a SnapshotPolicy. Delete the Snapshot, and then \
+    request the deletion on its DeletedSnapshot.";
+
+/// Whether the decision moves the Snapshot to the bin now.
+pub(crate) fn enters_bin(decision: &Decision) -> bool {
+    decision.finalizes() && decision.verdict == Verdict::Retain(RetainReason::MovedToBin)
+}
+
+/// Reviews the bin of a deletion queue from the cache.
+pub(crate) fn review(ctx: &Context, key: &QueueKey, jobs: &[BatchJob], now: Timestamp) -> Findings {
+    let QueueKey::Physical(unique_id) = key else {
+        return Findings::default();
+    };
+    let mut review = ctx.bin_reviews.lock().remove(unique_id).unwrap_or_default();
+    let inputs = ReviewInputs {
+        unique_id,
+        operator_namespace: &ctx.settings.namespace,
+        jobs,
+        settings: &settings(ctx),
+        now,
+    };
+    let findings = review.run(&ctx.cache, &inputs);
+    if findings.totals.entries > 0 {
+        ctx.bin_reviews.lock().insert(unique_id.clone(), review);
+    }
+    findings
+}
+
+impl Reconciler<'_> {
+    /// Creates the entries that the plan asks for, and removes the finalizers of their Snapshots.
+    pub(crate) async fn move_to_bin(&mut self, plan: &DeletionPlan) -> Result<(), Error> {
+        let planned = || plan.decisions.iter().filter(|d| enters_bin(d));
+        let Some(repository) = planned().find_map(|d| d.repository.clone()) else {
+            return Ok(());
+        };
+        // An entry leads to a deletion, so it needs the same uncached reads as a delete Job.
+        let uids = Vec::from_iter(planned().take(MOVES_PER_RECONCILE).map(|d| d.uid.clone()));
+        let ctx = self.ctx;
+        let mut uncached = Uncached::default();
+        preflight::read_repositories(ctx, &self.observed, &mut uncached).await?;
+        let (observed, confirmed) = self.replan(&repository, &uids, &mut uncached).await?;
+        let window = settings(ctx).recovery_window(&observed.queue.repositories);
+        let members: HashSet<&String> = uids.iter().collect();
+        let entry = |decision: &Decision| {
+            let view = observed.snapshot(&decision.uid)?;
+            let repository = observed.repositories.get(decision.repository.as_ref()?)?;
+            let cause = if decision.rule == Rule::PruneAnnotation {
+                super::prune_cause(view)
+            } else {
+                Cause::External
+            };
+            Some((view, super::entry(view, repository, cause, window, self.now)?))
+        };
+        let confirmed = confirmed
+            .decisions
+            .iter()
+            .filter(|d| enters_bin(d) && members.contains(&d.uid));
+        let moves: Vec<_> = confirmed.filter_map(entry).collect();
+        if moves.len() < planned().count() {
+            self.requeue_after(if moves.is_empty() {
+                BLOCKED_DELAY
+            } else {
+                CACHE_DELAY
+            });
+        }
+
+        let mut created = Vec::new();
+        let mut blocked = Vec::new();
+        let mut stores = Vec::new();
+        for (view, entry) in &moves {
+            stores.push(async move { (*view, store_entry(ctx, view, entry).await) });
+        }
+        for (view, result) in run_all(stores).await {
+            match result {
+                Ok(()) => created.push(view),
+                Err(Error::Conflict) => self.requeue_after(BLOCKED_DELAY),
+                Err(error) if error.is_rejection() => {
+                    let message = format!(
+                        "Cannot move the snapshot to the recycle bin: {error}. Check for a ResourceQuota or \
+                         admission webhook that rejects DeletedSnapshots."
+                    );
+                    blocked.push(
+                        StatusUpdate::new(&view.into(), self.now)
+                            .blocked(Reason::ApiRequestRejected, &message),
+                    );
+                    self.requeue_after(RETRY_DELAY);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        self.write_statuses(blocked).await?;
+
+        // A scan reads the cache, and would discover a snapshot for which it finds neither object.
+        let cached = |view: &SnapshotView| entry_of(&ctx.cache, &ctx.settings.namespace, view);
+        wait_until(CACHE_SECONDS, || {
+            created.iter().all(|view| cached(view).is_some())
+        })
+        .await;
+        let mut removals = Vec::new();
+        for view in &created {
+            match cached(view) {
+                Some(entry) => removals.push(finish_move(ctx, view, entry)),
+                None => self.requeue_after(BLOCKED_DELAY),
+            }
+        }
+        let results = run_all(removals).await;
+        for result in results {
+            match result? {
+                Written::Yes => {}
+                Written::Conflict => self.requeue_after(CACHE_DELAY),
+                Written::Rejected => self.requeue_after(RETRY_DELAY),
+            }
+        }
+        let moved: Vec<_> = created
+            .iter()
+            .filter_map(|view| observed.members.get(view.uid()))
+            .collect();
+        finalizers::wait_until_removed(ctx, &moved).await;
+        Ok(())
+    }
+
+    /// Carries out the actions of the review. One entry that cannot be written does not block the others.
+    pub(crate) async fn update_entries(&mut self) -> Result<(), Error> {
+        let ctx = self.ctx;
+        let actions = std::mem::take(&mut self.bin.actions);
+        let mut by_policy: BTreeMap<ObjectKey, Vec<Arc<DeletedSnapshot>>> = BTreeMap::new();
+        for (entry, _) in actions.iter().filter(|(_, action)| *action == Action::Undelete) {
+            let key = policy_key(entry).into_iter();
+            key.for_each(|key| by_policy.entry(key).or_default().push(Arc::clone(entry)));
+        }
+        let mut policies = BTreeSet::new();
+        let mut pruned = BTreeSet::new();
+        for (key, entries) in by_policy {
+            // Users restore the retention rules and undelete right afterwards.
+            let policy = read::find(&ctx.api::<SnapshotPolicy>(&key.namespace), &key.name).await?;
+            if let Some(policy) = policy.filter(|policy| policy.metadata.deletion_timestamp.is_none()) {
+                pruned.extend(pruned_again(&ctx.cache, &policy, &entries, self.now));
+                policies.insert(key);
+            }
+        }
+        let mut writes = Vec::new();
+        for (entry, action) in &actions {
+            let has_policy = policy_key(entry).is_some_and(|key| policies.contains(&key));
+            let pin = pruned.contains(&entry.spec.snapshot.uid);
+            writes.push(async move { (entry, act(ctx, entry, action, has_policy, pin).await) });
+        }
+        for (entry, result) in run_all(writes).await {
+            match result {
+                Ok(()) => {}
+                Err(Error::Conflict) => self.requeue_after(BLOCKED_DELAY),
+                Err(error) if error.is_rejection() => {
+                    let note = format!(
+                        "Cannot update or undelete this entry of the recycle bin: {error}. Retrying."
+                    );
+                    ctx.events
+                        .warn(entry, Reason::ApiRequestRejected, &note, "UpdateBin")
+                        .await;
+                    self.requeue_after(RETRY_DELAY);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Creates a Snapshot's entry, unless an interrupted move has left an equivalent one.
+async fn store_entry(ctx: &Context, view: &SnapshotView, entry: &DeletedSnapshot) -> Result<(), Error> {
+    if let Some(existing) = entry_of(&ctx.cache, &ctx.settings.namespace, view) {
+        let old = &existing.spec.snapshot;
+        let new = &entry.spec.snapshot;
+        if old.undelete == new.undelete && new.deleted_at.duration_since(old.deleted_at).abs() < MAX_ENTRY_AGE
+        {
+            return Ok(());
+        }
+        delete_entry(ctx, &existing).await?;
+        return Err(Error::Conflict);
+    }
+    let namespace = &entry.spec.snapshot.namespace;
+    if ctx.cache.namespace(namespace) == CachedNamespace::Live {
+        match create_in(ctx, namespace, entry).await {
+            Err(error) if error.is_rejection() => {
+                tracing::info!(snapshot = %view.key(), %error, "storing a bin entry in the operator's namespace");
+            }
+            result => return result,
+        }
+    }
+    create_in(ctx, &ctx.settings.namespace, entry).await
+}
+
+async fn create_in(ctx: &Context, namespace: &str, entry: &DeletedSnapshot) -> Result<(), Error> {
+    let entry = DeletedSnapshot {
+        metadata: ObjectMeta {
+            name: entry.metadata.name.clone(),
+            namespace: Some(namespace.to_owned()),
+            annotations: entry.metadata.annotations.clone(),
+            ..ObjectMeta::default()
+        },
+        spec: entry.spec.clone(),
+        status: None,
+    };
+    match ctx.writer.create(&ctx.api(namespace), &entry).await {
+        Ok(_) | Err(WriteError::Conflict) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Removes the finalizer of a Snapshot that has an entry. Unlike [`finalizers::remove`], the write keeps the entry
+/// and has a resourceVersion precondition, because a user may have modified the Snapshot to keep its data.
+async fn finish_move(
+    ctx: &Context,
+    view: &SnapshotView,
+    entry: Arc<DeletedSnapshot>,
+) -> Result<Written, Error> {
+    let others: Vec<_> = view
+        .finalizers()
+        .iter()
+        .filter(|f| *f != names::FINALIZER)
+        .collect();
+    let patch = json!({ "metadata": { "finalizers": others } });
+    let written = Written::classify(&view.key(), ctx.writer.update(view, patch).await)?;
+    if written == Written::Yes && !entry.is_undelete_requested() {
+        ctx.metrics
+            .deletion(&view.key().namespace, DeletionOutcome::Binned);
+        if entry.spec.cause != Cause::Routine {
+            let key = ObjectKey::of(&*entry);
+            let note = format!(
+                "The snapshot is in the recycle bin until {}. To get it back: kubectl -n {} annotate \
+                 deletedsnapshot/{} {}=true",
+                entry.spec.expires_at,
+                key.namespace,
+                key.name,
+                names::UNDELETE
+            );
+            ctx.events
+                .publish(&entry, EventType::Normal, Reason::MovedToBin, &note, "MoveToBin")
+                .await;
+        }
+    }
+    Ok(written)
+}
+
+pub(crate) async fn delete_entry(ctx: &Context, entry: &DeletedSnapshot) -> Result<(), Error> {
+    let key = ObjectKey::of(entry);
+    let uid = entry.uid().unwrap_or_default();
+    let api = ctx.api::<DeletedSnapshot>(&key.namespace);
+    let background = PropagationPolicy::Background;
+    Ok(ctx.writer.delete(&api, &key.name, &uid, None, background).await?)
+}
+
+async fn act(
+    ctx: &Context,
+    entry: &DeletedSnapshot,
+    action: &Action,
+    has_policy: bool,
+    pin: bool,
+) -> Result<(), Error> {
+    match action {
+        Action::Remove => delete_entry(ctx, entry).await?,
+        Action::Undelete => undelete(ctx, entry, has_policy, pin).await?,
+        // The namespace controller deletes the original.
+        Action::Move => create_in(ctx, &ctx.settings.namespace, entry).await?,
+        Action::RefuseDeleteNow => {
+            refuse_delete_now(ctx, entry).await?;
+            ctx.events
+                .warn(entry, Reason::PruneCancelled, PINNED, "KeepSnapshot")
+                .await;
+        }
+        Action::Extend(until) => {
+            let patch = json!({ "spec": { "cause": Cause::Flood, "expiresAt": until } });
+            ctx.writer.update(entry, patch).await?;
+        }
+        Action::SetStatus(status) => {
+            if let Some(patch) = diff::merge_patch(&entry.status.clone().unwrap_or_default(), &**status) {
+                ctx.writer.update_status(entry, patch).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn undelete(ctx: &Context, entry: &DeletedSnapshot, has_policy: bool, pin: bool) -> Result<(), Error> {
+    // The cache may still show an entry whose data a Job has deleted.
+    let key = ObjectKey::of(entry);
+    let latest = read::find(&ctx.api::<DeletedSnapshot>(&key.namespace), &key.name).await?;
+    if latest.is_none_or(|latest| latest.metadata.resource_version != entry.metadata.resource_version) {
+        return Err(Error::Conflict);
+    }
+    let snapshot = &entry.spec.snapshot;
+    let mut undeleted = undeleted(entry, has_policy, pin, ctx.clock.now());
+    let api = ctx.api::<Snapshot>(&snapshot.namespace);
+    let mut started = None;
+    let mut free = None;
+    // An interrupted attempt may have used either name.
+    for name in [&snapshot.name, &key.name] {
+        match read::find(&api, name).await? {
+            None => free = free.or(Some(name)),
+            Some(found) if is_undeleted_from(&found, entry) => started = Some(found),
+            Some(_) => {}
+        }
+    }
+    let object = match started {
+        Some(object) => object,
+        None => {
+            undeleted.object.metadata.name = Some(free.ok_or(Error::Conflict)?.clone());
+            ctx.writer.create(&api, &undeleted.object).await?
+        }
+    };
+    if object.status.as_ref().is_none_or(|status| status.phase.is_none()) {
+        undeleted.status["observedGeneration"] = json!(object.metadata.generation);
+        ctx.writer.update_status(&object, undeleted.status).await?;
+        ctx.events
+            .publish(
+                &object,
+                EventType::Normal,
+                Reason::Undeleted,
+                &undeleted.message,
+                "Undelete",
+            )
+            .await;
+    }
+    let own = ObjectKey::of(&object);
+    let is_cached = || {
+        ctx.cache
+            .snapshot(&own)
+            .is_some_and(|view| view.snapshot_id().is_some())
+    };
+    if !wait_until(CACHE_SECONDS, is_cached).await {
+        return Err(Error::Conflict);
+    }
+    delete_entry(ctx, entry).await
+}
+
+/// A tenant can set the annotation, so an object that is or becomes another backup does not count.
+fn is_undeleted_from(object: &Snapshot, entry: &DeletedSnapshot) -> bool {
+    let snapshot = &entry.spec.snapshot;
+    let status = object.status.clone().unwrap_or_default();
+    object.annotations().get(names::UNDELETED_FROM) == Some(&snapshot.uid)
+        && object.metadata.deletion_timestamp.is_none()
+        && status.snapshot.map_or(status.phase.is_none(), |recorded| {
+            recorded.kopia_snapshot_id == snapshot.id
+        })
+}
+
+/// Removes the `delete-now` annotation, which would otherwise take effect after a change that needs no approver.
+async fn refuse_delete_now(ctx: &Context, object: &impl Namespaced) -> Result<(), Error> {
+    let patch = json!({ "metadata": { "annotations": { names::DELETE_NOW: null } } });
+    ctx.writer.update(object, patch).await?;
+    Ok(())
+}
+
+/// Handles the `delete-now` annotation of a Snapshot. Replaces a discovered Snapshot with an entry that expires at
+/// once, and refuses any other with a Warning event.
+pub async fn delete_now(ctx: &Context, view: &SnapshotView) -> Result<Next, Error> {
+    let refusal = if view.is_kept_by_pin() {
+        Some(PINNED)
+    } else {
+        (!view.is_discovered()).then_some(MANAGED)
+    };
+    if let Some(note) = refusal {
+        refuse_delete_now(ctx, view).await?;
+        ctx.events
+            .warn(view, Reason::PruneCancelled, note, "KeepSnapshot")
+            .await;
+        return Ok(Next::After(CACHE_DELAY));
+    }
+    let repository = view
+        .recorded_repository()
+        .and_then(|key| ctx.cache.repository(&key));
+    let entry = repository
+        .filter(|repository| facts::other_unique_id(view, &ctx.cache.queue_of(&repository.key)).is_none())
+        .and_then(|r| super::entry(view, &r, Cause::External, SignedDuration::ZERO, ctx.clock.now()));
+    let Some(mut entry) = entry else {
+        return Ok(Next::After(RETRY_DELAY));
+    };
+    entry
+        .annotations_mut()
+        .insert(names::DELETE_NOW.to_owned(), "true".to_owned());
+    store_entry(ctx, view, &entry).await?;
+    let is_cached = || entry_of(&ctx.cache, &ctx.settings.namespace, view).is_some();
+    if !wait_until(CACHE_SECONDS, is_cached).await {
+        return Ok(Next::After(BLOCKED_DELAY));
+    }
+    ctx.writer.delete_unchanged(view).await?;
+    Ok(Next::Settled)
+}

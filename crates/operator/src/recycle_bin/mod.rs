@@ -1,0 +1,110 @@
+//! The recycle bin keeps the data of deleted Snapshots for a recovery window (`docs/design/bin.md`).
+//!
+//! [`crate::deletion::reconcile`] moves Snapshots into the bin and reviews its entries. The review holds or undeletes
+//! entries, and passes expired ones to [`crate::purge`].
+
+mod apply;
+mod review;
+mod status;
+mod undelete;
+
+pub(crate) use apply::{delete_entry, delete_now, enters_bin, review};
+pub use review::{Action, Expired, Findings, Review, ReviewInputs, Totals};
+
+use crate::cache::Cache;
+use crate::cache::keys::{self, QueueKey};
+use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::repository_state::binned::{entry_name, storage_id};
+use holdfast_api::bin::{BinnedSnapshot, Cause, DeletedSnapshotSpec};
+use holdfast_api::{DeletedSnapshot, names};
+use holdfast_core::deletion::PrunedBy;
+use holdfast_core::recycle_bin::{Class, expiry};
+use jiff::{SignedDuration, Timestamp};
+use kube::core::ObjectMeta;
+use std::sync::Arc;
+
+fn class(cause: Cause) -> Class {
+    match cause {
+        Cause::Routine => Class::Routine,
+        Cause::Flood => Class::Flood,
+        Cause::RetentionChange | Cause::Adoption | Cause::External | Cause::Unknown => Class::Unusual,
+    }
+}
+
+/// The cause of a deletion that the rules accepted as the operator's own prune.
+fn prune_cause(view: &SnapshotView) -> Cause {
+    if PrunedBy::parse(view.annotation(names::PRUNED_BY)) == PrunedBy::FailedHistory {
+        return Cause::Routine;
+    }
+    let annotated = |cause: &Cause| view.annotation(names::PRUNE_CAUSE) == Some(cause.as_str());
+    let known = [Cause::Routine, Cause::Adoption].into_iter().find(annotated);
+    known.unwrap_or(Cause::RetentionChange)
+}
+
+/// Builds the entry for a Snapshot that enters the bin of `repository` at `now`. `None` if the Snapshot records no
+/// snapshot ID or source, or the repository has no unique ID.
+fn entry(
+    view: &SnapshotView,
+    repository: &RepositoryView,
+    cause: Cause,
+    window: SignedDuration,
+    now: Timestamp,
+) -> Option<DeletedSnapshot> {
+    let key = view.key();
+    let status = view.status.as_ref()?;
+    let recorded = status.snapshot.as_ref()?;
+    let deleted_at = Timestamp::from_second(now.as_second()).ok()?;
+    let snapshot = BinnedSnapshot {
+        name: key.name,
+        namespace: key.namespace.clone(),
+        uid: view.uid().to_owned(),
+        deleted_at,
+        policy: view.policy().map(|policy| policy.name),
+        pvc: view.recorded_pvc().map(str::to_owned),
+        repository: keys::reference_to(&repository.key),
+        unique_id: repository.unique_id()?.to_owned(),
+        storage: storage_id(repository),
+        unverified: view.recorded_unique_id().is_none(),
+        id: recorded.kopia_snapshot_id.clone(),
+        identity: recorded.identity.clone()?,
+        description: recorded.description.clone(),
+        timing: status.timing.clone().unwrap_or_default(),
+        stats: status.stats.clone(),
+        pin: view.spec.pin,
+        pinned: status.pinned == Some(true),
+        pinned_by_operator: status.pin.as_ref().is_some_and(|pin| pin.set_by_operator),
+        partial: view.is_partial(),
+        safety_backup: view.is_safety_backup(),
+        restarted_pod: view.restarted_pod().map(str::to_owned),
+        undelete: view.annotation(names::UNDELETE).is_some(),
+    };
+    Some(DeletedSnapshot {
+        metadata: ObjectMeta {
+            name: Some(entry_name(view)),
+            namespace: Some(key.namespace),
+            ..ObjectMeta::default()
+        },
+        spec: DeletedSnapshotSpec {
+            cause,
+            expires_at: expiry(class(cause), deleted_at, window),
+            snapshot,
+        },
+        status: None,
+    })
+}
+
+/// The entries that expired before `cutoff` and whose repository no Repository or ClusterRepository connects to.
+#[must_use]
+pub fn abandoned(cache: &Cache, cutoff: Timestamp) -> Vec<Arc<DeletedSnapshot>> {
+    let mut entries = Vec::new();
+    for unique_id in cache.bin_repositories() {
+        if cache
+            .repositories_of(&QueueKey::Physical(unique_id.clone()))
+            .is_empty()
+        {
+            entries.extend(cache.bin_entries_of(&unique_id));
+        }
+    }
+    entries.retain(|entry| entry.spec.expires_at < cutoff && !entry.is_undelete_requested());
+    entries
+}

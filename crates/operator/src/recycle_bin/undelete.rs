@@ -1,0 +1,219 @@
+//! Builds the Snapshot that replaces an undeleted bin entry (`docs/design/bin.md#undeleting`).
+
+use crate::cache::keys::ObjectKey;
+use crate::cache::views::{SnapshotSpecView, SnapshotStatusView, SnapshotView};
+use crate::cache::{Cache, retention};
+use holdfast_api::bin::BinnedSnapshot;
+use holdfast_api::conditions::{self, Kstatus, Reason};
+use holdfast_api::hooks::HooksStatus;
+use holdfast_api::shared::{DeletionPolicy, Origin, PolicyRef};
+use holdfast_api::snapshot::{
+    DisplayValues, PinStatus, RecordedSnapshot, Resolved, ResolvedSource, SnapshotPhase, SnapshotSpec,
+};
+use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, diff, names};
+use holdfast_core::jobs::job_name;
+use holdfast_core::retention::retain;
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// A Snapshot to create.
+#[derive(Debug, Clone)]
+pub struct Undeleted {
+    /// The object, with the name of the deleted Snapshot.
+    pub object: Snapshot,
+    /// Its status, as a merge patch.
+    pub status: Value,
+    /// The message of its Ready condition.
+    pub message: String,
+}
+
+/// The UIDs (`spec.snapshot.uid`) of the entries that `policy` would prune again if they were undeleted together.
+#[must_use]
+pub fn pruned_again(
+    cache: &Cache,
+    policy: &SnapshotPolicy,
+    entries: &[Arc<DeletedSnapshot>],
+    now: Timestamp,
+) -> BTreeSet<String> {
+    let mut all = retention::counted(&cache.snapshots_of_policy(&ObjectKey::of(policy)), now);
+    // Retention ignores a failed backup.
+    for entry in entries.iter().filter(|e| e.spec.snapshot.restarted_pod.is_none()) {
+        let view = SnapshotView {
+            metadata: ObjectMeta {
+                namespace: Some(entry.spec.snapshot.namespace.clone()),
+                uid: Some(entry.spec.snapshot.uid.clone()),
+                annotations: Some(annotations(entry)),
+                ..ObjectMeta::default()
+            },
+            spec: SnapshotSpecView {
+                pin: entry.spec.snapshot.pin,
+                ..SnapshotSpecView::default()
+            },
+            status: Some(status(entry, true, now)),
+        };
+        all.extend(retention::completed(&view, now).map(|mut completed| {
+            completed.pinned |= retention::is_recent_safety_backup(&view, now);
+            completed
+        }));
+    }
+    let keep = policy.spec.retention.as_ref().map(retention::keep);
+    retain(&all, keep.as_ref()).prune.into_iter().collect()
+}
+
+fn annotations(entry: &DeletedSnapshot) -> BTreeMap<String, String> {
+    let snapshot = &entry.spec.snapshot;
+    let mut all = BTreeMap::from([(names::UNDELETED_FROM.to_owned(), snapshot.uid.clone())]);
+    if snapshot.safety_backup {
+        all.insert(names::SAFETY_BACKUP.to_owned(), "true".to_owned());
+    }
+    all
+}
+
+fn status(entry: &DeletedSnapshot, has_policy: bool, now: Timestamp) -> SnapshotStatusView {
+    let snapshot = &entry.spec.snapshot;
+    let mut status = recorded_status(snapshot);
+    (status.phase, status.origin) = if has_policy {
+        (Some(SnapshotPhase::Succeeded), Some(Origin::Adopted))
+    } else {
+        (Some(SnapshotPhase::Discovered), Some(Origin::Discovered))
+    };
+    if snapshot.restarted_pod.is_some() {
+        status.hooks = Some(Box::new(HooksStatus {
+            restarted_pod: snapshot.restarted_pod.clone(),
+            ..HooksStatus::default()
+        }));
+        if has_policy {
+            status.phase = Some(SnapshotPhase::Failed);
+        }
+    }
+    status.pinned = snapshot.pinned.then_some(true);
+    status.pin = snapshot.pinned_by_operator.then(|| PinStatus {
+        set_by_operator: true,
+        ..PinStatus::default()
+    });
+    if snapshot.partial {
+        let list = &mut status.conditions;
+        let kind = conditions::SECURITY_CONTEXT_COMPATIBLE;
+        let message = "The snapshot is incomplete: some files could not be read during the backup.";
+        conditions::set(
+            list,
+            kind,
+            false,
+            Reason::SnapshotIncompleteUnreadableEntries,
+            message,
+            None,
+            now,
+        );
+    }
+    status
+}
+
+/// The Snapshot for an entry. It is discovered if its policy is gone, and pinned if retention would prune it again.
+/// It gets no owner, and none of the labels with which a GitOps tool may have selected it for deletion.
+#[must_use]
+pub fn undeleted(entry: &DeletedSnapshot, has_policy: bool, pruned_again: bool, now: Timestamp) -> Undeleted {
+    let snapshot = &entry.spec.snapshot;
+    let policy = policy_ref(snapshot).filter(|_| has_policy);
+    let has_failed = has_policy && snapshot.restarted_pod.is_some();
+    let message = match (&policy, pruned_again) {
+        _ if has_failed => {
+            "The snapshot was undeleted. It may be inconsistent, because a pod restarted between its hooks, so only \
+             a Restore that names this Snapshot uses it."
+        }
+        (None, _) => {
+            "The snapshot was undeleted. It is discovered, because its SnapshotPolicy no longer exists."
+        }
+        (Some(_), false) => "The snapshot was undeleted and returned to its SnapshotPolicy.",
+        (Some(_), true) => {
+            "The snapshot was undeleted and pinned, because its SnapshotPolicy would prune it again. To let \
+             retention prune it, set spec.pin to false."
+        }
+    };
+    let mut status = status(entry, policy.is_some(), now);
+    let ready = Kstatus {
+        ready: !has_failed,
+        reconciling: false,
+        stalled: has_failed,
+    };
+    let reason = if has_failed {
+        Reason::SnapshotFailed
+    } else {
+        Reason::Undeleted
+    };
+    ready.set(&mut status.conditions, reason, message, None, now);
+    let origin = status.origin.unwrap_or(Origin::Discovered);
+    let mut labels = vec![(names::ORIGIN_LABEL, origin.as_str().to_owned())];
+    labels.extend(
+        policy
+            .as_ref()
+            .map(|policy| (names::CONFIG_LABEL, job_name(&policy.name))),
+    );
+    let object = Snapshot {
+        metadata: ObjectMeta {
+            name: Some(snapshot.name.clone()),
+            namespace: Some(snapshot.namespace.clone()),
+            labels: Some(labels.into_iter().map(|(k, v)| (k.to_owned(), v)).collect()),
+            annotations: Some(annotations(entry)),
+            finalizers: policy.is_some().then(|| vec![names::FINALIZER.to_owned()]),
+            ..ObjectMeta::default()
+        },
+        spec: SnapshotSpec {
+            deletion_policy: Some(if policy.is_some() {
+                DeletionPolicy::Delete
+            } else {
+                DeletionPolicy::Retain
+            }),
+            policy_ref: policy,
+            pin: snapshot.pin || pruned_again,
+            ..SnapshotSpec::default()
+        },
+        status: None,
+    };
+    let mut patch = diff::merge_patch(&SnapshotStatusView::default(), &status).unwrap_or_default();
+    let size = snapshot.stats.as_ref().map(|stats| stats.size_bytes);
+    patch["display"] = json!(DisplayValues::new(
+        status.snapshot.as_ref(),
+        size,
+        status.timing.as_ref()
+    ));
+    Undeleted {
+        object,
+        status: patch,
+        message: message.to_owned(),
+    }
+}
+
+/// The status fields that identify a binned snapshot and its repository.
+fn recorded_status(snapshot: &BinnedSnapshot) -> SnapshotStatusView {
+    let source = snapshot.pvc.clone().map(|pvc| ResolvedSource {
+        pvc,
+        source_path: snapshot.identity.source_path.clone(),
+    });
+    SnapshotStatusView {
+        snapshot: Some(RecordedSnapshot {
+            kopia_snapshot_id: snapshot.id.clone(),
+            identity: Some(snapshot.identity.clone()),
+            description: snapshot.description.clone(),
+        }),
+        timing: Some(snapshot.timing.clone()),
+        stats: snapshot.stats.clone(),
+        resolved: Some(Resolved {
+            repository: Some(snapshot.repository.clone()),
+            unique_id: (!snapshot.unverified).then(|| snapshot.unique_id.clone()),
+            sources: source.into_iter().collect(),
+            ..Resolved::default()
+        }),
+        ..SnapshotStatusView::default()
+    }
+}
+
+fn policy_ref(snapshot: &BinnedSnapshot) -> Option<PolicyRef> {
+    let name = snapshot.policy.clone()?;
+    Some(PolicyRef {
+        name,
+        namespace: None,
+    })
+}

@@ -1,0 +1,114 @@
+//! Finds the snapshots in a repository's recycle bin, for scans, restores and quota accounting (`docs/design/bin.md`).
+
+use crate::cache::keys::ObjectKey;
+use crate::cache::recycle_bin::SourceKey;
+use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::cache::{Cache, Term};
+use holdfast_api::DeletedSnapshot;
+use holdfast_core::hash::hex_digest;
+use holdfast_protocol::work::Source;
+use std::sync::Arc;
+
+/// The name of a Snapshot's entry. Includes a hash of the UID, because Snapshot names can be reused.
+#[must_use]
+pub fn entry_name(view: &SnapshotView) -> String {
+    name_prefix(&view.key().name) + &hex_digest(view.uid(), 4)
+}
+
+fn name_prefix(name: &str) -> String {
+    let prefix: String = name.chars().take(240).collect();
+    format!("{}-", prefix.trim_end_matches(['-', '.']))
+}
+
+/// Identifies where a repository object stores its data. Credentials and options have no effect on the result.
+#[must_use]
+pub fn storage_id(repository: &RepositoryView) -> String {
+    let storage = repository.storage();
+    let location = storage.location().map(|at| at.to_string()).unwrap_or_default();
+    let namespace = storage.pvc_name().and(repository.key.namespace());
+    hex_digest(
+        serde_json::json!([location, storage.address_details(), namespace]).to_string(),
+        8,
+    )
+}
+
+/// The cached entry of a Snapshot, in its own namespace or the operator's.
+#[must_use]
+pub fn entry_of(
+    cache: &Cache,
+    operator_namespace: &str,
+    view: &SnapshotView,
+) -> Option<Arc<DeletedSnapshot>> {
+    let own = view.key().namespace;
+    let name = entry_name(view);
+    [own.as_str(), operator_namespace]
+        .into_iter()
+        .filter_map(|namespace| cache.bin_entry(&ObjectKey::new(namespace, &name)))
+        .find(|entry| entry.spec.snapshot.uid == view.uid())
+}
+
+/// The entries in a namespace whose Snapshot had this name.
+#[must_use]
+pub fn entries_named(cache: &Cache, namespace: &str, name: &str) -> Vec<Arc<DeletedSnapshot>> {
+    let mut entries = cache.bin_entries_with_prefix(namespace, &name_prefix(name));
+    entries.retain(|entry| entry.spec.snapshot.name == name);
+    entries
+}
+
+/// The IDs of a source's snapshots in the bin of this repository object, newest first.
+#[must_use]
+pub fn ids_of(cache: &Cache, repository: &RepositoryView, namespace: &str, source: Source) -> Vec<String> {
+    let unique_id = repository.unique_id().unwrap_or_default();
+    let storage = storage_id(repository);
+    let namespace = namespace.to_owned();
+    let mut entries = cache.bin_entries_of_source(unique_id, &SourceKey { namespace, source });
+    entries.retain(|entry| entry.spec.snapshot.storage == storage);
+    entries.sort_by_key(|entry| std::cmp::Reverse(entry.ended_at()));
+    entries
+        .iter()
+        .map(|entry| entry.spec.snapshot.id.clone())
+        .collect()
+}
+
+/// Whether a Snapshot object records data of this source that a restore by time could select, other than `binned`.
+#[must_use]
+pub fn has_other_snapshot(
+    cache: &Cache,
+    repository: &RepositoryView,
+    namespace: &str,
+    source: &Source,
+    binned: &[String],
+) -> bool {
+    let term = Term::Source([
+        namespace,
+        source.username.as_str(),
+        source.hostname.as_str(),
+        source.path.as_str(),
+    ]);
+    let queue = cache.queue_of(&repository.key);
+    cache.snapshots_with([term]).iter().any(|view| {
+        cache.could_belong_to(view, &queue)
+            && !view.is_vanished()
+            && !view.is_safety_backup()
+            && view
+                .snapshot_id()
+                .is_some_and(|id| binned.iter().all(|other| other != id))
+    })
+}
+
+/// The entries whose data is in the storage of this repository object. A replica has the same unique ID, but the bin
+/// never deletes from it.
+#[must_use]
+pub fn entries(cache: &Cache, repository: &RepositoryView) -> Vec<Arc<DeletedSnapshot>> {
+    let storage = storage_id(repository);
+    let mut entries = cache.bin_entries_of(repository.unique_id().unwrap_or_default());
+    entries.retain(|entry| entry.spec.snapshot.storage == storage);
+    entries
+}
+
+/// The SnapshotPolicy of the deleted Snapshot.
+#[must_use]
+pub fn policy_key(entry: &DeletedSnapshot) -> Option<ObjectKey> {
+    let snapshot = &entry.spec.snapshot;
+    Some(ObjectKey::new(&snapshot.namespace, snapshot.policy.as_ref()?))
+}

@@ -1,0 +1,691 @@
+//! Tests the recycle bin: what enters it, when entries expire or are held, and undeleting.
+
+use crate::catalog::reappeared::{listed, scan_after};
+use crate::fixture::{Fixture, repository_path, snapshot_path};
+use crate::jobs::projection::policy_path;
+use crate::sweep::setup::is_true;
+use axum::http::{Method, StatusCode};
+use holdfast_api::names;
+use holdfast_operator::cache::{Change, Kind};
+use holdfast_operator::purge::gc::collect_garbage;
+use holdfast_operator::recycle_bin::{Review, ReviewInputs};
+use holdfast_runtime::clock::Clock;
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
+
+const GROUP: &str = "/apis/kopiur.home-operations.com/v1alpha1";
+
+impl Fixture {
+    pub fn set_window(&self, window: &str) {
+        self.server.edit(&repository_path(), |r| {
+            r["spec"]["deletionProtection"]["recoveryWindow"] = json!(window)
+        });
+    }
+
+    fn entries(&self) -> Vec<(String, Value)> {
+        let under = |namespace| {
+            self.server
+                .under(&format!("{GROUP}/namespaces/{namespace}/deletedsnapshots"))
+        };
+        ["backup", "holdfast-system"]
+            .into_iter()
+            .flat_map(under)
+            .collect()
+    }
+
+    /// The causes of the entries, ordered by name.
+    pub fn causes(&self) -> Vec<Value> {
+        self.entries()
+            .iter()
+            .map(|(_, e)| e["spec"]["cause"].clone())
+            .collect()
+    }
+}
+
+/// A repository with a window of three days, and a clock that the test advances.
+struct Bin {
+    fixture: Fixture,
+    now: Timestamp,
+    /// The names of the snapshots whose data was deleted.
+    destroyed: Vec<String>,
+    /// The result code that delete Jobs report for every snapshot.
+    code: &'static str,
+}
+
+impl Bin {
+    /// A policy that keeps its `count` daily backups. `s0` is the newest.
+    async fn new(count: u32, threshold: u32) -> Self {
+        let mut bin = Self {
+            fixture: Fixture::new(threshold),
+            now: Timestamp::now(),
+            destroyed: Vec::new(),
+            code: "D",
+        };
+        bin.jump(0);
+        bin.fixture.set_window("72h");
+        (0..count).for_each(|n| bin.backup(&format!("s{n}"), n + 1));
+        bin.fixture.policy(count, 1);
+        bin.fixture.retention().await;
+        bin
+    }
+
+    fn backup(&self, name: &str, days_ago: u32) {
+        self.fixture.kept(name);
+        let at = self.now - SignedDuration::from_hours(24) * i32::try_from(days_ago).unwrap();
+        self.fixture.server.edit(&snapshot_path(name), |s| {
+            s["status"]["timing"] = json!({ "startTime": at, "endTime": at });
+            s["status"]["resolved"]["uniqueId"] = json!("id");
+        });
+    }
+
+    fn jump(&mut self, minutes: i64) {
+        let now = self.now + SignedDuration::from_mins(minutes);
+        (self.now, self.fixture.ctx.clock) = (now, Clock::new(move || now));
+        self.fixture.server.objects().clock = Clock::new(move || now);
+    }
+
+    /// Reconciles until the bin is stable. Every delete Job finishes at once.
+    async fn settle(&mut self) {
+        let mut idle = 0;
+        while idle < 2 {
+            let version = self.fixture.server.objects().version;
+            self.fixture.reconcile().await;
+            if let Some((path, job)) = self.fixture.job() {
+                let members = crate::fixture::job_spec(&job)["operation"]["deleteBatch"]["members"].clone();
+                let members = members.as_array().unwrap();
+                let ids = members
+                    .iter()
+                    .map(|m| m["snapshotId"].as_str().unwrap().replace("id-", ""));
+                let code = self.code;
+                self.destroyed.extend(ids.filter(|_| code == "D"));
+                self.destroyed.sort();
+                self.fixture
+                    .finish(&path, Some(&code.repeat(members.len())), None);
+            }
+            idle += usize::from(self.fixture.server.objects().version == version);
+            assert!(
+                self.fixture.server.objects().version < 20_000,
+                "the bin does not settle"
+            );
+        }
+    }
+
+    async fn pass(&mut self, hours: i64) {
+        for _ in 0..hours {
+            self.jump(60);
+            self.settle().await;
+        }
+    }
+
+    async fn delete(&mut self, names: &[&str]) {
+        let at = self.fixture.server.objects().time();
+        for name in names {
+            self.fixture.server.edit(&snapshot_path(name), |s| {
+                s["metadata"]["deletionTimestamp"] = json!(at)
+            });
+        }
+        self.jump(1);
+        self.settle().await;
+    }
+
+    async fn keep_latest(&mut self, count: u32) {
+        self.fixture.server.edit(&policy_path(), |p| {
+            p["metadata"]["generation"] = json!(p["metadata"]["generation"].as_i64().unwrap() + 1);
+            p["spec"]["retention"]["keepLatest"] = json!(count);
+        });
+        self.prune().await;
+    }
+
+    async fn prune(&mut self) {
+        self.fixture.retention().await;
+        self.jump(1);
+        self.settle().await;
+    }
+
+    fn entry(&self, name: &str) -> (String, Value) {
+        let mut entries = self.fixture.entries().into_iter();
+        entries
+            .find(|(_, e)| e["spec"]["snapshot"]["name"] == name)
+            .unwrap()
+    }
+
+    fn annotate(&self, path: &str, key: &str, value: &str) {
+        self.fixture
+            .server
+            .edit(path, |o| o["metadata"]["annotations"][key] = json!(value));
+    }
+
+    async fn request(&mut self, name: &str, annotation: &str) {
+        self.annotate(&self.entry(name).0, annotation, "true");
+        self.settle().await;
+    }
+
+    /// Approves with the command from the ExpiryHeld condition.
+    async fn approve(&mut self) {
+        let message = self.fixture.condition(&self.repository(), "ExpiryHeld").2;
+        self.annotate(
+            &repository_path(),
+            names::ALLOW_MASS_DELETION,
+            message.split('"').nth(1).unwrap(),
+        );
+        self.jump(1);
+        self.settle().await;
+    }
+
+    fn repository(&self) -> Value {
+        self.fixture.server.get(&repository_path()).unwrap()
+    }
+
+    fn snapshot(&self, name: &str) -> Value {
+        self.fixture.server.get(&snapshot_path(name)).unwrap()
+    }
+
+    fn holds(&self) -> Vec<Value> {
+        let entries = self.fixture.entries().into_iter();
+        entries
+            .map(|(_, e)| e["status"]["hold"]["reason"].clone())
+            .filter(Value::is_string)
+            .collect()
+    }
+}
+
+#[tokio::test]
+async fn deleted_snapshot_goes_at_once_and_its_data_after_the_window() {
+    let mut bin = Bin::new(3, 10).await;
+    bin.delete(&["s1"]).await;
+    assert!(bin.fixture.server.get(&snapshot_path("s1")).is_none());
+    assert_eq!(bin.fixture.causes(), ["External"]);
+    assert_eq!(
+        bin.repository()["status"]["deletionProtection"]["bin"]["snapshots"],
+        1
+    );
+    // Entries keep their dates.
+    bin.fixture.set_window("1h");
+    bin.fixture = bin.fixture.restarted();
+    bin.pass(71).await;
+    assert_eq!(bin.destroyed, [""; 0]);
+    bin.pass(2).await;
+    assert_eq!(bin.destroyed, ["s1"]);
+    assert!(bin.fixture.entries().is_empty());
+    assert!(bin.repository()["status"]["deletionProtection"]["bin"].is_null());
+}
+
+#[tokio::test]
+async fn routine_prunes_expire_after_a_day_and_others_after_the_window() {
+    let mut bin = Bin::new(4, 10).await;
+    bin.backup("new", 0);
+    bin.prune().await;
+    bin.keep_latest(3).await;
+    assert_eq!(bin.fixture.causes(), ["RetentionChange", "Routine"]);
+    bin.pass(23).await;
+    assert_eq!(bin.destroyed, [""; 0]);
+    bin.pass(3).await;
+    assert_eq!(bin.destroyed, ["s3"]);
+    bin.pass(48).await;
+    assert_eq!(bin.destroyed, ["s2", "s3"]);
+    assert!(bin.fixture.events_with_reason("ExpiryHeld").is_empty());
+}
+
+#[tokio::test]
+async fn undelete_returns_the_snapshot_to_its_policy() {
+    let mut bin = Bin::new(3, 10).await;
+    bin.delete(&["s1"]).await;
+    bin.request("s1", names::UNDELETE).await;
+    let snapshot = bin.snapshot("s1");
+    assert_eq!(snapshot["status"]["snapshot"]["kopiaSnapshotID"], "id-s1");
+    assert_eq!(snapshot["status"]["phase"], "Succeeded");
+    assert_eq!(snapshot["spec"]["policyRef"]["name"], "p");
+    assert_ne!(snapshot["spec"]["pin"], true);
+    assert!(bin.fixture.entries().is_empty());
+    bin.fixture.reconcile_snapshot("s1").await;
+    assert!(
+        bin.fixture.server.writes(&Method::POST, "/jobs").is_empty(),
+        "it is not a new backup"
+    );
+    bin.keep_latest(1).await;
+    assert_eq!(bin.fixture.causes(), ["RetentionChange"; 2]);
+}
+
+#[tokio::test]
+async fn undeleted_snapshot_is_pinned_or_discovered_if_no_policy_keeps_it() {
+    let mut bin = Bin::new(3, 10).await;
+    bin.keep_latest(1).await;
+    bin.request("s1", names::UNDELETE).await;
+    assert_eq!(bin.snapshot("s1")["spec"]["pin"], true);
+    bin.prune().await;
+    assert_eq!(bin.fixture.entries().len(), 1);
+    bin.fixture.server.remove(&policy_path());
+    bin.request("s2", names::UNDELETE).await;
+    assert_eq!(bin.snapshot("s2")["status"]["origin"], "discovered");
+}
+
+#[tokio::test]
+async fn undelete_does_not_take_over_a_snapshot_with_the_same_name() {
+    let mut bin = Bin::new(2, 10).await;
+    bin.delete(&["s1"]).await;
+    let name = bin.entry("s1").1["metadata"]["name"].as_str().unwrap().to_owned();
+    bin.backup("s1", 0);
+    bin.fixture.server.edit(&snapshot_path("s1"), |s| {
+        s["metadata"]["uid"] = json!("another");
+        s["status"]["snapshot"]["kopiaSnapshotID"] = json!("another");
+    });
+    bin.request("s1", names::UNDELETE).await;
+    assert_eq!(
+        bin.snapshot("s1")["status"]["snapshot"]["kopiaSnapshotID"],
+        "another"
+    );
+    assert_eq!(
+        bin.snapshot(&name)["status"]["snapshot"]["kopiaSnapshotID"],
+        "id-s1"
+    );
+}
+
+#[tokio::test]
+async fn held_deletions_can_be_undeleted_and_approved_ones_skip_the_bin() {
+    let mut bin = Bin::new(4, 3).await;
+    bin.delete(&["s1", "s2", "s3"]).await;
+    assert!(is_true(&bin.repository(), "MassDeletionHeld") && bin.fixture.entries().is_empty());
+    bin.annotate(&snapshot_path("s1"), names::UNDELETE, "true");
+    bin.settle().await;
+    assert!(bin.snapshot("s1")["metadata"]["deletionTimestamp"].is_null());
+    assert!(is_true(&bin.snapshot("s2"), "DeletionHeld"));
+    bin.annotate(
+        &repository_path(),
+        names::ALLOW_MASS_DELETION,
+        &bin.now.to_string(),
+    );
+    bin.settle().await;
+    assert_eq!(bin.destroyed, ["s2", "s3"]);
+}
+
+#[tokio::test]
+async fn slow_deletions_add_up_and_the_hold_ends_only_by_approval() {
+    let mut bin = Bin::new(6, 3).await;
+    for name in ["s1", "s2", "s3", "s4"] {
+        bin.delete(&[name]).await;
+        bin.pass(10).await;
+    }
+    assert_eq!(bin.holds(), ["ThresholdExceeded"; 4]);
+    assert!(is_true(&bin.repository(), "HistoryAtRisk"));
+    bin.request("s1", names::UNDELETE).await;
+    bin.request("s2", names::UNDELETE).await;
+    bin.pass(80).await;
+    assert_eq!((bin.destroyed.len(), bin.holds().len()), (0, 2));
+    assert_eq!(bin.fixture.events_with_reason("ExpiryHeld").len(), 1);
+    bin.approve().await;
+    bin.pass(1).await;
+    assert_eq!(bin.destroyed, ["s3", "s4"]);
+    assert!(!is_true(&bin.repository(), "ExpiryHeld"));
+
+    // The approval is still in place, but covers no later hold.
+    for name in ["s1", "s2", "s5"] {
+        bin.delete(&[name]).await;
+    }
+    assert_eq!(bin.holds().len(), 3);
+}
+
+#[tokio::test]
+async fn one_edit_is_counted_across_sources() {
+    let mut bin = Bin::new(3, 4).await;
+    for n in 0..3 {
+        bin.backup(&format!("logs{n}"), n + 1);
+        bin.fixture.server.edit(&snapshot_path(&format!("logs{n}")), |s| {
+            s["status"]["snapshot"]["identity"]["sourcePath"] = json!("/pvc/logs");
+        });
+    }
+    bin.keep_latest(1).await;
+    assert_eq!(bin.holds(), ["ThresholdExceeded"; 4]);
+    bin.approve().await;
+    bin.pass(70).await;
+    assert_eq!(
+        (bin.destroyed.len(), bin.holds().len()),
+        (0, 0),
+        "approved entries keep their dates"
+    );
+    bin.pass(4).await;
+    assert_eq!(bin.destroyed.len(), 4);
+}
+
+#[tokio::test]
+async fn last_snapshot_stays_until_the_next_backup() {
+    let mut bin = Bin::new(3, 10).await;
+    bin.delete(&["s0", "s1", "s2"]).await;
+    assert!(is_true(&bin.repository(), "HistoryAtRisk"));
+    bin.pass(80).await;
+    assert_eq!(bin.destroyed, ["s1", "s2"]);
+    assert_eq!(bin.holds(), ["LastSnapshot"]);
+    bin.backup("new", 0);
+    bin.pass(2).await;
+    assert_eq!(bin.destroyed, ["s0", "s1", "s2"]);
+}
+
+#[tokio::test]
+async fn restore_from_a_policy_waits_without_jobs_until_a_binned_snapshot_is_undeleted() {
+    for on_missing in ["Continue", "Fail"] {
+        let mut bin = Bin::new(1, 10).await;
+        bin.delete(&["s0"]).await;
+        bin.fixture
+            .add_restore(Value::Null, json!({ "fromPolicy": { "name": "p" } }));
+        bin.fixture
+            .server
+            .edit(&format!("{GROUP}/namespaces/backup/restores/back"), |r| {
+                r["spec"]["policy"] = json!({ "onMissingSnapshot": on_missing })
+            });
+        let (reason, message, has_job) = bin.fixture.resolve_restore().await;
+        assert_eq!((reason.as_str(), has_job), ("SnapshotsInBin", false), "{message}");
+        assert!(message.contains("undelete policy/p -n backup"), "{message}");
+        bin.request("s0", names::UNDELETE).await;
+        let (reason, message, has_job) = bin.fixture.resolve_restore().await;
+        assert!(has_job, "{reason}: {message}");
+    }
+}
+
+#[tokio::test]
+async fn flood_of_backups_is_held() {
+    let mut bin = Bin::new(6, 4).await;
+    for n in 0..6 {
+        bin.backup(&format!("flood{n}"), 0);
+        bin.prune().await;
+        bin.pass(1).await;
+    }
+    assert_eq!(bin.fixture.causes(), ["Flood"; 6]);
+    bin.pass(80).await;
+    assert_eq!((bin.destroyed.len(), bin.holds().len()), (0, 6));
+}
+
+#[tokio::test]
+async fn clock_jump_pauses_expiry_for_a_day() {
+    let mut bin = Bin::new(2, 10).await;
+    bin.delete(&["s1"]).await;
+    bin.pass(30).await;
+    bin.jump(365 * 24 * 60);
+    bin.pass(24).await;
+    assert_eq!(bin.destroyed, [""; 0]);
+    bin.pass(2).await;
+    assert_eq!(bin.destroyed, ["s1"]);
+}
+
+#[tokio::test]
+async fn nothing_expires_for_a_day_after_the_repository_is_created_again() {
+    let mut bin = Bin::new(2, 10).await;
+    bin.delete(&["s1"]).await;
+    bin.pass(71).await;
+    let mut repository = bin.repository();
+    repository["metadata"] = json!({ "name": "nas", "namespace": "backup" });
+    repository["status"] = json!({ "phase": "Ready", "uniqueId": "id" });
+    bin.fixture.server.remove(&repository_path());
+    bin.fixture.server.put(&repository_path(), repository);
+    bin.pass(23).await;
+    assert_eq!(bin.destroyed, [""; 0]);
+    bin.pass(3).await;
+    assert_eq!(bin.destroyed, ["s1"]);
+}
+
+#[tokio::test]
+async fn routine_prunes_expire_while_other_entries_are_held() {
+    let mut bin = Bin::new(4, 3).await;
+    for name in ["s1", "s2", "s3"] {
+        bin.delete(&[name]).await;
+    }
+    (0..4).for_each(|n| bin.backup(&format!("new{n}"), 0));
+    bin.prune().await;
+    bin.pass(26).await;
+    assert_eq!(bin.destroyed, ["s0"]);
+    assert_eq!(bin.holds(), ["ThresholdExceeded"; 3]);
+    // Maintenance and replication wait only for this condition.
+    assert!(!is_true(&bin.repository(), "MassDeletionHeld"));
+}
+
+#[tokio::test]
+async fn snapshot_of_a_corrupt_entry_is_kept_and_found_by_a_scan() {
+    let mut bin = Bin::new(2, 10).await;
+    bin.delete(&["s1"]).await;
+    let metadata = serde_json::from_value(bin.entry("s1").1["metadata"].clone()).unwrap();
+    let corrupt = Change::Unreadable(Kind::DeletedSnapshot, metadata);
+    bin.fixture.ctx.cache.apply(corrupt, bin.now);
+    bin.pass(74).await;
+    assert_eq!(bin.destroyed, [""; 0]);
+    scan_after(
+        &bin.fixture,
+        &[listed("s0"), listed("s1")],
+        SignedDuration::from_hours(1),
+    )
+    .await;
+    let snapshots = bin
+        .fixture
+        .server
+        .under(&format!("{GROUP}/namespaces/backup/snapshots"));
+    assert_eq!(snapshots.len(), 2, "{snapshots:?}");
+}
+
+#[tokio::test]
+async fn nothing_is_deleted_from_other_storage_or_a_suspended_repository() {
+    let changes: [fn(&mut Value); 2] = [
+        |r| r["spec"]["backend"]["filesystem"]["path"] = json!("/copy"),
+        |r| r["spec"]["suspend"] = json!(true),
+    ];
+    for (change, entries) in changes.into_iter().zip([0, 1]) {
+        let mut bin = Bin::new(2, 10).await;
+        bin.delete(&["s1"]).await;
+        bin.fixture.server.edit(&repository_path(), change);
+        bin.pass(80).await;
+        assert_eq!((bin.destroyed.len(), bin.fixture.entries().len()), (0, entries));
+    }
+}
+
+#[tokio::test]
+async fn delete_now_skips_the_window_except_for_a_pinned_snapshot() {
+    let mut bin = Bin::new(3, 10).await;
+    bin.fixture
+        .server
+        .edit(&snapshot_path("s2"), |s| s["spec"]["pin"] = json!(true));
+    bin.delete(&["s1", "s2"]).await;
+    bin.request("s1", names::DELETE_NOW).await;
+    bin.request("s2", names::DELETE_NOW).await;
+    bin.pass(1).await;
+    assert_eq!(bin.destroyed, ["s1"]);
+    assert!(bin.entry("s2").1["metadata"]["annotations"][names::DELETE_NOW].is_null());
+    assert_eq!(bin.fixture.events_with_reason("PruneCancelled").len(), 1);
+}
+
+#[tokio::test]
+async fn delete_now_on_a_snapshot_of_a_policy_is_refused_with_a_warning() {
+    let bin = Bin::new(1, 10).await;
+    bin.annotate(&snapshot_path("s0"), names::DELETE_NOW, "true");
+    bin.fixture.reconcile_snapshot("s0").await;
+    assert!(bin.snapshot("s0")["metadata"]["annotations"][names::DELETE_NOW].is_null());
+    let events = bin.fixture.events_with_reason("PruneCancelled");
+    assert!(
+        json!(events).to_string().contains("belongs to a SnapshotPolicy"),
+        "{events:?}"
+    );
+    assert!(bin.fixture.entries().is_empty());
+}
+
+#[tokio::test]
+async fn entries_of_a_deleted_repository_are_removed_a_day_after_they_expire() {
+    let mut bin = Bin::new(2, 10).await;
+    bin.delete(&["s1"]).await;
+    let entries_after = async |hours| {
+        let now = bin.now + SignedDuration::from_hours(hours);
+        collect_garbage(&bin.fixture.ctx, now).await.unwrap();
+        bin.fixture.entries().len()
+    };
+    assert_eq!(entries_after(97).await, 1, "the repository exists");
+    bin.fixture.server.remove(&repository_path());
+    assert_eq!([entries_after(95).await, entries_after(97).await], [1, 0]);
+    assert!(bin.fixture.job().is_none());
+}
+
+#[tokio::test]
+async fn delete_now_deletes_a_discovered_snapshot_unless_another_cluster_took_it() {
+    for (code, destroyed, warnings) in [("D", 1, 1), ("C", 0, 2)] {
+        let mut bin = Bin::new(1, 10).await;
+        bin.code = code;
+        bin.backup("found", 5);
+        bin.fixture.server.edit(&snapshot_path("found"), |s| {
+            s["metadata"]["labels"][names::ORIGIN_LABEL] = json!("discovered");
+            s["metadata"]["annotations"][names::DELETE_NOW] = json!("true");
+            s["metadata"]["finalizers"] = json!([]);
+            s["spec"] = json!({ "deletionPolicy": "Retain" });
+            s["status"]["origin"] = json!("discovered");
+            s["status"]["phase"] = json!("Discovered");
+        });
+        for pin in [true, false] {
+            bin.fixture
+                .server
+                .edit(&snapshot_path("found"), |s| s["spec"]["pin"] = json!(pin));
+            bin.fixture.reconcile_snapshot("found").await;
+            assert!(bin.fixture.entries().is_empty(), "a refused request is dropped");
+        }
+        bin.annotate(&snapshot_path("found"), names::DELETE_NOW, "true");
+        bin.fixture.reconcile_snapshot("found").await;
+        assert_eq!(bin.fixture.causes(), ["External"]);
+        assert!(bin.fixture.server.get(&snapshot_path("found")).is_none());
+        bin.pass(1).await;
+        let events = bin.fixture.events_with_reason("PruneCancelled");
+        assert_eq!(
+            (bin.destroyed.len(), events.len(), bin.fixture.entries().len()),
+            (destroyed, warnings, 0),
+            "{code}: {events:?} {:?}",
+            bin.fixture.entries()
+        );
+        if code == "C" {
+            // The scan starts in the same second in which the Job ended.
+            let since = bin.now.duration_since(Timestamp::now()) - SignedDuration::from_secs(1);
+            scan_after(&bin.fixture, &[listed("s0"), listed("found")], since).await;
+            let all = bin
+                .fixture
+                .server
+                .under(&format!("{GROUP}/namespaces/backup/snapshots"));
+            let found = all
+                .iter()
+                .filter(|(_, s)| s["status"]["snapshot"]["kopiaSnapshotID"] == "id-found");
+            assert_eq!(
+                found.count(),
+                1,
+                "the next scan finds the refused snapshot: {all:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn no_job_is_created_after_a_failover_that_the_cache_does_not_show() {
+    for failover in [false, true] {
+        let mut bin = Bin::new(2, 10).await;
+        bin.delete(&["s1"]).await;
+        bin.annotate(&bin.entry("s1").0, names::DELETE_NOW, "true");
+        bin.jump(1);
+        if failover {
+            bin.fixture.server.edit_uncached(&repository_path(), |r| {
+                r["spec"]["backend"]["filesystem"]["path"] = json!("/copy")
+            });
+        }
+        let result = bin.fixture.try_reconcile().await;
+        assert_eq!(bin.fixture.job().is_none(), failover, "{:?}", result.err());
+    }
+}
+
+#[tokio::test]
+async fn safety_backup_replaces_no_last_snapshot_and_is_undeleted_as_one() {
+    let mut bin = Bin::new(1, 10).await;
+    bin.backup("safety", 0);
+    bin.annotate(&snapshot_path("safety"), names::SAFETY_BACKUP, "true");
+    for name in ["s0", "safety"] {
+        bin.delete(&[name]).await;
+        assert_eq!(bin.holds(), ["LastSnapshot"], "{name}");
+        assert!(bin.entry("s0").1["status"]["hold"].is_object(), "{name}");
+    }
+    assert_eq!(bin.repository()["status"]["deletionProtection"]["bin"]["held"], 1);
+    bin.request("safety", names::UNDELETE).await;
+    assert_eq!(
+        bin.snapshot("safety")["metadata"]["annotations"][names::SAFETY_BACKUP],
+        "true"
+    );
+}
+
+#[tokio::test]
+async fn backup_whose_application_restarted_is_undeleted_as_failed() {
+    let mut bin = Bin::new(1, 10).await;
+    bin.backup("restarted", 0);
+    bin.fixture.server.edit(&snapshot_path("restarted"), |s| {
+        s["status"]["phase"] = json!("Failed");
+        s["status"]["hooks"] = json!({ "restartedPod": "db" });
+    });
+    bin.delete(&["restarted"]).await;
+    bin.request("restarted", names::UNDELETE).await;
+    let status = bin.snapshot("restarted")["status"].take();
+    assert_eq!(status["phase"], "Failed", "{status}");
+    assert_eq!(status["hooks"]["restartedPod"], "db", "{status}");
+    assert_eq!(status["snapshot"]["kopiaSnapshotID"], "id-restarted", "{status}");
+}
+
+#[tokio::test]
+async fn rejected_entry_is_stored_in_the_operators_namespace() {
+    let mut bin = Bin::new(2, 10).await;
+    bin.fixture.server.on_write(|write, _| {
+        let path = write.path.ends_with("/backup/deletedsnapshots");
+        path.then_some(StatusCode::FORBIDDEN)
+    });
+    bin.delete(&["s1"]).await;
+    assert_eq!(bin.entry("s1").1["metadata"]["namespace"], "holdfast-system");
+    bin.request("s1", names::UNDELETE).await;
+    assert_eq!(bin.snapshot("s1")["status"]["phase"], "Succeeded");
+}
+
+#[tokio::test]
+async fn scan_discovers_a_binned_snapshot_only_if_its_entry_is_lost() {
+    let mut bin = Bin::new(2, 10).await;
+    bin.delete(&["s1"]).await;
+    let listing = [listed("s0"), listed("s1")];
+    for count in [1, 2] {
+        scan_after(&bin.fixture, &listing, SignedDuration::from_hours(1)).await;
+        let snapshots = bin
+            .fixture
+            .server
+            .under(&format!("{GROUP}/namespaces/backup/snapshots"));
+        assert_eq!(snapshots.len(), count);
+        bin.fixture
+            .entries()
+            .iter()
+            .for_each(|(path, _)| bin.fixture.server.remove(path));
+    }
+    bin.pass(80).await;
+    assert_eq!(bin.destroyed, [""; 0]);
+}
+
+#[tokio::test]
+async fn review_of_thousands_of_entries_reads_only_the_sources_that_changed() {
+    let mut bin = Bin::new(2, 0).await;
+    bin.delete(&["s1"]).await;
+    let (path, template) = bin.entry("s1");
+    let add = |source: usize, n: usize| {
+        let mut entry = template.clone();
+        let suffix = format!("-{source}-{n}");
+        entry["metadata"]["name"] = json!(path.rsplit('/').next().unwrap().to_owned() + &suffix);
+        entry["metadata"]["uid"] = json!(suffix);
+        entry["spec"]["snapshot"]["id"] = json!(suffix);
+        entry["spec"]["snapshot"]["identity"]["sourcePath"] = json!(format!("/pvc/{source}"));
+        bin.fixture.server.put(&format!("{path}{suffix}"), entry);
+    };
+    // Enough for the cache to compress some.
+    (0..6_000).for_each(|n| add(n % 500, n));
+    let mut review = Review::default();
+    let mut run = || {
+        let inputs = ReviewInputs {
+            unique_id: "id",
+            operator_namespace: "holdfast-system",
+            jobs: &[],
+            settings: &Default::default(),
+            now: bin.now,
+        };
+        let findings = review.run(&bin.fixture.ctx.cache, &inputs);
+        (findings.sources_read, findings.totals.entries)
+    };
+    assert_eq!([run(), run()], [(501, 6_001), (0, 6_001)]);
+    add(7, 6_000);
+    assert_eq!(run(), (1, 6_002));
+    bin.backup("new", 0);
+    assert_eq!(run(), (1, 6_002));
+}
