@@ -6,6 +6,7 @@
 
 use crate::deletion::RecordedAcknowledgement;
 use crate::purge::batch::after;
+use crate::retention::shrink::shrank;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +38,7 @@ pub enum Class {
 pub enum Hold {
     /// Too many days would lose their last snapshot. Lasts until the entry is approved or undeleted.
     Threshold,
-    /// The source would have no snapshot left. Also ends with the next backup.
+    /// The source would have no snapshot left. Also ends with the next backup, unless the source shrank.
     LastSnapshot,
 }
 
@@ -48,9 +49,26 @@ pub struct Backup {
     pub ended_at: Timestamp,
     /// The backup skipped unreadable files.
     pub partial: bool,
+    /// Logical size, if known.
+    pub bytes: Option<u64>,
 }
 
 impl Backup {
+    /// Whether this snapshot makes `held` dispensable as the last one of its source.
+    fn replaces(self, held: Self) -> bool {
+        let is_smaller = held
+            .bytes
+            .zip(self.bytes)
+            .is_some_and(|(old, new)| shrank(old, new));
+        let lost_data = is_smaller && self.ended_at > held.ended_at;
+        (!self.partial || held.partial) && !lost_data
+    }
+
+    /// Orders complete snapshots after partial ones, and then by time.
+    fn rank(self) -> (bool, Timestamp) {
+        (!self.partial, self.ended_at)
+    }
+
     fn day(self) -> i64 {
         self.ended_at.as_second().div_euclid(DAY.as_secs())
     }
@@ -151,7 +169,9 @@ pub fn assess(
     };
     let unusual = lost(Class::Unusual);
     let flooded = lost(Class::Flood);
-    let last = last_snapshot(entries, kept).filter(|_| is_backed_up());
+    let mut last = unreplaced_holds(entries, kept);
+    last.extend(last_snapshot(entries, kept));
+    let holds_last = !last.is_empty() && is_backed_up();
     for (index, entry) in entries.iter_mut().enumerate() {
         let day = entry.backup.day();
         let exceeded = match entry.class {
@@ -166,7 +186,7 @@ pub fn assess(
         } else if exceeded || latched {
             Some(Hold::Threshold)
         } else {
-            (last == Some(index)).then_some(Hold::LastSnapshot)
+            (holds_last && last.contains(&index)).then_some(Hold::LastSnapshot)
         };
     }
     Loss {
@@ -179,9 +199,24 @@ pub fn assess(
 /// The index of the newest entry, if no kept snapshot can replace it. A partial snapshot replaces no complete one.
 fn last_snapshot(entries: &[Entry], kept: &[Backup]) -> Option<usize> {
     let all = entries.iter().enumerate();
-    let (index, newest) = all.max_by_key(|(_, entry)| (!entry.backup.partial, entry.backup.ended_at))?;
+    let (index, newest) = all.max_by_key(|(_, entry)| entry.backup.rank())?;
     let replaced = kept.iter().any(|other| !other.partial || newest.backup.partial);
     (!replaced).then_some(index)
+}
+
+/// The indexes of the entries that are held as a last snapshot, and that no kept snapshot or better entry replaces.
+fn unreplaced_holds(entries: &[Entry], kept: &[Backup]) -> Vec<usize> {
+    let is_replaced = |held: Backup| {
+        let better = entries
+            .iter()
+            .map(|entry| &entry.backup)
+            .filter(|other| other.rank() > held.rank());
+        kept.iter().chain(better).any(|other| other.replaces(held))
+    };
+    let all = entries.iter().enumerate();
+    all.filter(|(_, entry)| entry.hold == Some(Hold::LastSnapshot) && !is_replaced(entry.backup))
+        .map(|(index, _)| index)
+        .collect()
 }
 
 /// Gives the whole window to the prunes of any 24 hours in which the source lost much of its history. Routine prunes

@@ -354,11 +354,13 @@ impl<'a> QueueFacts<'a> {
                 continue;
             };
             let verdict = evaluation.verdict;
+            // An approver has seen only the deletions that were held.
+            let approved = evaluation.latched && verdict == Verdict::Delete(DeleteReason::Acknowledged);
             if queue.undelete.contains(&member.uid) && (verdict.deletes() || verdict.is_held()) {
                 evaluation.verdict = Verdict::Retain(RetainReason::MovedToBin);
                 let unconnected = (!own.connected).then_some(Wait::RepositoryNotConnected);
                 evaluation.deferred_by = guard::uncertainty(member).or(unconnected);
-            } else if enabled && verdict.deletes() && verdict != Verdict::Delete(DeleteReason::Acknowledged) {
+            } else if enabled && verdict.deletes() && !approved {
                 let stopped = batch::stopped(&queue.repositories, own, self.settings);
                 evaluation.deferred_by = evaluation.deferred_by.or(stopped);
                 let candidate = self.candidate(evaluation);

@@ -9,6 +9,11 @@ const LOOKBACK: usize = 10;
 /// How long the source must be back to half its size before an exemption ends.
 const RECOVERY: SignedDuration = SignedDuration::from_hours(7 * 24);
 
+/// Whether a backup of `new` bytes suggests that a source of `old` bytes lost its data.
+pub(crate) fn shrank(old: u64, new: u64) -> bool {
+    new.saturating_mul(10) < old
+}
+
 /// A successful backup of known size.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backup {
@@ -75,9 +80,10 @@ impl SizeHistory {
         }
         self.expire(new.ended_at);
         let exists = |backup: &Backup| existing.iter().any(|other| other.id == backup.id);
-        let larger = self.recent.iter().filter(|old| {
-            old.ended_at <= new.ended_at && new.bytes.saturating_mul(10) < old.bytes && exists(old)
-        });
+        let larger = self
+            .recent
+            .iter()
+            .filter(|old| old.ended_at <= new.ended_at && shrank(old.bytes, new.bytes) && exists(old));
         if let Some(backup) = larger.max_by_key(|old| old.bytes).cloned()
             && !self.is_exempt(&backup.id)
         {

@@ -536,10 +536,15 @@ impl<'a> SourceReview<'a> {
 
 /// As in retention, the safety backup of a rollback counts as partial, so that it replaces no other backup.
 fn backup(view: &SnapshotView) -> Option<Backup> {
-    let timing = view.status.as_ref()?.timing.as_ref()?;
+    let status = view.status.as_ref()?;
+    let timing = status.timing.as_ref()?;
     Some(Backup {
         ended_at: timing.end_time.or(timing.start_time)?,
         partial: view.is_partial() || view.is_safety_backup(),
+        bytes: status
+            .stats
+            .as_ref()
+            .and_then(|stats| stats.size_bytes.try_into().ok()),
     })
 }
 
@@ -559,6 +564,12 @@ fn to_core(entry: &DeletedSnapshot, repository: Option<&Repository>) -> recycle_
         backup: Backup {
             ended_at: entry.ended_at(),
             partial: entry.spec.snapshot.partial || entry.spec.snapshot.safety_backup,
+            bytes: entry
+                .spec
+                .snapshot
+                .stats
+                .as_ref()
+                .and_then(|stats| stats.size_bytes.try_into().ok()),
         },
         class: class(entry.spec.cause),
         deleted_at: entry.spec.snapshot.deleted_at,

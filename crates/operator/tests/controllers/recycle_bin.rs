@@ -78,6 +78,12 @@ impl Bin {
         });
     }
 
+    fn set_size(&self, name: &str, bytes: i64) {
+        self.fixture.server.edit(&snapshot_path(name), |s| {
+            s["status"]["stats"] = json!({ "sizeBytes": bytes })
+        });
+    }
+
     fn jump(&mut self, minutes: i64) {
         let now = self.now + SignedDuration::from_mins(minutes);
         (self.now, self.fixture.ctx.clock) = (now, Clock::new(move || now));
@@ -688,4 +694,38 @@ async fn review_of_thousands_of_entries_reads_only_the_sources_that_changed() {
     assert_eq!(run(), (1, 6_002));
     bin.backup("new", 0);
     assert_eq!(run(), (1, 6_002));
+}
+
+#[tokio::test]
+async fn acknowledged_deletion_that_was_never_held_enters_the_bin() {
+    let mut bin = Bin::new(2, 10).await;
+    bin.annotate(
+        &repository_path(),
+        names::ALLOW_MASS_DELETION,
+        &bin.now.to_string(),
+    );
+    bin.settle().await;
+    bin.delete(&["s1"]).await;
+    assert_eq!(bin.destroyed, [""; 0]);
+    assert_eq!(bin.fixture.causes(), ["External"]);
+}
+
+#[tokio::test]
+async fn backups_of_an_emptied_volume_do_not_release_the_last_snapshot() {
+    let mut bin = Bin::new(1, 10).await;
+    bin.set_size("s0", 1_000);
+    bin.delete(&["s0"]).await;
+    bin.pass(80).await;
+    for name in ["empty1", "empty2"] {
+        bin.backup(name, 0);
+        bin.set_size(name, 0);
+        bin.prune().await;
+        bin.pass(26).await;
+    }
+    assert_eq!(bin.destroyed, ["empty1"]);
+    assert_eq!(bin.holds(), ["LastSnapshot"]);
+    bin.backup("refilled", 0);
+    bin.set_size("refilled", 900);
+    bin.pass(2).await;
+    assert_eq!(bin.destroyed, ["empty1", "s0"]);
 }

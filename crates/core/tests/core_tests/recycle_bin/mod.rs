@@ -23,6 +23,7 @@ fn with_bin(threshold: u32, members: Vec<SnapshotFacts>) -> DeletionQueue {
 fn backup(day: i64) -> Backup {
     Backup {
         ended_at: t(day * DAY),
+        bytes: None,
         partial: false,
     }
 }
@@ -47,6 +48,7 @@ fn only_approved_deletions_skip_the_bin() {
     }
     let mut wave = with_bin(3, members(3, 100));
     assert_eq!(held(&decide(&wave)), 3);
+    wave.repositories[0].latest_held_deletion_at = Some(t(100));
     acknowledge(&mut wave.repositories[0], 200);
     assert_eq!(submitted(&decide(&wave)).len(), 3);
 }

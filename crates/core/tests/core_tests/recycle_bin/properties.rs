@@ -51,6 +51,7 @@ struct Source {
 fn backup(snapshot: &Completed) -> Backup {
     Backup {
         ended_at: snapshot.ended_at,
+        bytes: None,
         partial: false,
     }
 }
