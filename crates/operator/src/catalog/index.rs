@@ -256,13 +256,18 @@ impl<'a> Index<'a> {
     /// Finds the existing objects involved in adopting a snapshot.
     pub fn adopting(&self, repository: &RepositoryView, adoptee: Adoptee<'a>) -> PlannedAdoption<'a> {
         let id = adoptee.listed.snapshot_id.as_str();
-        let unfinished = self.unfinished_adoptions.get(&adopted::key(repository, &adoptee));
         let discovered = self
             .discovered_by_id
             .get(id)
             .or_else(|| self.unfinished.get(discovered::label(id).as_str()));
+        let mut key = adopted::key(repository, &adoptee);
+        // A Snapshot that was adopted before, and undeleted without its policy, still has this name.
+        if discovered.is_some_and(|view| view.key() == key) {
+            key.name.push_str("-2");
+        }
         PlannedAdoption {
-            unfinished: unfinished.cloned(),
+            unfinished: self.unfinished_adoptions.get(&key).cloned(),
+            key,
             discovered: discovered.cloned(),
             adoptee,
         }

@@ -119,6 +119,8 @@ pub struct CatalogPlan<'a> {
 #[derive(Debug)]
 pub struct PlannedAdoption<'a> {
     pub adoptee: Adoptee<'a>,
+    /// The key of the adopted Snapshot.
+    pub key: ObjectKey,
     /// The object left without a status by an interrupted adoption.
     pub unfinished: Option<Arc<SnapshotView>>,
     /// The discovered Snapshot to delete afterwards.

@@ -66,16 +66,18 @@ pub async fn adopt(
     planned: &PlannedAdoption<'_>,
 ) -> Result<Change, Error> {
     let adoptee = &planned.adoptee;
-    let key = adopted::key(view, &planned.adoptee);
+    let key = planned.key.clone();
     // A large scan takes minutes, during which the policy may change.
     let latest = ctx.cache.policy(&planned.policy());
     if !latest.is_some_and(|latest| adoption::is_unchanged(&adoptee.policy, &latest)) {
         return Ok(Change::Postponed);
     }
     let api = ctx.api::<Snapshot>(&key.namespace);
+    let mut object = adopted::object(view, adoptee);
+    object.metadata.name = Some(key.name.clone());
     let meta = match &planned.unfinished {
         Some(object) => tighten(ctx, object, Some(adoptee.deletion_policy), adoptee.pinned).await?,
-        None => match ctx.writer.create(&api, &adopted::object(view, adoptee)).await {
+        None => match ctx.writer.create(&api, &object).await {
             Err(WriteError::Conflict) => {
                 return check_existing(holdfast_runtime::read::find(&api, &key.name).await?, adoptee);
             }

@@ -3,11 +3,11 @@
 //! In both directions, the new object is created and seen in the cache before the old one is removed. A crash therefore
 //! leaves both, never neither, and an entry does not expire while a Snapshot records its data.
 
-use super::undelete::{pruned_again, undeleted};
+use super::undelete::{caused_prunes, undeleted};
 use super::{Action, Findings, ReviewInputs};
-use crate::cache::CachedNamespace;
 use crate::cache::keys::{ObjectKey, QueueKey};
 use crate::cache::views::SnapshotView;
+use crate::cache::{CachedNamespace, retention};
 use crate::context::{Context, Error};
 use crate::deletion::member_status::{StatusUpdate, Written};
 use crate::deletion::queue::Uncached;
@@ -40,6 +40,8 @@ const MAX_ENTRY_AGE: SignedDuration = SignedDuration::from_mins(5);
 const CACHE_SECONDS: u32 = 3;
 const PINNED: &str = "The snapshot was not deleted because it is pinned. Remove the pin, after undeleting the snapshot \
     if it is in the recycle bin, and request the deletion again.";
+const DISPLACED: &str = "The snapshot was pinned, because an undeleted snapshot would displace it. To let retention prune \
+    it, set spec.pin to false.";
 const MANAGED: &str = "The snapshot was not deleted because it belongs to a SnapshotPolicy. Delete the Snapshot, and then \
     request the deletion on its DeletedSnapshot.";
 
@@ -164,7 +166,7 @@ impl Reconciler<'_> {
     /// Carries out the actions of the review. One entry that cannot be written does not block the others.
     pub(crate) async fn update_entries(&mut self) -> Result<(), Error> {
         let ctx = self.ctx;
-        let actions = std::mem::take(&mut self.bin.actions);
+        let mut actions = std::mem::take(&mut self.bin.actions);
         let mut by_policy: BTreeMap<ObjectKey, Vec<Arc<DeletedSnapshot>>> = BTreeMap::new();
         for (entry, _) in actions.iter().filter(|(_, action)| *action == Action::Undelete) {
             let key = policy_key(entry).into_iter();
@@ -176,7 +178,11 @@ impl Reconciler<'_> {
             // Users restore the retention rules and undelete right afterwards.
             let policy = read::find(&ctx.api::<SnapshotPolicy>(&key.namespace), &key.name).await?;
             if let Some(policy) = policy.filter(|policy| policy.metadata.deletion_timestamp.is_none()) {
-                pruned.extend(pruned_again(&ctx.cache, &policy, &entries, self.now));
+                pruned.extend(caused_prunes(&ctx.cache, &policy, &entries, self.now));
+                if !pin_displaced(ctx, &key, &pruned).await? {
+                    actions.retain(|(entry, _)| policy_key(entry).as_ref() != Some(&key));
+                    self.requeue_after(BLOCKED_DELAY);
+                }
                 policies.insert(key);
             }
         }
@@ -204,6 +210,32 @@ impl Reconciler<'_> {
         }
         Ok(())
     }
+}
+
+/// Pins the policy's Snapshots whose UID is in `pruned`. Returns false if a write conflicts or is rejected.
+async fn pin_displaced(ctx: &Context, policy: &ObjectKey, pruned: &BTreeSet<String>) -> Result<bool, Error> {
+    for view in ctx.cache.snapshots_of_policy(policy) {
+        if !pruned.contains(view.uid()) || retention::is_recent_safety_backup(&view, ctx.clock.now()) {
+            continue;
+        }
+        let result = ctx
+            .writer
+            .update(&*view, json!({ "spec": { "pin": true } }))
+            .await;
+        if Written::classify(&view.key(), result)? != Written::Yes {
+            return Ok(false);
+        }
+        ctx.events
+            .publish(
+                &view,
+                EventType::Normal,
+                Reason::Undeleted,
+                DISPLACED,
+                "KeepSnapshot",
+            )
+            .await;
+    }
+    Ok(true)
 }
 
 /// Creates a Snapshot's entry, unless an interrupted move has left an equivalent one.

@@ -54,6 +54,14 @@ fn entry(
     let status = view.status.as_ref()?;
     let recorded = status.snapshot.as_ref()?;
     let deleted_at = Timestamp::from_second(now.as_second()).ok()?;
+    let mut expires_at = expiry(class(cause), deleted_at, window);
+    // A routine prune soon after an undelete must not expire before the undeleted entry would have.
+    if let (Some(_), Some(created)) = (
+        view.annotation(names::UNDELETED_FROM),
+        &view.metadata.creation_timestamp,
+    ) {
+        expires_at = expires_at.max(expiry(Class::Unusual, created.0.min(deleted_at), window));
+    }
     let snapshot = BinnedSnapshot {
         name: key.name,
         namespace: key.namespace.clone(),
@@ -86,7 +94,7 @@ fn entry(
         },
         spec: DeletedSnapshotSpec {
             cause,
-            expires_at: expiry(class(cause), deleted_at, window),
+            expires_at,
             snapshot,
         },
         status: None,

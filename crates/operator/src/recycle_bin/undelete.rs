@@ -30,15 +30,18 @@ pub struct Undeleted {
     pub message: String,
 }
 
-/// The UIDs (`spec.snapshot.uid`) of the entries that `policy` would prune again if they were undeleted together.
+/// What `policy` would prune because `entries` are undeleted together: the UIDs of the Snapshots that they displace,
+/// and the `spec.snapshot.uid` of the entries that it does not keep.
 #[must_use]
-pub fn pruned_again(
+pub fn caused_prunes(
     cache: &Cache,
     policy: &SnapshotPolicy,
     entries: &[Arc<DeletedSnapshot>],
     now: Timestamp,
 ) -> BTreeSet<String> {
     let mut all = retention::counted(&cache.snapshots_of_policy(&ObjectKey::of(policy)), now);
+    let keep = policy.spec.retention.as_ref().map(retention::keep);
+    let before = BTreeSet::from_iter(retain(&all, keep.as_ref()).prune);
     // Retention ignores a failed backup.
     for entry in entries.iter().filter(|e| e.spec.snapshot.restarted_pod.is_none()) {
         let view = SnapshotView {
@@ -59,8 +62,11 @@ pub fn pruned_again(
             completed
         }));
     }
-    let keep = policy.spec.retention.as_ref().map(retention::keep);
-    retain(&all, keep.as_ref()).prune.into_iter().collect()
+    retain(&all, keep.as_ref())
+        .prune
+        .into_iter()
+        .filter(|uid| !before.contains(uid))
+        .collect()
 }
 
 fn annotations(entry: &DeletedSnapshot) -> BTreeMap<String, String> {

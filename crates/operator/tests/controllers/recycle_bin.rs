@@ -729,3 +729,55 @@ async fn backups_of_an_emptied_volume_do_not_release_the_last_snapshot() {
     bin.pass(2).await;
     assert_eq!(bin.destroyed, ["empty1", "s0"]);
 }
+
+#[tokio::test]
+async fn undeleting_causes_no_prune_in_either_order() {
+    for order in [["s0", "s1"], ["s1", "s0"]] {
+        let mut bin = Bin::new(2, 10).await;
+        bin.delete(&order).await;
+        bin.backup("new", 0);
+        for name in order {
+            bin.request(name, names::UNDELETE).await;
+            bin.prune().await;
+        }
+        assert!(bin.fixture.entries().is_empty(), "{order:?}");
+        let pinned = ["new", "s0", "s1"].map(|name| bin.snapshot(name)["spec"]["pin"] == true);
+        assert_eq!(pinned, [false, false, true], "{order:?}");
+    }
+}
+
+#[tokio::test]
+async fn routine_prune_after_an_undelete_does_not_shorten_the_window() {
+    let mut bin = Bin::new(2, 10).await;
+    bin.delete(&["s1"]).await;
+    bin.request("s1", names::UNDELETE).await;
+    bin.backup("new", 0);
+    bin.prune().await;
+    assert_eq!(bin.fixture.causes(), ["Routine"]);
+    bin.pass(71).await;
+    assert_eq!(bin.destroyed, [""; 0]);
+    bin.pass(2).await;
+    assert_eq!(bin.destroyed, ["s1"]);
+}
+
+#[tokio::test]
+async fn snapshot_undeleted_without_its_policy_is_adopted_again() {
+    async fn adopt(bin: &Bin) -> String {
+        bin.fixture.policy(1, 1);
+        scan_after(&bin.fixture, &[listed("old")], SignedDuration::from_hours(1)).await;
+        let all = bin
+            .fixture
+            .server
+            .under(&format!("{GROUP}/namespaces/backup/snapshots"));
+        let [(_, only)] = &all[..] else { panic!("{all:?}") };
+        assert_eq!(only["status"]["origin"], "adopted");
+        only["metadata"]["name"].as_str().unwrap().to_owned()
+    }
+    let mut bin = Bin::new(0, 10).await;
+    let name = adopt(&bin).await;
+    bin.delete(&[&name]).await;
+    bin.fixture.server.remove(&policy_path());
+    bin.request(&name, names::UNDELETE).await;
+    assert_eq!(bin.snapshot(&name)["status"]["origin"], "discovered");
+    adopt(&bin).await;
+}
