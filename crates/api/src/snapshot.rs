@@ -37,7 +37,7 @@ use std::collections::BTreeMap;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotSpec {
-    /// SnapshotPolicy that defines the backup. Unset on discovered Snapshots.
+    /// SnapshotPolicy that defines the backup. Unset on discovered Snapshots. Immutable.
     pub policy_ref: Option<PolicyRef>,
     /// Tags to write into the repository: at most 10.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -583,5 +583,7 @@ pub const SNAPSHOT: &[Rule] = rules! {
         "!has(self.tags) || (size(self.tags) <= 10 && self.tags.all(k, size(k) > 0 && size(k) <= 63 && !k.contains(':') && !k.contains('=') && !k.startsWith('kopiur') && !k.startsWith('holdfast') && size(self.tags[k]) <= 256))"
             => "spec.tags allows at most 10 tags; keys must have 1 to 63 bytes, contain no ':' or '=' and not start \
                 with kopiur or holdfast; values must have at most 256 bytes",
+        "has(self.policyRef) == has(oldSelf.policyRef) && (!has(self.policyRef) || self.policyRef.name == oldSelf.policyRef.name)"
+            => "spec.policyRef is immutable, because another policy could prune this backup: create a new Snapshot",
     }
 };

@@ -16,7 +16,7 @@ use holdfast_api::repository::CatalogStatus;
 use holdfast_api::shared::AdoptionMode;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::Source;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use kube::runtime::events::EventType;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -62,11 +62,21 @@ fn decide(policy: &SnapshotPolicy, source: Option<&Source>, repository: &Reposit
     let wanted = describe(source, unique_id);
     if known.is_some_and(|known| known.lines().any(|line| line == wanted)) {
         Action::Nothing
-    } else if has_unowned_snapshots(catalog) {
+    } else if has_unowned_snapshots(catalog) || predates(catalog, policy) {
         Action::Scan(wanted)
     } else {
         Action::NoScan(wanted)
     }
+}
+
+/// Whether Snapshots may have been removed, without their finalizer running, between the last scan and the policy's
+/// creation. A repository and a policy that are applied together need no second scan.
+fn predates(catalog: &CatalogStatus, policy: &SnapshotPolicy) -> bool {
+    const APPLIED_TOGETHER: SignedDuration = SignedDuration::from_secs(30);
+    let times = catalog
+        .last_refresh_at
+        .zip(policy.metadata.creation_timestamp.as_ref());
+    times.is_some_and(|(scanned, created)| created.0.duration_since(scanned) > APPLIED_TOGETHER)
 }
 
 /// Whether the last scan found snapshots that no policy owns.
@@ -133,7 +143,7 @@ pub async fn request_scan(
     for repository in to_scan.into_values() {
         scan::request(ctx, repository, now).await?;
         let note = format!(
-            "Requested a scan of {}, which has unowned snapshots that this policy may adopt.",
+            "Requested a scan of {} to find snapshots that this policy may adopt.",
             repository.key
         );
         let normal = EventType::Normal;
@@ -175,7 +185,6 @@ fn is_abandoned(policy: &SnapshotPolicy, repositories: &[Arc<RepositoryView>], n
 #[cfg(test)]
 mod tests {
     use super::*;
-    use jiff::SignedDuration;
     use serde_json::{Value, json};
 
     fn policy(adoption: Value, initial_scan_target: Value) -> SnapshotPolicy {

@@ -12,6 +12,7 @@ use crate::cache::retention::{
 use crate::cache::views::SnapshotView;
 use crate::identity::{self, IdentityError, Resolved};
 use crate::repository_state::prune::Prune;
+use crate::repository_state::snapshot_status::pin_status;
 use crate::targets::{self, Target};
 use holdfast_api::approval::Approval;
 use holdfast_api::bin::Cause;
@@ -290,6 +291,10 @@ fn plan_prunes(
         // These are pruned once the controller has written their deletion policy.
         prunes.retain(|p| missing_deletion_policy(&facts.policy, &p.view).is_none());
     }
+    // Pinning changes the snapshot's ID, so a bin entry would record one that no longer exists.
+    decision
+        .prune
+        .retain(|p| pin_status(&p.view).is_none_or(|pin| pin.job.is_none()));
     decision.postponed = decision.prune.len() < decision.retained.prune.len();
 }
 

@@ -781,3 +781,19 @@ async fn snapshot_undeleted_without_its_policy_is_adopted_again() {
     assert_eq!(bin.snapshot(&name)["status"]["origin"], "discovered");
     adopt(&bin).await;
 }
+
+#[tokio::test]
+async fn prune_waits_for_a_pin_job_so_that_the_entry_has_the_new_id() {
+    let mut bin = Bin::new(2, 10).await;
+    bin.fixture.server.edit(&snapshot_path("s1"), |s| {
+        s["status"]["pin"] = json!({ "job": "s1-pin" })
+    });
+    bin.keep_latest(1).await;
+    assert!(bin.fixture.entries().is_empty());
+    bin.fixture.server.edit(&snapshot_path("s1"), |s| {
+        s["status"]["pin"] = json!({});
+        s["status"]["snapshot"]["kopiaSnapshotID"] = json!("id-renamed");
+    });
+    bin.prune().await;
+    assert_eq!(bin.entry("s1").1["spec"]["snapshot"]["id"], "id-renamed");
+}

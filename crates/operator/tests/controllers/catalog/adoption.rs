@@ -447,6 +447,22 @@ async fn new_policy_requests_one_scan_if_snapshots_are_discovered() {
     assert!(empty.events_with_reason("AdoptionScanRequested").is_empty());
 }
 
+#[tokio::test]
+async fn policy_created_long_after_the_last_scan_requests_one() {
+    let fixture = Fixture::new(10);
+    fixture.scanned(&[]).await;
+    fixture.adopter(json!({}));
+    fixture.server.edit(&repository_path(), |r| {
+        r["status"]["catalog"]["lastRefreshAt"] = json!(Timestamp::UNIX_EPOCH)
+    });
+    for _ in 0..3 {
+        fixture.reconcile_adopter().await;
+    }
+    let repository = fixture.server.get(&repository_path()).unwrap();
+    assert!(repository["status"]["catalog"]["scanDue"].is_object());
+    assert_eq!(fixture.events_with_reason("AdoptionScanRequested").len(), 1);
+}
+
 const PRUNED_BY: &str = "kopiur.home-operations.com/pruned-by";
 
 impl Fixture {
