@@ -264,16 +264,14 @@ fn policy_repository(
     let repository = access::find(
         &ctx.cache,
         reference.and_then(|r| keys::resolve(r, &key.namespace)).as_ref(),
-    )
-    .map_err(|message| blocked(Reason::RepositoryNotFound, message))?;
+    )?;
     let prefix = format!("SnapshotPolicy {key} is invalid: ");
     require_valid(
         Reason::PolicyNotReady,
         &prefix,
         &repository.unsupported_options(&policy.spec),
     )?;
-    access::check_namespace(&ctx.cache, &repository, &key.namespace)
-        .map_err(|message| blocked(Reason::NamespaceNotAllowed, message))?;
+    access::check_namespace(&ctx.cache, &repository, &key.namespace)?;
     Ok(repository)
 }
 

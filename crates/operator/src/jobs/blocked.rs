@@ -1,6 +1,7 @@
 //! The obstacles that keep a Job from starting.
 
 use crate::context::Error;
+use crate::repository_state::access::AccessError;
 use holdfast_core::reasons::Reason;
 
 /// An obstacle that the controller reports in a condition and checks again later.
@@ -48,5 +49,21 @@ impl<E: Into<Error>> From<E> for StartError {
 impl From<Blocked> for StartError {
     fn from(blocked: Blocked) -> Self {
         Self::Blocked(blocked)
+    }
+}
+
+impl From<AccessError> for Blocked {
+    fn from(error: AccessError) -> Self {
+        let reason = match error {
+            AccessError::UnknownKind | AccessError::NotFound(_) => Reason::RepositoryNotFound,
+            AccessError::NotAllowed { .. } => Reason::NamespaceNotAllowed,
+        };
+        Self::new(reason, error.to_string())
+    }
+}
+
+impl From<AccessError> for StartError {
+    fn from(error: AccessError) -> Self {
+        Self::Blocked(error.into())
     }
 }

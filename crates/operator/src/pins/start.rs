@@ -55,8 +55,7 @@ fn usable_repository(ctx: &Context, view: &SnapshotView) -> Result<Arc<Repositor
         let message = "Cannot change the pin: the Snapshot's repository object was deleted. Re-create it.";
         return Err(blocked(Reason::RepositoryNotFound, message));
     };
-    access::check_namespace(&ctx.cache, &repository, &view.key().namespace)
-        .map_err(|message| blocked(Reason::NamespaceNotAllowed, message))?;
+    access::check_namespace(&ctx.cache, &repository, &view.key().namespace)?;
     repository
         .check_writable()
         .map_err(|message| blocked(Reason::RepositoryReadOnly, message))?;

@@ -14,8 +14,23 @@ use kube::Api;
 use serde_json::json;
 use std::sync::Arc;
 
-/// Checks that `namespace` may use the repository. The error is a message for a condition.
-pub fn check_namespace(cache: &Cache, view: &RepositoryView, namespace: &str) -> Result<(), String> {
+/// Why an object cannot use the repository that it references. The message is meant for a condition.
+#[derive(Debug, thiserror::Error)]
+pub enum AccessError {
+    #[error("The repository reference must have kind Repository or ClusterRepository.")]
+    UnknownKind,
+    #[error("{0} does not exist. Create it.")]
+    NotFound(RepositoryKey),
+    #[error("Namespace {namespace} may not use {repository}: {cause}.")]
+    NotAllowed {
+        namespace: String,
+        repository: RepositoryKey,
+        cause: &'static str,
+    },
+}
+
+/// Checks that `namespace` may use the repository.
+pub fn check_namespace(cache: &Cache, view: &RepositoryView, namespace: &str) -> Result<(), AccessError> {
     let labels = cache.namespace_view(namespace).map(|n| n.labels);
     let cause = match &view.allowed {
         None if view.key.namespace() == Some(namespace) => return Ok(()),
@@ -23,10 +38,11 @@ pub fn check_namespace(cache: &Cache, view: &RepositoryView, namespace: &str) ->
         None => "a Repository can only be used from its own namespace",
         Some(_) => "the namespace is not in its spec.allowedNamespaces",
     };
-    Err(format!(
-        "Namespace {namespace} may not use {}: {cause}.",
-        view.key
-    ))
+    Err(AccessError::NotAllowed {
+        namespace: namespace.to_owned(),
+        repository: view.key.clone(),
+        cause,
+    })
 }
 
 /// Whether a Maintenance in `namespace` may maintain the repository.
@@ -133,9 +149,10 @@ pub fn slowness(view: &RepositoryView) -> i64 {
     deadline(view).saturating_sub(health::FIRST_DEADLINE).max(0)
 }
 
-/// Looks up a referenced repository; `None` stands for an unknown kind. The error is a message for a condition.
-pub fn find(cache: &Cache, key: Option<&RepositoryKey>) -> Result<Arc<RepositoryView>, String> {
-    let key = key.ok_or("The repository reference must have kind Repository or ClusterRepository.")?;
-    let found = cache.repository(key);
-    found.ok_or_else(|| format!("{key} does not exist. Create it."))
+/// Looks up a referenced repository; `None` stands for an unknown kind.
+pub fn find(cache: &Cache, key: Option<&RepositoryKey>) -> Result<Arc<RepositoryView>, AccessError> {
+    let key = key.ok_or(AccessError::UnknownKind)?;
+    cache
+        .repository(key)
+        .ok_or_else(|| AccessError::NotFound(key.clone()))
 }

@@ -244,10 +244,8 @@ async fn usable_repository(ctx: &Context, facts: &RestoreFacts) -> Result<Arc<Re
     if let Some(message) = source::missing_consent(ctx, &facts.view).await? {
         return Err(blocked(Reason::RestoreNotAllowed, message));
     }
-    let view = access::find(&ctx.cache, facts.repository_key().as_ref())
-        .map_err(|message| blocked(Reason::RepositoryNotFound, message))?;
-    access::check_namespace(&ctx.cache, &view, &key.namespace)
-        .map_err(|message| blocked(Reason::NamespaceNotAllowed, message))?;
+    let view = access::find(&ctx.cache, facts.repository_key().as_ref())?;
+    access::check_namespace(&ctx.cache, &view, &key.namespace)?;
     if !access::is_initialized(&view) {
         let message = format!(
             "{} has never connected or has failed. Check its conditions.",

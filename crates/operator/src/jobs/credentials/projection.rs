@@ -264,7 +264,8 @@ impl Consumer<'_> {
         if self.unique_id.is_some() && view.unique_id() != self.unique_id {
             return Err(format!("{} now points to another repository.", view.key));
         }
-        access::check_namespace(&ctx.cache, view, &self.owner.key.namespace)?;
+        access::check_namespace(&ctx.cache, view, &self.owner.key.namespace)
+            .map_err(|error| error.to_string())?;
         check_allowed(ctx, view)
     }
 }

@@ -17,11 +17,9 @@ pub fn resolve(ctx: &Context, replication: &RepositoryReplication) -> Result<Arc
     if let Some(error) = validate::replication(spec, Some(namespace)).first() {
         return Err(Blocked::new(Reason::InvalidSpec, error.to_string()));
     }
-    let source = access::find(&ctx.cache, keys::resolve(&spec.source_ref, namespace).as_ref())
-        .map_err(|message| Blocked::new(Reason::RepositoryNotFound, message))?;
+    let source = access::find(&ctx.cache, keys::resolve(&spec.source_ref, namespace).as_ref())?;
     if namespace != source.job_namespace(&ctx.settings.namespace) {
-        access::check_namespace(&ctx.cache, &source, namespace)
-            .map_err(|message| Blocked::new(Reason::NamespaceNotAllowed, message))?;
+        access::check_namespace(&ctx.cache, &source, namespace)?;
     }
     let problem = if source.spec.engine != Engine::Kopia {
         "spec.sourceRef: RepositoryReplication requires engine Kopia. Use spec.repositories in the \

@@ -105,10 +105,8 @@ fn usable_repository(
     if let Some(error) = validate::policy(&policy.spec).first() {
         return Err(blocked(Reason::InvalidSpec, error.to_string()));
     }
-    let repository = access::find(&ctx.cache, keys::repositories(policy).next().as_ref())
-        .map_err(|message| blocked(Reason::RepositoryNotFound, message))?;
-    access::check_namespace(&ctx.cache, &repository, &key.namespace)
-        .map_err(|message| blocked(Reason::NamespaceNotAllowed, message))?;
+    let repository = access::find(&ctx.cache, keys::repositories(policy).next().as_ref())?;
+    access::check_namespace(&ctx.cache, &repository, &key.namespace)?;
     if !access::is_initialized(&repository) || repository.spec.suspend {
         let message = format!(
             "Cannot verify backups: {} is suspended or not connected.",
