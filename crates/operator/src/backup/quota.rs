@@ -6,12 +6,13 @@
 
 use super::observe::BackupInputs;
 use crate::cache::facts::deletes_data;
+use crate::cache::keys;
 use crate::cache::views::{RepositoryView, SnapshotView};
-use crate::cache::{keys, retention};
 use crate::context::Context;
 use crate::identity;
 use crate::jobs::{StartError, blocked};
 use crate::repository_state::{scan, usage};
+use crate::retention::decide;
 use holdfast_api::bin::Cause;
 use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{RecordedSnapshot, Resolved, SnapshotPhase, Timing};
@@ -154,8 +155,8 @@ fn replaced_snapshots(
         return Default::default();
     };
     let now = ctx.clock.now();
-    let mut facts = retention::observe(&ctx.cache, &key, policy);
-    let before = retention::decide(&facts, now);
+    let mut facts = decide::observe(&ctx.cache, &key, policy);
+    let before = decide::decide(&facts, now);
     let due: BTreeSet<&str> = before.prune.iter().map(|prune| prune.view.uid()).collect();
     facts
         .snapshots
@@ -170,7 +171,7 @@ fn replaced_snapshots(
         .filter_map(|other| usage::stored(&ctx.cache, other))
         .max_by_key(|stored| stored.snapshot.taken_at);
     facts.snapshots.push(Arc::new(next));
-    let pruned = retention::decide(&facts, now)
+    let pruned = decide::decide(&facts, now)
         .prune
         .into_iter()
         .map(|prune| prune.view);

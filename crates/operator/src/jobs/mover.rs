@@ -351,8 +351,8 @@ impl Mover {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use super::operation;
     use super::*;
+    use crate::jobs::operation;
     use holdfast_protocol::{BACKEND_CA, BACKEND_DIR, REPOSITORY_DIR, RESTORE_DIR, SOURCE_DIR};
     use serde_json::{Value, json};
     use std::path::Path;

@@ -228,7 +228,7 @@ fn inactive(policy: &SnapshotPolicy) -> Option<(Reason, String)> {
         (Reason::InvalidSpec, errors.join("; "))
     } else if policy.spec.suspend {
         let message = "spec.suspend is true, so backups and pruning are paused. Set it to false to resume.";
-        (Reason::Suspmessage.into())
+        (Reason::Suspended, message.into())
     } else {
         return None;
     })

@@ -6,7 +6,6 @@
 
 use crate::cache::keys;
 use crate::context::Context;
-use crate::targets;
 use holdfast_api::repository::ScheduleDefaults;
 use holdfast_api::schedule::{ScheduleTimes, Slot};
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};

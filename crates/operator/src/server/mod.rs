@@ -10,7 +10,6 @@ mod pod;
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::jobs::StartError;
 use crate::repository_state::status;
 use holdfast_api::names;
 use holdfast_core::server::{ServerFacts, decide};

@@ -5,7 +5,7 @@
 
 mod vanished;
 
-use super::projection::{Consumer, ProjectedSecret};
+use super::credentials::projection::{Consumer, ProjectedSecret};
 use super::{MoverJob, Output, Owner, Source, UNEXPECTED_RESULT, job_name};
 use crate::cache::views::{JobView, SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
@@ -333,11 +333,13 @@ fn needed_user(view: &SnapshotView, output: &Output) -> Option<RecordedUser> {
     let OperationResult::NeedsUser { uid, gid } = &output.outcome().ok()?.result else {
         return None;
     };
-    super::security::retry_user(view).is_none().then(|| RecordedUser {
-        uid: Some(i64::from(*uid)),
-        gid: gid.map(i64::from),
-        ..RecordedUser::default()
-    })
+    super::pod::security::retry_user(view)
+        .is_none()
+        .then(|| RecordedUser {
+            uid: Some(i64::from(*uid)),
+            gid: gid.map(i64::from),
+            ..RecordedUser::default()
+        })
 }
 
 /// Schedules a retry: at once with another user, or after a repository failure unless the retry limit is reached.
@@ -369,7 +371,7 @@ fn interrupted(
         job_uid,
         attempts,
         next_attempt_at,
-        user: super::security::retry_user(view).cloned(),
+        user: super::pod::security::retry_user(view).cloned(),
     })
 }
 
@@ -424,7 +426,7 @@ fn parse_result(uid: &str, output: &Output) -> Result<TakenSnapshot, Failure> {
         )) if taken.uid == uid => return Ok(taken.clone()),
         Ok((None, _)) => (Reason::VersionMismatch, UNEXPECTED_RESULT.to_owned()),
         Ok((Some(failure), _)) => (
-            super::output::failure_reason(failure.class),
+            super::driver::output::failure_reason(failure.class),
             failure.message.clone(),
         ),
         Err(cause @ super::NoResult::StartupTimeout(..)) => {

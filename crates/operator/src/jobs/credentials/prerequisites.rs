@@ -2,8 +2,8 @@
 
 use super::{ca_bundle, projection};
 use crate::cache::views::RepositoryView;
-use crate::context::{Context, Error};
-use crate::jobs::{Blocked, StartError, blocked};
+use crate::context::Context;
+use crate::jobs::{StartError, blocked};
 use holdfast_api::backend::{BackendSecret, Storage};
 use holdfast_api::conditions::secret_forbidden;
 use holdfast_api::names;
@@ -223,6 +223,7 @@ impl Credentials {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::context::Error;
     use axum::http::StatusCode;
     use serde_json::{Value, json};
 

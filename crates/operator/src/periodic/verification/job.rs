@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::identity;
 use crate::jobs::{self, Mover, Owner, StartError, blocked};
 use crate::repository_state::access;
-use crate::targets::{self, Target};
+use crate::targets::Target;
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::snapshot::FailurePolicy;
 use holdfast_api::verification::{DeepVerification, QuickVerification, Scratch, Verification};

@@ -47,6 +47,8 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("context", "jobs::driver::limits::WaitList"),
     // The repository controller runs the scans and passes their listings to the catalog.
     ("repository", "catalog"),
+    // Quota admission predicts what retention will prune after a backup.
+    ("backup", "retention::decide"),
     ("settings", "quota::settings"),
 ];
 const WRITE_TYPES: &[&str] = &["PostParams", "PatchParams", "DeleteParams"];
