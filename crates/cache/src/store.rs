@@ -1,4 +1,4 @@
-//! Stores the cached Snapshots compactly and indexes them (ADR 22).
+//! Stores the cached Snapshots compactly and indexes them (`docs/design/runtime.md#cache`).
 //!
 //! A decoded Snapshot occupies several kilobytes, and almost all Snapshots are finished backups that are rarely read. In a
 //! large cluster these are kept as zstd-compressed JSON of a few hundred bytes, and decoded on each read.

@@ -1,7 +1,7 @@
 //! Splits a SnapshotPolicy into backup targets: one for each combination of a source PVC and a repository.
 //!
 //! Each target has its own Snapshots, identity, retention and verification, so a failing target does not stop the
-//! others. A `pvcSelector` contributes one source for each PVC that it matches (ADR 40).
+//! others. A `pvcSelector` contributes one source for each PVC that it matches (`docs/design/backups.md#targets`).
 
 use crate::Cache;
 use crate::keys::{self, ObjectKey, RepositoryKey};

@@ -1,4 +1,5 @@
-//! Decides where to deploy or remove kopia's web UI for a repository (`spec.server`, ADR 17).
+//! Decides where to deploy or remove kopia's web UI for a repository (`spec.server`,
+//! `docs/design/backups.md#movers`).
 
 /// The desired and recorded state of a web UI.
 pub struct Facts<'a> {

@@ -1,7 +1,7 @@
 //! Reads and writes block volumes, which a snapshot stores as the single file [`IMAGE`].
 //!
 //! Both engines cut the image into chunks of a fixed size, because a disk's data never shifts. Memory use does not
-//! depend on the data, apart from the list of chunks (ADR 41).
+//! depend on the data, apart from the list of chunks (`docs/design/engines.md#block-volumes`).
 
 use crate::files::{Entry, FileKind, Reader};
 use crate::{BackupRequest, EngineError, ErrorClass, ProgressCounter, Repository, SnapshotInfo};

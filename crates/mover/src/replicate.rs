@@ -1,5 +1,5 @@
 //! The replicate operation: copies a kopia repository to a second location, checks the copy, and optionally
-//! deletes the objects that the source no longer has (ADR 17).
+//! deletes the objects that the source no longer has (`docs/design/backups.md#replication`).
 //!
 //! Backups, deletions and maintenance may run at the same time. The objects to delete are therefore chosen before
 //! the source is checked, so that a later loss in the source cannot add to them.

@@ -1,4 +1,5 @@
-//! Stores operator state in ConfigMaps in the operator's namespace, which tenants cannot edit (ADR 28).
+//! Stores operator state in ConfigMaps in the operator's namespace, which tenants cannot edit
+//! (`docs/design/runtime.md#persistent-state`).
 //!
 //! Each ConfigMap holds one record: its format version, its full key and its value as JSON. Reads are uncached and fail
 //! on data that they cannot interpret, so a damaged record never looks like an empty one. Writes fail with a conflict

@@ -1,7 +1,8 @@
 //! Supervises the operator's long-lived tasks and shuts the process down in order.
 //!
 //! A leader with a dead watch or server would keep its Lease and do only part of its work. If any task ends, the
-//! process therefore shuts down as it does on SIGTERM and exits with an error (ADR 27).
+//! process therefore shuts down as it does on SIGTERM and exits with an error
+//! (`docs/design/runtime.md#task-supervision`).
 
 use crate::leader::Candidate;
 use crate::lease_store::LeaseStore;

@@ -1,6 +1,7 @@
 //! `kubectl holdfast init`: creates a Repository and its Secrets from a URL, and waits until it is connected.
 //!
-//! The password has its own immutable Secret, which this command only ever creates (ADR 44).
+//! The password has its own immutable Secret, which this command only ever creates
+//! (`docs/design/plugin.md#setup-commands`).
 
 mod url;
 

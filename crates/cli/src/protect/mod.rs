@@ -1,6 +1,7 @@
 //! `kubectl holdfast protect`: creates a SnapshotPolicy and a SnapshotSchedule for PVCs, and takes the first backup.
 //!
-//! The command only creates objects. It skips a PVC that a policy already backs up (ADR 44).
+//! The command only creates objects. It skips a PVC that a policy already backs up
+//! (`docs/design/plugin.md#setup-commands`).
 
 mod choose;
 mod targets;

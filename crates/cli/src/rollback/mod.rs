@@ -1,5 +1,5 @@
 //! `kubectl holdfast rollback`: stops the workloads that use a PVC, backs the PVC up, restores a backup exactly, and
-//! starts the workloads again (ADR 33).
+//! starts the workloads again (`docs/design/plugin.md#rollback`).
 //!
 //! Everything that can be checked is checked before a workload is stopped. A stopped workload has the plan in an
 //! annotation, and the plan names the Snapshot and the Restore, so running the command again resumes it.

@@ -1,4 +1,5 @@
-//! `kubectl holdfast ui`: serves a web console on loopback, with the user's own credentials (ADR 45).
+//! `kubectl holdfast ui`: serves a web console on loopback, with the user's own credentials
+//! (`docs/design/plugin.md#web-console`).
 //!
 //! [`http`] checks each request, the page modules return a template's name and data, and [`render`] makes HTML of them.
 

@@ -1,4 +1,5 @@
-//! Decides when to start or replace the Job that copies a backup repository to a second location (ADR 17).
+//! Decides when to start or replace the Job that copies a backup repository to a second location
+//! (`docs/design/backups.md#replication`).
 
 use crate::schedule::{ScheduleError, Timetable};
 use jiff::{SignedDuration, Timestamp};

@@ -5,7 +5,7 @@
 //! pack with many such cache misses is downloaded with `kopia cache prefetch`.
 //!
 //! The restore never waits for the prefetcher and ignores its errors. kopia authenticates cached data like any other.
-//! `docs/adr/0038-fewer-kopia-requests-and-processes.md` gives the reasons for the limits.
+//! `docs/design/engines.md#prefetching` gives the reasons for the limits.
 
 use super::command::{Access, Call, Session};
 use super::{Connection, memory};

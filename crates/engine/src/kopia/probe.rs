@@ -1,4 +1,4 @@
-//! Checks storage that only kopia can reach, before connecting to it (ADR 39).
+//! Checks storage that only kopia can reach, before connecting to it (`docs/design/engines.md#storage-backends`).
 //!
 //! `repository connect` reports a missing WebDAV collection as an uninitialized repository, retries an unreachable GCS
 //! forever, and writes a file into an empty SFTP or WebDAV directory that makes a later repository slow to list.

@@ -1,7 +1,8 @@
 //! Reports the other clusters that have snapshots in a repository.
 //!
 //! A rebuilt cluster and a second live cluster look the same in the repository. Their snapshots are therefore kept
-//! until a user lists the old cluster in the `replaces-clusters` annotation (ADR 18).
+//! until a user lists the old cluster in the `replaces-clusters` annotation
+//! (`docs/design/retention.md#other-clusters`).
 
 use crate::cache::views::RepositoryView;
 use crate::context::Context;

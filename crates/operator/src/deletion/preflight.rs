@@ -2,7 +2,8 @@
 //! stale cache cannot cause data loss (`docs/design/deletion.md#submitting-a-batch`).
 //!
 //! This covers the repository objects and the Snapshots' schedules, policies and namespaces. Snapshots are too many to
-//! list for every Job, so the controller instead waits until the cache shows a write that it has just made (ADR 22).
+//! list for every Job, so the controller instead waits until the cache shows a write that it has just made
+//! (`docs/design/deletion.md#submitting-a-batch`).
 //! Any read error ends the reconcile.
 
 use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};

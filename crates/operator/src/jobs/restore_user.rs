@@ -1,4 +1,5 @@
-//! Chooses the user and groups of a restore Job, so that the application can use the restored files (ADR 26).
+//! Chooses the user and groups of a restore Job, so that the application can use the restored files
+//! (`docs/design/backups.md#choice-of-user`).
 //!
 //! The kubelet applies a pod's `fsGroup` to every file of every writable volume before the pod starts. A restore
 //! therefore sets `fsGroup` for a volume without data, and otherwise gets access through supplemental groups. If those

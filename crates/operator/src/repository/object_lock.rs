@@ -1,7 +1,7 @@
 //! Decides when a repository's S3 object locks are extended, and records how long its data is protected.
 //!
 //! The health probe Job extends the locks, so extension continues while deletions are held or maintenance is
-//! blocked (ADR 14).
+//! blocked (`docs/design/engines.md#object-lock`).
 
 use crate::cache::views::RepositoryView;
 use crate::context::Context;

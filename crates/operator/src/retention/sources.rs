@@ -1,4 +1,5 @@
-//! Reports in the `SourcesReady` condition whether a policy's PVCs exist and support its copy method (ADR 44).
+//! Reports in the `SourcesReady` condition whether a policy's PVCs exist and support its copy method
+//! (`docs/design/backups.md#targets`).
 
 use crate::cache::keys::ObjectKey;
 use crate::cache::targets;

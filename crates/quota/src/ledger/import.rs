@@ -1,4 +1,5 @@
-//! Creates the Artifact objects for the Backups that existed before quota accounting was enabled (ADR 23).
+//! Creates the Artifact objects for the Backups that existed before quota accounting was enabled
+//! (`docs/design/quota.md#startup`).
 //!
 //! These Backups are already charged in memory, so publishing usage and admission do not wait for this task. Nor
 //! does a Backup that changes or is deleted: its own reconcile creates the Artifact immediately.

@@ -1,5 +1,5 @@
 //! Reconciles RepositoryReplication objects: runs the Jobs that copy a kopia repository to a second location
-//! (ADR 17). The Jobs only read the source, so they take no repository lock.
+//! (`docs/design/backups.md#replication`). The Jobs only read the source, so they take no repository lock.
 
 mod act;
 mod delete_extra;

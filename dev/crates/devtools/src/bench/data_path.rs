@@ -144,8 +144,7 @@ fn small_files(mut setup: Setup, s3: bool, count: u32, runs: usize, limits: &Lim
     let method = format!(
         "The mover and the CLI take turns on the same random files of up to 4 KiB, each with its own repository. \
          Times cover whole processes that start without a cache or connection, as in a Job. All data is on {}. \
-         Restored files are compared byte by byte. [ADR 24](adr/0024-data-path-costs.md) and \
-         [ADR 38](adr/0038-fewer-kopia-requests-and-processes.md) explain the differences.",
+         Restored files are compared byte by byte. The [design](design/engines.md#performance) explains the differences.",
         filesystem.trim()
     );
     let backend = if s3 { "S3" } else { "filesystem" };

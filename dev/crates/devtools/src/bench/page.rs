@@ -28,15 +28,15 @@ pub(super) fn cause_of_miss(part: &str) -> Option<&'static str> {
         "data-path/small-kopia-filesystem" | "data-path/small-kopia-s3" => {
             "A backup Job runs more kopia processes than the CLI, to verify the repository and the new \
              snapshot, and scans the source for data that kopia would omit. See \
-             [ADR 38](adr/0038-fewer-kopia-requests-and-processes.md)."
+             the [design](design/engines.md#performance)."
         }
         "data-path/small-restic-filesystem" => {
             "rustic_core rebuilds its chunker tables and creates a zstd context for every new file, which \
-             dominates a first backup of small files. See [ADR 24](adr/0024-data-path-costs.md)."
+             dominates a first backup of small files. See the [design](design/engines.md#performance)."
         }
         "data-path/small-restic-s3" => {
             "rustic_core rebuilds its chunker tables and creates a zstd context for every new file, which \
-             dominates a first backup of small files. See [ADR 24](adr/0024-data-path-costs.md). The \
+             dominates a first backup of small files. See the [design](design/engines.md#performance). The \
              restore is at its limit: the runs fall on both sides of the goal."
         }
         "fleet/scale" => {
