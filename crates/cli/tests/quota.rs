@@ -1,8 +1,7 @@
 //! Runs the built `kubectl holdfast quota` commands against a real API server as users with different RBAC
 //! roles.
 //!
-//! No operator runs; the tests create Artifacts and quota status directly. They are skipped unless
-//! `HOLDFAST_E2E_CONTROL_PLANE` names a kubeconfig.
+//! No operator runs; the tests create Artifacts and quota status directly.
 
 mod fixture;
 
@@ -22,10 +21,9 @@ fn only(report: &Value) -> &Value {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn accountant_sees_artifacts_and_tenant_sees_published_usage() {
-    let Some(fixture) = Fixture::new("reported").await else {
-        return;
-    };
+    let fixture = Fixture::new("reported").await;
     let attributed = fixture.record("kept", 3 * MI, false).await;
     let retained = fixture.record("left", 2 * MI, true).await;
     fixture
@@ -112,10 +110,9 @@ async fn accountant_sees_artifacts_and_tenant_sees_published_usage() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn capabilities_show_origin_and_note_missing_permissions() {
-    let Some(fixture) = Fixture::new("capabilities").await else {
-        return;
-    };
+    let fixture = Fixture::new("capabilities").await;
     let declared = fixture
         .strategy("declared", Some(r#"{"deletesData":true}"#))
         .await;
@@ -162,10 +159,9 @@ async fn capabilities_show_origin_and_note_missing_permissions() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn write_off_requires_verb_and_confirmation_and_is_idempotent() {
-    let Some(fixture) = Fixture::new("write-off").await else {
-        return;
-    };
+    let fixture = Fixture::new("write-off").await;
     let attributed = fixture.record("kept", 3 * MI, false).await;
     let retained = fixture.record("left", 2 * MI, true).await;
     let records: Api<Artifact> = Api::all(fixture.client.clone());

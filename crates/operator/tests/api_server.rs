@@ -1,6 +1,4 @@
 //! Tests leader election, certificates, EndpointSlices, TokenReviews and events against a real API server.
-//!
-//! Skipped unless `HOLDFAST_E2E_KUBECONFIG` is set.
 
 use holdfast_api::conditions::Reason;
 use holdfast_api::names;
@@ -27,12 +25,9 @@ use tokio_util::sync::CancellationToken;
 /// The limit for a wait that is expected to succeed.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Creates a namespace for the test. Returns `None` if no API server is configured.
-async fn cluster(test: &str) -> Option<(Client, String)> {
-    let Some(path) = std::env::var_os("HOLDFAST_E2E_KUBECONFIG") else {
-        println!("skipped: no API server (HOLDFAST_E2E_KUBECONFIG is not set)");
-        return None;
-    };
+/// Creates a namespace for the test.
+async fn cluster(test: &str) -> (Client, String) {
+    let path = std::env::var("HOLDFAST_E2E_KUBECONFIG").expect("HOLDFAST_E2E_KUBECONFIG is set");
     // Another test in this process may have installed the provider.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let kubeconfig = Kubeconfig::read_from(path).expect("a kubeconfig");
@@ -53,7 +48,7 @@ async fn cluster(test: &str) -> Option<(Client, String)> {
         .create(&PostParams::default(), &namespace)
         .await
         .expect("a namespace");
-    Some((client, name))
+    (client, name)
 }
 
 async fn delete_namespace(client: Client, namespace: &str) {
@@ -76,10 +71,9 @@ async fn wait_for_leadership(leadership: &Leadership) {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn graceful_shutdown_hands_over_lease() {
-    let Some((client, namespace)) = cluster("lease").await else {
-        return;
-    };
+    let (client, namespace) = cluster("lease").await;
     let second = Duration::from_secs(1);
     // The Lease outlasts every wait below, so only a release can hand it over.
     let settings = Settings::new(TIMEOUT * 3, TIMEOUT * 2, second, second).expect("safe");
@@ -134,10 +128,9 @@ async fn graceful_shutdown_hands_over_lease() {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn certificates_are_issued_once_and_served_by_both_replicas() {
-    let Some((client, namespace)) = cluster("certs").await else {
-        return;
-    };
+    let (client, namespace) = cluster("certs").await;
     let end = CancellationToken::new();
     let leader = Certs::default();
     let standby = Certs::default();
@@ -165,10 +158,9 @@ async fn certificates_are_issued_once_and_served_by_both_replicas() {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn leader_replaces_endpoint_slice_address() {
-    let Some((client, namespace)) = cluster("slice").await else {
-        return;
-    };
+    let (client, namespace) = cluster("slice").await;
     let slices: Api<EndpointSlice> = Api::namespaced(client.clone(), &namespace);
     for ip in ["10.1.2.3", "10.1.2.4", "fd00::7"] {
         let here = Replica {
@@ -203,10 +195,9 @@ async fn leader_replaces_endpoint_slice_address() {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn token_review_requires_results_audience() {
-    let Some((client, namespace)) = cluster("token").await else {
-        return;
-    };
+    let (client, namespace) = cluster("token").await;
     let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), &namespace);
     let account = ServiceAccount {
         metadata: ObjectMeta {
@@ -253,10 +244,9 @@ async fn token_review_requires_results_audience() {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn events_are_deduplicated_and_skipped_in_terminating_namespace() {
-    let Some((client, namespace)) = cluster("event").await else {
-        return;
-    };
+    let (client, namespace) = cluster("event").await;
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), &namespace);
     let map = ConfigMap {
         metadata: ObjectMeta {
@@ -308,10 +298,9 @@ async fn events_are_deduplicated_and_skipped_in_terminating_namespace() {
 
 /// The Lease of Kopiur, in a trusted namespace.
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn trusted_foreign_lease_is_detected_until_released() {
-    let Some((client, namespace)) = cluster("foreign").await else {
-        return;
-    };
+    let (client, namespace) = cluster("foreign").await;
     let leases: Api<Lease> = Api::namespaced(client.clone(), &namespace);
     let now = k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime(jiff::Timestamp::now());
     let lease = Lease {
@@ -371,11 +360,10 @@ async fn trusted_foreign_lease_is_detected_until_released() {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn operator_without_backup_controllers_is_ready_next_to_kopiur() {
     use std::io::{Read, Write};
-    let Some((client, namespace)) = cluster("quota-only").await else {
-        return;
-    };
+    let (client, namespace) = cluster("quota-only").await;
     let lease = serde_json::json!({ "metadata": { "name": names::FOREIGN_LEASE }, "spec": { "holderIdentity": "kopiur", "leaseDurationSeconds": 600 } });
     let lease: Lease = serde_json::from_value(lease).expect("a Lease");
     Api::namespaced(client.clone(), &namespace)

@@ -1,18 +1,12 @@
 //! Runs the real kopia CLI as an independent client of a test repository.
 
-use holdfast_engine::kopia::BINARY_VARIABLE;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 pub const PASSWORD: &str = "correct horse battery staple";
 
-/// The kopia binary. Prints the skip marker if there is none.
-pub fn binary() -> Option<PathBuf> {
-    let named = std::env::var_os(BINARY_VARIABLE).filter(|name| !name.is_empty());
-    if named.is_none() {
-        println!("skipped: no kopia");
-    }
-    named.map(PathBuf::from)
+pub fn binary() -> PathBuf {
+    holdfast_devcluster::tools::kopia().unwrap()
 }
 
 /// A kopia client with its own config and cache.

@@ -27,16 +27,12 @@ pub struct Setup {
 }
 
 impl Setup {
-    pub fn restic() -> Option<Self> {
-        if Command::new("restic").arg("version").output().is_err() {
-            println!("skipped: no restic");
-            return None;
-        }
-        Some(Self::new(&Restic, None))
+    pub fn restic() -> Self {
+        Self::new(&Restic, None)
     }
 
-    pub fn kopia() -> Option<Self> {
-        Some(Self::new(&Kopia::default(), Some(binary()?)))
+    pub fn kopia() -> Self {
+        Self::new(&Kopia::default(), Some(binary()))
     }
 
     fn new(engine: &dyn Engine, kopia: Option<PathBuf>) -> Self {
@@ -155,17 +151,15 @@ macro_rules! on_both_engines {
     ($($case:ident),* $(,)?) => {$(
         mod $case {
             #[test]
+            #[ignore = "needs restic"]
             fn restic() {
-                if let Some(setup) = super::Setup::restic() {
-                    super::$case(setup);
-                }
+                super::$case(super::Setup::restic());
             }
 
             #[test]
+            #[ignore = "needs kopia"]
             fn kopia() {
-                if let Some(setup) = super::Setup::kopia() {
-                    super::$case(setup);
-                }
+                super::$case(super::Setup::kopia());
             }
         }
     )*};
@@ -304,8 +298,9 @@ fn skip_existing_restores_modes_of_new_files(mut setup: Setup) {
 }
 
 #[test]
+#[ignore = "needs restic"]
 fn restic_relative_and_absolute_snapshots_restore_identically() {
-    let Some(setup) = Setup::restic() else { return };
+    let setup = Setup::restic();
     let source = setup.fixture.source();
     // The recorded path also exists inside the volume, like `/data/data`.
     setup.write(source.strip_prefix("/").unwrap().join("inner"), "inner");
@@ -318,8 +313,9 @@ fn restic_relative_and_absolute_snapshots_restore_identically() {
 }
 
 #[test]
+#[ignore = "needs restic"]
 fn restic_volume_containing_only_its_own_path_is_never_deleted() {
-    let Some(setup) = Setup::restic() else { return };
+    let setup = Setup::restic();
     let source = setup.fixture.source();
     fs::remove_dir_all(&source).unwrap();
     setup.write(source.strip_prefix("/").unwrap().join("inner"), "inner");
@@ -329,8 +325,9 @@ fn restic_volume_containing_only_its_own_path_is_never_deleted() {
 }
 
 #[test]
+#[ignore = "needs restic"]
 fn restic_stdin_and_multi_path_snapshots_restore_as_stored() {
-    let Some(setup) = Setup::restic() else { return };
+    let setup = Setup::restic();
     for (arguments, file, size) in [
         (
             &["--stdin", "--stdin-filename=/shop-db.sql"][..],
@@ -347,8 +344,9 @@ fn restic_stdin_and_multi_path_snapshots_restore_as_stored() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn kopia_stdin_snapshot_restores_as_one_file() {
-    let Some(setup) = Setup::kopia() else { return };
+    let setup = Setup::kopia();
     let id = setup.cli_snapshot(&["/dump", "--stdin-file=db.sql"]);
     assert!(setup.restore_fresh(&id).join("db.sql").is_file());
     setup.assert_deletion_is_rejected(&id);

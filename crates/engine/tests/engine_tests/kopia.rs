@@ -1,4 +1,4 @@
-//! Runs the conformance suite and Kopia-specific tests against the real kopia CLI. Requires `KOPIA_BIN`.
+//! Runs the conformance suite and Kopia-specific tests against the real kopia CLI.
 
 use crate::cli::{KopiaCli, binary};
 use crate::conformance::{self, Fixture, InDirectory, back_up, password};
@@ -8,10 +8,7 @@ use holdfast_protocol::work::{CacheSizes, KopiaFormat};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-conformance::suite!(binary().map(|binary| Kopia {
-    binary: Some(binary),
-    ..Kopia::default()
-}));
+conformance::suite!(Kopia::default(), #[ignore = "needs kopia"]);
 
 /// Creates a repository with the default format.
 fn create() -> (Fixture, Box<dyn Repository>) {
@@ -21,19 +18,17 @@ fn create() -> (Fixture, Box<dyn Repository>) {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn missing_directory_fails_listing() {
-    if binary().is_some() {
-        // `x` holds the indexes, without which kopia reports an empty repository.
-        conformance::missing_directory_fails_listing(&Kopia::default(), &["", "x"]);
-    }
+    // `x` holds the indexes, without which kopia reports an empty repository.
+    conformance::missing_directory_fails_listing(&Kopia::default(), &["", "x"]);
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn verification_finds_damaged_data() {
-    if binary().is_some() {
-        // File data is in `p`; manifests and directories are in `q`.
-        conformance::verification_finds_damaged_data(&Kopia::default(), |root| overwrite(&root.join("p")));
-    }
+    // File data is in `p`; manifests and directories are in `q`.
+    conformance::verification_finds_damaged_data(&Kopia::default(), |root| overwrite(&root.join("p")));
 }
 
 fn overwrite(directory: &Path) {
@@ -44,8 +39,9 @@ fn overwrite(directory: &Path) {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn kopia_retention_never_expires_holdfast_snapshots() {
-    let Some(binary) = binary() else { return };
+    let binary = binary();
     let (fixture, mut repository) = create();
     let uids: Vec<String> = (0..13).map(|n| format!("uid-{n}")).collect();
     back_up(
@@ -98,10 +94,8 @@ fn partly_unreadable(fixture: &Fixture) -> impl Fn() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn ignored_read_errors_are_counted() {
-    if binary().is_none() {
-        return;
-    }
     let (fixture, mut repository) = create();
     let remove = partly_unreadable(&fixture);
     let mut back_up = |uid: &str, allowed: bool| {
@@ -123,10 +117,8 @@ fn ignored_read_errors_are_counted() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn socket_fails_backup_only_if_configured() {
-    if binary().is_none() {
-        return;
-    }
     let (fixture, mut repository) = create();
     let _socket = std::os::unix::net::UnixListener::bind(fixture.source().join("socket")).unwrap();
     for (uid, ignore, taken) in [
@@ -145,8 +137,9 @@ fn socket_fails_backup_only_if_configured() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn applies_compression_options() {
-    let Some(binary) = binary() else { return };
+    let binary = binary();
     let (fixture, mut repository) = create();
     let cli = KopiaCli::at(&binary, &fixture.repository());
     let displayed = || {
@@ -181,8 +174,9 @@ fn applies_compression_options() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn global_policy_applies_to_holdfast_sources() {
-    let Some(binary) = binary() else { return };
+    let binary = binary();
     let fixture = Fixture::new();
     Kopia::default()
         .create(&fixture.repository(), &password())
@@ -241,10 +235,8 @@ fn global_policy_applies_to_holdfast_sources() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn maintenance_never_deletes_unrelated_files() {
-    if binary().is_none() {
-        return;
-    }
     let (fixture, mut repository) = create();
     back_up(&fixture, repository.as_mut(), &["one"]);
     for name in ["passwords.tgz", "_config.yml"] {
@@ -267,8 +259,9 @@ fn maintenance_never_deletes_unrelated_files() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn applies_format_and_parameters() {
-    let Some(binary) = binary() else { return };
+    let binary = binary();
     let fixture = Fixture::new();
     let hours = |hours: u64| Some(hours * 3600);
     let format = KopiaFormat {
@@ -330,8 +323,9 @@ fn applies_format_and_parameters() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn foreign_pin_is_listed_and_does_not_block_deletion() {
-    let Some(binary) = binary() else { return };
+    let binary = binary();
     let (fixture, mut repository) = create();
     let taken = back_up(&fixture, repository.as_mut(), &["one", "two"]);
     assert!(taken.iter().all(|info| !info.pinned));
@@ -375,8 +369,9 @@ fn foreign_pin_is_listed_and_does_not_block_deletion() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn reading_does_not_modify_repository() {
-    let Some(binary) = binary() else { return };
+    let binary = binary();
     let (fixture, mut repository) = create();
     let cli = KopiaCli::at(&binary, &fixture.repository());
     // A writable connection compacts manifests once there are enough of them.
@@ -419,10 +414,8 @@ fn files(root: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn damaged_manifest_pack_fails_listing() {
-    if binary().is_none() {
-        return;
-    }
     let (fixture, mut repository) = create();
     back_up(&fixture, repository.as_mut(), &["one"]);
     for pack in files(&fixture.repository().join("q")) {
@@ -435,10 +428,8 @@ fn damaged_manifest_pack_fails_listing() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn recovers_from_interrupted_creation() {
-    if binary().is_none() {
-        return;
-    }
     let fixture = Fixture::new();
     let root = fixture.repository();
     Kopia::default().create(&root, &password()).unwrap();
@@ -459,10 +450,8 @@ fn recovers_from_interrupted_creation() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn missing_format_file_blocks_creation() {
-    if binary().is_none() {
-        return;
-    }
     let fixture = Fixture::new();
     let root = fixture.repository();
     let mut repository = Kopia::default().create(&root, &password()).unwrap();
@@ -480,10 +469,8 @@ fn missing_format_file_blocks_creation() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn ambiguous_identity_is_rejected() {
-    if binary().is_none() {
-        return;
-    }
     let (fixture, mut repository) = create();
     for (username, hostname) in [
         ("a@b", "host"),
@@ -502,10 +489,8 @@ fn ambiguous_identity_is_rejected() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn many_small_files_are_restored_without_the_content_cache() {
-    if binary().is_none() {
-        return;
-    }
     for (count, is_cached) in [(1, true), (1_000, false)] {
         let fixture = Fixture::new();
         let [cache, target] = ["cache", "target"].map(|name| fixture.source().with_file_name(name));

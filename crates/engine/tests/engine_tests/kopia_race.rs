@@ -1,5 +1,5 @@
 //! Tests that a lock prevents kopia from losing deletions during concurrent backups
-//! (`docs/design/deletion.md#repository-lock`). Requires `KOPIA_BIN`.
+//! (`docs/design/deletion.md#repository-lock`).
 //!
 //! The lock mirrors the operator's: deletions wait for running backups and block new ones. Without it, kopia
 //! has reported success while all forty snapshots remained.
@@ -23,8 +23,9 @@ fn list(repository: &Path) -> Listing {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn no_deletion_is_lost_with_competing_backups() {
-    let Some(binary) = binary() else { return };
+    let binary = binary();
     let dir = tempfile::tempdir().unwrap();
     let repository = dir.path().join("repository");
     Kopia::default()

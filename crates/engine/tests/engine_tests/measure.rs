@@ -93,11 +93,11 @@ fn restic_source_is_measured_as_if_alone() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn kopia_source_is_measured_as_if_alone() {
-    if let Some(binary) = crate::cli::binary() {
-        source_is_measured_as_if_alone(&Kopia {
-            binary: Some(binary),
-            ..Kopia::default()
-        });
-    }
+    let binary = crate::cli::binary();
+    source_is_measured_as_if_alone(&Kopia {
+        binary: Some(binary),
+        ..Kopia::default()
+    });
 }

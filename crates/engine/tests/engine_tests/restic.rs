@@ -6,7 +6,7 @@ use holdfast_engine::{Effort, ErrorClass, ProgressCounter, RestoreOptions};
 use std::fs;
 use std::process::Command;
 
-conformance::suite!(Some(Restic));
+conformance::suite!(Restic);
 
 #[test]
 fn missing_directory_fails_listing() {
@@ -79,12 +79,8 @@ fn missing_config_blocks_creation() {
 }
 
 #[test]
+#[ignore = "needs restic"]
 fn restic_cli_reads_holdfast_repository() {
-    let restic = Command::new("restic").arg("version").output();
-    if restic.is_err() {
-        println!("skipped: no restic");
-        return;
-    }
     let fixture = Fixture::new();
     let mut repository = Restic.create(&fixture.repository(), &password()).unwrap();
     let taken = back_up(&fixture, repository.as_mut(), &["one", "two"]);

@@ -1,6 +1,6 @@
 //! Tests backups and restores of block volumes on both engines, with image files in place of devices.
 
-use crate::privileged::{is_root, walk};
+use crate::privileged::walk;
 use crate::restores::{restore_item, result};
 use crate::support::{Fixture, Run, source};
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser, SourceVolume};
@@ -86,10 +86,7 @@ impl Fixture {
 }
 
 fn ext4_is_restored_exactly_and_small_changes_stay_small(engine: EngineKind) {
-    let tools = match holdfast_devcluster::e2fsprogs() {
-        Err(_) if !is_root() => return,
-        tools => tools.unwrap(),
-    };
+    let tools = holdfast_devcluster::e2fsprogs().unwrap();
     let fixture = Fixture::with(engine);
     let disk = fixture.path("disk");
     let data = noise(12 * MIB);
@@ -239,18 +236,28 @@ macro_rules! on_both_engines {
 
         mod kopia {
             $(#[test]
+            #[ignore = "needs kopia"]
             fn $name() {
-                if crate::kopia::is_available() {
-                    super::$name(super::EngineKind::Kopia);
-                }
+                super::$name(super::EngineKind::Kopia);
             })*
         }
     };
 }
 
 on_both_engines!(
-    ext4_is_restored_exactly_and_small_changes_stay_small,
     partly_restored_volume_is_not_backed_up_until_a_restore_completes,
     short_read_leaves_no_snapshot,
     unsuitable_target_is_rejected_before_writing
 );
+
+#[test]
+#[ignore = "needs root"]
+fn restic_restores_ext4_exactly() {
+    ext4_is_restored_exactly_and_small_changes_stay_small(EngineKind::Restic);
+}
+
+#[test]
+#[ignore = "needs kopia, root"]
+fn kopia_restores_ext4_exactly() {
+    ext4_is_restored_exactly_and_small_changes_stay_small(EngineKind::Kopia);
+}

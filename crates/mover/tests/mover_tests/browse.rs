@@ -182,8 +182,7 @@ fn restic_session_serves_only_its_source_to_the_token_holder() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn kopia_session_serves_only_its_source_to_the_token_holder() {
-    if crate::kopia::is_available() {
-        serves_only_its_source_to_the_token_holder(EngineKind::Kopia);
-    }
+    serves_only_its_source_to_the_token_holder(EngineKind::Kopia);
 }

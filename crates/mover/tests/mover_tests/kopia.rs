@@ -1,4 +1,4 @@
-//! Tests the mover binary against Kopia repositories. Requires `KOPIA_BIN`.
+//! Tests the mover binary against Kopia repositories.
 
 use crate::restores::{assert_reports_unrestored_owner, restore_item};
 use crate::support::{Fixture, PASSWORD, batch, member};
@@ -11,22 +11,17 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Whether kopia is available. Prints the skip marker if not.
-pub fn is_available() -> bool {
-    let named = std::env::var_os("KOPIA_BIN").is_some_and(|name| !name.is_empty());
-    if !named {
-        println!("skipped: no kopia");
-    }
-    named
+pub fn binary() -> String {
+    holdfast_devcluster::tools::kopia().unwrap().display().to_string()
 }
 
-fn fixture() -> Option<Fixture> {
-    is_available().then(|| Fixture::with(EngineKind::Kopia))
+fn fixture() -> Fixture {
+    Fixture::with(EngineKind::Kopia)
 }
 
 /// Runs the kopia CLI as an independent client.
 fn kopia(fixture: &Fixture, arguments: &[&str]) -> String {
-    let output = Command::new(std::env::var_os("KOPIA_BIN").unwrap())
+    let output = Command::new(binary())
         .env("KOPIA_PASSWORD", PASSWORD)
         .env("KOPIA_CONFIG_PATH", fixture.path("person.config"))
         .env("KOPIA_CACHE_DIRECTORY", fixture.path("person-cache"))
@@ -58,7 +53,7 @@ fn connect(fixture: &Fixture) {
 /// Writes a wrapper script that runs `first` before the real kopia.
 fn program(fixture: &Fixture, first: &str) -> PathBuf {
     let program = fixture.path("kopia");
-    let real = std::env::var("KOPIA_BIN").unwrap();
+    let real = binary();
     let script = format!("#!/bin/sh\n{first}\nexec '{real}' \"$@\"\n");
     // Written by a child process to avoid ETXTBSY when another test thread forks.
     let write = "printf '%s' \"$1\" > \"$0\"; chmod 755 \"$0\"";
@@ -79,8 +74,9 @@ fn precise_member(taken: &TakenSnapshot) -> BatchMember {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn creates_backs_up_and_deletes() {
-    let Some(fixture) = fixture() else { return };
+    let fixture = fixture();
     let again = fixture.run(Operation::Bootstrap { create: false });
     let empty = OperationResult::Bootstrapped {
         created: false,
@@ -122,8 +118,9 @@ fn creates_backs_up_and_deletes() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn bootstrap_reports_expiring_kopia_policies() {
-    let Some(fixture) = fixture() else { return };
+    let fixture = fixture();
     let expiring = || match &fixture
         .run(Operation::Bootstrap { create: false })
         .outcome()
@@ -146,8 +143,9 @@ fn bootstrap_reports_expiring_kopia_policies() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn bootstrap_survives_parameter_and_policy_errors() {
-    let Some(fixture) = fixture() else { return };
+    let fixture = fixture();
     fixture.back_up(0..1);
     // Simulates a policy that kopia cannot load.
     let fails = "case \"$*\" in *'policy show'*) echo 'error loading policy' >&2; exit 1;; esac";
@@ -179,8 +177,9 @@ fn bootstrap_survives_parameter_and_policy_errors() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn backup_applies_options_tags_and_description() {
-    let Some(fixture) = fixture() else { return };
+    let fixture = fixture();
     let mut item = fixture.item("uid-0");
     item.description = Some("before the upgrade".to_owned());
     item.tags = [("team".to_owned(), "a".to_owned())].into();
@@ -227,10 +226,8 @@ fn backup_applies_options_tags_and_description() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn bootstrap_applies_format_and_cache_settings() {
-    if !is_available() {
-        return;
-    }
     let mut fixture = Fixture::empty();
     fixture.engine = EngineKind::Kopia;
     let mut spec = fixture.spec(Operation::Bootstrap { create: true });
@@ -287,14 +284,16 @@ fn bootstrap_applies_format_and_cache_settings() {
 }
 
 #[test]
+#[ignore = "needs kopia, root"]
 fn restore_reports_unrestored_metadata() {
-    let Some(fixture) = fixture() else { return };
+    let fixture = fixture();
     assert_reports_unrestored_owner(&fixture);
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn pinned_snapshot_is_deleted_under_new_id() {
-    let Some(fixture) = fixture() else { return };
+    let fixture = fixture();
     let taken = fixture.back_up(0..2);
     connect(&fixture);
     kopia(
@@ -312,8 +311,9 @@ fn pinned_snapshot_is_deleted_under_new_id() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn failures_are_classified_without_leaking_password() {
-    let Some(fixture) = fixture() else { return };
+    let fixture = fixture();
     let taken = fixture.back_up(0..1);
     fs::write(fixture.path("secret/KOPIA_PASSWORD"), "wrong-but-also-secret").unwrap();
     let wrong = fixture.run(Operation::Bootstrap { create: false });
@@ -344,8 +344,9 @@ fn failures_are_classified_without_leaking_password() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn omissions_are_reported_also_by_a_retried_job() {
-    let Some(fixture) = fixture() else { return };
+    let fixture = fixture();
     fs::hard_link(fixture.path("source/a"), fixture.path("source/link")).unwrap();
     for _ in 0..2 {
         let omitted = fixture.back_up(0..1).remove(0).omitted.unwrap();
@@ -354,8 +355,9 @@ fn omissions_are_reported_also_by_a_retried_job() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn parallel_reads_are_passed_to_kopia() {
-    let Some(fixture) = fixture() else { return };
+    let fixture = fixture();
     let calls = fixture.path("calls");
     let wrapper = program(&fixture, &format!("echo \"$*\" >> '{}'", calls.display()));
     let mut item = fixture.item("uid");
@@ -367,8 +369,9 @@ fn parallel_reads_are_passed_to_kopia() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn verification_tuning_is_passed_to_kopia() {
-    let Some(fixture) = fixture() else { return };
+    let fixture = fixture();
     fixture.back_up(0..1);
     let calls = fixture.path("calls");
     let wrapper = program(&fixture, &format!("echo \"$*\" >> '{}'", calls.display()));
@@ -388,8 +391,9 @@ fn verification_tuning_is_passed_to_kopia() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn restore_skips_times_and_modes_on_request() {
-    let Some(fixture) = fixture() else { return };
+    let fixture = fixture();
     let file = fs::File::open(fixture.path("source/a")).unwrap();
     file.set_permissions(fs::Permissions::from_mode(0o754)).unwrap();
     file.set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_secs(1001))
@@ -418,10 +422,11 @@ fn restore_skips_times_and_modes_on_request() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn throttle_applies_only_to_the_command_that_moves_data() {
-    let Some(fixture) = fixture() else { return };
+    let fixture = fixture();
     let calls = fixture.path("calls");
-    let kopia = std::env::var("KOPIA_BIN").unwrap();
+    let kopia = binary();
     // kopia itself reports the limits of the config file that each command gets.
     let limits = format!("$('{kopia}' repository throttle get --json 2>/dev/null)");
     let wrapper = program(

@@ -1,5 +1,5 @@
 //! Tests that S3 Object Lock keeps backups restorable after an attack with the mover's own credentials. Requires
-//! `KOPIA_BIN`, `weed` and `curl`.
+//! kopia, `weed` and `curl`.
 
 mod client;
 
@@ -24,20 +24,20 @@ struct LockedBucket {
 }
 
 impl LockedBucket {
-    fn new() -> Option<Self> {
-        let server = crate::kopia::is_available().then(|| Seaweed::start(SECRET))??;
+    fn new() -> Self {
+        let server = Seaweed::start(SECRET);
         let mut fixture = Fixture::empty();
         fixture.engine = EngineKind::Kopia;
         fs::write(fixture.path("secret/AWS_ACCESS_KEY_ID"), "key-id").unwrap();
         fs::write(fixture.path("secret/AWS_SECRET_ACCESS_KEY"), SECRET).unwrap();
         let client = Client(server.address.to_string());
         client.create_bucket().unwrap();
-        Some(Self {
+        Self {
             server,
             client,
             fixture,
             point_in_time: None,
-        })
+        }
     }
 
     fn run(&self, operation: Operation, kopia: Option<KopiaFormat>) -> Run {
@@ -96,10 +96,9 @@ impl LockedBucket {
 }
 
 #[test]
+#[ignore = "needs kopia, weed"]
 fn kopia_backup_survives_stolen_credentials() {
-    let Some(mut bucket) = LockedBucket::new() else {
-        return;
-    };
+    let mut bucket = LockedBucket::new();
     bucket.connect(true);
     assert_eq!(bucket.back_up("before-locks").taken().len(), 1);
     let first = bucket.set_retention("COMPLIANCE", 24).unwrap();
@@ -139,10 +138,9 @@ fn kopia_backup_survives_stolen_credentials() {
 }
 
 #[test]
+#[ignore = "needs kopia, weed"]
 fn kopia_governance_locks_can_be_disabled() {
-    let Some(mut bucket) = LockedBucket::new() else {
-        return;
-    };
+    let mut bucket = LockedBucket::new();
     bucket.connect(true);
     let until = bucket.set_retention("GOVERNANCE", 24).unwrap();
     bucket.client.assert_data_is_locked("GOVERNANCE", until);

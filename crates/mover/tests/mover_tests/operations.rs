@@ -352,15 +352,13 @@ fn unlistable_repository_confirms_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_read_only_repository_loses_nothing() {
     let fixture = Fixture::new();
     let taken = fixture.back_up(0..3);
     let members = taken.iter().map(member).collect();
     let spec = fixture.spec(batch(members));
-    let Some(command) = fixture.command_read_only(&spec) else {
-        println!("skipped: mounting is not allowed here");
-        return;
-    };
+    let command = fixture.command_read_only(&spec);
     let run = fixture.finish(command);
     assert_eq!(
         (run.code, run.class()),
@@ -370,7 +368,7 @@ fn a_read_only_repository_loses_nothing() {
     let backup = fixture.spec(Operation::Backup {
         items: vec![fixture.item("uid-9")],
     });
-    let run = fixture.finish(fixture.command_read_only(&backup).unwrap());
+    let run = fixture.finish(fixture.command_read_only(&backup));
     assert_eq!(
         (run.code, run.class()),
         (Some(1), Some(FailureClass::BackendUnreachable))

@@ -4,15 +4,6 @@ use crate::support::{Fixture, batch, source};
 use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
 use holdfast_protocol::work::{BatchMember, EngineKind, Operation, PinItem};
 
-fn for_each_engine(test: impl Fn(&Fixture)) {
-    test(&Fixture::with(EngineKind::Restic));
-    if std::env::var_os("KOPIA_BIN").is_some_and(|name| !name.is_empty()) {
-        test(&Fixture::with(EngineKind::Kopia));
-    } else {
-        println!("skipped: no kopia (KOPIA_BIN names none)");
-    }
-}
-
 fn pin(fixture: &Fixture, taken: &TakenSnapshot, on: bool) -> (String, bool, bool) {
     let item = PinItem {
         uid: taken.uid.clone(),
@@ -48,32 +39,40 @@ fn member(taken: &TakenSnapshot) -> BatchMember {
     }
 }
 
-#[test]
-fn pin_and_delete_find_snapshot_by_stale_id() {
-    for_each_engine(|fixture| {
-        let taken = fixture.back_up(0..2);
-        let (id, pinned, set_by_operator) = pin(fixture, &taken[0], true);
-        assert!(pinned && set_by_operator);
-        assert_ne!(id, taken[0].snapshot_id);
-        // The operator crashed before recording the new id.
-        assert_eq!(pin(fixture, &taken[0], true), (id.clone(), true, true));
-        let mut pruned = member(&taken[0]);
-        pruned.justified_by = Some(0);
-        let run = fixture.run(Operation::DeleteBatch {
-            members: vec![pruned],
-            kept: vec![vec![taken[1].snapshot_id.clone()]],
-            others: Vec::new(),
-        });
-        assert_eq!(
-            (run.result_codes(), run.code),
-            ("P", Some(1)),
-            "pinned: not pruned"
-        );
-        let run = fixture.run(batch(vec![member(&taken[0])]));
-        assert_eq!((run.result_codes(), run.code), ("D", Some(0)), "{}", run.stdout);
-        // The other snapshot is unaffected.
-        let (id, ..) = pin(fixture, &taken[1], true);
-        let (newer, pinned, set_by_operator) = pin(fixture, &taken[1], false);
-        assert!(!pinned && !set_by_operator && newer != id);
+fn pin_and_delete_find_snapshot_by_stale_id(fixture: &Fixture) {
+    let taken = fixture.back_up(0..2);
+    let (id, pinned, set_by_operator) = pin(fixture, &taken[0], true);
+    assert!(pinned && set_by_operator);
+    assert_ne!(id, taken[0].snapshot_id);
+    // The operator crashed before recording the new id.
+    assert_eq!(pin(fixture, &taken[0], true), (id.clone(), true, true));
+    let mut pruned = member(&taken[0]);
+    pruned.justified_by = Some(0);
+    let run = fixture.run(Operation::DeleteBatch {
+        members: vec![pruned],
+        kept: vec![vec![taken[1].snapshot_id.clone()]],
+        others: Vec::new(),
     });
+    assert_eq!(
+        (run.result_codes(), run.code),
+        ("P", Some(1)),
+        "pinned: not pruned"
+    );
+    let run = fixture.run(batch(vec![member(&taken[0])]));
+    assert_eq!((run.result_codes(), run.code), ("D", Some(0)), "{}", run.stdout);
+    // The other snapshot is unaffected.
+    let (id, ..) = pin(fixture, &taken[1], true);
+    let (newer, pinned, set_by_operator) = pin(fixture, &taken[1], false);
+    assert!(!pinned && !set_by_operator && newer != id);
+}
+
+#[test]
+fn restic_finds_snapshot_by_stale_id() {
+    pin_and_delete_find_snapshot_by_stale_id(&Fixture::with(EngineKind::Restic));
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn kopia_finds_snapshot_by_stale_id() {
+    pin_and_delete_find_snapshot_by_stale_id(&Fixture::with(EngineKind::Kopia));
 }

@@ -21,14 +21,6 @@ pub fn walk(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-pub fn is_root() -> bool {
-    let root = fs::metadata("/proc/self").unwrap().uid() == 0;
-    if !root {
-        println!("skipped: not root");
-    }
-    root
-}
-
 /// Root-only files are backed up, and the repository's files keep their owner.
 fn assert_writes_as_repository_user(engine: EngineKind) {
     let mut fixture = Fixture::empty();
@@ -52,19 +44,13 @@ fn assert_writes_as_repository_user(engine: EngineKind) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn privileged_restic_backup_writes_as_repository_user() {
-    if is_root() {
-        assert_writes_as_repository_user(EngineKind::Restic);
-    }
+    assert_writes_as_repository_user(EngineKind::Restic);
 }
 
 #[test]
+#[ignore = "needs kopia, root"]
 fn privileged_kopia_backup_writes_as_repository_user() {
-    if std::env::var_os("KOPIA_BIN").is_none_or(|name| name.is_empty()) {
-        println!("skipped: no kopia");
-        return;
-    }
-    if is_root() {
-        assert_writes_as_repository_user(EngineKind::Kopia);
-    }
+    assert_writes_as_repository_user(EngineKind::Kopia);
 }

@@ -1,4 +1,4 @@
-//! Tests copying a repository with the real kopia. Requires `KOPIA_BIN`.
+//! Tests copying a repository with the real kopia.
 
 use crate::privileged::walk;
 use crate::restores::restore_item;
@@ -13,10 +13,10 @@ use std::path::PathBuf;
 /// A blob that only the destination has.
 const EXTRA: &str = "copy/p00/000/000000000000000000000000000-s0.f";
 
-fn with_backup() -> Option<(Fixture, TakenSnapshot)> {
-    let fixture = crate::kopia::is_available().then(|| Fixture::with(EngineKind::Kopia))?;
+fn with_backup() -> (Fixture, TakenSnapshot) {
+    let fixture = Fixture::with(EngineKind::Kopia);
     let taken = fixture.back_up(0..1).remove(0);
-    Some((fixture, taken))
+    (fixture, taken)
 }
 
 fn run(fixture: &Fixture, delete_extra: Option<DeleteExtra>) -> Run {
@@ -71,10 +71,9 @@ fn assert_copy_restores(fixture: &Fixture, taken: &TakenSnapshot) {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn kopia_extra_blobs_are_deleted_only_on_request() {
-    let Some((fixture, taken)) = with_backup() else {
-        return;
-    };
+    let (fixture, taken) = with_backup();
     let result = replicate(&fixture, None);
     assert!(
         matches!(
@@ -108,11 +107,10 @@ fn kopia_extra_blobs_are_deleted_only_on_request() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn kopia_unexplained_deletion_leaves_the_copy_unchanged() {
     for approve in [false, true] {
-        let Some((fixture, taken)) = with_backup() else {
-            return;
-        };
+        let (fixture, taken) = with_backup();
         replicate(&fixture, None);
         write(&fixture, EXTRA);
         let before = files(&fixture, "copy");
@@ -144,10 +142,9 @@ fn kopia_unexplained_deletion_leaves_the_copy_unchanged() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn kopia_pinned_snapshot_does_not_count_as_missing() {
-    let Some((fixture, taken)) = with_backup() else {
-        return;
-    };
+    let (fixture, taken) = with_backup();
     replicate(&fixture, None);
     let item = PinItem {
         uid: taken.uid,
@@ -164,10 +161,9 @@ fn kopia_pinned_snapshot_does_not_count_as_missing() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn kopia_damage_in_the_source_does_not_reach_the_copy() {
-    let Some((fixture, taken)) = with_backup() else {
-        return;
-    };
+    let (fixture, taken) = with_backup();
     replicate(&fixture, None);
     let pack = files(&fixture, "repository/p").remove(0);
     fs::write(&pack, "ransom").unwrap();
@@ -189,10 +185,9 @@ fn kopia_damage_in_the_source_does_not_reach_the_copy() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn kopia_truncated_pack_in_the_copy_fails_until_it_is_copied_again() {
-    let Some(fixture) = crate::kopia::is_available().then(|| Fixture::with(EngineKind::Kopia)) else {
-        return;
-    };
+    let fixture = Fixture::with(EngineKind::Kopia);
     // Only a file of several chunks is in the pack.
     let first = fixture.back_up(0..1).remove(0);
     fs::write(fixture.path("source/large"), "0123456789".repeat(1 << 20)).unwrap();
@@ -218,10 +213,9 @@ fn kopia_truncated_pack_in_the_copy_fails_until_it_is_copied_again() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn kopia_interrupted_copy_is_completed() {
-    let Some((fixture, taken)) = with_backup() else {
-        return;
-    };
+    let (fixture, taken) = with_backup();
     replicate(&fixture, None);
     for lost in ["/copy/q", "/copy/x", "/copy/"] {
         for file in files(&fixture, "copy") {
@@ -238,8 +232,9 @@ fn kopia_interrupted_copy_is_completed() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn kopia_occupied_destination_is_rejected_unchanged() {
-    let Some((fixture, _)) = with_backup() else { return };
+    let (fixture, _) = with_backup();
     let assert_rejected = |expected: &str| {
         let before = files(&fixture, "copy");
         let run = run(&fixture, Some(DeleteExtra::default()));
@@ -267,12 +262,11 @@ fn kopia_occupied_destination_is_rejected_unchanged() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn kopia_copy_follows_maintenance() {
-    let Some((fixture, taken)) = with_backup() else {
-        return;
-    };
+    let (fixture, taken) = with_backup();
     let kopia = |arguments: &str| {
-        let output = std::process::Command::new(std::env::var_os("KOPIA_BIN").unwrap())
+        let output = std::process::Command::new(crate::kopia::binary())
             .args(arguments.split(' '))
             .env_clear()
             .env("HOME", fixture.path("home"))
@@ -305,8 +299,9 @@ fn kopia_copy_follows_maintenance() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn kopia_copy_honors_must_exist_and_times() {
-    let Some((fixture, _)) = with_backup() else { return };
+    let (fixture, _) = with_backup();
     let rejected = run_with(&fixture, |request| request.must_exist = true);
     assert!(rejected.message.contains("mustExist"), "{}", rejected.message);
     assert!(!fixture.path("copy").exists());

@@ -1,6 +1,5 @@
 //! Tests resolving and restoring snapshots with the mover binary.
 
-use crate::privileged::is_root;
 use crate::support::{Fixture, Run, source};
 use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
 use holdfast_protocol::restore::{
@@ -75,6 +74,7 @@ fn restore_operation(fixture: &Fixture, taken: &TakenSnapshot, existing: Existin
 }
 
 #[test]
+#[ignore = "needs root"]
 fn resolves_and_restores_from_read_only_repository() {
     let fixture = Fixture::new();
     let taken = fixture.back_up(0..1).remove(0);
@@ -92,10 +92,7 @@ fn resolves_and_restores_from_read_only_repository() {
 
     fs::create_dir(fixture.path("target")).unwrap();
     let spec = fixture.spec(restore_operation(&fixture, &taken, Existing::Reject));
-    let Some(command) = fixture.command_read_only(&spec) else {
-        eprintln!("skipped: a read-only mount is not allowed here");
-        return;
-    };
+    let command = fixture.command_read_only(&spec);
     let run = fixture.finish(command);
     assert_eq!((run.code, run.class()), (Some(0), None), "{}", run.message);
     let expected = RestoreResult::Restored {
@@ -183,10 +180,8 @@ fn backup_tagged_as_inconsistent_is_never_the_newest_snapshot() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn backup_records_the_most_common_owners() {
-    if !is_root() {
-        return;
-    }
     let fixture = Fixture::new();
     fs::write(fixture.path("source/of-root"), "").unwrap();
     for name in ["source/a", "source/sub/b"] {
@@ -231,10 +226,8 @@ fn applies_as_of_and_file_deletion() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn restores_owners_unless_disabled() {
-    if !is_root() {
-        return;
-    }
     let fixture = Fixture::new();
     chown(fixture.path("source/a"), Some(1234), Some(1234)).unwrap();
     let taken = fixture.back_up(0..1).remove(0);
@@ -250,9 +243,6 @@ fn restores_owners_unless_disabled() {
 
 /// Asserts that the result lists owners that the mover may not set.
 pub fn assert_reports_unrestored_owner(fixture: &Fixture) {
-    if !is_root() {
-        return;
-    }
     chown(fixture.path("source/sub/b"), Some(1000), Some(2000)).unwrap();
     let taken = fixture.back_up(0..1).remove(0);
     fs::create_dir(fixture.path("target")).unwrap();
@@ -272,15 +262,14 @@ pub fn assert_reports_unrestored_owner(fixture: &Fixture) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn reports_unrestored_metadata() {
     assert_reports_unrestored_owner(&Fixture::new());
 }
 
 #[test]
+#[ignore = "needs root"]
 fn strict_restore_fails_on_metadata_with_skip_existing() {
-    if !is_root() {
-        return;
-    }
     let fixture = Fixture::new();
     chown(fixture.path("source/sub"), Some(1000), Some(2000)).unwrap();
     let taken = fixture.back_up(0..1).remove(0);

@@ -128,17 +128,15 @@ impl Fixture {
         self.prepared(spec, Command::new(env!("CARGO_BIN_EXE_holdfast-mover")))
     }
 
-    /// Mounts the repository read-only, which also restricts root. `None` if mounting is not permitted.
-    pub fn command_read_only(&self, spec: &MoverJobSpec) -> Option<Command> {
+    /// Mounts the repository read-only, which also restricts root.
+    pub fn command_read_only(&self, spec: &MoverJobSpec) -> Command {
         let script = "mount --bind \"$1\" \"$1\" && mount -o remount,ro,bind \"$1\" && exec \"$2\"";
-        let wrapped = |program: &str| {
-            let mut command = Command::new("unshare");
-            command.args(["--mount", "sh", "-c", script, "sh"]);
-            command.arg(self.path("repository")).arg(program);
-            command
-        };
-        let possible = wrapped("true").output().is_ok_and(|o| o.status.success());
-        possible.then(|| self.prepared(spec, wrapped(env!("CARGO_BIN_EXE_holdfast-mover"))))
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", script, "sh"]);
+        command
+            .arg(self.path("repository"))
+            .arg(env!("CARGO_BIN_EXE_holdfast-mover"));
+        self.prepared(spec, command)
     }
 
     /// Drops `CAP_CHOWN`.
@@ -154,11 +152,8 @@ impl Fixture {
         fs::set_permissions(self.path(name), fs::Permissions::from_mode(mode)).unwrap();
     }
 
-    /// A repository created by UID 1000 with a snapshot taken by UID 1050. `None` unless run as root.
-    pub fn with_two_users(engine: EngineKind) -> Option<(Self, TakenSnapshot)> {
-        if !crate::privileged::is_root() {
-            return None;
-        }
+    /// A repository created by UID 1000 with a snapshot taken by UID 1050.
+    pub fn with_two_users(engine: EngineKind) -> (Self, TakenSnapshot) {
         let mut fixture = Self::empty();
         fixture.engine = engine;
         for directory in ["", "repository", "target"] {
@@ -170,7 +165,7 @@ impl Fixture {
         let items = vec![fixture.item("uid")];
         let backup = fixture.run_as(1050, Operation::Backup { items });
         assert_eq!(backup.code, Some(0), "{}", backup.message);
-        Some((fixture, backup.taken().remove(0)))
+        (fixture, backup.taken().remove(0))
     }
 
     /// Runs the mover as `user` with GID 2000.

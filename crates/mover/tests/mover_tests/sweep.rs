@@ -46,13 +46,6 @@ fn is_whole() -> bool {
     std::env::var_os("HOLDFAST_SWEEP").is_some()
 }
 
-fn kopia_is_swept() -> bool {
-    if !is_whole() {
-        eprintln!("skipped: only in `cargo xtask test --full`");
-    }
-    is_whole() && crate::kopia::is_available()
-}
-
 /// A crash is not an acceptable way to fail.
 fn succeeded(run: &Run) -> bool {
     run.class().is_none()
@@ -217,18 +210,15 @@ fn restic_damaged_object_causes_no_false_success_and_no_further_loss() {
 }
 
 #[test]
+#[ignore = "slow, needs kopia"]
 fn kopia_damaged_object_causes_no_false_success_and_no_further_loss() {
-    if kopia_is_swept() {
-        sweep(EngineKind::Kopia);
-    }
+    sweep(EngineKind::Kopia);
 }
 
 /// Replication reads no file contents, so it cannot find an altered object.
 #[test]
+#[ignore = "slow, needs kopia"]
 fn kopia_replication_succeeds_only_if_the_copy_can_be_restored() {
-    if !kopia_is_swept() {
-        return;
-    }
     let stored = Stored::new(EngineKind::Kopia);
     let mut problems = Vec::new();
     for object in &stored.objects {
@@ -245,15 +235,11 @@ fn kopia_replication_succeeds_only_if_the_copy_can_be_restored() {
 }
 
 #[test]
+#[ignore = "slow, needs kopia, root"]
 fn kopia_replication_fails_if_the_destination_fills_up() {
-    if !kopia_is_swept() {
-        return;
-    }
     let stored = Stored::new(EngineKind::Kopia);
     stored.fixture.directory("copy", 0o755);
-    let Some(volume) = SmallVolume::at(stored.fixture.path("copy")) else {
-        return;
-    };
+    let volume = SmallVolume::at(stored.fixture.path("copy"));
     volume.resize("128k");
     assert!(!succeeded(&stored.replicate()));
     volume.resize("4m");
@@ -268,9 +254,7 @@ fn kopia_replication_fails_if_the_destination_fills_up() {
 fn repository_fills_up(engine: EngineKind) {
     let mut fixture = Fixture::empty();
     fixture.engine = engine;
-    let Some(volume) = SmallVolume::at(fixture.path("repository")) else {
-        return;
-    };
+    let volume = SmallVolume::at(fixture.path("repository"));
     let created = fixture.run(Operation::Bootstrap { create: true });
     fixture.unique_id.clone_from(&created.outcome().unique_id);
     let older = fixture.back_up(0..1).remove(0);
@@ -293,13 +277,13 @@ fn repository_fills_up(engine: EngineKind) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn restic_backup_fails_until_the_full_repository_has_room() {
     repository_fills_up(EngineKind::Restic);
 }
 
 #[test]
+#[ignore = "slow, needs kopia, root"]
 fn kopia_backup_fails_until_the_full_repository_has_room() {
-    if kopia_is_swept() {
-        repository_fills_up(EngineKind::Kopia);
-    }
+    repository_fills_up(EngineKind::Kopia);
 }

@@ -83,8 +83,7 @@ fn restic_damaged_pack_names_affected_snapshots() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn kopia_damaged_pack_names_affected_snapshots() {
-    if crate::kopia::is_available() {
-        damaged_pack_names_affected_snapshots(EngineKind::Kopia);
-    }
+    damaged_pack_names_affected_snapshots(EngineKind::Kopia);
 }

@@ -16,15 +16,15 @@ macro_rules! on_both_engines {
             use super::{EngineKind, run_case};
 
             #[test]
+            #[ignore = "needs root"]
             fn restic() {
                 run_case(EngineKind::Restic, super::$case);
             }
 
             #[test]
+            #[ignore = "needs kopia, root"]
             fn kopia() {
-                if crate::kopia::is_available() {
-                    run_case(EngineKind::Kopia, super::$case);
-                }
+                run_case(EngineKind::Kopia, super::$case);
             }
         }
     )*};
@@ -52,9 +52,8 @@ on_both_engines!(
 );
 
 fn run_case(engine: EngineKind, case: fn(&Fixture, &TakenSnapshot)) {
-    if let Some((fixture, taken)) = Fixture::with_two_users(engine) {
-        case(&fixture, &taken);
-    }
+    let (fixture, taken) = Fixture::with_two_users(engine);
+    case(&fixture, &taken);
 }
 
 fn replacing(fixture: &Fixture, taken: &TakenSnapshot, delete_extra: bool) -> Operation {
@@ -252,17 +251,13 @@ fn back_up(fixture: &Fixture, uid: &str) -> TakenSnapshot {
 pub struct SmallVolume(PathBuf);
 
 impl SmallVolume {
-    /// `None` if the test is skipped.
-    pub fn at(path: PathBuf) -> Option<Self> {
+    pub fn at(path: PathBuf) -> Self {
         let mut mount = Command::new("mount");
         mount
             .args(["-t", "tmpfs", "-o", "size=4m,mode=777", "tmpfs"])
             .arg(&path);
-        if !mount.status().is_ok_and(|status| status.success()) {
-            eprintln!("skipped: mounting is not allowed here");
-            return None;
-        }
-        Some(Self(path))
+        assert!(mount.status().unwrap().success(), "cannot mount a tmpfs");
+        Self(path)
     }
 
     pub fn resize(&self, size: &str) {
@@ -272,10 +267,10 @@ impl SmallVolume {
     }
 
     /// Mounts the target, and backs up a file of 3 MiB, `large`.
-    fn mount(fixture: &Fixture) -> Option<(Self, TakenSnapshot)> {
-        let volume = Self::at(fixture.path("target"))?;
+    fn mount(fixture: &Fixture) -> (Self, TakenSnapshot) {
+        let volume = Self::at(fixture.path("target"));
         fs::write(fixture.path("source/large"), vec![7; 3 << 20]).unwrap();
-        Some((volume, back_up(fixture, "large")))
+        (volume, back_up(fixture, "large"))
     }
 }
 
@@ -286,9 +281,7 @@ impl Drop for SmallVolume {
 }
 
 fn rollback_fits_a_volume_that_is_three_quarters_full(fixture: &Fixture, _: &TakenSnapshot) {
-    let Some((_volume, taken)) = SmallVolume::mount(fixture) else {
-        return;
-    };
+    let (_volume, taken) = SmallVolume::mount(fixture);
     fs::write(fixture.path("target/large"), vec![8; 3 << 20]).unwrap();
     let run = fixture.run_as(1000, replacing(fixture, &taken, true));
     assert_eq!((run.code, run.class()), (Some(0), None), "{}", run.message);
@@ -296,9 +289,7 @@ fn rollback_fits_a_volume_that_is_three_quarters_full(fixture: &Fixture, _: &Tak
 }
 
 fn skip_existing_is_completed_after_the_volume_filled_up(fixture: &Fixture, _: &TakenSnapshot) {
-    let Some((_volume, taken)) = SmallVolume::mount(fixture) else {
-        return;
-    };
+    let (_volume, taken) = SmallVolume::mount(fixture);
     fs::write(fixture.path("target/filler"), vec![8; 2 << 20]).unwrap();
     let item = named(fixture, &taken, "r", Existing::Keep, &[]);
     let run = fixture.run_as(1000, Operation::Restore { item: item.clone() });

@@ -18,10 +18,9 @@ use tokio_util::sync::CancellationToken;
 
 /// The test user is in `system:masters`.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn dry_run_is_checked_without_reserving_even_for_cluster_admin() {
-    let Some(tenant) = Tenant::new("dry-run").await else {
-        return;
-    };
+    let tenant = Tenant::new("dry-run").await;
     let reviews: Api<SelfSubjectReview> = Api::all(tenant.fixture.client.clone());
     let review = SelfSubjectReview::default();
     let review = reviews.create(&PostParams::default(), &review).await;
@@ -64,10 +63,9 @@ async fn dry_run_is_checked_without_reserving_even_for_cluster_admin() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn new_quota_below_usage_rejects_and_is_named() {
-    let Some(tenant) = Tenant::new("appears").await else {
-        return;
-    };
+    let tenant = Tenant::new("appears").await;
     tenant.etcd("one", 5 << 10).await;
     tenant.until_states(&[("Attributed ReferencedByBackup", 1)]).await;
     let webhook = Webhook::open(&tenant, &[tenant.namespace()]).await;
@@ -98,10 +96,9 @@ async fn new_quota_below_usage_rejects_and_is_named() {
 
 /// `applicationRef` has no namespace field.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn job_always_counts_in_its_own_namespace() {
-    let Some(tenant) = Tenant::new("own").await else {
-        return;
-    };
+    let tenant = Tenant::new("own").await;
     let neighbour = Fixture::new("neighbour").await.expect("a control plane");
     tenant.fixture.quota("cap", json!({ COUNT: "1" })).await;
     tenant.etcd("one", 1).await;
@@ -130,10 +127,9 @@ async fn job_always_counts_in_its_own_namespace() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn webhook_outage_blocks_only_new_backup_jobs() {
-    let Some(tenant) = Tenant::new("silent").await else {
-        return;
-    };
+    let tenant = Tenant::new("silent").await;
     tenant.fixture.quota("cap", json!({ COUNT: "10" })).await;
     tenant.fixture.until_used("cap", &[(COUNT, "0")]).await;
     let webhook = Webhook::open(&tenant, &[tenant.namespace()]).await;
@@ -177,10 +173,9 @@ async fn webhook_outage_blocks_only_new_backup_jobs() {
 
 /// Native quota admission runs after the webhook.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn native_quota_rejection_leaks_no_reservation() {
-    let Some(tenant) = Tenant::new("native").await else {
-        return;
-    };
+    let tenant = Tenant::new("native").await;
     let native = "count/backupjobs.backups.cozystack.io";
     tenant
         .fixture
@@ -246,10 +241,9 @@ async fn native_quota_rejection_leaks_no_reservation() {
 
 /// The webhook reads `spec.hard`, not `status.hard`.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn raised_limit_applies_while_controller_manager_is_paused() {
-    let Some(tenant) = Tenant::new("paused").await else {
-        return;
-    };
+    let tenant = Tenant::new("paused").await;
     let _guard = tenant.fixture.controller_manager().await;
     tenant.fixture.quota("cap", json!({ SIZE: "1Gi" })).await;
     tenant.etcd("one", 1 << 10).await;
@@ -275,10 +269,9 @@ async fn raised_limit_applies_while_controller_manager_is_paused() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn job_deleted_after_admission_counts_until_run_ends() {
-    let Some(tenant) = Tenant::new("deleted").await else {
-        return;
-    };
+    let tenant = Tenant::new("deleted").await;
     tenant.fixture.quota("cap", json!({ COUNT: "1" })).await;
     tenant.fixture.until_used("cap", &[(COUNT, "0")]).await;
     let webhook = Webhook::open(&tenant, &[tenant.namespace()]).await;
@@ -299,10 +292,9 @@ async fn job_deleted_after_admission_counts_until_run_ends() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn unstarted_job_stops_counting_after_a_day_with_event() {
-    let Some(tenant) = Tenant::exclusive("never").await else {
-        return;
-    };
+    let tenant = Tenant::exclusive("never").await;
     tenant.fixture.quota("cap", json!({ COUNT: "1" })).await;
     tenant.fixture.until_used("cap", &[(COUNT, "0")]).await;
     tenant.job("orphan").await;
@@ -366,10 +358,9 @@ fn rotation() -> [Material; 3] {
 
 /// Every request uses a new TLS handshake while the certificate and `caBundle` change.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn certificate_rotation_fails_no_request() {
-    let Some(tenant) = Tenant::new("rotated").await else {
-        return;
-    };
+    let tenant = Tenant::new("rotated").await;
     let stages = rotation();
     let webhook = Webhook::open_as(
         &tenant,
@@ -425,10 +416,9 @@ async fn certificate_rotation_fails_no_request() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn limit_rendered_by_tenant_chart_is_published_and_enforced() {
-    let Some(tenant) = Tenant::new("alias").await else {
-        return;
-    };
+    let tenant = Tenant::new("alias").await;
     let alias = format!("limits.{COUNT}");
     let twin = format!("requests.{COUNT}");
     let alias = alias.as_str();

@@ -128,10 +128,9 @@ pub async fn data_upload(tenant: &Tenant, backup: &DynamicObject, volume: &str, 
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn data_uploads_are_charged_until_velero_expires_the_backup() {
-    let Some(tenant) = Tenant::exclusive("uploads").await else {
-        return;
-    };
+    let tenant = Tenant::exclusive("uploads").await;
     tenant.quota().await;
     let backups = velero(&tenant, "Backup", "backups");
     for name in ["removed", "expired"] {
@@ -169,10 +168,9 @@ async fn data_uploads_are_charged_until_velero_expires_the_backup() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn requested_deletion_is_charged_until_driver_confirms() {
-    let Some(tenant) = Tenant::new("velero").await else {
-        return;
-    };
+    let tenant = Tenant::new("velero").await;
     tenant.quota().await;
     for name in ["good", "bad", "swept"] {
         backed_up(&tenant, name).await;
@@ -218,10 +216,9 @@ async fn requested_deletion_is_charged_until_driver_confirms() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn strategy_crd_can_be_installed_and_removed_at_run_time() {
-    let Some(tenant) = Tenant::exclusive("late").await else {
-        return;
-    };
+    let tenant = Tenant::exclusive("late").await;
     tenant.quota().await;
     // A kind that RBAC forbids must not block the sync.
     let locked = permissive(names::STRATEGY_GROUP, "v1alpha1", "Locked", "lockeds", "Cluster");

@@ -23,11 +23,10 @@ impl Rng {
 
 /// The model charges each URI once, at the largest size ever reported for it.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn usage_matches_recount_after_random_history() {
     use std::hash::{BuildHasher, Hasher, RandomState};
-    let Some(tenant) = Tenant::exclusive("history").await else {
-        return;
-    };
+    let tenant = Tenant::exclusive("history").await;
     tenant.quota().await;
     let seed = std::env::var("PROPTEST_RNG_SEED").map_or_else(
         |_| RandomState::new().build_hasher().finish(),

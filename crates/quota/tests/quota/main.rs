@@ -1,7 +1,6 @@
 //! Integration tests of the quota controllers against a real API server and controller manager.
 //!
-//! The controllers run in this process with exactly the chart's RBAC permissions. Run after `quota_keys`;
-//! skipped unless `HOLDFAST_E2E_CONTROL_PLANE` names a kubeconfig.
+//! The controllers run in this process with exactly the chart's RBAC permissions. Run after `quota_keys`.
 
 mod admission;
 mod cozystack;

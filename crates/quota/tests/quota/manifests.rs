@@ -53,10 +53,9 @@ fn api(tenant: &Tenant, value: &Value) -> Api<DynamicObject> {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn cozystack_manifests_are_applied_and_counted() {
-    let Some(tenant) = Tenant::new("manifests").await else {
-        return;
-    };
+    let tenant = Tenant::new("manifests").await;
     let client = tenant.fixture.client.clone();
     let namespaces: Api<Namespace> = Api::all(client.clone());
     // The Cozystack tests share the root tenant, so this test does not delete it.

@@ -285,31 +285,31 @@ pub struct Tenant {
 
 impl Tenant {
     /// Creates a namespace and keeps the operator running for the test's duration.
-    pub async fn new(test: &str) -> Option<Self> {
-        let fixture = Fixture::new(test).await?;
+    pub async fn new(test: &str) -> Self {
+        let fixture = Fixture::new(test).await;
         let shared = EXCLUSIVE.read().await;
         let operator = OPERATOR.get_or_init(|| TestOperator::open(&fixture)).await;
         operator.until_synced(&fixture).await;
-        Some(Self {
+        Self {
             fixture,
             operator,
             _shared: Some(shared),
             _exclusive: None,
-        })
+        }
     }
 
     /// Like `new`, with exclusive control of the operator.
-    pub async fn exclusive(test: &str) -> Option<Self> {
-        let fixture = Fixture::new(test).await?;
+    pub async fn exclusive(test: &str) -> Self {
+        let fixture = Fixture::new(test).await;
         let exclusive = EXCLUSIVE.write().await;
         let operator = OPERATOR.get_or_init(|| TestOperator::open(&fixture)).await;
         operator.until_synced(&fixture).await;
-        Some(Self {
+        Self {
             fixture,
             operator,
             _shared: None,
             _exclusive: Some(exclusive),
-        })
+        }
     }
 
     /// The namespace.

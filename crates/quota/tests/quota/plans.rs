@@ -124,8 +124,8 @@ impl HttpWebhook {
 }
 
 /// A namespace at its count limit, with a Plan.
-async fn full(test: &str) -> Option<Tenant> {
-    let tenant = Tenant::new(test).await?;
+async fn full(test: &str) -> Tenant {
+    let tenant = Tenant::new(test).await;
     tenant.fixture.quota("cap", json!({ COUNT: "1" })).await;
     tenant.backup("one", ETCD, Some("s3://b/one"), Some(1)).await;
     tenant.fixture.until_used("cap", &[(COUNT, "1")]).await;
@@ -142,7 +142,7 @@ async fn full(test: &str) -> Option<Tenant> {
         .create(&PostParams::default(), &plan)
         .await
         .expect("created");
-    Some(tenant)
+    tenant
 }
 
 /// The name that Cozystack gives a job scheduled `minutes_ago`.
@@ -176,10 +176,9 @@ async fn plan_events(tenant: &Tenant) -> Vec<Event> {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn rejected_run_emits_one_event_and_plan_is_annotated_when_quota_frees() {
-    let Some(tenant) = full("plan-touched").await else {
-        return;
-    };
+    let tenant = full("plan-touched").await;
     let server = HttpWebhook::open(&tenant, true).await;
     let run = run_of(0);
     server.until(&tenant, &run, false).await;
@@ -257,10 +256,9 @@ async fn rejected_run_emits_one_event_and_plan_is_annotated_when_quota_frees() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn plan_is_not_annotated_if_disabled_or_past_retry_window() {
-    let Some(tenant) = full("plan-untouched").await else {
-        return;
-    };
+    let tenant = full("plan-untouched").await;
     for (touch, minutes_ago) in [(false, 0), (true, 10)] {
         tenant.fixture.merge_hard("cap", json!({ COUNT: "1" })).await;
         let server = HttpWebhook::open(&tenant, touch).await;

@@ -9,10 +9,9 @@ use kube::core::{ApiResource, DynamicObject, GroupVersionKind};
 use serde_json::json;
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn deleting_backups_frees_no_quota_but_write_off_does() {
-    let Some(tenant) = Tenant::new("ledger").await else {
-        return;
-    };
+    let tenant = Tenant::new("ledger").await;
     tenant.quota().await;
     tenant.etcd("nightly", 48).await;
     tenant.until_used("48Mi", "1").await;
@@ -44,10 +43,9 @@ async fn deleting_backups_frees_no_quota_but_write_off_does() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn reported_size_only_grows_and_negative_size_is_unknown() {
-    let Some(tenant) = Tenant::new("claims").await else {
-        return;
-    };
+    let tenant = Tenant::new("claims").await;
     tenant.quota().await;
     let uri = tenant.uri("one");
     tenant.backup("one", ETCD, Some(&uri), Some(0)).await;
@@ -88,10 +86,9 @@ async fn reported_size_only_grows_and_negative_size_is_unknown() {
 
 /// A record keeps the capabilities that applied when it was created.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn unknown_driver_retains_and_annotation_affects_only_new_records() {
-    let Some(tenant) = Tenant::new("declared").await else {
-        return;
-    };
+    let tenant = Tenant::new("declared").await;
     tenant.quota().await;
     let foreign = json!({
         "applicationRef": { "kind": "X", "name": "x" },
@@ -184,10 +181,9 @@ async fn unknown_driver_retains_and_annotation_affects_only_new_records() {
 
 /// Each distinct URI is one artifact.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn shared_uri_is_charged_once_and_retained_after_last_backup() {
-    let Some(tenant) = Tenant::new("shared").await else {
-        return;
-    };
+    let tenant = Tenant::new("shared").await;
     tenant.quota().await;
     let uri = format!("blobstore://host/{}", tenant.namespace());
     for name in ["one", "two", "three"] {
@@ -222,10 +218,9 @@ async fn shared_uri_is_charged_once_and_retained_after_last_backup() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn backup_blocked_by_finalizer_stays_attributed() {
-    let Some(tenant) = Tenant::new("waits").await else {
-        return;
-    };
+    let tenant = Tenant::new("waits").await;
     tenant.quota().await;
     tenant.etcd("one", 1).await;
     tenant.until_used("1Mi", "1").await;
@@ -253,10 +248,9 @@ async fn backup_blocked_by_finalizer_stays_attributed() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn run_record_is_replaced_by_backup_and_outlives_its_job() {
-    let Some(tenant) = Tenant::new("runs").await else {
-        return;
-    };
+    let tenant = Tenant::new("runs").await;
     tenant.quota().await;
     tenant.job("nightly").await;
     tenant.until_states(&[("InFlight Admitted", 1)]).await;
@@ -320,10 +314,9 @@ async fn run_record_is_replaced_by_backup_and_outlives_its_job() {
 
 /// Invariant 7 (`docs/design.md#invariants`): deleting an object never lowers usage.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn externally_deleted_artifact_is_recreated() {
-    let Some(tenant) = Tenant::new("stolen").await else {
-        return;
-    };
+    let tenant = Tenant::new("stolen").await;
     tenant.quota().await;
     tenant.etcd("one", 6).await;
     tenant.until_used("6Mi", "1").await;
@@ -349,10 +342,9 @@ async fn externally_deleted_artifact_is_recreated() {
 
 /// Namespace deletion is not blocked.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn records_outlive_namespace_and_are_inherited_on_recreation() {
-    let Some(tenant) = Tenant::new("again").await else {
-        return;
-    };
+    let tenant = Tenant::new("again").await;
     tenant.quota().await;
     tenant.etcd("one", 9).await;
     tenant.until_used("9Mi", "1").await;

@@ -9,10 +9,9 @@ use kube::api::{Api, DeleteParams, ListParams, PostParams};
 use std::time::Duration;
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn changes_during_downtime_are_reconciled() {
-    let Some(tenant) = Tenant::exclusive("down").await else {
-        return;
-    };
+    let tenant = Tenant::exclusive("down").await;
     tenant.quota().await;
     tenant.etcd("stays", 1).await;
     tenant.etcd("goes", 2).await;
@@ -45,10 +44,9 @@ async fn changes_during_downtime_are_reconciled() {
 
 /// Simulates a crash between creating an Artifact and writing its status.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn missing_artifact_status_is_rebuilt_from_backup() {
-    let Some(tenant) = Tenant::exclusive("halfway").await else {
-        return;
-    };
+    let tenant = Tenant::exclusive("halfway").await;
     tenant.quota().await;
     tenant.etcd("one", 3).await;
     tenant.until_used("3Mi", "1").await;
@@ -89,10 +87,9 @@ async fn missing_artifact_status_is_rebuilt_from_backup() {
 
 /// Existing Backups are recorded again, but retained usage is lost.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn lost_ledger_is_rebuilt_and_reported() {
-    let Some(tenant) = Tenant::exclusive("lost").await else {
-        return;
-    };
+    let tenant = Tenant::exclusive("lost").await;
     tenant.quota().await;
     tenant.etcd("lives", 1).await;
     tenant.etcd("retained", 2).await;

@@ -149,10 +149,9 @@ fn is_ready(status: &BackupStoreStatus, expected: &str, reason: &str) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn listing_measures_and_releases_with_approval_for_large_releases() {
-    let Some(tenant) = Tenant::exclusive("stores").await else {
-        return;
-    };
+    let tenant = Tenant::exclusive("stores").await;
     tenant.quota().await;
     TestStore::put(&tenant, "one.db", 1 << 20);
     TestStore::put(&tenant, "two.db", 3 << 20);
@@ -215,10 +214,9 @@ async fn listing_measures_and_releases_with_approval_for_large_releases() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn failed_listing_keeps_usage_and_reports_error() {
-    let Some(tenant) = Tenant::exclusive("stores").await else {
-        return;
-    };
+    let tenant = Tenant::exclusive("stores").await;
     tenant.quota().await;
     TestStore::put(&tenant, "one.db", 1 << 20);
     tenant.backup("one", MONGO, Some(&tenant.uri("one")), None).await;
@@ -263,10 +261,9 @@ async fn failed_listing_keeps_usage_and_reports_error() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn versioned_condition_follows_bucket_setting() {
-    let Some(tenant) = Tenant::exclusive("versions").await else {
-        return;
-    };
+    let tenant = Tenant::exclusive("versions").await;
     let server = Scripted::start(0, |_| String::new()).await;
     server.with(|script| script.versions(Some("Enabled")));
     let api = create_store(&tenant, &server.endpoint).await;

@@ -19,10 +19,9 @@ async fn version(fixture: &Fixture) -> String {
 
 /// Usage, including retained bytes, survives resyncs and recreation of the quota.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn usage_survives_resyncs_and_quota_recreation() {
-    let Some(tenant) = Tenant::new("returns").await else {
-        return;
-    };
+    let tenant = Tenant::new("returns").await;
     let hard = json!({ SIZE: "10Gi", COUNT: "100", "configmaps": "100" });
     tenant.fixture.quota("cap", hard.clone()).await;
     tenant.etcd("one", 48).await;
@@ -75,10 +74,9 @@ async fn usage_survives_resyncs_and_quota_recreation() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn usage_follows_keys_removed_from_and_added_to_spec_hard() {
-    let Some(tenant) = Tenant::new("leaves").await else {
-        return;
-    };
+    let tenant = Tenant::new("leaves").await;
     tenant.quota().await;
     tenant.etcd("one", 3).await;
     tenant.until_used("3Mi", "1").await;
@@ -92,10 +90,9 @@ async fn usage_follows_keys_removed_from_and_added_to_spec_hard() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn usage_is_published_to_every_unscoped_quota() {
-    let Some(tenant) = Tenant::new("several").await else {
-        return;
-    };
+    let tenant = Tenant::new("several").await;
     tenant.fixture.quota("large", json!({ SIZE: "10Gi" })).await;
     tenant
         .fixture
@@ -126,10 +123,9 @@ async fn usage_is_published_to_every_unscoped_quota() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn equal_quantity_is_not_rewritten() {
-    let Some(tenant) = Tenant::new("spelling").await else {
-        return;
-    };
+    let tenant = Tenant::new("spelling").await;
     tenant.quota().await;
     tenant.etcd("one", 1 << 10).await;
     tenant.until_used("1Gi", "1").await;
@@ -147,10 +143,9 @@ async fn equal_quantity_is_not_rewritten() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn usage_is_published_across_controller_manager_restart() {
-    let Some(tenant) = Tenant::new("kcm").await else {
-        return;
-    };
+    let tenant = Tenant::new("kcm").await;
     let _guard = tenant.fixture.controller_manager().await;
     tenant.quota().await;
     tenant.etcd("one", 1).await;
@@ -165,10 +160,9 @@ async fn usage_is_published_across_controller_manager_restart() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn manual_status_edit_is_reverted_with_event() {
-    let Some(tenant) = Tenant::new("hand").await else {
-        return;
-    };
+    let tenant = Tenant::new("hand").await;
     tenant.quota().await;
     tenant.etcd("one", 3).await;
     tenant.until_used("3Mi", "1").await;
@@ -193,10 +187,9 @@ async fn manual_status_edit_is_reverted_with_event() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn misconfigured_keys_get_one_warning_each() {
-    let Some(tenant) = Tenant::new("misspelt").await else {
-        return;
-    };
+    let tenant = Tenant::new("misspelt").await;
     let hard = json!({
         format!("requests.{SIZE}"): "20Gi",
         "count/backups.backups.cozystack.io": "5", "backups.cozystack.io/sise": "1Gi",
@@ -233,10 +226,9 @@ async fn misconfigured_keys_get_one_warning_each() {
 
 /// An artifact of unknown size is reported as such, not as empty.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn breakdown_annotation_and_metrics_show_usage_components() {
-    let Some(tenant) = Tenant::new("breakdown").await else {
-        return;
-    };
+    let tenant = Tenant::new("breakdown").await;
     tenant.quota().await;
     tenant.etcd("sized", 48).await;
     tenant.etcd("gone", 2).await;
@@ -275,10 +267,9 @@ async fn breakdown_annotation_and_metrics_show_usage_components() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn thousand_backups_cause_one_write_per_debounce_window() {
-    let Some(tenant) = Tenant::new("thousand").await else {
-        return;
-    };
+    let tenant = Tenant::new("thousand").await;
     tenant.quota().await;
     let quotas: Api<ResourceQuota> = tenant.fixture.quotas();
     let from = quotas
@@ -333,10 +324,9 @@ async fn thousand_backups_cause_one_write_per_debounce_window() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn denied_status_write_emits_event_backs_off_and_recovers() {
-    let Some(tenant) = Tenant::new("forbidden").await else {
-        return;
-    };
+    let tenant = Tenant::new("forbidden").await;
     tenant.quota().await;
     tenant.etcd("one", 1).await;
     tenant.until_used("1Mi", "1").await;

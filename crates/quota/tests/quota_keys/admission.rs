@@ -5,10 +5,9 @@ use serde_json::json;
 use super::fixture::{CONTROLLER_MANAGER, COUNT, Fixture, SIZE, rejection};
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn unpublished_backup_usage_blocks_no_pod() {
-    let Some(fixture) = Fixture::new("lags").await else {
-        return;
-    };
+    let fixture = Fixture::new("lags").await;
     fixture.quota("cap", json!({ "pods": "5", SIZE: "1Gi" })).await;
     fixture.until_used("cap", &[("pods", "0")]).await;
     fixture.pod("one").await.expect("admitted");
@@ -17,10 +16,9 @@ async fn unpublished_backup_usage_blocks_no_pod() {
 
 /// Only Holdfast's webhook enforces backup limits.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn exceeded_backup_limit_blocks_no_other_object() {
-    let Some(fixture) = Fixture::new("over").await else {
-        return;
-    };
+    let fixture = Fixture::new("over").await;
     fixture
         .quota(
             "cap",
@@ -39,10 +37,9 @@ async fn exceeded_backup_limit_blocks_no_other_object() {
 
 /// Kubernetes treats a key with the `requests.` prefix as a Pod resource.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn requests_prefix_blocks_pods_and_loses_usage() {
-    let Some(fixture) = Fixture::new("requests").await else {
-        return;
-    };
+    let fixture = Fixture::new("requests").await;
     let _guard = fixture.controller_manager().await;
     let wrong = format!("requests.{SIZE}");
     fixture
@@ -83,10 +80,9 @@ async fn requests_prefix_blocks_pods_and_loses_usage() {
 
 /// The same scenario with the plain key.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn plain_key_blocks_no_pod_before_first_publish() {
-    let Some(fixture) = Fixture::new("plain").await else {
-        return;
-    };
+    let fixture = Fixture::new("plain").await;
     let _guard = fixture.controller_manager().await;
     fixture.quota("cap", json!({ SIZE: "10Gi", "pods": "50" })).await;
     fixture.until_used("cap", &[("pods", "0")]).await;

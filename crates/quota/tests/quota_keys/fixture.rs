@@ -36,15 +36,10 @@ pub struct Fixture {
 }
 
 impl Fixture {
-    /// Creates a namespace, or returns `None` if no control plane is configured.
-    pub async fn new(test: &str) -> Option<Self> {
-        let (Ok(path), Ok(program)) = (
-            std::env::var("HOLDFAST_E2E_CONTROL_PLANE"),
-            std::env::var("HOLDFAST_E2E_PROGRAM"),
-        ) else {
-            println!("skipped: needs a dedicated control plane (HOLDFAST_E2E_CONTROL_PLANE is not set)");
-            return None;
-        };
+    /// Creates a namespace.
+    pub async fn new(test: &str) -> Self {
+        let path = std::env::var("HOLDFAST_E2E_CONTROL_PLANE").expect("HOLDFAST_E2E_CONTROL_PLANE is set");
+        let program = std::env::var("HOLDFAST_E2E_PROGRAM").expect("HOLDFAST_E2E_PROGRAM is set");
         // A second test of the same process finds the provider installed already.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let client = Client::try_from(config(&path).await).expect("a client");
@@ -67,7 +62,7 @@ impl Fixture {
                 accounts.get_opt("default").await.expect("read").is_some()
             })
             .await;
-        Some(fixture)
+        fixture
     }
 
     /// A client that impersonates `user`.

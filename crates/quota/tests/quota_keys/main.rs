@@ -4,7 +4,7 @@
 //! Holdfast relies on this undocumented behaviour, so these tests must pass on every supported Kubernetes
 //! version. The controller manager needs a quota resync period of ten seconds.
 //!
-//! Skipped unless `HOLDFAST_E2E_CONTROL_PLANE` names a kubeconfig and `HOLDFAST_E2E_PROGRAM` a command that
+//! `HOLDFAST_E2E_CONTROL_PLANE` names a kubeconfig and `HOLDFAST_E2E_PROGRAM` a command that
 //! pauses, resumes and restarts control plane components.
 
 mod admission;

@@ -26,10 +26,9 @@ fn owners(quota: &ResourceQuota) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn published_usage_and_its_ownership_survive_resyncs() {
-    let Some(fixture) = Fixture::new("resync").await else {
-        return;
-    };
+    let fixture = Fixture::new("resync").await;
     fixture
         .quota("cap", json!({ SIZE: "10Gi", "configmaps": "100" }))
         .await;
@@ -54,10 +53,9 @@ async fn published_usage_and_its_ownership_survive_resyncs() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn usage_survives_pod_admission_and_resync() {
-    let Some(fixture) = Fixture::new("pods").await else {
-        return;
-    };
+    let fixture = Fixture::new("pods").await;
     fixture
         .quota("cap", json!({ SIZE: "10Gi", "configmaps": "100", "pods": "10" }))
         .await;
@@ -85,10 +83,9 @@ async fn usage_survives_pod_admission_and_resync() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn removed_key_loses_usage_until_published_again() {
-    let Some(fixture) = Fixture::new("key").await else {
-        return;
-    };
+    let fixture = Fixture::new("key").await;
     fixture
         .quota("cap", json!({ SIZE: "10Gi", COUNT: "5", "configmaps": "100" }))
         .await;
@@ -128,10 +125,9 @@ async fn removed_key_loses_usage_until_published_again() {
 
 /// A ResourceQuota that is deleted and created again has no `status.used`, so a ResourceQuota cannot store the ledger.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn recreated_quota_loses_usage() {
-    let Some(fixture) = Fixture::new("anew").await else {
-        return;
-    };
+    let fixture = Fixture::new("anew").await;
     let hard = json!({ SIZE: "10Gi" });
     fixture.quota("cap", hard.clone()).await;
     fixture
@@ -149,10 +145,9 @@ async fn recreated_quota_loses_usage() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn scoped_quota_accepts_key_and_has_no_usage() {
-    let Some(fixture) = Fixture::new("scoped").await else {
-        return;
-    };
+    let fixture = Fixture::new("scoped").await;
     let spec = json!({ "hard": { SIZE: "1Gi", "pods": "5" }, "scopes": ["BestEffort"] });
     fixture.try_quota("scoped", spec).await.expect("created");
     fixture.until_used("scoped", &[("pods", "0")]).await;
@@ -160,10 +155,9 @@ async fn scoped_quota_accepts_key_and_has_no_usage() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn usage_survives_controller_manager_restart() {
-    let Some(fixture) = Fixture::new("restart").await else {
-        return;
-    };
+    let fixture = Fixture::new("restart").await;
     let _guard = fixture.controller_manager().await;
     fixture
         .quota("cap", json!({ SIZE: "10Gi", "configmaps": "100" }))
@@ -181,10 +175,9 @@ async fn usage_survives_controller_manager_restart() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn quota_with_only_backup_keys_is_not_rewritten() {
-    let Some(fixture) = Fixture::new("quiet").await else {
-        return;
-    };
+    let fixture = Fixture::new("quiet").await;
     fixture.quota("cap", json!({ SIZE: "10Gi", COUNT: "5" })).await;
     // All quotas resync together, so a second quota shows when a resync has happened.
     fixture.quota("clock", json!({ "configmaps": "100" })).await;
@@ -212,10 +205,9 @@ async fn quota_with_only_backup_keys_is_not_rewritten() {
 
 /// Only `spec.hard` changes immediately.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn status_hard_lags_while_controller_manager_is_paused() {
-    let Some(fixture) = Fixture::new("raised").await else {
-        return;
-    };
+    let fixture = Fixture::new("raised").await;
     let _guard = fixture.controller_manager().await;
     fixture.quota("cap", json!({ SIZE: "1Gi" })).await;
     fixture
@@ -244,10 +236,9 @@ async fn status_hard_lags_while_controller_manager_is_paused() {
 
 /// Cozystack's tenant chart renders each backup limit with both `limits.` and `requests.`.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn usage_under_limits_aliases_survives_resyncs_and_blocks_no_pod() {
-    let Some(fixture) = Fixture::new("aliases").await else {
-        return;
-    };
+    let fixture = Fixture::new("aliases").await;
     let mut hard = json!({ "configmaps": "100", "pods": "10" });
     for prefix in ["limits", "requests"] {
         hard[format!("{prefix}.{SIZE}")] = json!("1Gi");

@@ -5,10 +5,9 @@ use serde_json::json;
 use super::fixture::{COUNT, Fixture, SIZE, rejection};
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn limits_must_be_non_negative_integers_up_to_eight_pebibytes() {
-    let Some(fixture) = Fixture::new("values").await else {
-        return;
-    };
+    let fixture = Fixture::new("values").await;
     let quota = async |name: &str, key: &str, value: &str| {
         fixture.try_quota(name, json!({ "hard": { key: value } })).await
     };
@@ -43,10 +42,9 @@ async fn limits_must_be_non_negative_integers_up_to_eight_pebibytes() {
 
 /// This is why Holdfast clamps the published usage.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn oversized_usage_rejects_whole_status_write() {
-    let Some(fixture) = Fixture::new("clamp").await else {
-        return;
-    };
+    let fixture = Fixture::new("clamp").await;
     fixture.quota("cap", json!({ SIZE: "8Pi", COUNT: "9" })).await;
     let response = fixture.publish("cap", json!({ SIZE: "9Pi", COUNT: "1" })).await;
     let (code, message) = rejection(response);

@@ -15,10 +15,9 @@ use tokio_util::sync::CancellationToken;
 use super::fixture::{COUNT, Fixture, MANAGER, SIZE, rejection};
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn stale_put_conflicts_and_apply_keeps_other_writers_keys() {
-    let Some(fixture) = Fixture::new("writers").await else {
-        return;
-    };
+    let fixture = Fixture::new("writers").await;
     fixture
         .quota("cap", json!({ SIZE: "10Gi", COUNT: "5", "configmaps": "100" }))
         .await;
@@ -52,10 +51,9 @@ async fn stale_put_conflicts_and_apply_keeps_other_writers_keys() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn manual_edit_conflicts_unless_apply_is_forced() {
-    let Some(fixture) = Fixture::new("edit").await else {
-        return;
-    };
+    let fixture = Fixture::new("edit").await;
     fixture.quota("cap", json!({ SIZE: "10Gi" })).await;
     fixture
         .publish("cap", json!({ SIZE: "3Gi" }))
@@ -78,10 +76,9 @@ async fn manual_edit_conflicts_unless_apply_is_forced() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn breakdown_annotation_needs_only_status_permission() {
-    let Some(fixture) = Fixture::new("annotation").await else {
-        return;
-    };
+    let fixture = Fixture::new("annotation").await;
     fixture.quota("cap", json!({ SIZE: "10Gi" })).await;
     let user = "holdfast-test-publisher";
     let role = json!({
@@ -182,10 +179,9 @@ async fn conflicts(fixture: &Fixture, prefix: &str) -> usize {
 /// Holdfast's maximum rate of one write per second causes no conflicts. The result for an
 /// unthrottled writer is printed for comparison.
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn one_write_per_second_causes_no_conflicts_for_fifty_clients() {
-    let Some(fixture) = Fixture::new("busy").await else {
-        return;
-    };
+    let fixture = Fixture::new("busy").await;
     fixture
         .quota("cap", json!({ SIZE: "10Gi", "secrets": "100000" }))
         .await;
@@ -219,10 +215,9 @@ async fn one_write_per_second_causes_no_conflicts_for_fifty_clients() {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn publishing_in_deleted_namespace_fails_permanently() {
-    let Some(fixture) = Fixture::new("goes").await else {
-        return;
-    };
+    let fixture = Fixture::new("goes").await;
     fixture.quota("cap", json!({ SIZE: "10Gi" })).await;
     let namespaces: Api<k8s_openapi::api::core::v1::Namespace> = Api::all(fixture.client.clone());
     namespaces

@@ -30,18 +30,12 @@ impl Drop for Seaweed {
 }
 
 impl Seaweed {
-    /// Starts `weed` from `PATH` for a test. Prints the skip marker and returns `None` if it is not installed.
+    /// Starts `weed` from `PATH` for a test.
     ///
     /// # Panics
     /// If [`Self::start_in`] fails.
-    pub fn start(secret_key: &str) -> Option<Self> {
-        if Command::new("weed").arg("version").output().is_err() {
-            println!("skipped: no SeaweedFS (weed is not in PATH)");
-            return None;
-        }
-        Some(
-            Self::start_in(Path::new("weed"), &std::env::temp_dir(), secret_key).expect("a SeaweedFS server"),
-        )
+    pub fn start(secret_key: &str) -> Self {
+        Self::start_in(Path::new("weed"), &std::env::temp_dir(), secret_key).expect("a SeaweedFS server")
     }
 
     /// Starts the binary `weed` with its data in a new directory under `parent`.

@@ -86,13 +86,11 @@ impl Lab {
         })
     }
 
-    /// Connects to the test cluster, or returns `None` if the test is skipped (see [`test_kubeconfig`]).
-    pub async fn for_test() -> Result<Option<Self>> {
-        let Some(kubeconfig) = test_kubeconfig() else {
-            return Ok(None);
-        };
+    /// Connects to the test cluster.
+    pub async fn for_test() -> Result<Self> {
+        let kubeconfig = test_kubeconfig()?;
         let tools = std::env::var("HOLDFAST_E2E_TOOLS_IMAGE").unwrap_or_else(|_| TOOLS_IMAGE.to_owned());
-        Self::open(&kubeconfig, &tools).await.map(Some)
+        Self::open(&kubeconfig, &tools).await
     }
 
     /// A copy with its own connection pool.
@@ -163,20 +161,9 @@ impl Lab {
     }
 }
 
-/// Returns `HOLDFAST_E2E_KUBECONFIG`, or reports the calling test as skipped if it is unset.
-#[must_use]
-pub fn test_kubeconfig() -> Option<PathBuf> {
-    let path = std::env::var_os("HOLDFAST_E2E_KUBECONFIG").filter(|path| !path.is_empty());
-    if path.is_none() {
-        // The test harness names the thread after the test.
-        if std::thread::current()
-            .name()
-            .is_some_and(|test| test.starts_with("full::"))
-        {
-            println!("skipped: only in `cargo xtask test --full`");
-        } else {
-            println!("skipped: no cluster (HOLDFAST_E2E_KUBECONFIG is not set)");
-        }
-    }
-    path.map(PathBuf::from)
+/// Returns `HOLDFAST_E2E_KUBECONFIG`. Fails if it is not set.
+pub fn test_kubeconfig() -> Result<PathBuf> {
+    std::env::var_os("HOLDFAST_E2E_KUBECONFIG")
+        .map(PathBuf::from)
+        .context("HOLDFAST_E2E_KUBECONFIG is not set: run `cargo xtask test --only e2e`")
 }

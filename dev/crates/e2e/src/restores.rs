@@ -219,22 +219,19 @@ pub async fn directory(lab: &Lab, namespace: &str, name: &str) -> Result<Option<
     Ok(path.filter(|path| path.is_dir()))
 }
 
-/// Sets an extended attribute on a file of a PVC. Reports a skip and returns false if the cluster is not
-/// local.
+/// Sets an extended attribute on a file of a PVC. Fails if the cluster is not local.
 pub async fn set_attribute(
     lab: &Lab,
     (namespace, claim): (&str, &str),
     file: &str,
     name: &str,
     value: &[u8],
-) -> Result<bool> {
-    let Some(directory) = directory(lab, namespace, claim).await? else {
-        eprintln!("skipped: extended attributes, the cluster's volumes are not on this machine");
-        return Ok(false);
-    };
+) -> Result<()> {
+    let directory = directory(lab, namespace, claim)
+        .await?
+        .context("the cluster's volumes are not on this machine")?;
     let path = directory.join(file);
-    xattr::set(&path, name, value).with_context(|| format!("{name} of {} cannot be set", path.display()))?;
-    Ok(true)
+    xattr::set(&path, name, value).with_context(|| format!("{name} of {} cannot be set", path.display()))
 }
 
 /// The extended attributes on a PVC as sorted `file name value` lines; empty if the cluster is not local.

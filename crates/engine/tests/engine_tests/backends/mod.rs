@@ -1,5 +1,5 @@
 //! Runs the conformance suite, failure cases and replication on the backends that only Kopia supports, each against a
-//! real server or its emulator. Requires `KOPIA_BIN` and the servers in `PATH`: run `cargo xtask test --only backends`.
+//! real server or its emulator. Requires kopia and the servers in `PATH`: run `cargo xtask test --only backends`.
 
 mod servers;
 
@@ -151,10 +151,9 @@ macro_rules! backends {
     )+};
     (@$backend:ident: $($test:ident),+) => {$(
         #[test]
+        #[ignore = "needs kopia, storage-servers"]
         fn $test() {
-            if let Some(mut server) = super::servers::$backend() {
-                super::$test(&mut server);
-            }
+            super::$test(&mut super::servers::$backend());
         }
     )+};
 }

@@ -80,20 +80,16 @@ impl Drop for Host {
 }
 
 impl Host {
-    /// Prints the skip marker and returns `None` if kopia or `program` is not installed.
-    fn new(program: &str) -> Option<Self> {
-        let kopia = crate::cli::binary()?;
-        let Some(program) = sh::which(program) else {
-            println!("skipped: {program} is not in PATH");
-            return None;
-        };
-        Some(Self {
+    fn new(program: &str) -> Self {
+        let kopia = crate::cli::binary();
+        let program = sh::which(program).unwrap_or_else(|| panic!("{program} is not in PATH"));
+        Self {
             program,
             kopia,
             address: TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap(),
             process: None,
             directory: tempfile::tempdir().unwrap(),
-        })
+        }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -178,7 +174,7 @@ const AZURE_KEY: &str = "a2V5a2V5a2V5";
 const AZURE_SAS: &str = "sv=2019-12-12&ss=b&srt=sco&sp=rwdlac&se=2099-01-01T00:00:00Z\
     &sig=AYKKDKVqOwGkQg0Z3ndV1ZdPEJoA8S6bDwAF6Xfy9pI%3D";
 
-pub fn azure_key() -> Option<Server> {
+pub fn azure_key() -> Server {
     azure(
         "AZURE_STORAGE_KEY",
         AZURE_KEY.to_owned(),
@@ -187,15 +183,15 @@ pub fn azure_key() -> Option<Server> {
     )
 }
 
-pub fn azure_sas() -> Option<Server> {
+pub fn azure_sas() -> Server {
     // The Azure portal shows tokens with a leading question mark.
     let token = format!("?{AZURE_SAS}");
     let altered = AZURE_SAS.replace("2099", "2098");
     azure("AZURE_STORAGE_SAS_TOKEN", token, altered, "AYKKDKVqOwGkQg0Z3ndV")
 }
 
-fn azure(key: &'static str, value: String, wrong: String, secret: &str) -> Option<Server> {
-    let mut host = Host::new("azurite-blob")?;
+fn azure(key: &'static str, value: String, wrong: String, secret: &str) -> Server {
+    let mut host = Host::new("azurite-blob");
     let mut command = Command::new(&host.program);
     command
         .args([
@@ -213,7 +209,7 @@ fn azure(key: &'static str, value: String, wrong: String, secret: &str) -> Optio
         container: container.to_owned(),
         prefix: format!("{name}/"),
     };
-    Some(Server {
+    Server {
         kopia: host.kopia(Some("acct.blob.core.windows.net")),
         access: Box::new(move |name| access("backups", name)),
         missing: access("mistyped", "main"),
@@ -222,12 +218,12 @@ fn azure(key: &'static str, value: String, wrong: String, secret: &str) -> Optio
         secret: secret.to_owned(),
         retries_forever: false,
         host,
-    })
+    }
 }
 
 /// The emulator accepts any token, so a stub issues or refuses them.
-pub fn gcs() -> Option<Server> {
-    let mut host = Host::new("fake-gcs-server")?;
+pub fn gcs() -> Server {
+    let mut host = Host::new("fake-gcs-server");
     let mut command = Command::new(&host.program);
     command
         .args(["-scheme", "http", "-host", "127.0.0.1", "-backend", "memory"])
@@ -265,7 +261,7 @@ pub fn gcs() -> Option<Server> {
         bucket: bucket.to_owned(),
         prefix: format!("{name}/"),
     };
-    Some(Server {
+    Server {
         kopia: host.kopia(Some("storage.googleapis.com")),
         access: Box::new(move |name| access("backups", name)),
         missing: access("mistyped", "main"),
@@ -274,11 +270,11 @@ pub fn gcs() -> Option<Server> {
         secret: private_key.lines().nth(5).unwrap().to_owned(),
         retries_forever: true,
         host,
-    })
+    }
 }
 
-pub fn sftp() -> Option<Server> {
-    let mut host = Host::new("sshd")?;
+pub fn sftp() -> Server {
+    let mut host = Host::new("sshd");
     // As root, sshd would need a user and a directory for privilege separation. The account `nobody` may be locked.
     let is_root = rustix::process::geteuid().is_root();
     let user = if is_root {
@@ -325,7 +321,7 @@ pub fn sftp() -> Option<Server> {
         username: user.clone(),
         path: path.display().to_string(),
     };
-    Some(Server {
+    Server {
         kopia: host.kopia(None),
         missing: access(Path::new("/mistyped/main")),
         access: Box::new(move |name| access(&root.join(name))),
@@ -337,12 +333,12 @@ pub fn sftp() -> Option<Server> {
         secret: read("user").lines().nth(4).unwrap().to_owned(),
         retries_forever: false,
         host,
-    })
+    }
 }
 
-pub fn web_dav() -> Option<Server> {
+pub fn web_dav() -> Server {
     const PASSWORD: &str = "not-to-be-seen";
-    let mut host = Host::new("rclone")?;
+    let mut host = Host::new("rclone");
     let address = host.address;
     let root = host.path("data");
     fs::create_dir(&root).unwrap();
@@ -360,7 +356,7 @@ pub fn web_dav() -> Option<Server> {
             ("KOPIA_WEBDAV_PASSWORD", password.to_owned()),
         ]
     };
-    Some(Server {
+    Server {
         kopia: host.kopia(None),
         access: Box::new(move |name| {
             fs::create_dir_all(root.join(name)).unwrap();
@@ -372,5 +368,5 @@ pub fn web_dav() -> Option<Server> {
         secret: PASSWORD.to_owned(),
         retries_forever: false,
         host,
-    })
+    }
 }

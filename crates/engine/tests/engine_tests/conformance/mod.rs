@@ -737,8 +737,8 @@ pub fn reader_returns_directories_and_contents(engine: &dyn Engine) {
 
 /// Defines a test for each case that needs only an engine. The tests are skipped if `$engine` is `None`.
 macro_rules! suite {
-    ($engine:expr) => {
-        conformance::suite!($engine;
+    ($engine:expr $(, #[$attribute:meta])?) => {
+        conformance::suite!($engine, [$(#[$attribute])?];
             unique_id_is_stable,
             wrong_password_is_classified,
             absent_repository_is_not_initialized,
@@ -762,14 +762,16 @@ macro_rules! suite {
             only_owner_runs_maintenance,
         );
     };
-    ($engine:expr; $($name:ident,)*) => {$(
+    ($engine:expr, $attributes:tt; $($name:ident,)*) => {
+        $(conformance::suite!($engine, $attributes, $name);)*
+    };
+    ($engine:expr, [$(#[$attribute:meta])?], $name:ident) => {
         #[test]
+        $(#[$attribute])?
         fn $name() {
-            if let Some(engine) = $engine {
-                conformance::$name(&engine);
-            }
+            conformance::$name(&$engine);
         }
-    )*};
+    };
 }
 
 pub(crate) use suite;

@@ -1,4 +1,4 @@
-//! Runs the conformance suite and S3-specific tests on both engines. Kopia requires `KOPIA_BIN`.
+//! Runs the conformance suite and S3-specific tests on both engines.
 //!
 //! The test server stores a bucket as a directory, so tests can tamper with objects through the filesystem.
 
@@ -126,14 +126,6 @@ impl Engine for InBuckets<'_> {
     }
 }
 
-fn kopia() -> Option<Kopia> {
-    let present = std::env::var_os("KOPIA_BIN").is_some_and(|name| !name.is_empty());
-    if !present {
-        println!("skipped: no kopia (KOPIA_BIN names none)");
-    }
-    present.then(Kopia::default)
-}
-
 macro_rules! conforms {
     ($($name:ident),* $(,)?) => {
         mod restic {
@@ -144,10 +136,9 @@ macro_rules! conforms {
         }
         mod kopia {
             $(#[test]
+            #[ignore = "needs kopia"]
             fn $name() {
-                if let Some(kopia) = super::kopia() {
-                    super::conformance::$name(&super::InBuckets::new(&kopia));
-                }
+                super::conformance::$name(&super::InBuckets::new(&super::Kopia::default()));
             })*
         }
     };
@@ -171,16 +162,38 @@ conforms!(
     maintenance_marks_only_unreferenced_data,
 );
 
-/// Runs `test` with each available engine and a fresh bucket.
-fn for_each_engine(test: impl Fn(&dyn Engine, &Fixture, SocketAddr)) {
-    let kopia = kopia();
-    let kopia = kopia.as_ref().map(|kopia| kopia as &dyn Engine);
-    for engine in [Some(&Restic as &dyn Engine), kopia].into_iter().flatten() {
-        let fixture = Fixture::new();
-        fs::create_dir(fixture.repository()).unwrap();
-        let server = serve(fixture.repository().parent().unwrap());
-        test(engine, &fixture, server);
-    }
+macro_rules! on_both_engines {
+    ($($case:ident),* $(,)?) => {$(
+        mod $case {
+            #[test]
+            fn restic() {
+                super::$case(&super::Restic);
+            }
+
+            #[test]
+            #[ignore = "needs kopia"]
+            fn kopia() {
+                super::$case(&super::Kopia::default());
+            }
+        }
+    )*};
+}
+
+on_both_engines!(
+    two_prefixes_of_one_bucket_are_two_repositories,
+    unreadable_bucket_is_not_empty,
+    wrong_credentials_are_classified,
+    denied_request_never_means_absent,
+    misconfigured_storage_is_reported_with_its_cause,
+    private_ca_is_trusted_only_when_configured,
+);
+
+/// Runs `test` with a fresh bucket.
+fn with_bucket(test: impl Fn(&Fixture, SocketAddr)) {
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.repository()).unwrap();
+    let server = serve(fixture.repository().parent().unwrap());
+    test(&fixture, server);
 }
 
 fn class<T>(result: Result<T, EngineError>) -> (ErrorClass, String) {
@@ -190,9 +203,8 @@ fn class<T>(result: Result<T, EngineError>) -> (ErrorClass, String) {
     (error.class(), text)
 }
 
-#[test]
-fn two_prefixes_of_one_bucket_are_two_repositories() {
-    for_each_engine(|engine, fixture, server| {
+fn two_prefixes_of_one_bucket_are_two_repositories(engine: &dyn Engine) {
+    with_bucket(|fixture, server| {
         let at = |prefix| Location::S3(bucket(server, "repository", prefix));
         let mut first = engine.initialize(&at("cluster-a/"), &password()).unwrap();
         let second = engine.initialize(&at("cluster-b/nested/"), &password()).unwrap();
@@ -216,9 +228,8 @@ fn two_prefixes_of_one_bucket_are_two_repositories() {
     });
 }
 
-#[test]
-fn unreadable_bucket_is_not_empty() {
-    for_each_engine(|engine, fixture, server| {
+fn unreadable_bucket_is_not_empty(engine: &dyn Engine) {
+    with_bucket(|fixture, server| {
         let at = Location::S3(bucket(server, "repository", ""));
         let mut repository = engine.initialize(&at, &password()).unwrap();
         back_up(fixture, repository.as_mut(), &["one"]);
@@ -231,9 +242,8 @@ fn unreadable_bucket_is_not_empty() {
     });
 }
 
-#[test]
-fn wrong_credentials_are_classified() {
-    for_each_engine(|engine, fixture, server| {
+fn wrong_credentials_are_classified(engine: &dyn Engine) {
+    with_bucket(|fixture, server| {
         let present = bucket(server, "repository", "there/");
         let mut repository = engine
             .initialize(&Location::S3(present.clone()), &password())
@@ -260,9 +270,8 @@ fn wrong_credentials_are_classified() {
 }
 
 /// Credentials can expire and permissions can change at any time, also for single objects.
-#[test]
-fn denied_request_never_means_absent() {
-    for_each_engine(|engine, fixture, _| {
+fn denied_request_never_means_absent(engine: &dyn Engine) {
+    with_bucket(|fixture, _| {
         let now = Arc::new(Mutex::new(("nothing", "")));
         let rejected = Arc::clone(&now);
         let server = serve_with_errors(
@@ -308,9 +317,8 @@ fn denied_request_never_means_absent() {
     });
 }
 
-#[test]
-fn misconfigured_storage_is_reported_with_its_cause() {
-    for_each_engine(|engine, _, server| {
+fn misconfigured_storage_is_reported_with_its_cause(engine: &dyn Engine) {
+    with_bucket(|_, server| {
         let over_tls = |server| {
             let mut location = bucket(server, "repository", "");
             location.access.disable_tls = false;
@@ -333,9 +341,8 @@ fn misconfigured_storage_is_reported_with_its_cause() {
     });
 }
 
-#[test]
-fn private_ca_is_trusted_only_when_configured() {
-    for_each_engine(|engine, fixture, server| {
+fn private_ca_is_trusted_only_when_configured(engine: &dyn Engine) {
+    with_bucket(|fixture, server| {
         let (server, ca) = with_tls(server);
         let mut location = bucket(server, "repository", "");
         location.access.disable_tls = false;
@@ -410,8 +417,9 @@ fn keys_of_recent_creation_are_kept() {
 
 /// kopia writes `kopia.blobcfg` first and `kopia.repository` last.
 #[test]
+#[ignore = "needs kopia"]
 fn interrupted_kopia_creation_is_reported_not_cleaned() {
-    let Some(kopia) = kopia() else { return };
+    let kopia = Kopia::default();
     let fixture = Fixture::new();
     fs::create_dir(fixture.repository()).unwrap();
     let server = serve(fixture.repository().parent().unwrap());
@@ -473,8 +481,9 @@ fn ca_bundle_replaces_system_cas() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn kopia_prefix_without_slash_is_used_as_written() {
-    let Some(kopia) = kopia() else { return };
+    let kopia = Kopia::default();
     let fixture = Fixture::new();
     fs::create_dir(fixture.repository()).unwrap();
     let server = serve(fixture.repository().parent().unwrap());
@@ -492,8 +501,9 @@ fn kopia_prefix_without_slash_is_used_as_written() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn kopia_replicates_between_servers_with_different_credentials() {
-    let Some(kopia) = kopia() else { return };
+    let kopia = Kopia::default();
     let fixture = Fixture::new();
     let remote = tempfile::tempdir().unwrap();
     let mut repository = InBuckets::new(&kopia)

@@ -1,4 +1,4 @@
-//! Tests that Kopia restores of many small files download whole packs. Requires `KOPIA_BIN`.
+//! Tests that Kopia restores of many small files download whole packs.
 
 use super::{bucket, serve_with_errors};
 use crate::conformance::{Fixture, back_up, password};
@@ -39,8 +39,9 @@ fn wrap(kopia: &Path, directory: &Path) -> Kopia {
 }
 
 #[test]
+#[ignore = "needs kopia"]
 fn packs_are_prefetched_only_for_many_files_and_a_failure_is_harmless() {
-    let Some(kopia) = crate::cli::binary() else { return };
+    let kopia = crate::cli::binary();
     let fixture = Fixture::new();
     let scratch = tempfile::tempdir().unwrap();
     let scratch = scratch.path();

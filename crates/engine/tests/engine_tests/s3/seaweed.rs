@@ -1,6 +1,6 @@
 //! Runs the conformance suite against SeaweedFS, a production S3 server. Requires `weed` in `PATH`.
 
-use super::{InBuckets, SECRET, bucket, conformance, kopia};
+use super::{InBuckets, Kopia, SECRET, bucket, conformance};
 use holdfast_devcluster::seaweed::{BUCKET, Seaweed};
 use holdfast_engine::Engine;
 use holdfast_engine::restic::Restic;
@@ -38,17 +38,15 @@ fn conforms(server: SocketAddr, engine: &dyn Engine) {
 }
 
 #[test]
+#[ignore = "needs weed"]
 fn restic_keeps_a_repository_in_seaweedfs() {
-    if let Some(server) = Seaweed::start(SECRET) {
-        conforms(server.address, &Restic);
-    }
+    let server = Seaweed::start(SECRET);
+    conforms(server.address, &Restic);
 }
 
 #[test]
+#[ignore = "needs kopia, weed"]
 fn kopia_keeps_a_repository_in_seaweedfs() {
-    if let Some(kopia) = kopia()
-        && let Some(server) = Seaweed::start(SECRET)
-    {
-        conforms(server.address, &kopia);
-    }
+    let server = Seaweed::start(SECRET);
+    conforms(server.address, &Kopia::default());
 }

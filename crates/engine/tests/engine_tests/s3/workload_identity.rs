@@ -1,6 +1,6 @@
 //! Tests the exchange of a pod's token for S3 keys, against a local STS endpoint and a local Pod Identity agent.
 
-use super::{SECRET, bucket, class, kopia, serve};
+use super::{Kopia, SECRET, bucket, class, serve};
 use crate::conformance::{Fixture, InDirectory, back_up, password};
 use crate::network;
 use holdfast_engine::kopia::Replica;
@@ -11,7 +11,6 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
-const NAME: &str = "s3::workload_identity::token_is_exchanged_for_keys";
 /// Set in the child process. Holds the path of the token, or nothing if the pod has no identity.
 const CHILD: &str = "HOLDFAST_TEST_TOKEN_FILE";
 const TOKEN: &str = "projected.token.signature";
@@ -43,11 +42,21 @@ fn agent(request: &str) -> (u16, String) {
     (200, keys.to_string())
 }
 
-/// Each case runs in a child process with the environment that the EKS webhook gives a pod.
 #[test]
-fn token_is_exchanged_for_keys() {
+fn restic_exchanges_the_token_for_keys() {
+    token_is_exchanged_for_keys(None);
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn kopia_exchanges_the_token_for_keys() {
+    token_is_exchanged_for_keys(Some(Kopia::default()));
+}
+
+/// Each case runs in a child process with the environment that the EKS webhook gives a pod.
+fn token_is_exchanged_for_keys(kopia: Option<Kopia>) {
     if let Some(token) = env::var_os(CHILD) {
-        return in_pod(Path::new(&token));
+        return in_pod(Path::new(&token), kopia);
     }
     let directory = tempfile::tempdir().unwrap();
     let [token, ca] = ["token", "ca.pem"].map(|name| directory.path().join(name).display().to_string());
@@ -68,9 +77,11 @@ fn token_is_exchanged_for_keys() {
         ],
     ] {
         let child = Command::new(env::current_exe().unwrap())
-            .args(["--exact", NAME, "--nocapture"])
+            .args(["--include-ignored", "--nocapture", "--exact"])
+            // The test harness names the thread after the test.
+            .arg(std::thread::current().name().unwrap())
             .env_clear()
-            .envs(env::var_os("KOPIA_BIN").map(|binary| ("KOPIA_BIN", binary)))
+            .envs(holdfast_devcluster::tools::kopia().map(|binary| ("KOPIA_BIN", binary)))
             .envs([
                 ("HTTPS_PROXY", proxy.as_str()),
                 ("SSL_CERT_FILE", ca.as_str()),
@@ -87,7 +98,7 @@ fn token_is_exchanged_for_keys() {
     }
 }
 
-fn in_pod(token: &Path) {
+fn in_pod(token: &Path, kopia: Option<Kopia>) {
     let fixture = Fixture::new();
     fs::create_dir(fixture.repository()).unwrap();
     let server = serve(fixture.repository().parent().unwrap());
@@ -111,7 +122,7 @@ fn in_pod(token: &Path) {
     // Listing the empty prefix needs valid keys, and is cheaper than creating a repository.
     let (found, text) = class(Restic.open(&load("restic/").unwrap(), &password()));
     assert_eq!(found, ErrorClass::NotInitialized, "{text}");
-    let Some(kopia) = kopia() else { return };
+    let Some(kopia) = kopia else { return };
     let mut repository = kopia.initialize(&load("kopia/").unwrap(), &password()).unwrap();
     back_up(&fixture, repository.as_mut(), &["one"]);
     let source = &*repository.as_kopia().unwrap();

@@ -31,10 +31,8 @@ const STORED_OR_NOT: &[&str] = &["merge spec and labels at the status"];
 /// Timeout for a CRD to be established.
 const SERVED_AFTER: Duration = Duration::from_secs(60);
 
-async fn real() -> Option<Client> {
-    let path = std::env::var("HOLDFAST_E2E_CONTROL_PLANE")
-        .ok()
-        .filter(|p| !p.is_empty())?;
+async fn real() -> Client {
+    let path = std::env::var("HOLDFAST_E2E_CONTROL_PLANE").expect("HOLDFAST_E2E_CONTROL_PLANE is set");
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let kubeconfig = Kubeconfig::read_from(path).unwrap();
     let config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default())
@@ -42,7 +40,7 @@ async fn real() -> Option<Client> {
         .unwrap();
     let client = Client::try_from(config).unwrap();
     install_crds(&client).await;
-    Some(client)
+    client
 }
 
 /// Installs the CRDs and waits until they are established.
@@ -59,17 +57,14 @@ async fn install_crds(client: &Client) {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane"]
 async fn fake_server_matches_real_api_server() {
     let server = Server::watched(Clock::system(), 0);
     let mut fake = Runner::new(server.client(), "conformance");
     script::play(&mut fake).await;
     let operations = fake.log.len();
     assert!(operations >= OPERATIONS, "only {operations} operations");
-    let Some(client) = real().await else {
-        println!("{operations} operations against the fake server only");
-        println!("skipped: conformance against a real API server: HOLDFAST_E2E_CONTROL_PLANE is not set");
-        return;
-    };
+    let client = real().await;
     let seconds = jiff::Timestamp::now().as_second();
     let mut real = Runner::new(client, &format!("conformance-{seconds}"));
     script::play(&mut real).await;

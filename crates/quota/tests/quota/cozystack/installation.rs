@@ -37,13 +37,11 @@ fn gvk((api_version, kind): Type<'_>) -> GroupVersionKind {
 }
 
 impl Cozystack {
-    /// Returns `None` if Cozystack or the control plane is not configured. `limits` is the Tenant's `resourceQuotas`.
-    pub async fn start(limits: Value) -> Option<Self> {
-        let (Ok(source), Ok(command)) = (std::env::var(SOURCE), std::env::var(CONTROLLERS)) else {
-            println!("skipped: no Cozystack ({SOURCE} or {CONTROLLERS} is not set)");
-            return None;
-        };
-        let mut tenant = Tenant::exclusive("cozy").await?;
+    /// `limits` is the Tenant's `resourceQuotas`.
+    pub async fn start(limits: Value) -> Self {
+        let source = std::env::var(SOURCE).expect(SOURCE);
+        let command = std::env::var(CONTROLLERS).expect(CONTROLLERS);
+        let mut tenant = Tenant::exclusive("cozy").await;
         // The tenant chart creates the namespace instead.
         tenant.fixture.clone().end().await;
         let name = tenant.namespace().replace('-', "");
@@ -65,7 +63,7 @@ impl Cozystack {
             .kill_on_drop(true)
             .spawn();
         this.controllers = Some(child.expect("a shell"));
-        Some(this)
+        this
     }
 
     async fn install_crds(&self) {

@@ -1,6 +1,6 @@
 //! Tests backup quota against Cozystack's real controllers, default strategies and tenant chart, with SeaweedFS.
 //!
-//! Skipped unless `HOLDFAST_E2E_COZYSTACK` is a Cozystack source checkout and `HOLDFAST_E2E_COZYSTACK_CONTROLLERS`
+//! `HOLDFAST_E2E_COZYSTACK` is a Cozystack source checkout and `HOLDFAST_E2E_COZYSTACK_CONTROLLERS`
 //! is a command that runs its backup strategy and tenant quota controllers in the foreground against
 //! `$KUBECONFIG`. Needs `helm` and `weed` in `PATH`.
 
@@ -183,13 +183,10 @@ impl Scenario {
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane, cozystack, weed"]
 async fn every_driver_is_charged_its_bytes_and_tenant_limits_reject_the_next_run() {
-    let Some(cozystack) = Box::pin(Cozystack::start(json!({ COUNT: "8", SIZE: "1Gi" }))).await else {
-        return;
-    };
-    let Some(server) = Seaweed::start(SECRET) else {
-        return cozystack.end().await;
-    };
+    let cozystack = Box::pin(Cozystack::start(json!({ COUNT: "8", SIZE: "1Gi" }))).await;
+    let server = Seaweed::start(SECRET);
     let test = Box::pin(Scenario::new(cozystack, &server)).await;
     for (driver, count) in DRIVERS.iter().zip(1..) {
         test.submit(driver, &driver.name()).await.expect("admitted");
@@ -238,10 +235,9 @@ async fn every_driver_is_charged_its_bytes_and_tenant_limits_reject_the_next_run
 }
 
 #[tokio::test]
+#[ignore = "needs control-plane, cozystack"]
 async fn child_usage_reduces_parent_allocation_within_a_minute() {
-    let Some(cozystack) = Box::pin(Cozystack::start(json!({ SIZE: "10Gi" }))).await else {
-        return;
-    };
+    let cozystack = Box::pin(Cozystack::start(json!({ SIZE: "10Gi" }))).await;
     let parent = &cozystack.tenant.fixture;
     let mut child = parent.clone();
     child.namespace.push_str("-dev");

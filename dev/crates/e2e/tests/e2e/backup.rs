@@ -16,10 +16,9 @@ use kube::api::{Api, ListParams, PostParams};
 use serde_json::json;
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn manual_snapshot_records_its_result() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "manual", None).await?;
     let first = scenario.back_up("first", POLICY).await?;
     let finalizers = first.metadata.finalizers.clone().unwrap_or_default();
@@ -77,10 +76,9 @@ async fn manual_snapshot_records_its_result() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn mover_is_unprivileged_and_has_no_api_access() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     // The namespace enforces the restricted Pod Security Standard.
     let scenario = Scenario::with_repository(&lab, "unprivileged", None).await?;
     scenario.back_up("one", POLICY).await?;
@@ -144,10 +142,9 @@ async fn mover_is_unprivileged_and_has_no_api_access() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn schedule_creates_one_snapshot_per_slot() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "scheduled", None).await?;
     let schedule = objects::schedule(&scenario.namespace, "now", POLICY, true, Some("Delete"));
     let uid = lab.create(schedule).await?.metadata.uid.context("a UID")?;
@@ -191,10 +188,9 @@ async fn schedule_creates_one_snapshot_per_slot() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn only_the_leader_writes() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let system = names::OPERATOR_NAMESPACE;
     eventually("the standby replica to be ready too", || async {
         let deployment = lab.api::<Deployment>(system).get(lab::DEPLOYMENT).await?;

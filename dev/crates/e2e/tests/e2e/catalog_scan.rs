@@ -5,10 +5,9 @@ use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario};
 use holdfast_e2e::{Lab, count};
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn scan_count_matches_the_volume() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "lists", None).await?;
     let ns = &scenario.namespace;
     assert_eq!(count::scan(&lab, ns, REPOSITORY).await?, 0);

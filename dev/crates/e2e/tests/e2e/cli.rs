@@ -152,10 +152,9 @@ async fn acknowledged(scenario: &Scenario) -> Result<Option<String>> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn forecast_matches_hold_and_approval_deletes() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "person", Some(3)).await?;
     let (_, members) = scenario.seeded("nightly", "Delete", 4).await?;
     let admin = User::new(&scenario)?;
@@ -246,10 +245,9 @@ async fn forecast_matches_hold_and_approval_deletes() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn deleting_all_snapshots_is_undone_with_default_settings() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_protection(&lab, "undo", json!({})).await?;
     let (_, members) = scenario.seeded("nightly", "Retain", 7).await?;
     scenario.backdate(&members).await?;

@@ -147,26 +147,10 @@ impl Shared {
     }
 }
 
-/// Whether projection is enabled; reports a skip otherwise.
-async fn projection_enabled(lab: &Lab) -> Result<bool> {
-    let deployments: Api<k8s_openapi::api::apps::v1::Deployment> = lab.api(names::OPERATOR_NAMESPACE);
-    let deployment = deployments.get(holdfast_e2e::lab::DEPLOYMENT).await?;
-    let on = serde_json::to_string(&deployment)?
-        .contains(r#"{"name":"HOLDFAST_CREDENTIAL_PROJECTION","value":"true"}"#);
-    if !on {
-        eprintln!("skipped: features.credentialProjection.enabled is not set in this installation");
-    }
-    Ok(on)
-}
-
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn projection_requires_every_opt_in_and_ends_with_the_job() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
-    if !projection_enabled(&lab).await? {
-        return Ok(());
-    }
+    let lab = Lab::for_test().await?;
     let shared = Shared::start(&lab).await?;
     let scenario = &shared.scenario;
     let ns = scenario.namespace.as_str();
@@ -260,13 +244,9 @@ async fn deletes_when_its_policy_is_gone(scenario: &Scenario, name: &str) -> Res
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn restore_with_mismatched_identity_is_blocked() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
-    if !projection_enabled(&lab).await? {
-        return Ok(());
-    }
+    let lab = Lab::for_test().await?;
     let shared = Shared::start(&lab).await?;
     let ns = shared.scenario.namespace.as_str();
     shared

@@ -18,15 +18,10 @@ fn snapshot_api(lab: &Lab, kind: &str) -> Api<DynamicObject> {
 
 /// Starts pod `app` on CSI PVC `disk`, and creates a StorageClass and a VolumeSnapshotClass named after the namespace.
 /// Both have the policy Retain, so temporary copies stay unless the operator reclaims them.
-pub async fn start(name: &str) -> Result<Option<Scenario>> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(None);
-    };
+pub async fn start(name: &str) -> Result<Scenario> {
+    let lab = Lab::for_test().await?;
     let classes: Api<StorageClass> = Api::all(lab.client.clone());
-    let Some(mut class) = classes.get_opt("holdfast-csi").await? else {
-        eprintln!("skipped: no CSI driver");
-        return Ok(None);
-    };
+    let mut class = classes.get("holdfast-csi").await?;
     let scenario = Scenario::with_repository(&lab, name, None).await?;
     let ns = &scenario.namespace;
     class.metadata = ObjectMeta {
@@ -60,7 +55,7 @@ pub async fn start(name: &str) -> Result<Option<Scenario>> {
         })
     })
     .await?;
-    Ok(Some(scenario))
+    Ok(scenario)
 }
 
 /// A policy for PVC `disk` with the default copy method and these shell scripts as hooks.
@@ -137,10 +132,9 @@ pub async fn end_without_leaks(scenario: Scenario) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster, csi"]
 async fn volume_snapshot_round_trip_keeps_modes_and_leaks_nothing() -> Result<()> {
-    let Some(scenario) = start("csi").await? else {
-        return Ok(());
-    };
+    let scenario = start("csi").await?;
     // The file exists only between the hooks, so a backup of the live volume would miss it.
     let policy = policy(
         &scenario.namespace,

@@ -1,7 +1,7 @@
 //! End-to-end tests against a real cluster with Holdfast installed.
 //!
-//! Run them with `cargo xtask test --only e2e --only e2e-serial`. They are skipped unless
-//! `HOLDFAST_E2E_KUBECONFIG` is set. Scenarios outside [`serial`] run in parallel, each in its own namespaces.
+//! Run them with `cargo xtask test --only e2e`.
+//! Scenarios outside [`serial`] run in parallel, each in its own namespaces.
 
 mod authorization;
 mod backup;

@@ -72,10 +72,9 @@ async fn wait_for_run(scenario: &Scenario, at: &str) -> Result<MaintenanceStatus
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn full_maintenance_waits_for_verification_scan_then_marks_unused_data() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "maintains", None).await?;
     let ns = &scenario.namespace;
     scenario
@@ -118,10 +117,9 @@ async fn full_maintenance_waits_for_verification_scan_then_marks_unused_data() -
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn scheduled_maintenance_runs() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "slots", None).await?;
     lab.create(maintenance(&scenario.namespace, "* * * * *", Value::Null))
         .await?;
@@ -142,14 +140,9 @@ fn ownership(owner: &str, policy: &str) -> Value {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster, restic"]
 async fn ownership_is_rejected_if_the_engine_lacks_it() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
-    if objects::supports_maintenance_owner() {
-        println!("skipped: requires the Restic engine");
-        return Ok(());
-    }
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "no-owners", None).await?;
     lab.create(maintenance(
         &scenario.namespace,
@@ -164,14 +157,9 @@ async fn ownership_is_rejected_if_the_engine_lacks_it() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster, kopia"]
 async fn foreign_owner_blocks_maintenance_until_takeover() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
-    if !objects::supports_maintenance_owner() {
-        println!("skipped: requires the Kopia engine");
-        return Ok(());
-    }
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "owners", None).await?;
     let ns = &scenario.namespace;
     lab.create(maintenance(ns, NOT_NOW, ownership("first/vault", "Never")))

@@ -57,10 +57,9 @@ async fn wait_for_snapshots(scenario: &Scenario, count: usize) -> Result<Vec<Str
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn schedule_with_jitter_runs() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "jitter", None).await?;
     let ns = &scenario.namespace;
     lab.create(objects::policy(ns, "wiki", REPOSITORY, DATA_PVC, None))
@@ -99,10 +98,9 @@ async fn schedule_with_jitter_runs() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn selector_fans_out() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "fan-out", None).await?;
     let ns = &scenario.namespace;
     for (name, tier) in [("one", "one"), ("two", "one"), ("other", "two")] {
@@ -137,15 +135,9 @@ async fn selector_fans_out() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster, kopia"]
 async fn external_maintenance_runs() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
-    // The `maintenance` module tests the rejection on restic.
-    if !objects::supports_maintenance_owner() {
-        println!("skipped: requires the Kopia engine");
-        return Ok(());
-    }
+    let lab = Lab::for_test().await?;
     let ns = names::OPERATOR_NAMESPACE;
     let name = format!("shared-nas-{}", suffix());
     lab.create(objects::pvc(ns, &name)).await?;

@@ -38,10 +38,9 @@ async fn stored_ids(scenario: &Scenario) -> Result<BTreeSet<String>> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn pin_is_set_cleared_and_deleted_with_the_snapshot() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "pins", None).await?;
     let taken = scenario.back_up("kept", POLICY).await?;
     scenario.back_up("other", POLICY).await?;
@@ -69,17 +68,9 @@ async fn pin_is_set_cleared_and_deleted_with_the_snapshot() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster, kopia"]
 async fn external_pin_is_detected_and_preserved() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
-    match objects::engine() {
-        Engine::Kopia => {}
-        Engine::Restic | Engine::Unknown => {
-            println!("skipped: requires the Kopia engine");
-            return Ok(());
-        }
-    }
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "pinned-there", None).await?;
     let taken = scenario.back_up("first", POLICY).await?;
     let old = id(&taken.status.context("a status")?)?;

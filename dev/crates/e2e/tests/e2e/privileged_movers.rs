@@ -130,10 +130,9 @@ fn condition(status: &RestoreStatus, kind: &str) -> (String, String) {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn unprivileged_backup_fails_on_unreadable_files() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "unreadable", None).await?;
     let ns = &scenario.namespace;
     let script = "mkdir locked && echo private > private && chmod 0600 private && chmod 0700 locked";
@@ -182,10 +181,9 @@ async fn unprivileged_backup_fails_on_unreadable_files() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn privileged_mover_requires_namespace_opt_in_and_pod_security() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "agrees", None).await?;
     let ns = &scenario.namespace;
     root(&lab, ns, DATA_PVC, "echo private > private && chmod 0600 private").await?;
@@ -255,10 +253,9 @@ async fn privileged_mover_requires_namespace_opt_in_and_pod_security() -> Result
 }
 
 #[tokio::test]
+#[ignore = "needs cluster, local-cluster"]
 async fn privileged_restore_preserves_all_metadata() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let old = Scenario::with_repository(&lab, "whole", None).await?;
     let host = old.namespace.clone();
     create_files(&lab, &host).await?;
@@ -269,11 +266,7 @@ async fn privileged_restore_preserves_all_metadata() -> Result<()> {
         ("locked", "user.folder", b"too"),
         ("program", "security.capability", &CAPABILITY),
     ] {
-        let set = set_attribute(&lab, at, file, name, value).await?;
-        assert!(
-            set,
-            "{name} of {file}: the volumes of the cluster have to be on this machine"
-        );
+        set_attribute(&lab, at, file, name, value).await?;
     }
     opt_in(&lab, &host).await?;
     admit(&lab, &host, "baseline").await?;

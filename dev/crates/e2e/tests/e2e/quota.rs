@@ -14,10 +14,9 @@ use serde_json::json;
 const MIB: u64 = 1 << 20;
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn snapshots_rotate_at_the_limit_and_wait_above_it() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let limited = LimitedTenant::fill(&lab, "limited").await?;
     limited.rotate().await?;
     let artifact = limited.orphan().await?;
@@ -33,10 +32,9 @@ async fn snapshots_rotate_at_the_limit_and_wait_above_it() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn deleting_backups_frees_no_quota_and_restores_are_admitted() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     cozystack::install(&lab.client).await?;
     cozystack::class(&lab).await?;
     let fakes = Fakes::start(&lab, &format!("testkit-{}", suffix()), &testkit::image()).await?;

@@ -11,10 +11,9 @@ use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::json;
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn recovers_from_missing_secret() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::bare(&lab, "no-secret").await?;
     let ns = &scenario.namespace;
     lab.create(objects::repository(ns, REPOSITORY, VAULT_PVC, SECRET, None))
@@ -51,10 +50,9 @@ async fn recovers_from_missing_secret() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn recovers_from_wrong_password() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "wrong-password", None).await?;
     let ns = &scenario.namespace;
     let first = scenario
@@ -111,10 +109,9 @@ async fn recovers_from_wrong_password() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn recovers_from_missing_source_pvc() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "no-source", None).await?;
     let ns = &scenario.namespace;
     lab.create(objects::policy(ns, "later", REPOSITORY, "later", None))
@@ -138,10 +135,9 @@ async fn recovers_from_missing_source_pvc() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn backend_outage_queues_one_scheduled_run_and_recovers() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::bare(&lab, "goes-away").await?;
     let ns = &scenario.namespace;
     lab.create(objects::secret(ns, SECRET, objects::PASSWORD)).await?;

@@ -49,21 +49,16 @@ async fn create_files(lab: &Lab, namespace: &str) -> Result<()> {
 const CAPABILITY: [u8; 20] = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
 #[tokio::test]
+#[ignore = "needs cluster, local-cluster"]
 async fn restores_into_a_new_namespace() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let old = Scenario::with_repository(&lab, "before", None).await?;
     create_files(&lab, &old.namespace).await?;
     let at = (old.namespace.as_str(), DATA_PVC);
-    let local = set_attribute(&lab, at, "one", "user.note", b"kept").await?
-        && set_attribute(&lab, at, "deep/er/est/file", "security.capability", &CAPABILITY).await?;
+    set_attribute(&lab, at, "one", "user.note", b"kept").await?;
+    set_attribute(&lab, at, "deep/er/est/file", "security.capability", &CAPABILITY).await?;
     let had = attributes(&lab, &old.namespace, DATA_PVC).await?;
-    assert_eq!(
-        had.len(),
-        if local { 3 } else { 0 },
-        "one file is hard-linked: {had:?}"
-    );
+    assert_eq!(had.len(), 3, "one file is hard-linked: {had:?}");
     let original = content(&lab, &old.namespace, DATA_PVC).await?;
     let snapshot = old.back_up("kept", POLICY).await?;
     let id = snapshot
@@ -115,7 +110,7 @@ async fn restores_into_a_new_namespace() -> Result<()> {
     );
 
     // An unprivileged mover cannot restore ownership and reports that. Kopia stores no extended attributes.
-    let local = local && objects::keeps_every_kind_of_file();
+    let keeps_every_kind = objects::keeps_every_kind_of_file();
     let not_restored = status.not_restored.context("status.notRestored")?;
     assert_eq!(
         (
@@ -125,13 +120,13 @@ async fn restores_into_a_new_namespace() -> Result<()> {
             not_restored.xattrs,
             not_restored.special_files
         ),
-        (1, 0, 0, i64::from(local), 0),
+        (1, 0, 0, i64::from(keeps_every_kind), 0),
         "{not_restored:?}"
     );
     let mut examples = not_restored.examples;
     examples.sort();
     let mut expected = vec!["theirs: owner 1001:2000"];
-    if local {
+    if keeps_every_kind {
         expected.insert(0, "deep/er/est/file: extended attribute security.capability");
     }
     assert_eq!(examples, expected);
@@ -192,10 +187,9 @@ async fn restores_into_a_new_namespace() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn created_pvc_outlives_the_restore() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "makes", None).await?;
     let ns = &scenario.namespace;
     scenario.back_up("first", POLICY).await?;
@@ -252,10 +246,9 @@ async fn created_pvc_outlives_the_restore() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn missing_snapshot_follows_on_missing_snapshot() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "missing", None).await?;
     let ns = &scenario.namespace;
     let source = || json!({ "fromPolicy": { "name": POLICY } });
@@ -314,10 +307,9 @@ async fn missing_snapshot_follows_on_missing_snapshot() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn restores_a_held_snapshot_from_a_suspended_repository() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "held", Some(3)).await?;
     let ns = &scenario.namespace;
     let original = content(&lab, ns, DATA_PVC).await?;
@@ -356,10 +348,9 @@ async fn restores_a_held_snapshot_from_a_suspended_repository() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn populator_fills_new_and_recreated_pvcs() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "populates", None).await?;
     let ns = &scenario.namespace;
     let original = content(&lab, ns, DATA_PVC).await?;
@@ -423,10 +414,9 @@ async fn no_primes(lab: &Lab, namespace: &str) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn invalid_restore_specs_are_rejected() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let source = json!({ "snapshotRef": { "name": "s" } });
     let good = restore("default", "r", source, json!({ "pvcRef": { "name": "c" } }));
     assert_eq!(lab.rejection(good.clone()).await?, None);

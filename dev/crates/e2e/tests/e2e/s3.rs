@@ -14,10 +14,9 @@ use kube::api::{Api, DeleteParams, ListParams};
 use serde_json::json;
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn s3_repository_supports_backup_and_deletion() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let store = format!("s3-{}", suffix());
     let (endpoint, ca) = testkit::s3_behind_tls(&lab, &store).await?;
     let scenario = Scenario::bare(&lab, "bucket").await?;

@@ -10,10 +10,9 @@ use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn selected_policies_run_with_their_mover_settings() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "selected", None).await?;
     let ns = &scenario.namespace;
     let defaults = json!({ "spec": {

@@ -13,16 +13,12 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 
 #[tokio::test]
+#[ignore = "needs cluster, local-cluster"]
 async fn backup_does_not_apply_fs_group_to_the_source() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "untouched", None).await?;
     let ns = &scenario.namespace;
-    let Some(data) = directory(&lab, ns, DATA_PVC).await? else {
-        eprintln!("skipped: the cluster's volumes are not on this machine");
-        return scenario.end().await;
-    };
+    let data = directory(&lab, ns, DATA_PVC).await?.expect("a local cluster");
     let root = data.join("notes");
     let file = data.join("notes/1.txt");
     for (path, mode) in [(&root, 0o755), (&file, 0o644)] {
@@ -60,10 +56,9 @@ async fn backup_does_not_apply_fs_group_to_the_source() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn mover_follows_the_application_node() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "colocated", None).await?;
     let ns = &scenario.namespace;
     let pods: Api<Pod> = lab.api(ns);

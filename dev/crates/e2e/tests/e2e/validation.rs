@@ -149,10 +149,9 @@ fn sample(shape: Shape) -> Value {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn unsupported_fields_are_rejected_by_name() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let mut asked = 0;
     for (good, fields, _) in kinds() {
         let kind = good["kind"].clone();
@@ -618,10 +617,9 @@ of_restore("spec", json!({ "source": { "snapshotRef": { "name": "s" } }, "target
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn every_rule_is_enforced_with_its_message() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     for (good, _, rules) in kinds() {
         let kind = good["kind"].as_str().unwrap_or_default().to_owned();
         let mut unbroken: BTreeSet<&str> = rules.iter().map(|r| r.message).collect();
@@ -657,10 +655,9 @@ async fn every_rule_is_enforced_with_its_message() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn out_of_range_values_are_rejected() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let repository = objects::repository(NS, "r", "claim", "secret", None);
     let policy = objects::policy(NS, "p", "r", "claim", Some(3));
     let schedule = objects::schedule(NS, "s", "p", false, None);
@@ -719,10 +716,9 @@ async fn out_of_range_values_are_rejected() -> Result<()> {
 
 /// `docs/reference/manifests.md` shows the same messages.
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn example_manifests_match_documented_validation() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let directory = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../../../crates/api/tests/fixtures/kopia"
@@ -777,10 +773,9 @@ async fn example_manifests_match_documented_validation() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn invalid_schedule_is_stalled() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "bad-cron", None).await?;
     let ns = &scenario.namespace;
     for (name, field, value) in [

@@ -8,10 +8,9 @@ use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn intact_backup_passes_quick_and_deep_verification() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "verified", None).await?;
     scenario.back_up("one", POLICY).await?;
     let api = lab.api::<SnapshotPolicy>(&scenario.namespace);

@@ -389,11 +389,9 @@ impl Fixture {
     }
 }
 
-/// Runs `test` with a fresh fixture, or skips it without a cluster.
+/// Runs `test` with a fresh fixture.
 pub async fn with(name: &str, test: impl AsyncFnOnce(&Fixture) -> Result<()>) -> Result<()> {
-    let Some(path) = holdfast_e2e::lab::test_kubeconfig() else {
-        return Ok(());
-    };
+    let path = holdfast_e2e::lab::test_kubeconfig()?;
     // A provider may already be installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let kubeconfig = Kubeconfig::read_from(&path).context("the kubeconfig cannot be read")?;

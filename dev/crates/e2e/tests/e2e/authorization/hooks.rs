@@ -6,6 +6,7 @@ use holdfast_api::names;
 use serde_json::json;
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn hook_author_needs_pods_exec() -> Result<()> {
     with("hooks", async |fixture| {
 let user = fixture.user_without_roles("author").await?.dry();

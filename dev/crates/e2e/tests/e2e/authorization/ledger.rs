@@ -101,6 +101,7 @@ fn forbidden(description: &str, response: Response) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn only_the_operator_writes_artifacts() -> Result<()> {
     with("records-of-storage", async |fixture| {
         let clerk = clerk(fixture).await?;
@@ -192,6 +193,7 @@ async fn only_the_operator_writes_artifacts() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn write_off_requires_the_verb_and_the_callers_name() -> Result<()> {
     with("write-off", async |fixture| {
         let clerk = clerk(fixture).await?;
@@ -278,6 +280,7 @@ async fn write_off_requires_the_verb_and_the_callers_name() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn backup_store_spec_and_status_are_protected() -> Result<()> {
     with("stores", async |fixture| {
         let clerk = clerk(fixture).await?;

@@ -32,6 +32,7 @@ fn on_namespace_delete(policy: &str) -> Value {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn prune_annotations_require_the_prune_verb() -> Result<()> {
     with("stamp", async |fixture| {
         let editor = &fixture.editor;
@@ -95,6 +96,7 @@ async fn prune_annotations_require_the_prune_verb() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn approving_and_weakening_require_the_acknowledge_verb() -> Result<()> {
     with("release", async |fixture| {
         let editor = &fixture.editor;
@@ -198,6 +200,7 @@ async fn approving_and_weakening_require_the_acknowledge_verb() -> Result<()> {
 
 /// Otherwise recreating a repository would bypass the policy.
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn new_repository_is_compared_with_the_defaults() -> Result<()> {
     with("create", async |fixture| {
         let editor = &fixture.editor;
@@ -250,6 +253,7 @@ async fn new_repository_is_compared_with_the_defaults() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn approver_role_grants_acknowledge() -> Result<()> {
     with("approver", async |fixture| {
         let ns = fixture.namespace.as_str();
@@ -339,6 +343,7 @@ async fn approver_role_grants_acknowledge() -> Result<()> {
 
 /// Otherwise the repository could be created again with the weaker defaults.
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn deleting_a_strict_repository_requires_the_acknowledge_verb() -> Result<()> {
     with("strict", async |fixture| {
         let editor = &fixture.editor;
@@ -372,6 +377,7 @@ async fn deleting_a_strict_repository_requires_the_acknowledge_verb() -> Result<
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn deletion_status_cannot_be_forged() -> Result<()> {
     with("records", async |fixture| {
         let editor = &fixture.editor;
@@ -446,6 +452,7 @@ async fn deletion_status_cannot_be_forged() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn only_the_operator_manages_delete_jobs() -> Result<()> {
     with("jobs", async |fixture| {
         let editor = &fixture.editor;
@@ -500,6 +507,7 @@ async fn only_the_operator_manages_delete_jobs() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn unprotected_edits_and_deletions_are_allowed() -> Result<()> {
     with("rest", async |fixture| {
         let editor = &fixture.editor;
@@ -540,6 +548,7 @@ async fn unprotected_edits_and_deletions_are_allowed() -> Result<()> {
 
 /// A misspelt field in a CEL expression would produce a type-checking warning.
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn policy_expressions_pass_type_checking() -> Result<()> {
     with("types", async |fixture| {
         let policies = fixture.admin.api("ValidatingAdmissionPolicy");
@@ -578,6 +587,7 @@ async fn policy_expressions_pass_type_checking() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn policy_editor_cannot_allow_privileged_movers() -> Result<()> {
     with("agrees", async |fixture| {
         let editor = &fixture.editor;
@@ -611,6 +621,7 @@ async fn policy_editor_cannot_allow_privileged_movers() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn cluster_repository_secrets_require_get() -> Result<()> {
     with("reference", async |fixture| {
 let editor = fixture.editor.dry();

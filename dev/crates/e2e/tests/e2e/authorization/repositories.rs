@@ -8,6 +8,7 @@ use kube::api::DeleteParams;
 use serde_json::json;
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn replication_needs_update_on_its_source() -> Result<()> {
     const KIND: &str = "RepositoryReplication";
     with("replicate", async |fixture| {
@@ -64,6 +65,7 @@ async fn replication_needs_update_on_its_source() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn web_ui_is_confined() -> Result<()> {
     with("web-ui", async |fixture| {
         let operator = &fixture.operator;

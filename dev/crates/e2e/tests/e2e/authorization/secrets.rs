@@ -31,19 +31,11 @@ async fn delete(user: &User, name: &str) -> Response {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn operator_writes_only_projected_secrets() -> Result<()> {
     with("secrets", async |fixture| {
         let operator = &fixture.operator;
         let admin = &fixture.admin;
-        // The policy is installed only with credential projection.
-        let existing = admin
-            .api("ValidatingAdmissionPolicyBinding")
-            .get_opt("holdfast-secrets")
-            .await?;
-        if existing.is_none() {
-            println!("skipped: features.credentialProjection.enabled is not set in this installation");
-            return Ok(());
-        }
         fixture
             .until("the policy to take effect", async || {
                 operator.dry().create(secret("none", false, false)).await.is_err()

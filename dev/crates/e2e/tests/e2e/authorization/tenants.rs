@@ -18,6 +18,7 @@ async fn user_with(fixture: &Fixture, role: &str) -> Result<User> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn tenant_cannot_forge_mover_jobs_or_pods() -> Result<()> {
     with("forge", async |fixture| {
         let tenant = user_with(fixture, "edit").await?;
@@ -67,6 +68,7 @@ async fn tenant_cannot_forge_mover_jobs_or_pods() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn tenant_cannot_postpone_the_deadline_of_a_pin_job() -> Result<()> {
     with("pin-job", async |fixture| {
         let tenant = user_with(fixture, "edit").await?;
@@ -90,6 +92,7 @@ async fn tenant_cannot_postpone_the_deadline_of_a_pin_job() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn operator_can_create_only_confined_jobs() -> Result<()> {
     with("confined", async |fixture| {
         let operator = fixture.operator.dry();
@@ -172,6 +175,7 @@ async fn operator_can_create_only_confined_jobs() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn approver_can_change_only_approvals_and_protection() -> Result<()> {
     with("only-approve", async |fixture| {
         let approver = user_with(fixture, "holdfast-approver").await?;
@@ -210,6 +214,7 @@ async fn approver_can_change_only_approvals_and_protection() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn out_of_range_numbers_and_times_are_rejected() -> Result<()> {
     with("range", async |fixture| {
         let admin = fixture.admin.dry();

@@ -46,10 +46,9 @@ async fn look_inside(tenant: &User, viewer: &User) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn tenant_backs_up_lists_and_restores() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "daily", None).await?;
     let admin = User::new(&scenario)?;
     let tenant = admin.with_role(&scenario, "tenant", "edit").await?;

@@ -7,10 +7,9 @@ use holdfast_e2e::{Lab, objects};
 use serde_json::json;
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn two_commands_protect_an_application() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let namespace = format!("first-use-{}", suffix());
     let scenario = Scenario { lab, namespace };
     let lab = &scenario.lab;

@@ -20,6 +20,7 @@ async fn deleted_at(scenario: &Scenario, member: &Member) -> Result<Timestamp> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn later_deletions_stay_held() -> Result<()> {
     with("partly", Some(3), async |scenario, watch| {
         let (_, members) = scenario.seeded("nightly", "Retain", 6).await?;

@@ -13,10 +13,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn deletions_are_held_until_acknowledged() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "holds", Some(3)).await?;
     let watch = Watch::start(&lab.client, &scenario.namespace).await?;
     let (_, members) = scenario.seeded("nightly", "Retain", 5).await?;

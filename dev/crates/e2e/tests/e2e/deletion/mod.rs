@@ -33,9 +33,7 @@ async fn with(
     threshold: Option<u32>,
     test: impl AsyncFnOnce(&Scenario, &Watch) -> Result<()>,
 ) -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, name, threshold).await?;
     let watch = Watch::start(&lab.client, &scenario.namespace).await?;
     test(&scenario, &watch).await?;

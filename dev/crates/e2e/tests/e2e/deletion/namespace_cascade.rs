@@ -59,10 +59,9 @@ async fn tear_down(lab: &Lab, name: &str) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn cascade_to_cluster_repository_is_opt_in() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let location = Location {
         kind: "ClusterRepository",
         namespace: names::OPERATOR_NAMESPACE.to_owned(),
@@ -158,10 +157,9 @@ async fn cascade_to_cluster_repository_is_opt_in() -> Result<()> {
 
 /// New backups to a Repository in another namespace are rejected, but existing ones can be deleted.
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn cascade_to_repository_in_another_namespace_is_opt_in() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let main = Scenario::with_repository(&lab, "elsewhere", Some(3)).await?;
     let ns = &main.namespace;
     let repositories: Api<Repository> = lab.api(ns);

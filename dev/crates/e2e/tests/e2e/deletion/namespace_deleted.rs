@@ -8,10 +8,9 @@ use holdfast_e2e::scenario::{Scenario, VAULT_PVC, remove_namespace, suffix};
 use holdfast_e2e::{Lab, count};
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn namespace_deletion_keeps_the_data() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "teardown", Some(3)).await?;
     let watch = Watch::start(&lab.client, &scenario.namespace).await?;
     scenario.seeded("nightly", "Delete", 6).await?;

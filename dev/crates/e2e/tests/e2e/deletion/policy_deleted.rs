@@ -33,10 +33,9 @@ async fn delete_policy(scenario: &Scenario, on_policy_delete: Option<&str>) -> R
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn policy_deletion_retains_data_and_warns() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "policy-keeps", Some(3)).await?;
     let watch = Watch::start(&lab.client, &scenario.namespace).await?;
     let (_, members) = scenario.seeded("nightly", "Retain", 5).await?;
@@ -51,10 +50,9 @@ async fn policy_deletion_retains_data_and_warns() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn opted_in_cascade_is_held_without_blocking_policy_deletion() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "policy-deletes", Some(3)).await?;
     let watch = Watch::start(&lab.client, &scenario.namespace).await?;
     let (_, members) = scenario.seeded("nightly", "Delete", 5).await?;

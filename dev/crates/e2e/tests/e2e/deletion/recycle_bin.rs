@@ -13,10 +13,9 @@ use std::time::{Duration, Instant};
 const WINDOW: Duration = Duration::from_secs(30);
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn deleted_snapshot_can_be_undeleted_until_it_expires() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let protection = json!({ "recoveryWindow": format!("{}s", WINDOW.as_secs()) });
     let scenario = Scenario::with_protection(&lab, "bin", protection).await?;
     let watch = Watch::start(&lab.client, &scenario.namespace).await?;

@@ -75,10 +75,9 @@ async fn ended(scenario: &Scenario, entries: i64) -> Result<CatalogStatus> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn retained_snapshots_are_rediscovered_and_protected() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "rediscovers", Some(3)).await?;
     let ns = &scenario.namespace;
     let watch = Watch::start(&lab.client, ns).await?;

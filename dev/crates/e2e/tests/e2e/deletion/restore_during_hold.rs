@@ -13,6 +13,7 @@ use serde_json::json;
 const MIB: u64 = 1 << 20;
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn restore_ignores_quota_and_held_deletions() -> Result<()> {
     with("over-its-quota", Some(2), async |scenario, _| {
         let lab = &scenario.lab;

@@ -7,10 +7,9 @@ use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::scenario::Scenario;
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn schedule_deletion_retains_data_and_warns() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "keeps", Some(3)).await?;
     let watch = Watch::start(&lab.client, &scenario.namespace).await?;
     let (_, members) = scenario.seeded("nightly", "Retain", 5).await?;
@@ -26,10 +25,9 @@ async fn schedule_deletion_retains_data_and_warns() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn opted_in_cascade_deletes_below_the_threshold() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "cascades", Some(3)).await?;
     let watch = Watch::start(&lab.client, &scenario.namespace).await?;
     scenario.seeded("nightly", "Delete", 2).await?;

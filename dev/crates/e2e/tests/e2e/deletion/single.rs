@@ -10,10 +10,9 @@ use serde_json::json;
 use std::time::{Duration, Instant};
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn deletion_runs_one_job_after_the_batch_window() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "deletes-one", None).await?;
     let watch = Watch::start(&lab.client, &scenario.namespace).await?;
     let to_delete = scenario.back_up("doomed", POLICY).await?;
@@ -51,10 +50,9 @@ async fn deletion_runs_one_job_after_the_batch_window() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn skip_retain_and_orphan_keep_the_data() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "keeps-one", None).await?;
     let watch = Watch::start(&lab.client, &scenario.namespace).await?;
     let api: Api<Snapshot> = lab.api(&scenario.namespace);

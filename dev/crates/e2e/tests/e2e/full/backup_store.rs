@@ -19,10 +19,9 @@ mod serial {
     use super::*;
 
     #[tokio::test]
+    #[ignore = "slow, needs cluster"]
     async fn listings_measure_backups_and_free_deleted_data() -> Result<()> {
-        let Some(lab) = Lab::for_test().await? else {
-            return Ok(());
-        };
+        let lab = Lab::for_test().await?;
         cozystack::install(&lab.client).await?;
         cozystack::class(&lab).await?;
         let fakes = Fakes::start(&lab, &format!("testkit-{}", suffix()), &testkit::image()).await?;

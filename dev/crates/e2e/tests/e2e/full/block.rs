@@ -20,22 +20,12 @@ struct Disks {
 }
 
 impl Disks {
-    async fn start(name: &str) -> Result<Option<Self>> {
-        let Some(lab) = Lab::for_test().await? else {
-            return Ok(None);
-        };
-        if Api::<StorageClass>::all(lab.client.clone())
-            .get_opt(CLASS)
-            .await?
-            .is_none()
-        {
-            eprintln!("skipped: no CSI driver");
-            return Ok(None);
-        }
+    async fn start(name: &str) -> Result<Self> {
+        let lab = Lab::for_test().await?;
         let scenario = Scenario::with_repository(&lab, name, None).await?;
         let directory = restores::directory(&lab, &scenario.namespace, DATA_PVC).await?;
         let directory = directory.context("the cluster's volumes are not on this machine")?;
-        Ok(Some(Self { scenario, directory }))
+        Ok(Self { scenario, directory })
     }
 
     fn pvc(&self, name: &str, size: &str) -> Value {
@@ -126,10 +116,9 @@ impl Disks {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
 async fn every_copy_method_and_target_gives_the_same_bytes() -> Result<()> {
-    let Some(disks) = Disks::start("block").await? else {
-        return Ok(());
-    };
+    let disks = Disks::start("block").await?;
     let lab = &disks.scenario.lab;
     let ns = &disks.scenario.namespace;
     disks.create_ext4().await?;
@@ -166,10 +155,9 @@ async fn every_copy_method_and_target_gives_the_same_bytes() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
 async fn unsuitable_targets_are_rejected() -> Result<()> {
-    let Some(disks) = Disks::start("block-targets").await? else {
-        return Ok(());
-    };
+    let disks = Disks::start("block-targets").await?;
     disks.scenario.back_up("files", scenario::POLICY).await?;
     disks.create_ext4().await?;
     disks.policy("disk", "Direct", Value::Null).await?;
@@ -192,10 +180,9 @@ async fn unsuitable_targets_are_rejected() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
 async fn device_that_only_root_can_open_needs_privileged_mode() -> Result<()> {
-    let Some(disks) = Disks::start("block-root").await? else {
-        return Ok(());
-    };
+    let disks = Disks::start("block-root").await?;
     let lab = &disks.scenario.lab;
     let ns = &disks.scenario.namespace;
     let classes: Api<StorageClass> = Api::all(lab.client.clone());

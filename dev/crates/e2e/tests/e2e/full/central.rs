@@ -302,17 +302,7 @@ impl Shared {
 
 /// Runs a test, and describes the cluster if it fails.
 async fn with(name: &str, test: impl AsyncFnOnce(&Shared) -> Result<()>) -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
-    if Api::<StorageClass>::all(lab.client.clone())
-        .get_opt(CLASS)
-        .await?
-        .is_none()
-    {
-        eprintln!("skipped: no CSI driver");
-        return Ok(());
-    }
+    let lab = Lab::for_test().await?;
     let shared = Box::pin(Shared::start(lab, name)).await?;
     let mut result = Box::pin(test(&shared)).await;
     if result.is_ok() {
@@ -325,6 +315,7 @@ async fn with(name: &str, test: impl AsyncFnOnce(&Shared) -> Result<()>) -> Resu
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
 async fn restored_volume_is_handed_to_the_tenant() -> Result<()> {
     with("handover", async |shared| {
         let lab = &shared.lab;
@@ -350,6 +341,7 @@ async fn restored_volume_is_handed_to_the_tenant() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
 async fn selected_paths_populator_pin_and_verification_work() -> Result<()> {
     with("daily", async |shared| {
         let lab = &shared.lab;
@@ -409,6 +401,7 @@ async fn selected_paths_populator_pin_and_verification_work() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
 async fn unsupported_requests_name_the_alternative() -> Result<()> {
     with("rejected", async |shared| {
         let alice = &shared.alice;
@@ -460,6 +453,7 @@ async fn unsupported_requests_name_the_alternative() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
 async fn switching_keeps_history_and_a_deleted_namespace_leaks_nothing() -> Result<()> {
     with("switch", async |shared| {
         let lab = &shared.lab;
@@ -523,6 +517,7 @@ async fn switching_keeps_history_and_a_deleted_namespace_leaks_nothing() -> Resu
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
 async fn tenant_reaches_neither_keys_nor_other_data_nor_extra_storage() -> Result<()> {
     with("attack", async |shared| {
         let lab = &shared.lab;

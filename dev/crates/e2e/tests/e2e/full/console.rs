@@ -247,14 +247,9 @@ async fn delete_all(scenario: &Scenario) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, chromium"]
 async fn tenant_rescues_files_and_backups_and_an_administrator_approves() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
-    if !Path::new(DRIVER).exists() {
-        println!("skipped: needs the Debian package chromium-driver");
-        return Ok(());
-    }
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_protection(&lab, "console", json!({ "threshold": 2 })).await?;
     let admin = User::new(&scenario)?;
     let tenant = admin.with_role(&scenario, "tenant", "edit").await?;

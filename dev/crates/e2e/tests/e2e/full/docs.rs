@@ -29,10 +29,9 @@ async fn run(lab: &Lab, script: &str) -> Result<String> {
 
 /// Each `sh` block must succeed. A later `<!-- expect: TEXT -->` must match its output.
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn tutorial_works_as_written() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     remove_namespace(&lab, "holdfast-example").await?;
     let page = std::fs::read_to_string(checkout()?.join("docs/tutorial.md"))?;
     ensure!(page.contains("```sh\n"), "the tutorial has no commands");
@@ -56,10 +55,9 @@ async fn tutorial_works_as_written() -> Result<()> {
 
 /// These examples need the user's bucket, so each Repository must get as far as asking for its credentials.
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn examples_outside_the_tutorial_are_accepted() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let tutorial = std::fs::read_to_string(checkout()?.join("docs/tutorial.md"))?;
     for entry in std::fs::read_dir(checkout()?.join("examples"))? {
         let entry = entry?;

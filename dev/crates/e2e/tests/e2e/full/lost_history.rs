@@ -26,9 +26,7 @@ async fn with(
     protection: Value,
     test: impl AsyncFnOnce(&Scenario, &User, &User) -> Result<()>,
 ) -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_protection(&lab, name, protection).await?;
     let admin = User::new(&scenario)?;
     let editor = admin.with_role(&scenario, "editor", "edit").await?;
@@ -58,6 +56,7 @@ async fn stored(scenario: &Scenario, count: u64) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn failover_turns_binned_snapshots_into_discovered_ones() -> Result<()> {
     with("bin-failover", json!({}), async |scenario, _, _| {
         let lab = &scenario.lab;
@@ -86,6 +85,7 @@ async fn failover_turns_binned_snapshots_into_discovered_ones() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn retention_edit_over_three_pvcs_is_held_and_comes_back_pinned() -> Result<()> {
     with("bin-edit", json!({}), async |scenario, _, editor| {
         let lab = &scenario.lab;
@@ -137,6 +137,7 @@ async fn retention_edit_over_three_pvcs_is_held_and_comes_back_pinned() -> Resul
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn slow_deletions_do_not_expire_until_approved() -> Result<()> {
     const WINDOW: Duration = Duration::from_secs(60);
     let protection = json!({ "recoveryWindow": format!("{}s", WINDOW.as_secs()) });
@@ -170,6 +171,7 @@ async fn slow_deletions_do_not_expire_until_approved() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn history_of_a_replaced_schedule_is_reported_and_adopted_again() -> Result<()> {
     with("bin-cascade", json!({}), async |scenario, _, editor| {
         scenario.seeded("nightly", "Retain", 12).await?;
@@ -193,10 +195,9 @@ async fn history_of_a_replaced_schedule_is_reported_and_adopted_again() -> Resul
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn namespace_deletion_does_not_wait_for_the_recovery_window() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let ns = names::OPERATOR_NAMESPACE;
     let id = suffix();
     let name = format!("bin-{id}");
@@ -257,6 +258,7 @@ async fn namespace_deletion_does_not_wait_for_the_recovery_window() -> Result<()
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn backup_names_the_snapshot_it_displaces_whose_files_can_be_restored() -> Result<()> {
     with("bin-second", json!({}), async |scenario, _, editor| {
         let on_volume = |script| pods::run_on_pvc(&scenario.lab, &scenario.namespace, DATA_PVC, script);
@@ -301,6 +303,7 @@ async fn backup_names_the_snapshot_it_displaces_whose_files_can_be_restored() ->
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn held_wave_is_undeleted_to_its_policy() -> Result<()> {
     with("bin-wave", json!({}), async |scenario, admin, editor| {
         let (_, members) = scenario.seeded("nightly", "Delete", 10).await?;
@@ -324,6 +327,7 @@ async fn held_wave_is_undeleted_to_its_policy() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn restore_from_a_policy_waits_while_only_binned_data_exists() -> Result<()> {
     with("bin-only", json!({}), async |scenario, _, editor| {
         let lab = &scenario.lab;
@@ -361,6 +365,7 @@ async fn restore_from_a_policy_waits_while_only_binned_data_exists() -> Result<(
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn approver_can_purge_a_retained_snapshot() -> Result<()> {
     with("bin-purge", json!({}), async |scenario, admin, editor| {
         tokio::try_join!(
@@ -386,6 +391,7 @@ async fn approver_can_purge_a_retained_snapshot() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn snapshot_of_another_cluster_is_purged_only_once_that_cluster_is_replaced() -> Result<()> {
     with("bin-other", json!({}), async |scenario, admin, _| {
         let lab = &scenario.lab;

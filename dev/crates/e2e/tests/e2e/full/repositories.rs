@@ -17,14 +17,6 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(240);
 
-async fn kopia_lab() -> Result<Option<Lab>> {
-    if objects::engine() != Engine::Kopia {
-        println!("skipped: requires HOLDFAST_E2E_ENGINE=Kopia");
-        return Ok(None);
-    }
-    Lab::for_test().await
-}
-
 /// Merges `change` into the object, waits until its status satisfies `done`, and returns the status.
 async fn patch_and_wait<K>(
     api: &Api<K>,
@@ -73,10 +65,9 @@ async fn bucket(scenario: &Scenario) -> Result<(String, Value)> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, kopia"]
 async fn off_site_copy_follows_own_deletions_and_survives_others() -> Result<()> {
-    let Some(lab) = kopia_lab().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "replica", None).await?;
     let ns = &scenario.namespace;
     let ((store, remote), _) = tokio::try_join!(bucket(&scenario), scenario.back_up("one", POLICY))?;
@@ -121,10 +112,9 @@ async fn off_site_copy_follows_own_deletions_and_survives_others() -> Result<()>
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, kopia"]
 async fn cluster_repository_with_secrets_elsewhere_serves_the_web_ui() -> Result<()> {
-    let Some(lab) = kopia_lab().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::bare(&lab, "ui").await?;
     let (ns, (store, repository)) = (&scenario.namespace, bucket(&scenario).await?);
     let mut repository = objects::shared(repository, json!({ "list": [ns] }));
@@ -197,10 +187,9 @@ async fn cluster_repository_with_secrets_elsewhere_serves_the_web_ui() -> Result
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn verification_names_the_snapshot_with_a_flipped_byte() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "flipped", None).await?;
     let ns = &scenario.namespace;
     scenario.back_up("intact", POLICY).await?;

@@ -13,10 +13,9 @@ use serde_json::json;
 use std::time::Duration;
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
 async fn clone_keeps_owners_and_modes_despite_fs_group() -> Result<()> {
-    let Some(scenario) = csi::start("clone").await? else {
-        return Ok(());
-    };
+    let scenario = csi::start("clone").await?;
     let lab = &scenario.lab;
     let ns = &scenario.namespace;
     let mut policy = csi::policy(ns, "disk", "echo secret > key && chmod 600 key", "rm key");
@@ -46,10 +45,9 @@ async fn clone_keeps_owners_and_modes_despite_fs_group() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
 async fn failed_hook_reports_its_error_and_the_after_hook_runs() -> Result<()> {
-    let Some(scenario) = csi::start("hook").await? else {
-        return Ok(());
-    };
+    let scenario = csi::start("hook").await?;
     let lab = &scenario.lab;
     let ns = &scenario.namespace;
     lab.create(csi::policy(
@@ -75,10 +73,9 @@ async fn failed_hook_reports_its_error_and_the_after_hook_runs() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn each_source_is_stored_in_and_restored_from_each_repository() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "targets", None).await?;
     let ns = &scenario.namespace;
     for pvc in ["far", "logs"] {
@@ -153,10 +150,9 @@ mod serial {
     use holdfast_e2e::kill::Leaders;
 
     #[tokio::test]
+    #[ignore = "slow, needs cluster, csi"]
     async fn after_hook_runs_when_the_operator_is_killed_during_a_hook() -> Result<()> {
-        let Some(scenario) = csi::start("killed").await? else {
-            return Ok(());
-        };
+        let scenario = csi::start("killed").await?;
         let lab = &scenario.lab;
         let ns = &scenario.namespace;
         let leaders = Leaders::start(lab);

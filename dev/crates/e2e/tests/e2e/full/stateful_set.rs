@@ -58,10 +58,9 @@ async fn starts(scenario: &Scenario, pod: &str) -> Result<String> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn each_replica_gets_its_own_data_back() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_protection(&lab, "replicas", json!({})).await?;
     let ns = &scenario.namespace;
     let mut policy = objects::policy(ns, "db", REPOSITORY, "unused", Some(1));

@@ -26,16 +26,9 @@ pub struct Wiki {
 }
 
 impl Wiki {
-    /// Creates the namespace and the repository. `None` if the test is skipped.
-    pub async fn new(name: &str, kind: &'static str) -> Result<Option<Self>> {
-        let Some(lab) = Lab::for_test().await? else {
-            return Ok(None);
-        };
-        let classes = Api::<StorageClass>::all(lab.client.clone());
-        if classes.get_opt("holdfast-csi").await?.is_none() {
-            eprintln!("skipped: no CSI driver");
-            return Ok(None);
-        }
+    /// Creates the namespace and the repository.
+    pub async fn new(name: &str, kind: &'static str) -> Result<Self> {
+        let lab = Lab::for_test().await?;
         let namespace = format!("{name}-{}", suffix());
         let this = Self {
             scenario: Scenario { lab, namespace },
@@ -48,7 +41,7 @@ impl Wiki {
         lab.create(objects::secret(ns, SECRET, objects::PASSWORD)).await?;
         lab.create(objects::repository(ns, REPOSITORY, "vault", SECRET, None))
             .await?;
-        Ok(Some(this))
+        Ok(this)
     }
 
     /// A CSI PVC whose size is not the default of a restore.
@@ -100,10 +93,9 @@ impl Wiki {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster, csi"]
 async fn application_keeps_its_owners_modes_and_write_access() -> Result<()> {
-    let Some(wiki) = Wiki::new("owners", "Deployment").await? else {
-        return Ok(());
-    };
+    let wiki = Wiki::new("owners", "Deployment").await?;
     let scenario = &wiki.scenario;
     let lab = &scenario.lab;
     let ns = &scenario.namespace;

@@ -42,10 +42,9 @@ fn rounds() -> Result<usize> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn concurrent_backups_lose_no_deletion() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     // Seeding and counting keep only one core busy, so two repositories take little longer than one.
     let repositories = if objects::deletes_need_exclusive_access() {
         tier::size(1, 2)

@@ -15,10 +15,9 @@ const CAP: &str = "KOPIUR_MAX_CONCURRENT_DELETE_JOBS";
 const DELAY: (&str, &str) = ("HOLDFAST_TEST_CONNECT_DELAY_SECONDS", "10");
 
 #[tokio::test]
+#[ignore = "needs cluster, restic"]
 async fn delete_jobs_run_one_at_a_time_with_default_timers() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let changed = [(CAP, "1"), DELAY].map(|(name, value)| (name.to_owned(), Some(value.to_owned())));
     let default_timers = TIMER_VARIABLES.map(|name| (name.to_owned(), None));
     let changed = [&changed[..], &default_timers].concat();

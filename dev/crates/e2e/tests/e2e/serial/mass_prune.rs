@@ -38,10 +38,9 @@ const CONCURRENCY: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[tokio::test]
+#[ignore = "needs cluster, restic"]
 async fn backlog_drains_in_batches_without_blocking_other_repositories() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let begun = Instant::now();
     let large = Scenario::with_repository(&lab, "thousands", None).await?;
     let small = Scenario::with_repository(&lab, "beside", None).await?;

@@ -21,10 +21,9 @@ const JOBS: usize = 200;
 const KILLED: usize = 1;
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn concurrent_requests_never_exceed_the_quota() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     cozystack::install(&lab.client).await?;
     cozystack::class(&lab).await?;
     let leaders = Leaders::start(&lab);

@@ -17,10 +17,9 @@ use serde_json::json;
 const MIB: u64 = 1 << 20;
 
 #[tokio::test]
+#[ignore = "needs cluster"]
 async fn outage_rejects_only_new_backup_jobs_under_a_limit() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     cozystack::install(&lab.client).await?;
     cozystack::class(&lab).await?;
     let fakes = Fakes::start(&lab, &format!("testkit-{}", suffix()), &testkit::image()).await?;

@@ -209,10 +209,9 @@ impl Run {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs cluster, restic"]
 async fn leader_kills_do_not_change_the_outcome() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let seed = match std::env::var("HOLDFAST_KILL_SEED") {
         Ok(text) => text.parse().context("HOLDFAST_KILL_SEED is no number")?,
         Err(_) => u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(1),

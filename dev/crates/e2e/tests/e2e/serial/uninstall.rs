@@ -88,18 +88,14 @@ async fn reinstall(api: &Api<CustomResourceDefinition>, stored: &CustomResourceD
 }
 
 #[tokio::test]
+#[ignore = "needs cluster, local-cluster"]
 async fn crd_deletion_keeps_the_data() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let others = all_objects(&lab).await?;
-    if let Some(one) = others.first() {
-        println!(
-            "skipped: the cluster has {} other objects of Holdfast, such as {one}",
-            others.len()
-        );
-        return Ok(());
-    }
+    anyhow::ensure!(
+        others.is_empty(),
+        "this test deletes the CRDs, but the cluster has other objects of Holdfast: {others:?}"
+    );
     let api: Api<CustomResourceDefinition> = Api::all(lab.client.clone());
     let mut stored = Vec::new();
     for name in crds() {

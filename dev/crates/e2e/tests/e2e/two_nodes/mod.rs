@@ -28,14 +28,6 @@ const APP: &str = "app";
 const POWER: &str = "HOLDFAST_E2E_POWER";
 const CHECKSUM: &str = "sha256sum blob";
 
-async fn lab() -> Result<Option<Lab>> {
-    if std::env::var_os(POWER).is_none() {
-        println!("skipped: only in the stage two-nodes of `cargo xtask test --full`");
-        return Ok(None);
-    }
-    Lab::for_test().await
-}
-
 async fn kubectl(lab: &Lab, args: &str) -> Result<String> {
     scenario::shell(lab, &format!("kubectl {args}"), lab.kubeconfig.parent()).await
 }

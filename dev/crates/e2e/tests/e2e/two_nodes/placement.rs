@@ -1,19 +1,18 @@
 //! Tests that movers run on the node that can mount their volumes.
 
-use super::{APP, App, FIRST, LOCAL, NETWORK, SECOND, kubectl, lab};
+use super::{APP, App, FIRST, LOCAL, NETWORK, SECOND, kubectl};
 use anyhow::Result;
 use holdfast_api::names::CACHE_PREFIX;
 use holdfast_api::repository::Engine;
-use holdfast_e2e::{eventually, objects, restores};
+use holdfast_e2e::{Lab, eventually, objects, restores};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
 #[tokio::test]
+#[ignore = "needs cluster, two-nodes"]
 async fn read_write_once_volume_in_use_is_backed_up_and_restored() -> Result<()> {
-    let Some(lab) = lab().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let app = App::start(&lab, "in-use", NETWORK).await?;
     let policy = app.policy("Direct", Value::Null).await?;
     app.s.back_up("one", &policy).await?;
@@ -25,10 +24,9 @@ async fn read_write_once_volume_in_use_is_backed_up_and_restored() -> Result<()>
 }
 
 #[tokio::test]
+#[ignore = "needs cluster, two-nodes"]
 async fn node_local_volume_is_staged_and_populated_on_its_node() -> Result<()> {
-    let Some(lab) = lab().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let app = App::start(&lab, "local", LOCAL).await?;
     let round_trip = async |method: &str| -> Result<()> {
         let name = app.policy(method, Value::Null).await?;
@@ -43,10 +41,9 @@ async fn node_local_volume_is_staged_and_populated_on_its_node() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster, two-nodes"]
 async fn central_movers_follow_a_node_local_volume() -> Result<()> {
-    let Some(lab) = lab().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let app = App::start(&lab, "central", LOCAL).await?;
     let ns = &app.s.namespace;
     let central = holdfast_api::names::OPERATOR_NAMESPACE;
@@ -85,14 +82,9 @@ async fn cache_nodes(app: &App) -> Result<Vec<String>> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster, two-nodes, kopia"]
 async fn persistent_cache_on_the_other_node_is_replaced() -> Result<()> {
-    let Some(lab) = lab().await? else {
-        return Ok(());
-    };
-    if objects::engine() != Engine::Kopia {
-        println!("skipped: only Kopia has a cache (KOPIA_BIN is not set)");
-        return Ok(());
-    }
+    let lab = Lab::for_test().await?;
     let app = App::start(&lab, "cache", NETWORK).await?;
     let cache = json!({ "mode": "Persistent", "capacity": "1Gi", "storageClassName": LOCAL });
     let policy = app.policy("Direct", json!({ "cache": cache })).await?;

@@ -1,6 +1,6 @@
 //! Drains the second node or powers it off while backups and restores are transferring data.
 
-use super::{APP, App, FIRST, LOCAL, NETWORK, POWER, SECOND, kubectl, lab};
+use super::{APP, App, FIRST, LOCAL, NETWORK, POWER, SECOND, kubectl};
 use anyhow::Result;
 use holdfast_api::conditions::READY;
 use holdfast_api::restore::RestorePhase;
@@ -56,10 +56,9 @@ async fn repair(lab: &Lab) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs cluster, two-nodes"]
 async fn drained_node_interrupts_only_a_restore_that_overwrites() -> Result<()> {
-    let Some(lab) = lab().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     repair(&lab).await?;
     let (backup, local, restore, overwrite) = tokio::try_join!(
         Box::pin(during_backup(&lab, "drain-backup", NETWORK, "Direct")),
@@ -97,10 +96,9 @@ async fn drained_node_interrupts_only_a_restore_that_overwrites() -> Result<()> 
 }
 
 #[tokio::test]
+#[ignore = "needs cluster, two-nodes"]
 async fn lost_node_fails_a_backup_and_holds_a_restore_until_it_is_out_of_service() -> Result<()> {
-    let Some(lab) = lab().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     repair(&lab).await?;
     let (backup, restore) = tokio::try_join!(
         Box::pin(during_backup(&lab, "lost-backup", NETWORK, "Direct")),

@@ -41,10 +41,9 @@ async fn kubectl(lab: &Lab, arguments: &str) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
 async fn stateful_set_is_rolled_back_and_the_rollback_is_undone() -> Result<()> {
-    let Some(wiki) = Wiki::new("rollback", "StatefulSet").await? else {
-        return Ok(());
-    };
+    let wiki = Wiki::new("rollback", "StatefulSet").await?;
     let s = &wiki.scenario;
     let lab = &s.lab;
     let ns = &s.namespace;
@@ -85,10 +84,9 @@ async fn stateful_set_is_rolled_back_and_the_rollback_is_undone() -> Result<()> 
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
 async fn deleted_pvc_comes_back_with_its_class_size_owners_and_modes() -> Result<()> {
-    let Some(wiki) = Wiki::new("recreated", "Deployment").await? else {
-        return Ok(());
-    };
+    let wiki = Wiki::new("recreated", "Deployment").await?;
     let s = &wiki.scenario;
     let lab = &s.lab;
     let ns = &s.namespace;
@@ -125,10 +123,9 @@ async fn deleted_pvc_comes_back_with_its_class_size_owners_and_modes() -> Result
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
 async fn directories_of_root_change_only_if_the_whole_volume_is_replaced() -> Result<()> {
-    let Some(wiki) = Wiki::new("root-only", "Deployment").await? else {
-        return Ok(());
-    };
+    let wiki = Wiki::new("root-only", "Deployment").await?;
     let s = &wiki.scenario;
     s.lab.create(wiki.pvc("wiki")).await?;
     s.lab.create(default_policy(&s.namespace, "wiki")).await?;
@@ -164,10 +161,9 @@ async fn directories_of_root_change_only_if_the_whole_volume_is_replaced() -> Re
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn backup_runs_as_the_user_that_has_the_permissions() -> Result<()> {
-    let Some(s) = start("data-users").await? else {
-        return Ok(());
-    };
+    let s = start("data-users").await?;
     let lab = &s.lab;
     let ns = &s.namespace;
     let script = "touch /volumes/data/started && sleep 3600";
@@ -214,10 +210,9 @@ async fn backup_runs_as_the_user_that_has_the_permissions() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
 async fn failed_backup_leaves_no_temporary_copy() -> Result<()> {
-    let Some(s) = csi::start("unreadable-copy").await? else {
-        return Ok(());
-    };
+    let s = csi::start("unreadable-copy").await?;
     let mut policy = csi::policy(&s.namespace, "disk", PRIVATE, "true");
     policy["spec"]["mover"] = json!({ "securityContext": { "runAsUser": 1234 } });
     s.lab.create(policy).await?;
@@ -229,10 +224,9 @@ async fn failed_backup_leaves_no_temporary_copy() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
 async fn restart_between_the_hooks_fails_the_backup() -> Result<()> {
-    let Some(wiki) = Wiki::new("restarted", "Deployment").await? else {
-        return Ok(());
-    };
+    let wiki = Wiki::new("restarted", "Deployment").await?;
     let s = &wiki.scenario;
     s.lab.create(wiki.pvc("wiki")).await?;
     wiki.deploy("until test -e crash; do sleep 0.2; done; sleep 0.5; rm crash")
@@ -257,10 +251,9 @@ async fn restart_between_the_hooks_fails_the_backup() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn pvc_without_a_pod_does_not_delay_the_populators_other_pvc() -> Result<()> {
-    let Some(s) = start("data-two-pvcs").await? else {
-        return Ok(());
-    };
+    let s = start("data-two-pvcs").await?;
     let lab = &s.lab;
     let ns = &s.namespace;
     let sources = json!([{ "pvc": { "name": "a" } }, { "pvc": { "name": DATA_PVC } }]);
@@ -292,10 +285,9 @@ async fn pvc_without_a_pod_does_not_delay_the_populators_other_pvc() -> Result<(
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
 async fn abandoned_populator_leaves_no_retained_volume() -> Result<()> {
-    let Some(s) = csi::start("abandoned").await? else {
-        return Ok(());
-    };
+    let s = csi::start("abandoned").await?;
     let lab = &s.lab;
     let ns = &s.namespace;
     s.back_up("one", POLICY).await?;
@@ -338,10 +330,9 @@ async fn abandoned_populator_leaves_no_retained_volume() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn another_namespace_restores_only_with_the_sources_consent() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let name = format!("lake-{}", suffix());
     let (from, to, endpoint) = tokio::try_join!(
         Scenario::bare(&lab, "from"),

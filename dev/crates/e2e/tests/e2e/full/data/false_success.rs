@@ -13,10 +13,9 @@ const TRUNCATE: &str =
     "f=$(find . -type f -size +250k) && cp $f saved && chmod u+w $f && truncate -s 150000 $f && echo $f";
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn volume_that_awaits_its_restore_is_neither_backed_up_nor_restored() -> Result<()> {
-    let Some(s) = start("data-awaited").await? else {
-        return Ok(());
-    };
+    let s = start("data-awaited").await?;
     let lab = &s.lab;
     let ns = &s.namespace;
     s.back_up("one", POLICY).await?;
@@ -42,10 +41,9 @@ async fn volume_that_awaits_its_restore_is_neither_backed_up_nor_restored() -> R
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn truncated_pack_is_reported_and_its_half_restored_file_is_never_kept() -> Result<()> {
-    let Some(s) = start("data-truncated").await? else {
-        return Ok(());
-    };
+    let s = start("data-truncated").await?;
     sh(&s, DATA_PVC, ADD_LARGE_FILE).await?;
     s.back_up("one", POLICY).await?;
     let pack = sh(&s, VAULT_PVC, TRUNCATE).await?;
@@ -69,14 +67,9 @@ async fn truncated_pack_is_reported_and_its_half_restored_file_is_never_kept() -
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, kopia"]
 async fn replication_fails_while_the_copy_has_a_truncated_pack() -> Result<()> {
-    if !is_kopia() {
-        println!("skipped: requires HOLDFAST_E2E_ENGINE=Kopia");
-        return Ok(());
-    }
-    let Some(s) = start("data-replica").await? else {
-        return Ok(());
-    };
+    let s = start("data-replica").await?;
     let lab = &s.lab;
     let ns = &s.namespace;
     sh(&s, DATA_PVC, ADD_LARGE_FILE).await?;
@@ -96,10 +89,9 @@ async fn replication_fails_while_the_copy_has_a_truncated_pack() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn braces_ignore_no_file_and_a_low_download_limit_lets_a_restore_finish() -> Result<()> {
-    let Some(s) = start("data-braces").await? else {
-        return Ok(());
-    };
+    let s = start("data-braces").await?;
     sh(&s, DATA_PVC, "echo kept > x.bak").await?;
     let rules = json!({ "spec": { "files": { "ignoreRules": ["*.{bak,old}"] } } });
     patch(&s, "SnapshotPolicy", POLICY, rules).await?;

@@ -11,10 +11,9 @@ use kube::ResourceExt;
 use serde_json::json;
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn growing_file_and_read_only_directory_are_restored() -> Result<()> {
-    let Some(s) = start("data-live").await? else {
-        return Ok(());
-    };
+    let s = start("data-live").await?;
 
     sh(
         &s,
@@ -64,10 +63,9 @@ async fn growing_file_and_read_only_directory_are_restored() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn invalid_names_and_hidden_changes_are_not_lost() -> Result<()> {
-    let Some(s) = start("data-names").await? else {
-        return Ok(());
-    };
+    let s = start("data-names").await?;
 
     let write = |text: &str| format!("echo {text} > same && touch -t 202001010000 same");
     sh(&s, DATA_PVC, &write("AAAA")).await?;
@@ -107,10 +105,9 @@ async fn invalid_names_and_hidden_changes_are_not_lost() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn damaged_blob_loses_only_the_named_file() -> Result<()> {
-    let Some(s) = start("data-damage").await? else {
-        return Ok(());
-    };
+    let s = start("data-damage").await?;
 
     sh(
         &s,
@@ -146,10 +143,9 @@ async fn damaged_blob_loses_only_the_named_file() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn empty_backups_do_not_displace_the_last_data() -> Result<()> {
-    let Some(s) = start("data-emptied").await? else {
-        return Ok(());
-    };
+    let s = start("data-emptied").await?;
 
     patch(
         &s,
@@ -173,10 +169,9 @@ async fn empty_backups_do_not_displace_the_last_data() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn renamed_policy_gets_an_empty_volume_only_on_request() -> Result<()> {
-    let Some(s) = start("data-renamed").await? else {
-        return Ok(());
-    };
+    let s = start("data-renamed").await?;
 
     s.repository_condition(conditions::STORAGE_AT_RISK, |c| c.status == "True")
         .await?;
@@ -204,18 +199,11 @@ async fn renamed_policy_gets_an_empty_volume_only_on_request() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, restic, local-cluster"]
 async fn volsync_snapshot_is_restored_in_place() -> Result<()> {
-    if is_kopia() {
-        println!("skipped: requires the Restic engine");
-        return Ok(());
-    }
-    let Some(s) = start("data-volsync").await? else {
-        return Ok(());
-    };
+    let s = start("data-volsync").await?;
 
-    let Some(restic) = host_program(&s, "restic").await? else {
-        return s.end().await;
-    };
+    let restic = host_program("restic")?;
     sh(&s, DATA_PVC, "mkdir data && echo inner > data/inner.txt").await?;
     let script = format!(
         "cd /data && RESTIC_PASSWORD='{}' /program --no-cache -r /vault backup --host=volsync .",

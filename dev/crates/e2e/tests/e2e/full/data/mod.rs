@@ -20,11 +20,8 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// A scenario with a connected repository, or `None` without a cluster.
-async fn start(name: &str) -> Result<Option<Scenario>> {
-    match Lab::for_test().await? {
-        Some(lab) => Scenario::with_repository(&lab, name, None).await.map(Some),
-        None => Ok(None),
-    }
+async fn start(name: &str) -> Result<Scenario> {
+    Scenario::with_repository(&Lab::for_test().await?, name, None).await
 }
 
 fn is_kopia() -> bool {
@@ -95,17 +92,13 @@ async fn restore(s: &Scenario, name: &str, spec: Value, reason: &str) -> Result<
     Ok(ready)
 }
 
-/// Finds a program in `PATH` that pods can mount. Reports a skip if there is none, or the node is another machine.
-async fn host_program(s: &Scenario, name: &str) -> Result<Option<PathBuf>> {
-    let local = restores::directory(&s.lab, &s.namespace, "data").await?.is_some();
+/// Finds a program in `PATH`, which the pods of a local cluster can mount.
+fn host_program(name: &str) -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path)
+    std::env::split_paths(&path)
         .map(|directory| directory.join(name))
-        .find(|file| local && file.is_file());
-    if found.is_none() {
-        println!("skipped: no {name} on the node");
-    }
-    Ok(found)
+        .find(|file| file.is_file())
+        .ok_or_else(|| anyhow::anyhow!("{name} is not in PATH"))
 }
 
 /// A Job that runs `script` with a program from the node at `/program`, and each PVC at `/<name>`.

@@ -32,10 +32,9 @@ async fn create_pod_with_sidecar(s: &Scenario, name: &str) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn rejected_pods_and_sidecars_do_not_block_backups() -> Result<()> {
-    let Some(s) = start("data-stuck").await? else {
-        return Ok(());
-    };
+    let s = start("data-stuck").await?;
 
     let ns = &s.namespace;
     s.lab
@@ -91,10 +90,9 @@ async fn rejected_pods_and_sidecars_do_not_block_backups() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn schedule_with_unschedulable_pods_is_not_ready() -> Result<()> {
-    let Some(s) = start("data-stalled").await? else {
-        return Ok(());
-    };
+    let s = start("data-stalled").await?;
 
     patch(
         &s,
@@ -118,10 +116,9 @@ async fn schedule_with_unschedulable_pods_is_not_ready() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn inherited_user_backs_up_and_restores_private_files() -> Result<()> {
-    let Some(s) = start("data-inherit").await? else {
-        return Ok(());
-    };
+    let s = start("data-inherit").await?;
 
     let ns = &s.namespace;
     let script = "umask 077 && echo secret > /volumes/data/private && sleep 3600";

@@ -81,18 +81,11 @@ async fn assert_locks_are_extended_during_a_hold(s: &Scenario, client: &Client) 
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, kopia, weed, local-cluster"]
 async fn backups_survive_stolen_credentials() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
-    if !is_kopia() {
-        println!("skipped: no kopia");
-        return Ok(());
-    }
+    let lab = Lab::for_test().await?;
     let s = Scenario::bare(&lab, "data-locked").await?;
-    let Some(weed) = host_program(&s, "weed").await? else {
-        return s.end().await;
-    };
+    let weed = host_program("weed")?;
     let ns = &s.namespace;
     let client = seaweed(&s, weed).await?;
     let mut live = repository(ns, REPOSITORY);

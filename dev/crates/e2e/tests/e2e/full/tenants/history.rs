@@ -55,6 +55,7 @@ async fn back_up(scenario: &Scenario, tenant: &User, name: &str) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn small_retention_edits_add_up_and_the_tenant_cannot_empty_the_bin() -> Result<()> {
     with_protection("edits", json!({ "threshold": 3 }), async |scenario, tenant| {
         let (_, members) = scenario.seeded("nightly", "Retain", 7).await?;
@@ -104,6 +105,7 @@ async fn small_retention_edits_add_up_and_the_tenant_cannot_empty_the_bin() -> R
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn flood_of_empty_backups_keeps_a_snapshot_with_data() -> Result<()> {
     with("empty", async |scenario, tenant| {
         scenario.seeded("nightly", "Retain", 4).await?;
@@ -121,6 +123,7 @@ async fn flood_of_empty_backups_keeps_a_snapshot_with_data() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn days_displaced_by_a_flood_of_backups_get_the_whole_window() -> Result<()> {
     with_protection("flood", json!({}), async |scenario, tenant| {
         let (_, members) = scenario.seeded("nightly", "Retain", 4).await?;
@@ -145,6 +148,7 @@ async fn days_displaced_by_a_flood_of_backups_get_the_whole_window() -> Result<(
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn default_deletion_policy_keeps_the_data_of_manual_snapshots() -> Result<()> {
     with("retain", async |scenario, tenant| {
         let spec = json!({ "defaultDeletionPolicy": "Retain", "retention": { "keepLatest": 1 } });

@@ -96,9 +96,7 @@ async fn with_protection(
     protection: Value,
     test: impl AsyncFnOnce(&Scenario, &User) -> Result<()>,
 ) -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_protection(&lab, &format!("tenant-{name}"), protection).await?;
     let tenant = User::with_role(&lab, &scenario.namespace, "edit").await?;
     Box::pin(test(&scenario, &tenant)).await?;

@@ -73,6 +73,7 @@ async fn forge_blockers(outsider: &User, victim: &str, unique_id: &str) -> Resul
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn forged_objects_neither_stop_hold_nor_mislead_another_repository() -> Result<()> {
     with("victim", async |victim, _| {
         let outsider = User::outsider(&victim.lab).await?;

@@ -55,6 +55,7 @@ async fn create_lease_with_invalid_utf8(outsider: &User) -> Result<String> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn undecodable_objects_block_nothing_after_a_restart() -> Result<()> {
     with("decode", async |victim, tenant| {
         let lab = &victim.lab;
