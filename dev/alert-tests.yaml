@@ -1,4 +1,4 @@
-# Run with `cargo xtask test --only alerts`. Each check lists all firing alerts. Time starts at the Unix epoch.
+# Run with `cargo xtask test --only unit promtool`. Each check lists all firing alerts. Time starts at the Unix epoch.
 rule_files:
   - backup-rules.yaml # charts/holdfast/alerts/backup.yaml under the key `groups`
 tests:

@@ -150,6 +150,36 @@ async fn each_selected_policy_gets_one_snapshot() {
 }
 
 #[tokio::test]
+async fn requests_per_backup_do_not_grow_with_the_schedules_that_are_due() {
+    let mut fixture = Fixture::new(10);
+    fixture.ctx.settings.max_concurrent_jobs = 2;
+    fixture.due_schedule(named("Forbid"));
+    let mut requests = Vec::new();
+    for name in (0..50).map(|n| format!("app-{n:02}")) {
+        fixture.policy_of(&name, |_| {});
+        let mut due = fixture.server.get(&schedule_path()).unwrap();
+        for field in ["/metadata/name", "/metadata/uid", "/spec/policyRef/name"] {
+            *due.pointer_mut(field).unwrap() = json!(name);
+        }
+        fixture
+            .server
+            .put(&format!("{GROUP}/snapshotschedules/{name}"), due);
+
+        let before = fixture.server.request_count();
+        schedule::reconcile(&fixture.ctx, &ObjectKey::new("backup", name))
+            .await
+            .unwrap();
+        let snapshot = fixture.children().pop().unwrap();
+        fixture.runs(snapshot["metadata"]["name"].as_str().unwrap()).await;
+        requests.push(fixture.server.request_count() - before);
+    }
+    assert_eq!(fixture.children().len(), 50);
+    assert_eq!(fixture.server.under(JOBS).len(), 2);
+    let waiting = &requests[2..];
+    assert!(waiting.iter().all(|count| *count <= waiting[0]), "{requests:?}");
+}
+
+#[tokio::test]
 async fn active_backup_does_not_block_other_policies() {
     let fixture = Fixture::new(10);
     fixture.policy_of("db", |_| {});

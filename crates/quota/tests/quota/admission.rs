@@ -99,7 +99,7 @@ async fn new_quota_below_usage_rejects_and_is_named() {
 #[ignore = "needs control-plane"]
 async fn job_always_counts_in_its_own_namespace() {
     let tenant = Tenant::new("own").await;
-    let neighbour = Fixture::new("neighbour").await.expect("a control plane");
+    let neighbour = Fixture::new("neighbour").await;
     tenant.fixture.quota("cap", json!({ COUNT: "1" })).await;
     tenant.etcd("one", 1).await;
     tenant.fixture.until_used("cap", &[(COUNT, "1")]).await;

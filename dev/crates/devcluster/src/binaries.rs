@@ -1,5 +1,5 @@
 //! Provides the third-party binaries for the local cluster and tests: prebuilt where available, otherwise
-//! built from the Go modules pinned under `dev/`.
+//! built from the Go modules under `dev/`.
 //!
 //! Binaries are cached per version outside the checkout. Cache entries are locked and renamed into place, so
 //! concurrent commands never see a partial file.
@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use sha2::{Digest as _, Sha256};
 
-use crate::progress::Step;
-use crate::sh::{available, cmd, run, run_streaming};
+use crate::progress::ProgressStep;
+use crate::sh::{available, cmd, run, run_streaming, which};
 use crate::{conda, packages, paths};
 
 /// Supported Kubernetes minor versions, newest first.
@@ -131,10 +131,13 @@ pub fn csi(workspace: &Path, kubectl: &Path) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Downloads or builds helm and returns its path.
+/// Returns helm: from conda-forge, else from `PATH`, else built with Go.
 pub fn helm(workspace: &Path) -> Result<PathBuf> {
     if let Some(dir) = conda::fetch("helm", PREBUILT_HELM, &["kubernetes-helm"], &["helm"])? {
         return Ok(dir.join("helm"));
+    }
+    if let Some(helm) = which("helm") {
+        return Ok(helm);
     }
     let module = workspace.join("dev/helm");
     let version = required(&module, "helm.sh/helm/v3")?;
@@ -153,7 +156,7 @@ pub fn nextest() -> Result<PathBuf> {
         return Ok(NAME.into());
     }
     let dir = component_dir(NAME, NEXTEST)?;
-    let step = Step::start(format!("building {NAME} {NEXTEST}"));
+    let step = ProgressStep::start(format!("building {NAME} {NEXTEST}"));
     populate(&dir, &[NAME], |staging| {
         let mut command = cmd(
             "cargo",
@@ -222,7 +225,7 @@ fn fake_gcs_server() -> Result<PathBuf> {
     const NAME: &str = "fake-gcs-server";
     let dir = component_dir(NAME, FAKE_GCS_SERVER)?;
     populate(&dir, &[NAME], |staging| {
-        let step = Step::start(format!("building {NAME} {FAKE_GCS_SERVER}"));
+        let step = ProgressStep::start(format!("building {NAME} {FAKE_GCS_SERVER}"));
         let mut command = cmd("go", ["install", "-trimpath", "-gcflags=all=-N -l -dwarf=false"]);
         command
             .arg(format!("github.com/fsouza/{NAME}@v{FAKE_GCS_SERVER}"))
@@ -304,7 +307,7 @@ fn build(
             "{component} {version} is built from its Go module and there is no `go` on PATH: install Go 1.26 or newer"
         );
     }
-    let step = Step::start(format!("building {component} {version}"));
+    let step = ProgressStep::start(format!("building {component} {version}"));
     step.note("waiting for a concurrent build");
     populate(&dir, &names, |temporary| {
         step.note("downloading its modules");
@@ -324,7 +327,13 @@ fn binary_name(package: &str) -> &str {
     package.rsplit('/').next().unwrap_or(package)
 }
 
-fn go_build(step: &Step, module: &Path, flags: Flags, packages: &[&String], out: &Path) -> Result<()> {
+fn go_build(
+    step: &ProgressStep,
+    module: &Path,
+    flags: Flags,
+    packages: &[&String],
+    out: &Path,
+) -> Result<()> {
     // -v prints each compiled package, which serves as progress.
     let mut command = cmd(
         "go",
@@ -394,11 +403,11 @@ mod tests {
     }
 
     #[test]
-    fn every_minor_is_pinned() {
+    fn every_minor_has_a_go_module() {
         let root = paths::workspace().expect("tests run in the checkout");
         for minor in MINORS {
             let version =
-                required(&root.join("dev/kubernetes").join(minor), "k8s.io/kubernetes").expect("pinned");
+                required(&root.join("dev/kubernetes").join(minor), "k8s.io/kubernetes").expect("a version");
             assert!(version.starts_with(&format!("{minor}.")), "{version}");
         }
     }

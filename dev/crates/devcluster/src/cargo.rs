@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use crate::progress::Step;
+use crate::progress::ProgressStep;
 use crate::sh;
 
 /// The binary with the development commands that need kube or Holdfast's crates.
@@ -16,20 +16,19 @@ pub fn command() -> Command {
     Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
 }
 
-/// Builds the targets `names` of a `kind` (`bin` or `example`) and returns their paths.
+/// Builds the binaries `names` and returns their paths.
 ///
 /// Selecting the whole workspace keeps the dependencies' features the same as in tests, so nothing is compiled twice.
 pub fn build(
     workspace: &Path,
-    step: &Step,
-    kind: &str,
+    step: &ProgressStep,
     names: &[&str],
     cargo_args: &[&str],
 ) -> Result<Vec<PathBuf>> {
     let mut command = command();
     command
         .args(["build", "--workspace"])
-        .args(names.iter().map(|name| format!("--{kind}={name}")))
+        .args(names.iter().map(|name| format!("--bin={name}")))
         .args(cargo_args)
         .arg("--message-format=json-render-diagnostics")
         .current_dir(workspace);
@@ -50,8 +49,8 @@ pub fn devtools(workspace: &Path) -> Result<PathBuf> {
     {
         return Ok("/proc/self/exe".into());
     }
-    let step = Step::start("building devtools");
-    Ok(build(workspace, &step, "bin", &[DEVTOOLS], &[])?.remove(0))
+    let step = ProgressStep::start("building devtools");
+    Ok(build(workspace, &step, &[DEVTOOLS], &[])?.remove(0))
 }
 
 /// Finds the path of the binary `name` in cargo's JSON messages.

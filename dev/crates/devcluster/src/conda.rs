@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 
 use crate::binaries::{component_dir, populate};
-use crate::progress::{Step, print_line};
+use crate::progress::{ProgressStep, print_line};
 use crate::sh::{available, cmd, run};
 
 /// Returns the cache directory containing `binaries`, taken from `version` of the conda `packages`.
@@ -25,7 +25,7 @@ pub fn fetch(
     if !available("micromamba") {
         return Ok(None);
     }
-    let step = Step::start(format!("{component} {version}"));
+    let step = ProgressStep::start(format!("{component} {version}"));
     let download = populate(&dir, binaries, |staging| {
         let prefix = staging.join("prefix");
         // These binaries link only against system libraries.

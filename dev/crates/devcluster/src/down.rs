@@ -122,15 +122,6 @@ fn cgroup_hierarchies() -> Vec<PathBuf> {
         .collect()
 }
 
-/// The remaining cgroups of `containers`.
-pub fn cgroups_left(containers: &BTreeSet<String>) -> Vec<PathBuf> {
-    cgroup_hierarchies()
-        .into_iter()
-        .flat_map(|hierarchy| containers.iter().map(move |id| hierarchy.join("k8s.io").join(id)))
-        .filter(|path| path.exists())
-        .collect()
-}
-
 /// Unmounts the cluster's directories and waits until no mount namespace uses them.
 fn unmount(paths: &ClusterPaths) -> Result<()> {
     let started = Instant::now();

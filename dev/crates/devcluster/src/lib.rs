@@ -23,7 +23,6 @@ mod processes;
 pub mod progress;
 pub mod seaweed;
 pub mod second_node;
-mod selftest;
 pub mod sh;
 mod state;
 mod status;
@@ -41,14 +40,13 @@ use clap::Subcommand;
 
 pub use self::binaries::{DEFAULT_MINOR, MINORS, helm, nextest, storage_servers, weed};
 use self::node::Node;
-pub use self::packages::{chromium, e2fsprogs, etcd, prometheus, restic};
+pub use self::packages::{chromium, e2fsprogs, etcd, promtool, restic};
 use self::processes::Namespaces;
 pub use self::processes::Process;
-pub use self::selftest::selftest;
 use self::state::State;
 pub use self::up::{Options, up, up_with};
 use crate::paths::{ClusterPaths, DEFAULT_CLUSTER};
-use crate::progress::{Step, print_line, seconds};
+use crate::progress::{ProgressStep, print_line, seconds};
 
 /// The name of every cluster's first node.
 pub const NODE: &str = "holdfast";
@@ -111,8 +109,6 @@ enum Action {
     },
     /// List the clusters on this host.
     Status,
-    /// Check that two clusters can run concurrently and leave nothing behind.
-    Selftest,
 }
 
 /// Runs `cargo xtask cluster …`.
@@ -156,7 +152,6 @@ pub fn run(args: Args) -> Result<()> {
             status::print(&workspace()?);
             Ok(())
         }
-        Action::Selftest => selftest(&workspace()?),
     }
 }
 
@@ -177,9 +172,7 @@ pub fn down(workspace: &Path, name: &str) -> Result<()> {
 
 /// Deletes a cluster when dropped.
 pub struct ClusterGuard<'a> {
-    /// The checkout.
     pub workspace: &'a Path,
-    /// The cluster's name.
     pub name: &'a str,
 }
 
@@ -206,7 +199,6 @@ fn down_id(id: &str) -> Result<()> {
 /// A handle to a running or starting local cluster.
 #[derive(Clone, Debug)]
 pub struct Running {
-    /// The cluster's directories.
     pub paths: ClusterPaths,
     state: State,
     programs: PathBuf,
@@ -283,16 +275,6 @@ impl Running {
             .with_context(|| format!("container {id:?} is not running"))
     }
 
-    /// Stops a component, such as `kube-controller-manager`, with SIGSTOP.
-    pub fn pause(&self, component: &str) -> Result<()> {
-        components::apply(
-            &self.paths.workspace,
-            &self.paths.name,
-            component,
-            components::Operation::Pause,
-        )
-    }
-
     /// Feeds `manifest` to `kubectl apply`.
     pub fn apply(&self, operation: &str, manifest: &str) -> Result<()> {
         let file = self.paths.data.join("apply.yaml");
@@ -306,11 +288,11 @@ impl Running {
     }
 
     /// Starts a progress step labelled with the cluster's name.
-    fn step(&self, operation: &str) -> Step {
+    fn step(&self, operation: &str) -> ProgressStep {
         if self.paths.name == DEFAULT_CLUSTER {
-            return Step::start(operation);
+            return ProgressStep::start(operation);
         }
-        Step::start(format!("{}: {operation}", self.paths.name))
+        ProgressStep::start(format!("{}: {operation}", self.paths.name))
     }
 
     fn kubernetes(&self, program: &str) -> PathBuf {

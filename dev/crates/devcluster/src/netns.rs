@@ -12,7 +12,6 @@ use crate::sh::{cmd, run, succeeds};
 
 /// The first node's end of the link between the nodes. Clusters can share the addresses of this link.
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 243, 0, 1);
-/// The second node's address.
 pub const SECOND_NODE: Ipv4Addr = Ipv4Addr::new(10, 243, 0, 2);
 
 /// The addresses of a veth pair.

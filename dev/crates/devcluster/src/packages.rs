@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use anyhow::{Context, Result, bail};
 
 use super::binaries::{component_dir, populate};
-use crate::progress::Step;
+use crate::progress::ProgressStep;
 use crate::sh::{available, cmd, run, which};
 
 /// Package names, each with a file that shows it is installed.
@@ -36,7 +36,6 @@ pub fn ensure(node: bool) -> Result<()> {
     install(&missing(node))
 }
 
-/// Installs the given packages.
 pub fn install(missing: &[&str]) -> Result<()> {
     let _guard = APT.lock();
     if missing.is_empty() {
@@ -46,7 +45,7 @@ pub fn install(missing: &[&str]) -> Result<()> {
     if !available("apt-get") {
         bail!("apt-get is unavailable: install the equivalents of the Debian packages {list}");
     }
-    let step = Step::start(format!("Debian packages {list}"));
+    let step = ProgressStep::start(format!("Debian packages {list}"));
     let install = || {
         let mut command = cmd(
             "apt-get",
@@ -70,12 +69,10 @@ pub fn install(missing: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Returns the etcd binary.
 pub fn etcd() -> Result<PathBuf> {
     binary("etcd-server", "usr/bin", "etcd")
 }
 
-/// Returns the busybox binary.
 pub fn busybox() -> Result<PathBuf> {
     binary("busybox", "bin", "busybox")
 }
@@ -118,9 +115,9 @@ pub fn rclone() -> Result<PathBuf> {
     binary("rclone", "usr/bin", "rclone")
 }
 
-/// Returns a directory that contains `prometheus` and `promtool`.
-pub fn prometheus() -> Result<PathBuf> {
-    unpack("prometheus", "usr/bin", &["prometheus", "promtool"])
+/// Returns the tool that tests Prometheus rules.
+pub fn promtool() -> Result<PathBuf> {
+    binary("prometheus", "usr/bin", "promtool")
 }
 
 /// Returns the binary `name` from a Debian package or, without apt-get, from `PATH`.
@@ -140,7 +137,7 @@ pub fn unpack(package: &str, directory: &str, names: &[&str]) -> Result<PathBuf>
         return Ok(dir);
     }
     let _guard = APT.lock();
-    let step = Step::start(package);
+    let step = ProgressStep::start(package);
     populate(&dir, names, |temporary| {
         let download = || {
             let mut command = cmd(

@@ -45,7 +45,6 @@ pub struct ClusterPaths {
     pub name: String,
     /// Eight hex digits of the checkout's path and the name: unique on the machine.
     pub id: String,
-    /// The checkout.
     pub workspace: PathBuf,
     /// User-facing files: kubeconfig, and links to kubectl and the logs.
     pub out: PathBuf,
@@ -90,12 +89,10 @@ impl ClusterPaths {
         self.out.join("kubeconfig")
     }
 
-    /// The state file.
     pub fn state(&self) -> PathBuf {
         self.data.join("state.json")
     }
 
-    /// The log directory.
     pub fn logs(&self) -> PathBuf {
         self.data.join("logs")
     }

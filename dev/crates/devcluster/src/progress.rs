@@ -20,8 +20,8 @@ pub fn print_line(line: impl AsRef<str>) {
     }
 }
 
-/// A running step. Dropping it without [`Step::done`] prints nothing.
-pub struct Step {
+/// A running step. Dropping it without [`ProgressStep::done`] prints nothing.
+pub struct ProgressStep {
     name: String,
     started: Instant,
     note: Arc<Mutex<String>>,
@@ -36,7 +36,7 @@ enum Display {
     },
 }
 
-impl Step {
+impl ProgressStep {
     /// Starts displaying the step `name`.
     pub fn start(name: impl Into<String>) -> Self {
         let name = name.into();
@@ -100,7 +100,7 @@ impl Step {
     }
 }
 
-impl Drop for Step {
+impl Drop for ProgressStep {
     fn drop(&mut self) {
         match &mut self.display {
             Display::Bar(bar) => bar.finish_and_clear(),

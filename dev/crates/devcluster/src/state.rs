@@ -27,7 +27,6 @@ pub struct State {
     pub address: Ipv4Addr,
     /// The host end of the veth pair.
     pub host_address: Ipv4Addr,
-    /// When it was started.
     pub started_at: jiff::Timestamp,
     /// Set once everything was ready.
     pub ready: bool,
@@ -62,7 +61,6 @@ impl State {
             .with_context(|| format!("the state file {} cannot be written", file.display()))
     }
 
-    /// The cluster's directories.
     pub fn paths(&self) -> Result<ClusterPaths> {
         ClusterPaths::new(&self.workspace, &self.name)
     }

@@ -1,11 +1,11 @@
-//! Finds the tools for documentation, linting, benchmarks and releases: pinned builds from conda-forge, or else
+//! Finds the tools for documentation, linting, benchmarks and releases: fixed versions from conda-forge, or else
 //! on `PATH`.
 
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 
-use crate::{conda, packages, sh};
+use crate::{conda, sh};
 
 const VERSIONS: [(&str, &str); 6] = [
     ("actionlint", "1.7.12"),
@@ -32,7 +32,15 @@ pub fn find(name: &str) -> Result<PathBuf> {
         })
 }
 
-/// The path of Debian's container registry server.
-pub fn registry() -> Result<PathBuf> {
-    Ok(packages::unpack("docker-registry", "usr/bin", &["docker-registry"])?.join("docker-registry"))
+/// The absolute path of kopia: `KOPIA_BIN`, or else `kopia` in `PATH`, as the mover finds it.
+///
+/// # Errors
+/// If kopia is not installed. It is never downloaded.
+pub fn kopia() -> Result<PathBuf> {
+    let path = std::env::var_os("KOPIA_BIN")
+        .filter(|path| !path.is_empty())
+        .map(PathBuf::from)
+        .or_else(|| sh::which("kopia"))
+        .context("kopia is not installed: add it to PATH, or set KOPIA_BIN to its path")?;
+    Ok(std::path::absolute(path)?)
 }

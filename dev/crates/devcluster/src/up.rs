@@ -18,7 +18,6 @@ use crate::progress::{print_line, seconds};
 /// The cluster to start.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The checkout.
     pub workspace: PathBuf,
     /// The name within the checkout.
     pub name: String,

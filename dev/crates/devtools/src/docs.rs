@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result};
 
 use crate::cluster::{self, tools};
 use crate::deploy;
-use crate::progress::{Step, print_line};
+use crate::progress::{ProgressStep, print_line};
 use crate::sh::{self, cmd};
 
 /// Files and directories that the site contains or links to.
@@ -29,11 +29,10 @@ const SOURCES: [&str; 10] = [
     "examples",
 ];
 
-/// Builds the site.
 pub fn run(workspace: &Path) -> Result<()> {
     let mdbook = tools::find("mdbook")?;
     let mermaid = tools::find("mdbook-mermaid")?;
-    let step = Step::start("building the site");
+    let step = ProgressStep::start("building the site");
     let root = workspace.join("target/docs");
     let source = workspace.join("target/docs/src");
     if root.exists() {

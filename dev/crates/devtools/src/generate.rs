@@ -1,14 +1,12 @@
-//! `cargo xtask generate` writes the chart's CRDs and README and the pages in `docs/reference/` from their
-//! sources. With `--check` it only verifies that they are up to date.
+//! `cargo xtask generate` writes the chart's CRDs, README and snapshots and the pages in `docs/reference/` from
+//! their sources. With `--check` it only verifies that they are up to date.
 
 mod crds;
-mod decision_table;
 mod fields;
 pub mod manifests;
 pub mod monitoring;
 mod quota;
 mod reasons;
-mod rules;
 mod values;
 
 use std::fs;
@@ -17,7 +15,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 
 use crate::progress::print_line;
-use crate::{bench, mutants, paths};
+use crate::{chart, paths};
 
 /// Arguments of `cargo xtask generate`.
 #[derive(Debug, clap::Args)]
@@ -43,60 +41,49 @@ pub struct Generated {
 }
 
 /// Runs `cargo xtask generate`.
+///
+/// # Errors
+/// If a source is invalid, helm is unavailable, or `--check` finds a file that is out of date.
 pub fn run(args: &Args) -> Result<()> {
     let workspace = paths::workspace()?;
-    if args.check {
-        let number = check(&workspace)?;
-        print_line(format!("{number} generated files are up to date"));
-        return Ok(());
+    let mut changed = obsolete_files(&workspace)?;
+    if !args.check {
+        for file in &changed {
+            fs::remove_file(workspace.join(file))?;
+        }
     }
-    let mut written = 0;
     for file in all(&workspace)? {
-        let path = workspace.join(&file.path);
-        if fs::read_to_string(&path).is_ok_and(|current| current == file.content) {
-            continue;
-        }
-        if let Some(directory) = path.parent() {
-            fs::create_dir_all(directory)?;
-        }
-        fs::write(&path, &file.content).with_context(|| format!("{} cannot be written", path.display()))?;
-        print_line(format!("wrote {}", file.path.display()));
-        written += 1;
+        changed.extend(update(&workspace, file, args)?);
     }
-    for obsolete in obsolete_files(&workspace)? {
-        fs::remove_file(workspace.join(&obsolete))?;
-        print_line(format!("removed {}", obsolete.display()));
-        written += 1;
-    }
-    if written == 0 {
+    // The snapshots come last, because the chart contains generated files.
+    let snapshots = Generated {
+        path: chart::snapshots::FILE.into(),
+        content: chart::snapshots::render(&workspace)?,
+    };
+    changed.extend(update(&workspace, snapshots, args)?);
+
+    let names = Vec::from_iter(changed.iter().map(|path| path.display().to_string())).join(", ");
+    if changed.is_empty() {
         print_line("all generated files are up to date");
+    } else if args.check {
+        bail!("generated files are out of date: {names}; run `cargo xtask generate` and commit the result");
+    } else {
+        print_line(format!("updated {names}"));
     }
     Ok(())
 }
 
-/// Fails if a generated file is out of date. Returns the number of generated files.
-pub fn check(workspace: &Path) -> Result<usize> {
-    let files = all(workspace)?;
-    let number = files.len();
-    let mut outdated: Vec<String> = files
-        .into_iter()
-        .filter(|file| {
-            fs::read_to_string(workspace.join(&file.path)).map_or(true, |current| current != file.content)
-        })
-        .map(|file| file.path.display().to_string())
-        .collect();
-    outdated.extend(
-        obsolete_files(workspace)?
-            .iter()
-            .map(|path| path.display().to_string()),
-    );
-    if !outdated.is_empty() {
-        bail!(
-            "generated files are out of date: {}; run `cargo xtask generate` and commit the result",
-            outdated.join(", ")
-        );
+/// Returns the path of `file` if it is out of date, and writes it unless `--check` is set.
+fn update(workspace: &Path, file: Generated, args: &Args) -> Result<Option<PathBuf>> {
+    let path = workspace.join(&file.path);
+    if fs::read_to_string(&path).is_ok_and(|current| current == file.content) {
+        return Ok(None);
     }
-    Ok(number)
+    if !args.check {
+        fs::create_dir_all(path.parent().unwrap_or(workspace))?;
+        fs::write(&path, &file.content).with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    Ok(Some(file.path))
 }
 
 fn all(workspace: &Path) -> Result<Vec<Generated>> {
@@ -105,22 +92,8 @@ fn all(workspace: &Path) -> Result<Vec<Generated>> {
     files.push(fields::page());
     files.push(manifests::page(workspace)?);
     files.push(reasons::page());
-    files.push(rules::page());
     files.push(quota::page());
     files.push(monitoring::page(workspace)?);
-    files.push(Generated {
-        path: "docs/reference/mutants.md".into(),
-        content: format!("{MARKDOWN_HEAD}{}", mutants::page(workspace)?),
-    });
-    let (page, plot) = bench::page::render(workspace)?;
-    files.push(Generated {
-        path: "docs/benchmarks.md".into(),
-        content: format!("{MARKDOWN_HEAD}{page}"),
-    });
-    files.extend(plot.map(|content| Generated {
-        path: "docs/benchmarks.svg".into(),
-        content,
-    }));
     Ok(files)
 }
 
@@ -154,48 +127,21 @@ fn cell(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn copy_of(workspace: &Path, to: &Path) {
-        for file in all(workspace).expect("generated") {
-            let path = to.join(&file.path);
-            fs::create_dir_all(path.parent().expect("a directory")).expect("made");
-            fs::write(path, file.content).expect("written");
-        }
-        for input in [
-            "charts/holdfast/values.yaml",
-            "charts/holdfast/values.schema.json",
-            "dev/mutants.json",
-            "dev/bench-results.json",
-        ]
-        .map(PathBuf::from)
-        .into_iter()
-        .chain(manifests::files(workspace).expect("manifests"))
-        .chain(monitoring::sources(workspace).expect("alerts and dashboards"))
-        {
-            let input = input.strip_prefix(workspace).unwrap_or(&input);
-            fs::create_dir_all(to.join(input).parent().expect("a directory")).expect("made");
-            fs::copy(workspace.join(input), to.join(input)).expect("copied");
-        }
-    }
-
     #[test]
-    fn edited_missing_and_obsolete_files_are_reported() {
-        let workspace = paths::workspace().expect("a checkout");
-        let copy = tempfile::tempdir().expect("a directory");
-        copy_of(&workspace, copy.path());
-        check(copy.path()).expect("just written");
-
-        let page = copy.path().join("docs/reference/unsupported-fields.md");
-        let before = fs::read_to_string(&page).expect("read");
-        fs::write(&page, format!("{before}edited by hand\n")).expect("written");
-        let error = check(copy.path()).expect_err("edited").to_string();
-        assert!(error.contains("docs/reference/unsupported-fields.md"), "{error}");
-        assert!(error.contains("run `cargo xtask generate`"), "{error}");
-        fs::remove_file(&page).expect("removed");
-        check(copy.path()).expect_err("missing");
-        fs::write(&page, before).expect("written");
-
-        fs::write(copy.path().join(CRDS).join("old.yaml"), "").expect("written");
-        let error = check(copy.path()).expect_err("stray").to_string();
-        assert!(error.contains("crds/old.yaml"), "{error}");
+    fn edited_missing_and_obsolete_files_are_reported() -> Result<()> {
+        let workspace = tempfile::tempdir()?;
+        let path = Path::new(CRDS).join("old.yaml");
+        let is_outdated = |content: &str, check| {
+            let file = Generated {
+                path: path.clone(),
+                content: content.to_owned(),
+            };
+            update(workspace.path(), file, &Args { check }).map(|path| path.is_some())
+        };
+        assert!(is_outdated("a", false)?);
+        assert!(is_outdated("b", true)?);
+        assert!(!is_outdated("a", true)?, "--check changed the file");
+        assert_eq!(obsolete_files(workspace.path())?, [path]);
+        Ok(())
     }
 }

@@ -10,8 +10,6 @@ mod drill;
 #[cfg(test)]
 mod examples;
 mod generate;
-mod mutants;
-mod stages;
 
 use std::process::ExitCode;
 
@@ -32,16 +30,11 @@ enum Command {
     /// Rehearse disaster recovery, a migration or faults on clusters of its own.
     #[command(subcommand)]
     Drill(drill::Drill),
-    /// Generate the CRDs, the chart's README and the reference pages.
+    /// Generate the CRDs, the chart's README and snapshots, and the reference pages.
     Generate(generate::Args),
-    /// Run mutation testing on the deletion rules (about an hour).
-    Mutants(mutants::Args),
     /// Run the volume provisioner and DNS server (started by `cluster up`).
     #[command(hide = true)]
     Addons(cluster::addons::Args),
-    /// Run one stage (started by `test`).
-    #[command(hide = true)]
-    Stage(stages::Args),
 }
 
 fn main() -> ExitCode {
@@ -51,9 +44,7 @@ fn main() -> ExitCode {
         Command::Docs => paths::workspace().and_then(|workspace| docs::run(&workspace)),
         Command::Drill(drill) => drill::run(&drill),
         Command::Generate(args) => generate::run(&args),
-        Command::Mutants(args) => mutants::run(&args),
         Command::Addons(args) => addons::run(&args),
-        Command::Stage(args) => stages::run(args),
     })
 }
 

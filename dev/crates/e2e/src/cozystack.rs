@@ -25,7 +25,6 @@ pub const CLASS: &str = "standin";
 pub const SIZED: &str = "Etcd";
 /// A kind whose driver reports no sizes.
 pub const UNSIZED: &str = "MongoDB";
-/// The quota's name.
 pub const QUOTA: &str = "backup-storage";
 
 /// Installs any missing Cozystack CRDs and waits until they are established.
@@ -98,9 +97,7 @@ pub async fn class(lab: &Lab) -> Result<()> {
 /// A namespace with a quota.
 #[derive(Clone)]
 pub struct Tenant {
-    /// The cluster.
     pub lab: Lab,
-    /// The namespace.
     pub namespace: String,
 }
 
@@ -162,7 +159,6 @@ impl Tenant {
     }
 
     /// A BackupJob whose archive will have `bytes` bytes.
-    #[must_use]
     pub fn job(&self, name: &str, kind: &str, application: &str, bytes: u64) -> Value {
         json!({
             "apiVersion": format!("{}/{}", names::BACKUPS_GROUP, names::BACKUPS_VERSION),

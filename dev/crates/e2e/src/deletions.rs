@@ -14,13 +14,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// UIDs of members.
-#[must_use]
 pub fn uids(members: &[Member]) -> BTreeSet<String> {
     members.iter().map(|m| m.uid.clone()).collect()
 }
 
 /// Whether a catalog scan created the Snapshot.
-#[must_use]
 pub fn is_discovered(snapshot: &Snapshot) -> bool {
     snapshot
         .labels()
@@ -29,7 +27,6 @@ pub fn is_discovered(snapshot: &Snapshot) -> bool {
 }
 
 /// Whether the breaker holds a Snapshot.
-#[must_use]
 pub fn is_held(snapshot: &Snapshot) -> bool {
     let status = snapshot.status.as_ref();
     snapshot.metadata.deletion_timestamp.is_some()

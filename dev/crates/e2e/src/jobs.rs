@@ -19,7 +19,6 @@ use tokio::task::JoinHandle;
 /// One batch delete Job.
 #[derive(Debug, Clone)]
 pub struct Batch {
-    /// The Job's name.
     pub name: String,
     /// UIDs of the Snapshots that the Job deletes.
     pub members: BTreeSet<String>,
@@ -29,7 +28,6 @@ pub struct Batch {
     pub ended: Option<Instant>,
     /// The resourceVersion at which the Job finished.
     pub ended_revision: Option<u64>,
-    /// Whether the Job succeeded.
     pub succeeded: bool,
     /// When the Job's deletion was observed.
     pub removed: Option<Instant>,
@@ -39,7 +37,6 @@ pub struct Batch {
 
 impl Batch {
     /// Neither ended nor removed.
-    #[must_use]
     pub fn is_alive(&self) -> bool {
         self.ended.is_none() && self.removed.is_none()
     }
@@ -134,7 +131,6 @@ impl Watch {
     }
 
     /// Every Job seen so far, oldest first.
-    #[must_use]
     pub fn all(&self) -> Vec<Batch> {
         let mut all: Vec<Batch> = lock(&self.seen).batches.values().cloned().collect();
         all.sort_by_key(|b| b.seen);
@@ -152,14 +148,12 @@ impl Watch {
     }
 
     /// The Jobs that cover any of `uids`.
-    #[must_use]
     pub fn with_member_of(&self, uids: &BTreeSet<String>) -> Vec<Batch> {
         let all = self.all();
         all.into_iter().filter(|b| !b.members.is_disjoint(uids)).collect()
     }
 
     /// The peak number of concurrent Jobs.
-    #[must_use]
     pub fn peak(&self) -> usize {
         lock(&self.seen).peak
     }
@@ -172,13 +166,11 @@ impl Watch {
     }
 
     /// The peak number of concurrent Jobs since [`Watch::mark`].
-    #[must_use]
     pub fn peak_since_mark(&self) -> usize {
         lock(&self.seen).peak_since
     }
 
     /// The number of watch restarts.
-    #[must_use]
     pub fn interruptions(&self) -> usize {
         lock(&self.seen).interruptions
     }

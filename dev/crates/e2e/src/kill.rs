@@ -18,10 +18,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// The leader replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    /// Pod name.
     pub pod: String,
     /// The Lease's holder identity.
     pub identity: String,
@@ -53,7 +51,6 @@ impl Drop for Leaders {
 
 impl Leaders {
     /// Starts to watch the Lease.
-    #[must_use]
     pub fn start(lab: &Lab) -> Self {
         let now: Arc<Mutex<Option<Leader>>> = Arc::default();
         let shared = Arc::clone(&now);
@@ -74,7 +71,6 @@ impl Leaders {
     }
 
     /// The current leader, if any.
-    #[must_use]
     pub fn now(&self) -> Option<Leader> {
         self.now.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -14,22 +14,17 @@ use kube::{Client, Config, Resource};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 /// Name of the operator's Deployment as the chart installs it.
 pub const DEPLOYMENT: &str = "holdfast-operator";
 /// The image with a shell that the local cluster's node has.
 pub const TOOLS_IMAGE: &str = "localhost/holdfast-busybox:dev";
 
-/// A progress callback.
-pub type Note = Arc<dyn Fn(&str) + Send + Sync>;
-
 /// A connection to the test cluster.
 #[derive(Clone)]
 pub struct Lab {
     /// An administrator's client.
     pub client: Client,
-    /// Path of the kubeconfig.
     pub kubeconfig: PathBuf,
     /// UID of the `kube-system` namespace, which identifies the cluster.
     pub cluster: String,
@@ -39,7 +34,6 @@ pub struct Lab {
     pub tools_image: String,
     /// The operator's timers at the time of connecting.
     pub timers: Timers,
-    note: Note,
 }
 
 impl Lab {
@@ -82,7 +76,6 @@ impl Lab {
             mover_image,
             tools_image: tools_image.to_owned(),
             timers: Timers::from_env(&env)?,
-            note: Arc::new(|_| {}),
         })
     }
 
@@ -101,18 +94,6 @@ impl Lab {
             client: Client::try_from(config)?,
             ..self.clone()
         })
-    }
-
-    /// Sets the progress callback.
-    #[must_use]
-    pub fn with_progress(mut self, note: Note) -> Self {
-        self.note = note;
-        self
-    }
-
-    /// Reports progress.
-    pub fn note(&self, text: impl AsRef<str>) {
-        (self.note)(text.as_ref());
     }
 
     /// Creates an object of any kind.
@@ -151,7 +132,6 @@ impl Lab {
     }
 
     /// The API of a namespaced kind.
-    #[must_use]
     pub fn api<K>(&self, namespace: &str) -> Api<K>
     where
         K: Resource<Scope = k8s_openapi::NamespaceResourceScope>,

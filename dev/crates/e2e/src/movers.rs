@@ -31,7 +31,6 @@ pub struct MoverRun {
 
 impl MoverRun {
     /// Whether the two runs overlap. An unfinished run is open-ended.
-    #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
         let starts_before_the_end = |a: &Self, b: &Self| b.to.is_none_or(|end| a.from < end);
         starts_before_the_end(self, other) && starts_before_the_end(other, self)
@@ -109,7 +108,6 @@ impl Movers {
     }
 
     /// The runs of an operation, in start order.
-    #[must_use]
     pub fn runs(&self, op: &str) -> Vec<MoverRun> {
         let mut all: Vec<MoverRun> = lock(&self.seen).run.values().cloned().collect();
         all.retain(|run| run.op == op);
@@ -118,7 +116,6 @@ impl Movers {
     }
 
     /// Each overlapping pair of a backup and a deletion.
-    #[must_use]
     pub fn backups_overlapping_deletions(&self) -> Vec<(MoverRun, MoverRun)> {
         let batches = self.runs(names::OP_DELETE_BATCH);
         let backups = self.runs(names::OP_BACKUP);

@@ -15,7 +15,6 @@ pub const APPLICATION: i64 = 1000;
 pub const ONCE_A_YEAR: &str = "0 3 29 2 *";
 
 /// A namespace that admits restricted pods only.
-#[must_use]
 pub fn namespace(name: &str, label: &str) -> Value {
     json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": name, "labels": {
         "pod-security.kubernetes.io/enforce": "restricted",
@@ -24,7 +23,6 @@ pub fn namespace(name: &str, label: &str) -> Value {
 }
 
 /// The Secret of a repository.
-#[must_use]
 pub fn secret(namespace: &str, name: &str, password: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Secret",
@@ -45,7 +43,6 @@ pub fn set_engine(engine: Engine) {
 
 /// The engine of test repositories: the override, else `HOLDFAST_E2E_ENGINE`, else Restic. Panics on an
 /// unknown name. Kopia requires images built with `KOPIA_BIN`.
-#[must_use]
 pub fn engine() -> Engine {
     let chosen = *CHOSEN.lock().unwrap_or_else(PoisonError::into_inner);
     chosen.unwrap_or_else(|| match std::env::var("HOLDFAST_E2E_ENGINE").as_deref() {
@@ -57,7 +54,6 @@ pub fn engine() -> Engine {
 
 /// Whether the engine needs exclusive repository access to delete snapshots
 /// (`docs/design/deletion.md#repository-lock`).
-#[must_use]
 pub fn deletes_need_exclusive_access() -> bool {
     match engine() {
         Engine::Kopia => true,
@@ -65,17 +61,7 @@ pub fn deletes_need_exclusive_access() -> bool {
     }
 }
 
-/// Whether the engine records a maintenance owner, as `spec.ownership` requires.
-#[must_use]
-pub fn supports_maintenance_owner() -> bool {
-    match engine() {
-        Engine::Kopia => true,
-        Engine::Restic | Engine::Unknown => false,
-    }
-}
-
 /// Whether the engine preserves hard links, named pipes and extended attributes.
-#[must_use]
 pub fn keeps_every_kind_of_file() -> bool {
     match engine() {
         Engine::Restic => true,
@@ -84,7 +70,6 @@ pub fn keeps_every_kind_of_file() -> bool {
 }
 
 /// A PVC of the default StorageClass.
-#[must_use]
 pub fn pvc(namespace: &str, name: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim",
@@ -95,7 +80,6 @@ pub fn pvc(namespace: &str, name: &str) -> Value {
 
 /// A Repository on a PVC without a recycle bin, so that deletions reach the repository at once. `None` keeps the
 /// default threshold.
-#[must_use]
 pub fn repository(namespace: &str, name: &str, pvc: &str, secret: &str, threshold: Option<u32>) -> Value {
     let mut protection = json!({ "recoveryWindow": 0 });
     if let Some(threshold) = threshold {
@@ -117,7 +101,6 @@ pub fn repository(namespace: &str, name: &str, pvc: &str, secret: &str, threshol
 }
 
 /// A repository in a bucket, without TLS; the Secret holds keys and password.
-#[must_use]
 pub fn repository_in_bucket(
     namespace: &str,
     name: &str,
@@ -137,7 +120,6 @@ pub fn repository_in_bucket(
 }
 
 /// Converts a Repository to a ClusterRepository whose Secrets are in the operator's namespace.
-#[must_use]
 pub fn shared(mut repository: Value, allowed: Value) -> Value {
     let location = json!(names::OPERATOR_NAMESPACE);
     repository["kind"] = json!("ClusterRepository");
@@ -151,7 +133,6 @@ pub fn shared(mut repository: Value, allowed: Value) -> Value {
 }
 
 /// The length of a snapshot id.
-#[must_use]
 pub fn id_length() -> usize {
     match engine() {
         Engine::Kopia => 32,
@@ -160,7 +141,6 @@ pub fn id_length() -> usize {
 }
 
 /// A SnapshotPolicy for one PVC.
-#[must_use]
 pub fn policy(namespace: &str, name: &str, repository: &str, pvc: &str, keep: Option<u32>) -> Value {
     let mut spec = json!({
         "repository": { "name": repository },
@@ -177,7 +157,6 @@ pub fn policy(namespace: &str, name: &str, repository: &str, pvc: &str, keep: Op
 }
 
 /// A SnapshotSchedule that does not fire during a test; `now` sets `runOnCreate`.
-#[must_use]
 pub fn schedule(namespace: &str, name: &str, policy: &str, now: bool, on_delete: Option<&str>) -> Value {
     let mut spec = json!({
         "policyRef": { "name": policy },
@@ -194,7 +173,6 @@ pub fn schedule(namespace: &str, name: &str, policy: &str, now: bool, on_delete:
 }
 
 /// A RepositoryReplication, named like its source Repository, that runs only on request.
-#[must_use]
 pub fn replication(namespace: &str, source: &str, destination: Value) -> Value {
     json!({
         "apiVersion": names::API_VERSION, "kind": "RepositoryReplication",
@@ -209,7 +187,6 @@ pub fn replication(namespace: &str, source: &str, destination: Value) -> Value {
 }
 
 /// A manual Snapshot.
-#[must_use]
 pub fn snapshot(namespace: &str, name: &str, policy: &str) -> Value {
     json!({
         "apiVersion": names::API_VERSION, "kind": "Snapshot",
@@ -219,7 +196,6 @@ pub fn snapshot(namespace: &str, name: &str, policy: &str) -> Value {
 }
 
 /// The user that works on these PVCs. The name of a repository's PVC starts with `vault`.
-#[must_use]
 pub fn user_of(pvcs: &[String]) -> i64 {
     if pvcs.is_empty() || pvcs.iter().any(|pvc| pvc.starts_with("vault")) {
         USER
@@ -229,7 +205,6 @@ pub fn user_of(pvcs: &[String]) -> i64 {
 }
 
 /// A Job that runs `script` as [`user_of`] the PVCs, which are mounted under `/volumes`.
-#[must_use]
 pub fn shell_job(namespace: &str, name: &str, image: &str, pvcs: &[String], script: &str) -> Value {
     let volumes: Vec<Value> = pvcs
         .iter()
@@ -263,7 +238,6 @@ pub fn shell_job(namespace: &str, name: &str, image: &str, pvcs: &[String], scri
 }
 
 /// A pod security context for the restricted Pod Security Standard.
-#[must_use]
 pub fn pod_security(user: i64) -> Value {
     json!({
         "runAsNonRoot": true,
@@ -276,7 +250,6 @@ pub fn pod_security(user: i64) -> Value {
 }
 
 /// A container security context for the restricted Pod Security Standard.
-#[must_use]
 pub fn container_security() -> Value {
     json!({
         "allowPrivilegeEscalation": false,

@@ -62,7 +62,6 @@ pub async fn run(lab: &Lab, job: Value, limit: Duration) -> Result<JobOutput> {
 }
 
 /// The termination message of a pod's container.
-#[must_use]
 pub fn message(pod: &Pod) -> String {
     pod.status
         .iter()

@@ -109,7 +109,6 @@ impl Drop for Wave {
 
 impl Wave {
     /// Starts tracking the deletion of these Snapshots.
-    #[must_use]
     pub fn follow(lab: &Lab, namespace: &str, members: BTreeSet<String>) -> Self {
         let api: Api<Snapshot> = lab.api(namespace);
         let seen: Arc<Mutex<Observed>> = Arc::default();
@@ -132,7 +131,6 @@ impl Wave {
     }
 
     /// The resourceVersion of each Snapshot's removal, by UID; `u64::MAX` if only a relist showed the removal.
-    #[must_use]
     pub fn gone(&self) -> BTreeMap<String, u64> {
         let mut gone = lock(&self.seen).gone.clone();
         gone.retain(|uid, _| self.members.contains(uid));
@@ -140,7 +138,6 @@ impl Wave {
     }
 
     /// The progress according to the watch cache.
-    #[must_use]
     pub fn seen(&self, jobs: &Watch) -> State {
         let seen = lock(&self.seen);
         self.summarize(

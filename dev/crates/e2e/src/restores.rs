@@ -12,8 +12,6 @@ use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
-/// A Restore.
-#[must_use]
 pub fn restore(namespace: &str, name: &str, source: Value, target: Value) -> Value {
     json!({
         "apiVersion": names::API_VERSION, "kind": "Restore",
@@ -23,7 +21,6 @@ pub fn restore(namespace: &str, name: &str, source: Value, target: Value) -> Val
 }
 
 /// A PVC whose `dataSourceRef` is a Restore.
-#[must_use]
 pub fn populated_pvc(namespace: &str, name: &str, restore: &str) -> Value {
     let mut claim = objects::pvc(namespace, name);
     claim["spec"]["dataSourceRef"] = json!({ "apiGroup": names::GROUP, "kind": "Restore", "name": restore });
@@ -120,7 +117,6 @@ pub struct Content {
 
 impl Content {
     /// The entries expected after a restore: some engines drop named pipes and hard links.
-    #[must_use]
     pub fn in_a_snapshot(&self) -> Vec<String> {
         if objects::keeps_every_kind_of_file() {
             return self.entries.clone();

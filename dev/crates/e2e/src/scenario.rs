@@ -16,7 +16,6 @@ use serde_json::{Value, json};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The Repository's name.
 pub const REPOSITORY: &str = "vault";
 /// The repository's PVC.
 pub const VAULT_PVC: &str = "vault";
@@ -30,9 +29,7 @@ pub const POLICY: &str = "data";
 /// A test namespace and the connection to its cluster.
 #[derive(Clone)]
 pub struct Scenario {
-    /// The cluster.
     pub lab: Lab,
-    /// The namespace.
     pub namespace: String,
 }
 
@@ -40,7 +37,6 @@ pub struct Scenario {
 static LAST: AtomicU64 = AtomicU64::new(0);
 
 /// A unique eight-character name suffix: the time in base 36.
-#[must_use]
 pub fn suffix() -> String {
     let now = u64::try_from(jiff::Timestamp::now().as_microsecond()).unwrap_or_default();
     let later = |last: u64| now.max(last.saturating_add(1));
@@ -315,7 +311,6 @@ pub async fn remove_namespace(lab: &Lab, namespace: &str) -> Result<()> {
                 .filter(|c| c.status == "True")
                 .filter_map(|c| c.message)
                 .collect();
-            lab.note(why.join("; "));
             Ok(Poll::Pending(why.join("; ")))
         },
     )
@@ -334,7 +329,6 @@ fn poll_condition(
 }
 
 /// Formats a condition for failure messages.
-#[must_use]
 pub fn describe_condition(conditions: &[Condition], kind: &str) -> String {
     conditions::get(conditions, kind).map_or_else(
         || format!("no condition {kind}"),

@@ -28,9 +28,7 @@ pub const PER_JOB: usize = 350;
 /// A seeded Snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// The object's name.
     pub name: String,
-    /// The object's UID.
     pub uid: String,
 }
 
@@ -45,7 +43,6 @@ pub struct Location {
 
 impl Location {
     /// A Repository in this namespace.
-    #[must_use]
     pub fn repository(namespace: &str) -> Self {
         Self {
             kind: "Repository",
@@ -57,9 +54,7 @@ impl Location {
 /// The template for a set of seeded Snapshots.
 #[derive(Debug, Clone)]
 pub struct Set {
-    /// The Snapshots' namespace.
     pub namespace: String,
-    /// Name of the repository.
     pub repository: String,
     /// The repository's kind and namespace.
     pub location: Location,
@@ -69,7 +64,6 @@ pub struct Set {
     pub claim: String,
     /// Name of the SnapshotSchedule that owns them.
     pub schedule: String,
-    /// The SnapshotSchedule's UID.
     pub schedule_uid: String,
     /// `Retain` or `Delete`.
     pub on_schedule_delete: &'static str,
@@ -107,7 +101,6 @@ impl Set {
         })
     }
 
-    /// The repository object.
     async fn repository(&self, lab: &Lab) -> Result<Value> {
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(
             names::GROUP,
@@ -148,7 +141,6 @@ pub async fn objects(lab: &Lab, set: &Set, count: usize) -> Result<Vec<Member>> 
                 .create(params, &object)
                 .await
                 .with_context(|| format!("Snapshot {name}"))?;
-            lab.note(format!("{} of {count} objects", n + 1));
             anyhow::Ok(Member {
                 name,
                 uid: created.metadata.uid.unwrap_or_default(),
@@ -166,7 +158,6 @@ pub async fn snapshots(lab: &Lab, set: &Set, members: &[Member]) -> Result<Vec<T
     let repository = set.repository(lab).await?;
     let mut taken = BTreeMap::new();
     for (n, chunk) in members.chunks(PER_JOB).enumerate() {
-        lab.note(format!("{} of {} snapshots", taken.len(), members.len()));
         let job = job(lab, set, &repository, n, chunk)?;
         let ended = pods::run(lab, job, timeout(chunk.len())).await?;
         for line in ended.log.lines() {
@@ -304,7 +295,6 @@ pub async fn record(lab: &Lab, set: &Set, members: &[Member], taken: &[TakenSnap
             api.patch_status(&member.name, &PatchParams::default(), &patch)
                 .await
                 .with_context(|| format!("the status of Snapshot {}", member.name))?;
-            lab.note(format!("status of {}", member.name));
             anyhow::Ok(())
         })
         .buffer_unordered(CONCURRENCY)

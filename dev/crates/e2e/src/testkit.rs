@@ -14,12 +14,10 @@ use crate::{Lab, pods, scenario};
 /// The testkit image on the local cluster.
 pub const IMAGE: &str = "localhost/holdfast-testkit:dev";
 /// The image to use: of `HOLDFAST_E2E_TESTKIT_IMAGE`, else [`IMAGE`].
-#[must_use]
 pub fn image() -> String {
     std::env::var("HOLDFAST_E2E_TESTKIT_IMAGE").unwrap_or_else(|_| IMAGE.to_owned())
 }
 
-/// The test bucket.
 pub const BUCKET: &str = "shared-archive";
 /// The Secret with the S3 credentials.
 pub const CREDENTIALS: &str = "archive-credentials";

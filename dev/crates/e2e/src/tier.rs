@@ -16,13 +16,11 @@ const SCAN_DELAY: &str = "HOLDFAST_SCAN_DELAY_SECONDS";
 pub const TIMER_VARIABLES: [&str; 3] = [BATCH_WINDOW, DELETE_START_TIMEOUT, SCAN_DELAY];
 
 /// Whether the full tier is running.
-#[must_use]
 pub fn is_full() -> bool {
     std::env::var_os(FULL).is_some()
 }
 
 /// Returns `full` in the full tier and `default` otherwise.
-#[must_use]
 pub fn size(default: usize, full: usize) -> usize {
     if is_full() { full } else { default }
 }

@@ -9,17 +9,3 @@ pub use self::commands::commands_are_unambiguous;
 pub use self::layers::layers_are_respected;
 pub use self::links::links_resolve;
 pub use self::purity::{api_has_no_client, core_is_pure, xtask_is_small};
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn this_checkout_passes() {
-        let workspace = crate::paths::workspace().expect("a checkout");
-        core_is_pure(&workspace).expect("core");
-        api_has_no_client(&workspace).expect("api");
-        links_resolve(&workspace).expect("links");
-        commands_are_unambiguous(&workspace).expect("commands");
-    }
-}

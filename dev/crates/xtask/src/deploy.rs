@@ -1,8 +1,6 @@
 //! `cargo xtask deploy`: builds Holdfast's images from this checkout, installs the Helm chart and waits until
 //! the operator is ready.
 
-pub mod selftest;
-
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
@@ -10,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use crate::cluster::{self, Running};
 use crate::image::{self, Content, Image};
 use crate::paths::{self, DEFAULT_CLUSTER};
-use crate::progress::{Step, print_line};
+use crate::progress::{ProgressStep, print_line};
 use crate::sh::{self, cmd};
 
 /// The namespace of the operator.
@@ -39,7 +37,6 @@ pub struct Args {
     pub set: Vec<String>,
 }
 
-/// Holdfast's container images.
 #[derive(Clone, Debug)]
 pub struct Images {
     /// The image of the operator Deployment.
@@ -48,7 +45,10 @@ pub struct Images {
     pub mover: Image,
 }
 
-/// Runs `cargo xtask deploy`.
+/// Builds the images, loads or pushes them, installs the chart and waits for the operator.
+///
+/// # Errors
+/// If the cluster is unreachable, which is checked before the build, or the operator is not ready in three minutes.
 pub fn run(args: &Args) -> Result<()> {
     let workspace = paths::workspace()?;
     if let Some((kubeconfig, prefix)) = args.kubeconfig.as_ref().zip(args.image_prefix.as_ref()) {
@@ -85,16 +85,11 @@ fn deploy_external(workspace: &Path, kubeconfig: &Path, prefix: &str, set: &[Str
     Ok(())
 }
 
-/// Whether `KOPIA_BIN` is set.
-pub fn has_kopia() -> bool {
-    std::env::var_os("KOPIA_BIN").is_some_and(|program| !program.is_empty())
-}
-
 /// Warns if the image for backup Jobs would not contain kopia.
 pub fn warn_without_kopia() {
-    if !has_kopia() {
+    if cluster::tools::kopia().is_err() {
         print_line(
-            "warning: KOPIA_BIN is not set, so the mover image will not contain kopia. Only repositories with \
+            "warning: kopia is not in PATH, so the mover image will not contain it. Only repositories with \
              `engine: Restic` will work; the default engine is Kopia.",
         );
     }
@@ -103,7 +98,7 @@ pub fn warn_without_kopia() {
 /// Pushes an image to the registry in its reference.
 pub fn push(image: &Image) -> Result<()> {
     let mut command = cmd(cluster::tools::find("crane")?, ["push"]);
-    let step = Step::start(format!("pushing {}", image.reference));
+    let step = ProgressStep::start(format!("pushing {}", image.reference));
     sh::run(
         "push the image",
         command.arg(&image.archive).arg(&image.reference),
@@ -113,14 +108,14 @@ pub fn push(image: &Image) -> Result<()> {
     Ok(())
 }
 
-/// Builds the images `<prefix>/holdfast-{operator,mover}`. The mover includes `KOPIA_BIN`, if set.
+/// Builds the images `<prefix>/holdfast-{operator,mover}`. The mover includes kopia, if it is installed.
 pub fn build_images(workspace: &Path, prefix: &str) -> Result<Images> {
     build_images_as(workspace, prefix, &[])
 }
 
 /// Like [`build_images`], with additional cargo arguments.
 pub fn build_images_as(workspace: &Path, prefix: &str, cargo_args: &[&str]) -> Result<Images> {
-    let step = Step::start("building operator and mover");
+    let step = ProgressStep::start("building operator and mover");
     let programs = build_binaries(workspace, &step, &PACKAGES, cargo_args)?;
     step.note("images");
     let images = package_images(&workspace.join("target/images"), prefix, &programs)?;
@@ -137,9 +132,9 @@ pub fn package_images(directory: &Path, prefix: &str, programs: &[PathBuf]) -> R
     for (package, program) in PACKAGES.into_iter().zip(programs) {
         let mut content = Content::program(program)?;
         if package == "holdfast-mover"
-            && let Some(kopia) = std::env::var_os("KOPIA_BIN").filter(|program| !program.is_empty())
+            && let Ok(kopia) = cluster::tools::kopia()
         {
-            content.add_program(Path::new(&kopia), "usr/bin/kopia")?;
+            content.add_program(&kopia, "usr/bin/kopia")?;
         }
         images.push(image::build(
             directory,
@@ -157,7 +152,7 @@ pub fn package_images(directory: &Path, prefix: &str, programs: &[PathBuf]) -> R
 /// Builds `<prefix>/holdfast-testkit:dev`, which contains the S3 server and the fake backup driver.
 pub fn build_testkit(workspace: &Path, prefix: &str) -> Result<Image> {
     const PACKAGE: &str = "holdfast-testkit";
-    let step = Step::start("building the testkit image");
+    let step = ProgressStep::start("building the testkit image");
     let programs = build_binaries(workspace, &step, &[PACKAGE], &[])?;
     let program = programs.first().context("cargo built no binary")?;
     let image = image::build(
@@ -173,19 +168,19 @@ pub fn build_testkit(workspace: &Path, prefix: &str) -> Result<Image> {
 /// Builds binaries and returns their paths. If `HOLDFAST_PREBUILT` names a directory, its binaries are used instead.
 pub fn build_binaries(
     workspace: &Path,
-    step: &Step,
+    step: &ProgressStep,
     names: &[&str],
     cargo_args: &[&str],
 ) -> Result<Vec<PathBuf>> {
     if let Some(directory) = std::env::var_os("HOLDFAST_PREBUILT").map(PathBuf::from) {
         return Ok(names.iter().map(|name| directory.join(name)).collect());
     }
-    cluster::cargo::build(workspace, step, "bin", names, cargo_args)
+    cluster::cargo::build(workspace, step, names, cargo_args)
 }
 
 /// Loads the images into the node of `running`.
 pub fn load(running: &Running, images: &Images) -> Result<()> {
-    let step = Step::start("loading images");
+    let step = ProgressStep::start("loading images");
     if !running.has_node() {
         bail!(
             "cluster {} has no node to load images into: bring it up without --control-plane-only",
@@ -218,7 +213,7 @@ pub fn install_chart(
     set: &[String],
 ) -> Result<()> {
     let helm = cluster::helm(workspace)?;
-    let step = Step::start("installing the chart");
+    let step = ProgressStep::start("installing the chart");
     let mut command = cmd(&helm, ["upgrade", "--install", "holdfast"]);
     command
         .arg(chart)

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 
-use crate::progress::{Step, print_line};
+use crate::progress::{ProgressStep, print_line};
 use crate::sh::{self, cmd};
 use crate::{cluster, deploy, paths};
 
@@ -141,7 +141,7 @@ spec:
 }
 
 /// Builds the release files and uses them as a user would: checks the sums, renders the chart and runs the plugin.
-pub fn selftest(workspace: &Path) -> Result<()> {
+pub fn build_and_check(workspace: &Path) -> Result<()> {
     const PREFIX: &str = "registry.example/team";
     run(&Args {
         image_prefix: Some(PREFIX.to_owned()),
@@ -212,7 +212,7 @@ fn package_chart(workspace: &Path, prefix: Option<&str>, out: &Path) -> Result<(
 
 fn package_plugin(workspace: &Path, archive: &Path) -> Result<()> {
     const COMPLETION: &str = "kubectl_complete-holdfast";
-    let step = Step::start("building the plugin");
+    let step = ProgressStep::start("building the plugin");
     let binary = deploy::build_binaries(workspace, &step, &[PLUGIN], deploy::RELEASE)?.remove(0);
     let staging = tempfile::tempdir()?;
     let directory = staging.path();

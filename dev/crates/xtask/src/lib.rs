@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use holdfast_devcluster::{self as cluster, cargo, image, paths, progress, sh};
 
 /// Name and summary of the commands that xtask passes on to devtools.
-pub const DEVTOOLS_COMMANDS: [(&str, &str); 6] = [
+pub const DEVTOOLS_COMMANDS: [(&str, &str); 5] = [
     (
         "bench",
         "Run benchmarks and check them against dev/bench-limits.json",
@@ -29,11 +29,7 @@ pub const DEVTOOLS_COMMANDS: [(&str, &str); 6] = [
     ),
     (
         "generate",
-        "Generate the CRDs, the chart's README and the reference pages",
-    ),
-    (
-        "mutants",
-        "Run mutation testing on the deletion rules (about an hour)",
+        "Generate the CRDs, the chart's README and snapshots, and the reference pages",
     ),
 ];
 

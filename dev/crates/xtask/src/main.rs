@@ -19,8 +19,6 @@ enum Command {
     Cluster(cluster::Args),
     /// Build Holdfast, load or push its images and install the chart.
     Deploy(deploy::Args),
-    /// Test `deploy` on a new cluster that pulls from a local registry.
-    DeploySelftest,
     /// Build the release files: images, chart, plugin and checksums.
     Dist(dist::Args),
     /// Run lints and tests.
@@ -35,7 +33,6 @@ fn main() -> ExitCode {
     exit_code(match Command::parse() {
         Command::Cluster(args) => cluster::run(args),
         Command::Deploy(args) => deploy::run(&args),
-        Command::DeploySelftest => paths::workspace().and_then(|workspace| deploy::selftest::run(&workspace)),
         Command::Dist(args) => dist::run(&args),
         // Print no error after the summary line.
         Command::Test(args) => match test::run(&args) {
@@ -77,6 +74,6 @@ mod tests {
     fn only_the_command_name_selects_devtools() {
         let passed_on = |line: &str| is_for_devtools(&Vec::from_iter(line.split(' ').map(OsString::from)));
         assert!(passed_on("demo --help") && passed_on("help drill soak"));
-        assert!(!passed_on("test --only demo") && !passed_on("help") && !passed_on("--help"));
+        assert!(!passed_on("test --only drills demo") && !passed_on("help") && !passed_on("--help"));
     }
 }

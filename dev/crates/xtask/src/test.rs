@@ -2,28 +2,28 @@
 //!
 //! A failed stage does not stop independent stages. The last line of standard output is
 //! `N passed, N failed, N skipped`, and the exit code is 0 only if something ran and nothing failed.
-//! To add a stage, add an entry to `stages::STAGES`.
 
 mod control_planes;
 mod interrupt;
 mod report;
 mod results;
 mod runner;
+mod scenarios;
+mod selection;
 mod stages;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::Instant;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
+use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
-use clap::builder::PossibleValuesParser;
+use anyhow::{Context as _, Result};
+use clap::ValueEnum;
 
-pub use self::report::Outcome;
-use self::report::Report;
+use self::report::{Outcome, Report};
 use self::runner::Runner;
-pub use self::stages::NO_KOPIA;
-use self::stages::{INSTALL, Needs, Phase, STAGES, Stage, Tier};
+use self::selection::{Need, Test};
+use self::stages::Stage;
 use crate::cluster::preflight;
 use crate::progress::print_line;
 use crate::{cargo, cluster, paths};
@@ -34,13 +34,17 @@ pub struct Args {
     /// Run only lints and fast tests, without a cluster.
     #[arg(long, conflicts_with_all = ["full", "only", "kubeconfig"])]
     quick: bool,
-    /// Use full sizes, production timers and every Kubernetes version; add the demos and benchmarks.
+    /// Run every stage and the slow tests, with full sizes, production timers and every Kubernetes version.
     #[arg(long)]
     full: bool,
-    /// Run only these stages, from any tier, and the stages they depend on.
-    #[arg(long, value_name = "STAGE", value_delimiter = ',', value_parser = PossibleValuesParser::new(STAGES.iter().map(|stage| stage.name)))]
-    only: Vec<String>,
-    /// Run only tests and benchmarks whose name contains one of these strings, such as `restore::` or `fleet/`.
+    /// Run only these stages, from any tier.
+    #[arg(long, value_name = "STAGE", value_delimiter = ',')]
+    only: Vec<Stage>,
+    /// Skip the tests that need the other engine. Default: scenarios run on Kopia if it is installed and otherwise on
+    /// Restic; with --full, on both.
+    #[arg(long, ignore_case = true)]
+    engine: Option<Engine>,
+    /// Run only the tests and checks whose name contains one of these strings, including slow tests.
     #[arg(requires = "only")]
     filter: Vec<String>,
     /// Reuse the test cluster if it is running, and leave it running.
@@ -57,39 +61,64 @@ pub struct Args {
     image_prefix: Option<String>,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Engine {
+    Kopia,
+    Restic,
+}
+
+impl Engine {
+    /// In order of preference.
+    const ALL: [Self; 2] = [Self::Kopia, Self::Restic];
+}
+
 impl Args {
-    /// The requested stages and their dependencies.
-    fn stages(&self, root: bool) -> Vec<&'static Stage> {
-        let requested = |stage: &Stage| match &self.only[..] {
-            [] => self.full || stage.tier != Tier::Full,
-            only => only.iter().any(|name| name == stage.name),
-        };
-        let required = |name: &str| {
-            STAGES.iter().any(|stage| {
-                requested(stage)
-                    && self.skip_reason(stage, root).is_none()
-                    && stage.dependencies().contains(&name)
-            })
-        };
-        STAGES
-            .iter()
-            .filter(|stage| requested(stage) || required(stage.name))
+    fn runs(&self, stage: Stage) -> bool {
+        if self.only.is_empty() {
+            let last = if self.quick { Stage::Unit } else { Stage::E2e };
+            return self.full || stage <= last;
+        }
+        let has_tests = |stage: &Stage| ![Stage::Lint, Stage::Drills, Stage::Release].contains(stage);
+        self.only.contains(&stage) || (stage == Stage::Build && self.only.iter().any(has_tests))
+    }
+
+    /// Whether the name filter selects `name`.
+    fn matches(&self, name: &str) -> bool {
+        self.filter.is_empty() || self.filter.iter().any(|part| name.contains(part))
+    }
+
+    /// Whether `engine` is installed and `--engine` does not exclude it.
+    fn allows(&self, engine: Engine) -> bool {
+        self.engine.is_none_or(|only| only == engine)
+            && (engine == Engine::Restic || cluster::tools::kopia().is_ok())
+    }
+
+    /// The engines for the scenarios that work with either.
+    fn engines(&self) -> Vec<Engine> {
+        let allowed = Engine::ALL.into_iter().filter(|engine| self.allows(*engine));
+        allowed
+            .take(if self.full { Engine::ALL.len() } else { 1 })
             .collect()
     }
 
-    fn skip_reason(&self, stage: &Stage, root: bool) -> Option<&'static str> {
-        let external = self.kubeconfig.is_some();
-        if stage.tier == Tier::Quick {
-            None
-        } else if self.quick {
-            Some("not in the quick tier")
-        } else if external && stage.needs == Needs::OwnCluster {
-            Some("--kubeconfig: no local cluster is started")
-        } else if !root && !external && (self.only.is_empty() || stage.uses_cluster()) {
-            Some("not root, so only the quick tier runs")
-        } else {
-            None
+    /// The local clusters to delete if the run is interrupted. Another run may be using the others.
+    fn temporary_clusters(&self) -> Vec<String> {
+        let mut clusters = vec![(Stage::Drills, stages::DEMO_CLUSTER.to_owned())];
+        if !self.keep {
+            clusters.push((Stage::E2e, scenarios::CLUSTER.to_owned()));
+            clusters.push((Stage::TwoNodes, scenarios::TWO_NODE_CLUSTER.to_owned()));
         }
+        for minor in control_planes::minors(self) {
+            clusters.push((Stage::ControlPlane, control_planes::name(minor)));
+        }
+        clusters.retain(|(stage, _)| self.starts_cluster(*stage));
+        clusters.into_iter().map(|(_, name)| name).collect()
+    }
+
+    fn starts_cluster(&self, stage: Stage) -> bool {
+        [Stage::ControlPlane, Stage::E2e, Stage::TwoNodes, Stage::Drills].contains(&stage)
+            && self.runs(stage)
+            && Need::LocalCluster.unmet(self).is_none()
     }
 
     /// The Kubernetes minor version of the test cluster.
@@ -108,9 +137,6 @@ impl Args {
     }
 }
 
-/// Name of the test cluster, distinct from the developer's default cluster.
-pub const CLUSTER: &str = "test";
-
 /// State shared by all stages.
 struct Context<'a> {
     args: &'a Args,
@@ -122,6 +148,10 @@ struct Context<'a> {
 }
 
 /// Runs `cargo xtask test`.
+///
+/// # Errors
+/// If the host cannot run a cluster, the requested engine is not installed or `target/test` is not writable. A failed
+/// test changes only the exit code.
 pub fn run(args: &Args) -> Result<ExitCode> {
     let started = Instant::now();
     let workspace = paths::workspace()?;
@@ -133,32 +163,25 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         report: Mutex::default(),
     };
     std::fs::create_dir_all(&context.logs)?;
-    let root = preflight::is_root();
-    let mut stages = Vec::new();
-    for stage in args.stages(root) {
-        match args.skip_reason(stage, root) {
-            Some(reason) => context.record(stage, Outcome::skip(stage.name, reason), Instant::now()),
-            None => stages.push(stage),
-        }
+    if args.engine == Some(Engine::Kopia) {
+        cluster::tools::kopia()?;
     }
-    let local = args.kubeconfig.is_none();
-    if local && stages.iter().any(|stage| stage.uses_cluster()) {
+    if Stage::value_variants()
+        .iter()
+        .any(|stage| args.starts_cluster(*stage))
+    {
         preflight::check(&context.workspace, Some(args.minor()))?;
     }
-    // Delete only clusters that this run uses: another run may be using the others.
-    let mut clusters = Vec::new();
-    if local && !args.keep && stages.iter().any(|stage| stage.name == INSTALL) {
-        clusters.push(CLUSTER.to_owned());
-    }
-    if stages.iter().any(|stage| stage.phase == Phase::ControlPlane) {
-        clusters.extend(control_planes::minors(args).into_iter().map(control_planes::name));
-    }
+    let clusters = args.temporary_clusters();
     interrupt::watch(context.workspace.clone(), clusters.clone())?;
-    context.run_all(&stages, Cleanup(&context.workspace, &clusters));
+    context.run_all(Cleanup(&context.workspace, &clusters));
 
     let report = context.report();
     std::fs::write(context.logs.join("results.tsv"), report.to_tsv())?;
-    print!("\n{}", report.render(started.elapsed()));
+    let warning = (!args.allows(Engine::Kopia)).then_some(
+        "WARNING: Kopia, the default engine, was not tested. Add kopia to PATH, and omit --engine.",
+    );
+    print!("\n{}", report.render(started.elapsed(), warning));
     Ok(if report.succeeded() {
         ExitCode::SUCCESS
     } else {
@@ -167,15 +190,23 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 }
 
 impl Context<'_> {
-    fn run_all(&self, stages: &[&Stage], cleanup: Cleanup) {
-        let run = |phase| {
-            stages
-                .iter()
-                .filter(|stage| stage.phase == phase)
-                .for_each(|stage| self.run_stage(stage))
-        };
-        run(Phase::First);
+    /// Runs the stages that use every core one after another, and overlaps those that mostly wait.
+    fn run_all(&self, cleanup: Cleanup) {
+        self.run_stage(Stage::Build, || {
+            let runner = Runner::build(self)?;
+            self.runner.get_or_init(|| runner);
+            Ok(Outcome::of("build", Ok(())))
+        });
+        if self.args.runs(Stage::Build) && self.runner.get().is_none() {
+            return;
+        }
+        let run_tests = |stage| self.run_stage(stage, || stages::tests(self, stage));
+        run_tests(Stage::Unit);
         std::thread::scope(|scope| {
+            let (busy, until_free) = mpsc::channel::<()>();
+            let e2e = scope.spawn(|| self.run_stage(Stage::E2e, || scenarios::e2e(self, || drop(busy))));
+            // Returns when `busy` is dropped, also if the stage fails or is not selected.
+            let _ = until_free.recv();
             scope.spawn(|| {
                 // On Linux this affects only the calling thread and its child processes.
                 if let Err(error) = rustix::process::nice(19) {
@@ -183,42 +214,54 @@ impl Context<'_> {
                         "warning: cannot lower the priority of background stages: {error}"
                     ));
                 }
-                run(Phase::Background);
+                self.run_stage(Stage::Lint, || stages::lint(self));
+                run_tests(Stage::Model);
             });
-
-            let serial = scope.spawn(|| run(Phase::Serial));
+            // The full tier compiles Kubernetes for its control planes.
             if self.args.full {
-                join(serial);
+                join(e2e);
             }
-            run(Phase::ControlPlane);
+            self.run_stage(Stage::ControlPlane, || control_planes::run(self));
         });
-        run(Phase::Exclusive);
         drop(cleanup);
-        run(Phase::Last);
+        run_tests(Stage::Backends);
+        self.run_stage(Stage::TwoNodes, || scenarios::two_nodes(self));
+        self.run_stage(Stage::Drills, || stages::drills(self));
+        self.run_stage(Stage::Release, || stages::release(self));
     }
 
-    fn run_stage(&self, stage: &Stage) {
-        let started = Instant::now();
-        let outcome = match self.failed_dependency(stage) {
-            Some(name) => Outcome::skip(stage.name, format!("stage {name} failed")),
-            None => {
-                print_line(format!("== {}", stage.name));
-                (stage.run)(self).unwrap_or_else(|error| Outcome::of(stage.name, Err(error)))
+    /// Runs a stage if it is selected. An error counts as one failure.
+    fn run_stage(&self, stage: Stage, run: impl FnOnce() -> Result<Outcome>) {
+        let name = stage.to_string();
+        if self.args.runs(stage) {
+            let started = Instant::now();
+            print_line(format!("== {stage}"));
+            let outcome = run().unwrap_or_else(|error| Outcome::of(&name, Err(error)));
+            print_line(outcome.describe(stage, started.elapsed()));
+            self.report().add(stage, outcome, started.elapsed());
+        } else if self.args.only.is_empty() {
+            self.skip(stage, &name, "stage of a larger tier");
+        }
+    }
+
+    /// Returns the tests of `stage` that match the name filter and can run. Reports the other matches as skipped.
+    fn select(&self, stage: Stage) -> Result<Vec<&Test>> {
+        let mut selected = Vec::new();
+        for test in &self.runner()?.tests {
+            let name = format!("{} {}", test.binary, test.name);
+            if test.stage() == stage && self.args.matches(&test.name) {
+                match test.skip_reason(self.args) {
+                    Some(reason) => self.skip(stage, &name, reason),
+                    None => selected.push(test),
+                }
             }
-        };
-        self.record(stage, outcome, started);
+        }
+        Ok(selected)
     }
 
-    fn failed_dependency(&self, stage: &Stage) -> Option<&'static str> {
-        stage
-            .dependencies()
-            .iter()
-            .copied()
-            .find(|name| !self.report().passed(name))
-    }
-
-    fn record(&self, stage: &Stage, outcome: Outcome, started: Instant) {
-        print_line(self.report().add(stage.name, outcome, started.elapsed()));
+    fn skip(&self, stage: Stage, name: &str, reason: &str) {
+        self.report()
+            .add(stage, Outcome::skip(name, reason), Duration::ZERO);
     }
 
     fn report(&self) -> MutexGuard<'_, Report> {
@@ -226,35 +269,13 @@ impl Context<'_> {
     }
 
     fn runner(&self) -> Result<&Runner> {
-        self.runner
-            .get()
-            .ok_or_else(|| anyhow::anyhow!("the test binaries are not built"))
+        self.runner.get().context("the test binaries are not built")
     }
 
     fn cargo(&self) -> Command {
         let mut command = cargo::command();
         command.current_dir(&self.workspace);
         command
-    }
-
-    /// Runs a stage that `devtools stage` implements.
-    fn devtools(&self, stage: &str) -> Result<Outcome> {
-        let results = tempfile::NamedTempFile::new()?;
-        let mut command = Command::new(cargo::devtools(&self.workspace)?);
-        command.args(["stage", stage]).arg(results.path());
-        if let Some((kubeconfig, prefix)) = self.args.external() {
-            command
-                .arg("--kubeconfig")
-                .arg(kubeconfig)
-                .args(["--image-prefix", prefix]);
-        }
-        let status = command
-            .arg("--")
-            .args(&self.args.filter)
-            .status()
-            .context("cannot start devtools")?;
-        ensure!(status.success(), "devtools ended with {status}");
-        Ok(serde_json::from_slice(&std::fs::read(results.path())?)?)
     }
 
     fn log(&self, name: &str) -> PathBuf {
@@ -285,79 +306,32 @@ impl Drop for Cleanup<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::stages::BUILD;
     use super::*;
 
-    fn running(args: &Args, root: bool) -> Vec<&'static str> {
-        let stages = args.stages(root).into_iter();
-        stages
-            .filter(|stage| args.skip_reason(stage, root).is_none())
-            .map(|stage| stage.name)
-            .collect()
+    fn running(args: &Args) -> String {
+        let stages = Stage::value_variants().iter().filter(|stage| args.runs(**stage));
+        Vec::from_iter(stages.map(Stage::to_string)).join(" ")
     }
 
     #[test]
-    fn quick_tier_needs_no_cluster_and_is_the_default_without_root() {
-        let quick = running(
-            &Args {
-                quick: true,
-                ..Args::default()
-            },
-            true,
-        );
-        assert!(quick.contains(&"unit"));
-        assert!(
-            STAGES
-                .iter()
-                .all(|stage| !stage.uses_cluster() || !quick.contains(&stage.name))
-        );
-        assert_eq!(running(&Args::default(), false), quick);
+    fn tier_or_only_selects_the_stages() {
+        let mut args = Args::default();
+        assert_eq!(running(&args), "build lint unit model control-plane e2e");
+        args.quick = true;
+        assert_eq!(running(&args), "build lint unit");
+        args.only = vec![Stage::Backends];
+        assert_eq!(running(&args), "build backends");
+        args.only = vec![Stage::Lint];
+        assert_eq!(running(&args), "lint");
     }
 
     #[test]
-    fn full_tier_runs_every_stage() {
-        assert_eq!(
-            running(
-                &Args {
-                    full: true,
-                    ..Args::default()
-                },
-                true
-            )
-            .len(),
-            STAGES.len()
-        );
-    }
-
-    #[test]
-    fn external_cluster_is_used_without_starting_a_local_one() {
-        let stages = running(
-            &Args {
-                full: true,
-                kubeconfig: Some(PathBuf::new()),
-                ..Args::default()
-            },
-            false,
-        );
-        assert!(stages.contains(&INSTALL) && !stages.contains(&"two-clusters"));
-    }
-
-    #[test]
-    fn stage_pulls_in_its_dependencies_and_is_skipped_if_one_fails() {
+    fn kept_cluster_is_not_deleted() {
         let args = Args {
-            only: vec!["e2e".into()],
+            keep: true,
+            only: vec![Stage::E2e],
             ..Args::default()
         };
-        assert_eq!(running(&args, true), [BUILD, INSTALL, "e2e"]);
-        let context = Context {
-            args: &args,
-            workspace: PathBuf::new(),
-            logs: PathBuf::new(),
-            runner: OnceLock::new(),
-            report: Mutex::default(),
-        };
-        let stages = args.stages(true);
-        context.record(stages[0], Outcome::of(BUILD, Ok(())), Instant::now());
-        assert_eq!(context.failed_dependency(stages[2]), Some(INSTALL));
+        assert!(args.temporary_clusters().is_empty());
     }
 }

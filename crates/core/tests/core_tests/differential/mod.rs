@@ -148,7 +148,7 @@ fn decision_matches_reference_implementation() {
     assert!(found.is_empty(), "{} kinds of difference", found.len());
 }
 
-/// `HOLDFAST_EVERY=n` compares only every nth combination, to speed up `cargo xtask mutants`.
+/// `HOLDFAST_EVERY=n` compares only every nth combination, to speed up mutation testing.
 fn every() -> Option<u64> {
     let value = std::env::var("HOLDFAST_EVERY").ok()?;
     Some(value.parse().expect("HOLDFAST_EVERY is a number of at least 1"))

@@ -186,6 +186,11 @@ impl Server {
             .collect()
     }
 
+    /// Returns the number of reads and writes so far.
+    pub fn request_count(&self) -> usize {
+        self.0.reads.lock().unwrap().len() + self.0.log.lock().unwrap().len()
+    }
+
     /// Returns how many times `path` was read.
     pub fn reads(&self, path: &str) -> usize {
         self.0.reads.lock().unwrap().iter().filter(|p| *p == path).count()

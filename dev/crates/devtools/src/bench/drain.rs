@@ -23,7 +23,7 @@ use super::audit::Request;
 use super::harness::Harness;
 use super::installation::Installation;
 use super::report::{Goal, Report};
-use crate::progress::Step;
+use crate::progress::ProgressStep;
 
 const WRITES_PART: &str = "drain/writes";
 const SPEEDUP_PART: &str = "drain/speedup";
@@ -34,18 +34,6 @@ const WINDOW: Duration = Duration::from_secs(10);
 /// Concurrent Jobs of the baseline: enough to keep a small node busy, and below the kubelet's pod limit.
 const BASELINE_JOBS: usize = 30;
 
-const WRITES_METHOD: &str = "\
-700 Snapshots with real data in a Restic repository are deleted, and mass-deletion protection holds them. The \
-measurement starts with the approval, after the batching window has passed, and ends when the last object is gone. \
-The Jobs are real, and the repository must be empty afterwards. Writes are all of the operator's write requests in the \
-audit log from the approval until it is idle, except Events.";
-
-const SPEEDUP_METHOD: &str = "\
-The operator deletes 120 approved Snapshots. In the same run and repository, the benchmark then deletes 120 more \
-with one Job each, 30 at a time, and removes each finalizer when its Job completes. These Jobs are copies of the \
-operator's Job. The baseline writes no status and does not clean up its Jobs. It exists only in the benchmark.";
-
-/// Benchmark sizes. Results are recorded only with the defaults.
 #[derive(Clone, Debug, clap::Args)]
 #[group(id = "drain")]
 pub struct Args {
@@ -64,7 +52,6 @@ pub struct Limits {
     speedup: f64,
 }
 
-/// Runs the selected parts.
 pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
     if !harness.selected(WRITES_PART) && !harness.selected(SPEEDUP_PART) {
         return Ok(());
@@ -74,12 +61,12 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
         if harness.selected(WRITES_PART) {
             let size = args.deletions.map_or(LARGE, usize::from);
             let report = Box::pin(writes(&installation, limits, size, harness.runs)).await?;
-            harness.finish(WRITES_PART, report, size == LARGE)?;
+            harness.finish(WRITES_PART, &report);
         }
         if harness.selected(SPEEDUP_PART) {
             let size = args.deletions.map_or(COMPARED, usize::from);
             let report = Box::pin(speedup(&installation, limits, size, harness.runs)).await?;
-            harness.finish(SPEEDUP_PART, report, size == COMPARED)?;
+            harness.finish(SPEEDUP_PART, &report);
         }
         Ok(())
     }))
@@ -91,7 +78,7 @@ async fn writes(
     size: usize,
     runs: usize,
 ) -> Result<Report> {
-    let mut report = installation.report("An approved mass deletion", WRITES_METHOD)?;
+    let mut report = Report::default();
     for _ in 0..runs {
         let scenario = Scenario::with_repository(&installation.lab, "drain", None).await?;
         let drained = Box::pin(drain(installation, &scenario, size)).await?;
@@ -110,7 +97,7 @@ async fn speedup(
     size: usize,
     runs: usize,
 ) -> Result<Report> {
-    let mut report = installation.report("Batched deletion and one Job per Snapshot", SPEEDUP_METHOD)?;
+    let mut report = Report::default();
     for _ in 0..runs {
         let scenario = Scenario::with_repository(&installation.lab, "drain", None).await?;
         let drained = Box::pin(drain(installation, &scenario, size)).await?;
@@ -141,7 +128,7 @@ struct Drained {
 }
 
 async fn drain(installation: &Installation<'_>, scenario: &Scenario, size: usize) -> Result<Drained> {
-    let step = Step::start(format!("deleting {size} Snapshots"));
+    let step = ProgressStep::start(format!("deleting {size} Snapshots"));
     let members = terminating(scenario, "batched", size).await?;
     tokio::time::sleep(WINDOW).await;
     installation.record()?.until_quiet().await?;
@@ -210,7 +197,7 @@ async fn seconds_until_empty(scenario: &Scenario, started: Instant) -> Result<f6
 
 /// Runs the baseline and returns its seconds and its number of failed pods. The operator must be stopped.
 async fn one_job_each(scenario: &Scenario, template: &PodTemplateSpec, size: usize) -> Result<(f64, i32)> {
-    let step = Step::start(format!("running {size} delete Jobs"));
+    let step = ProgressStep::start(format!("running {size} delete Jobs"));
     terminating(scenario, "single", size).await?;
     let snapshots = scenario.snapshots().await?;
     let jobs: Vec<Job> = snapshots

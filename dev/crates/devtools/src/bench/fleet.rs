@@ -1,9 +1,6 @@
-//! `cargo xtask bench fleet`: measures the operator in a cluster with many Snapshots ([`scale`]) and with many
-//! schedules that are due together ([`schedules`]).
+//! `cargo xtask bench fleet`: measures the operator in a cluster with many Snapshots.
 
-mod fake_jobs;
-pub mod scale;
-mod schedules;
+mod scale;
 mod tenants;
 
 use anyhow::Result;
@@ -11,22 +8,17 @@ use serde::Deserialize;
 
 use super::harness::Harness;
 
-/// Benchmark sizes. Results are recorded only with the defaults.
 #[derive(Clone, Debug, clap::Args)]
 #[group(id = "fleet")]
 pub struct Args {
     /// For `fleet`: the numbers of Snapshots to measure at, in ascending order.
     #[arg(long, value_delimiter = ',', default_values_t = scale::SIZES)]
     snapshots: Vec<usize>,
-    /// For `fleet`: number of schedules that are due together.
-    #[arg(long, default_value_t = schedules::SCHEDULES)]
-    schedules: usize,
     /// For `fleet`: number of namespaces, each with a Repository.
     #[arg(long, default_value_t = tenants::TENANTS)]
     tenants: usize,
 }
 
-/// The goals of both parts.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Limits {
@@ -36,17 +28,10 @@ pub struct Limits {
     delete_cluster_wide_lists: f64,
     /// Peak resident memory, a relist included.
     peak_mebibytes: f64,
-    /// Start time relative to a raw LIST.
-    start_ratio: f64,
     /// Snapshot requests of an idle operator, except watch renewals.
     idle_snapshot_requests: f64,
-    /// Minimum Jain's index of the backups started per namespace.
-    fairness_index: f64,
-    /// Time until a Restore has its Job while backups wait.
-    restore_start_seconds: f64,
 }
 
-/// Runs the selected parts.
 pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
     anyhow::ensure!(
         args.snapshots.is_sorted(),
@@ -56,9 +41,6 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     if harness.selected(scale::PART) {
         harness.defer_error(runtime.block_on(Box::pin(scale::run(harness, limits, args))));
-    }
-    if harness.selected(schedules::PART) {
-        harness.defer_error(runtime.block_on(Box::pin(schedules::run(harness, limits, args))));
     }
     Ok(())
 }

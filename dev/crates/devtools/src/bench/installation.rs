@@ -15,7 +15,6 @@ use kube::api::LogParams;
 
 use super::audit::{self, Recording};
 use super::harness::Harness;
-use super::report::Report;
 use super::{TIMEOUT, measure};
 use crate::cluster::{ClusterGuard, Running};
 use crate::{deploy, sh};
@@ -68,18 +67,6 @@ impl<'a> Installation<'a> {
             logs,
             _guard,
         })
-    }
-
-    /// An empty report with the cluster's versions.
-    pub fn report(&self, title: &str, method: &str) -> Result<Report> {
-        let mut report = Report::new(title, method);
-        report.version("Kubernetes", self.running.version());
-        let etcd = sh::run(
-            "read etcd's version",
-            &mut sh::cmd(crate::cluster::etcd()?, ["--version"]),
-        )?;
-        report.version("etcd", etcd.split_whitespace().nth(2).unwrap_or("unknown"));
-        Ok(report)
     }
 
     /// Starts recording the operator's requests.

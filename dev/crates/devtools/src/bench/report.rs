@@ -1,26 +1,9 @@
-//! Holds the samples of a benchmark, compares them with their goals, and stores them in
-//! `dev/bench-results.json`, from which `docs/benchmarks.md` is generated.
+//! Holds the samples of a benchmark and compares them with their goals.
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::path::Path;
-
-use anyhow::{Context, Result};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-
-/// The recorded results, relative to the workspace.
-pub const RESULTS: &str = "dev/bench-results.json";
-
-/// How much worse than the worst recorded run a documented miss may be before it counts as a regression.
-const NOISE: f64 = 1.25;
-
-/// Recorded reports by part, such as `fleet/scale`.
-pub type Results = BTreeMap<String, Report>;
 
 /// A limit from `dev/bench-limits.json`, in the unit of its metric.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Goal {
     /// No run may exceed the value. For memory and counts.
     AtMost(f64),
@@ -41,13 +24,12 @@ impl fmt::Display for Goal {
 }
 
 /// One measured quantity, with a sample for each run.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
 pub struct Metric {
     pub name: String,
     /// Such as `s`, `MiB` or `x`; empty for a count.
     pub unit: String,
     samples: Vec<f64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub goal: Option<Goal>,
 }
 
@@ -75,46 +57,15 @@ impl Metric {
             Goal::MedianAtLeast(limit) => median >= limit,
         })
     }
-
-    /// Whether `recorded` missed its goal too, and these samples are no worse than that, apart from noise.
-    pub fn repeats_miss(&self, recorded: &Self) -> bool {
-        let [min, _, max] = recorded.spread();
-        let mut relaxed = self.clone();
-        relaxed.goal = recorded.goal.map(|goal| match goal {
-            Goal::AtMost(_) => Goal::AtMost(max * NOISE),
-            Goal::MedianAtMost(_) => Goal::MedianAtMost(max * NOISE),
-            Goal::MedianAtLeast(_) => Goal::MedianAtLeast(min / NOISE),
-        });
-        recorded.missed() && !relaxed.missed()
-    }
 }
 
-/// The results of one part of a benchmark: one section of `docs/benchmarks.md`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+/// The results of one part of a benchmark.
+#[derive(Clone, Debug, Default)]
 pub struct Report {
-    pub title: String,
-    /// How the part measures, in Markdown.
-    pub method: String,
-    /// Software versions, the machine and the date.
-    pub versions: BTreeMap<String, String>,
     pub metrics: Vec<Metric>,
 }
 
 impl Report {
-    pub fn new(title: impl Into<String>, method: impl Into<String>) -> Self {
-        Self {
-            title: title.into(),
-            method: method.into(),
-            ..Self::default()
-        }
-    }
-
-    /// Records the version of a program that took part.
-    pub fn version(&mut self, program: &str, version: &str) {
-        self.versions
-            .insert(program.to_owned(), version.trim().to_owned());
-    }
-
     /// Adds one run's sample to the metric `name`. Metrics are listed in the order of their first samples.
     pub fn sample(&mut self, name: impl Into<String>, unit: &str, value: f64) -> &mut Metric {
         let name = name.into();
@@ -179,31 +130,6 @@ pub fn number(value: f64) -> String {
     }
 }
 
-/// Reads a JSON file of the workspace.
-pub fn read<T: DeserializeOwned>(workspace: &Path, file: &str) -> Result<T> {
-    let bytes = std::fs::read(workspace.join(file)).with_context(|| format!("cannot read {file}"))?;
-    serde_json::from_slice(&bytes).with_context(|| format!("cannot parse {file}"))
-}
-
-/// The recorded report of `part`, if `docs/benchmarks.md` explains its missed goals.
-pub fn explained(workspace: &Path, part: &str) -> Result<Option<Report>> {
-    let mut results: Results = read(workspace, RESULTS)?;
-    Ok(results
-        .remove(part)
-        .filter(|_| super::page::cause_of_miss(part).is_some()))
-}
-
-/// Replaces the recorded report of `part` and keeps the other reports.
-pub fn record(workspace: &Path, part: &str, report: Report) -> Result<()> {
-    let mut results: Results = read(workspace, RESULTS)?;
-    results.insert(part.to_owned(), report);
-    let text = serde_json::to_string_pretty(&results)? + "\n";
-    // JSON has no infinity or NaN; such a sample would make the whole file unreadable.
-    serde_json::from_str::<Results>(&text)
-        .with_context(|| format!("a sample of {part} is not a finite number"))?;
-    std::fs::write(workspace.join(RESULTS), text).with_context(|| format!("cannot write {RESULTS}"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -225,18 +151,6 @@ mod tests {
             assert!(report.table().contains("| Time | 4 | 1 s | 3 s | 9 s |"));
             assert_eq!(report.table().contains("missed"), missed, "{goal}");
         }
-    }
-
-    #[test]
-    fn documented_miss_hides_neither_a_regression_nor_a_new_miss() {
-        let ratio = |value| {
-            let mut metric = Report::default().sample("Ratio", "x", value).clone();
-            metric.goal(Goal::MedianAtMost(1.2));
-            metric
-        };
-        assert!(ratio(2.4).repeats_miss(&ratio(2.0)));
-        assert!(!ratio(2.6).repeats_miss(&ratio(2.0)));
-        assert!(!ratio(1.3).repeats_miss(&ratio(1.2)));
     }
 
     #[test]

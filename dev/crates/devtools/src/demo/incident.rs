@@ -15,7 +15,6 @@ use jiff::Timestamp;
 use kube::api::ListParams;
 use serde_json::json;
 
-use super::prometheus::Prometheus;
 use super::terminal::{Progress, Terminal};
 use crate::progress::{print_line, seconds};
 
@@ -97,13 +96,12 @@ impl Incident {
     }
 
     /// Step 3: with `onScheduleDelete: Delete`, the deletions are held, approved and then done in batches.
-    pub async fn hold_and_approve(&self, terminal: &Terminal, prometheus: Option<&Prometheus>) -> Result<()> {
+    pub async fn hold_and_approve(&self, terminal: &Terminal) -> Result<()> {
         let ns = &self.scenario.namespace;
         let count = self.wave.len();
         print_line(format!(
             "\n3. The same happens to a schedule with {count} Snapshots that opted in to onScheduleDelete: Delete."
         ));
-        let deleted = Timestamp::now();
         self.flap(DELETING, "Delete").await?;
         self.progress
             .during("Kubernetes deletes the Snapshots", self.until_held())
@@ -113,11 +111,6 @@ impl Incident {
             "   Holdfast holds all {count} deletions, because {} or more at once need approval. No backup is lost.",
             names::DEFAULT_THRESHOLD
         ));
-        if let Some(prometheus) = prometheus {
-            let firing = prometheus.await_held_alert(true);
-            self.progress.during("waiting for the alert", firing).await?;
-        }
-        let approved = Timestamp::now();
         let started = Instant::now();
         let approve = format!("kubectl holdfast approve repository/{REPOSITORY} --yes -n {ns}");
         print_line(terminal.show(&approve).await?);
@@ -129,10 +122,6 @@ impl Incident {
             "   Holdfast deleted the {count} backups in {}, with one Job at a time. Backups per Job: {batches:?}.",
             seconds(started.elapsed())
         ));
-        if let Some(prometheus) = prometheus {
-            prometheus.await_held_alert(false).await?;
-            prometheus.draw_wave(deleted, approved, batches.len())?;
-        }
         let discovered = format!("{}=discovered", names::ORIGIN_LABEL);
         let listing = self.until_count(&discovered, self.retained);
         self.progress

@@ -5,27 +5,24 @@
 
 mod application;
 mod incident;
-mod picture;
-mod prometheus;
 mod tenant;
 mod terminal;
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use holdfast_api::repository::Engine;
 use holdfast_e2e::scenario::{remove_namespace, suffix};
 use holdfast_e2e::{Lab, lab, objects};
 
 use self::incident::Incident;
-use self::prometheus::Prometheus;
 use self::terminal::{Progress, Terminal};
 use crate::cluster::{self, Options};
 use crate::deploy;
 use crate::image;
 use crate::paths::{self, DEFAULT_CLUSTER};
-use crate::progress::{Step, print_line, seconds};
+use crate::progress::{ProgressStep, print_line, seconds};
 
 /// The namespace of the application, and the prefix of the incident's namespace.
 const NAMESPACE: &str = "holdfast-demo";
@@ -48,7 +45,7 @@ pub struct Args {
     /// Use new namespaces instead of deleting the previous run's.
     #[arg(long)]
     keep: bool,
-    /// Repository engine. Kopia requires KOPIA_BIN, the path of the kopia binary.
+    /// Repository engine. Kopia requires kopia in PATH.
     #[arg(long, value_enum, default_value_t = EngineName::Restic)]
     engine: EngineName,
     /// Number of Snapshots in the first mass deletion. The second has half as many.
@@ -57,9 +54,6 @@ pub struct Args {
     /// Skip the quota, which is the last step.
     #[arg(long)]
     no_quota: bool,
-    /// Also run Prometheus, check the alerts and dashboards, and draw target/prometheus/held-wave.svg.
-    #[arg(long)]
-    prometheus: bool,
 }
 
 /// The repository engine that the demo uses.
@@ -77,41 +71,6 @@ impl EngineName {
         match self {
             Self::Restic => Engine::Restic,
             Self::Kopia => Engine::Kopia,
-        }
-    }
-}
-
-impl Args {
-    /// Runs the whole demo on the local cluster `name`.
-    pub fn local(name: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-            kubeconfig: None,
-            image_prefix: None,
-            keep: false,
-            engine: EngineName::Restic,
-            objects: OBJECTS,
-            no_quota: false,
-            prometheus: true,
-        }
-    }
-
-    /// Skips the quota, and uses this engine and number of Snapshots.
-    pub fn without_quota(self, engine: EngineName, objects: u64) -> Self {
-        Self {
-            engine,
-            objects,
-            no_quota: true,
-            ..self
-        }
-    }
-
-    /// Runs the whole demo on the cluster of `kubeconfig`.
-    pub fn external(kubeconfig: PathBuf, image_prefix: String) -> Self {
-        Self {
-            kubeconfig: Some(kubeconfig),
-            image_prefix: Some(image_prefix),
-            ..Self::local(DEFAULT_CLUSTER)
         }
     }
 }
@@ -137,8 +96,8 @@ impl Target {
 pub fn run(args: &Args) -> Result<()> {
     let started = Instant::now();
     let workspace = paths::workspace()?;
-    if args.engine == EngineName::Kopia && !deploy::has_kopia() {
-        bail!("--engine Kopia requires KOPIA_BIN: set it to the path of a kopia binary");
+    if args.engine == EngineName::Kopia {
+        cluster::tools::kopia()?;
     }
     objects::set_engine(args.engine.to_api());
     let target = set_up(&workspace, args)?;
@@ -151,16 +110,8 @@ pub fn run(args: &Args) -> Result<()> {
         .worker_threads(2)
         .enable_all()
         .build()?;
-    let kubectl = target.kubectl.clone().unwrap_or_default().join("kubectl");
-    let prometheus = args
-        .prometheus
-        .then(|| Prometheus::start(&workspace, &kubectl, &target.kubeconfig))
-        .transpose()?;
     let playing = Instant::now();
-    runtime.block_on(Box::pin(play(&target, &namespace, args, prometheus.as_ref())))?;
-    if let (Some(prometheus), false) = (prometheus, args.no_quota) {
-        prometheus.check_dashboards()?;
-    }
+    runtime.block_on(Box::pin(play(&target, &namespace, args)))?;
     print_line(format!(
         "\ndemo: all checks passed (the steps took {}; {} with the build and set-up)",
         seconds(playing.elapsed()),
@@ -216,7 +167,7 @@ fn set_up(workspace: &Path, args: &Args) -> Result<Target> {
 
 /// Builds the binaries, and returns the directory of the plugin.
 fn build(workspace: &Path) -> Result<PathBuf> {
-    let step = Step::start("building Holdfast");
+    let step = ProgressStep::start("building Holdfast");
     let programs = deploy::build_binaries(workspace, &step, &BINARIES, &[])?;
     step.done("built");
     let directory = programs.first().and_then(|plugin| plugin.parent());
@@ -228,15 +179,13 @@ fn settings() -> [String; 1] {
     ["quota.enforcement=true".to_owned()]
 }
 
-async fn play(target: &Target, namespace: &str, args: &Args, prometheus: Option<&Prometheus>) -> Result<()> {
+async fn play(target: &Target, namespace: &str, args: &Args) -> Result<()> {
     let terminal = &Terminal {
         lab: Lab::open(&target.kubeconfig, &target.tools_image).await?,
         path: target.path()?,
     };
     let progress = Progress::default();
-    let rescue = Box::pin(back_up_and_rescue(
-        terminal, &progress, namespace, args, prometheus,
-    ));
+    let rescue = Box::pin(back_up_and_rescue(terminal, &progress, namespace, args));
     if args.no_quota {
         return rescue.await;
     }
@@ -251,7 +200,6 @@ async fn back_up_and_rescue(
     progress: &Progress,
     namespace: &str,
     args: &Args,
-    prometheus: Option<&Prometheus>,
 ) -> Result<()> {
     let lab = &terminal.lab;
     let count = usize::try_from(args.objects)?;
@@ -272,7 +220,7 @@ async fn back_up_and_rescue(
         .await?;
     let deletions = Box::pin(async {
         incident.keep_backups().await?;
-        incident.hold_and_approve(terminal, prometheus).await
+        incident.hold_and_approve(terminal).await
     });
     let accidents = Box::pin(async {
         let undone = application::undo_deletion(terminal, namespace).await?;

@@ -8,7 +8,7 @@ use anyhow::Result;
 use holdfast_e2e::Lab;
 use holdfast_e2e::scenario::shell;
 
-use crate::progress::Step;
+use crate::progress::ProgressStep;
 
 /// A shell with the cluster's kubeconfig, kubectl and the plugin.
 pub struct Terminal {
@@ -34,7 +34,7 @@ impl Terminal {
 
 /// The current progress step, if any.
 #[derive(Clone, Default)]
-pub struct Progress(Arc<Mutex<Option<Step>>>);
+pub struct Progress(Arc<Mutex<Option<ProgressStep>>>);
 
 impl Progress {
     /// Sets the current step's status text.
@@ -46,14 +46,14 @@ impl Progress {
 
     /// Shows `name` as progress while awaiting `work`.
     pub async fn during<T>(&self, name: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
-        let step = Step::start(format!("   {name}"));
+        let step = ProgressStep::start(format!("   {name}"));
         drop(self.lock().replace(step));
         let outcome = work.await;
         drop(self.lock().take());
         outcome
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Step>> {
+    fn lock(&self) -> MutexGuard<'_, Option<ProgressStep>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,7 +1,7 @@
 //! `cargo xtask drill`: rehearses disaster recovery, a migration from Kopiur, real Kopiur setups, and faults.
 //!
 //! Each drill starts its own local clusters, drives them with kubectl and Helm as a user would, and checks the
-//! repository with the kopia CLI. Requires root, Go and `KOPIA_BIN`.
+//! repository with the kopia CLI. Requires root, Go and kopia.
 
 mod corpus;
 mod disaster;
@@ -17,13 +17,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 
-pub use self::faults::soak::STAGE_MINUTES as SOAK_STAGE_MINUTES;
-pub use self::faults::upgrade_unavailable;
-use crate::progress::{Step, print_line};
-use crate::{deploy, paths};
+use crate::progress::{ProgressStep, print_line};
+use crate::{cluster, deploy, paths};
 
 /// Environment variable with the directory of Kopiur setups, one subdirectory of manifests each.
-pub const CORPUS: &str = "HOLDFAST_CORPUS";
+const CORPUS: &str = "HOLDFAST_CORPUS";
 /// How long any one step may take.
 const TIMEOUT: Duration = Duration::from_secs(420);
 
@@ -73,14 +71,14 @@ struct Context {
 /// Runs `cargo xtask drill`.
 pub fn run(drill: &Drill) -> Result<()> {
     let workspace = paths::workspace()?;
-    let kopia = std::env::var_os("KOPIA_BIN").context("set KOPIA_BIN to the path of a kopia binary")?;
-    let step = Step::start("building the S3 server");
+    let kopia = cluster::tools::kopia()?;
+    let step = ProgressStep::start("building the S3 server");
     let testkit = deploy::build_binaries(&workspace, &step, &["holdfast-testkit"], &[])?.remove(0);
     step.done("built");
     let context = Context {
         images: deploy::build_images(&workspace, "localhost")?,
         scratch: tempfile::tempdir_in(workspace.join("target"))?,
-        kopia: kopia.into(),
+        kopia,
         testkit,
         workspace,
     };

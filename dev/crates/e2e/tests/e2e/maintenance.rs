@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use holdfast_api::maintenance::{Maintenance, MaintenanceStatus};
 use holdfast_api::{Repository, conditions, names};
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario, describe_condition};
-use holdfast_e2e::{Lab, Poll, TIMEOUT, objects, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, until};
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
 

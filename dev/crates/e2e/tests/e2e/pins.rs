@@ -2,11 +2,10 @@
 //! respected, and that deleting a pinned Snapshot deletes its data.
 
 use anyhow::{Context, Result, ensure};
-use holdfast_api::repository::Engine;
 use holdfast_api::snapshot::SnapshotStatus;
 use holdfast_api::{Snapshot, SnapshotPolicy, conditions};
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario, VAULT_PVC};
-use holdfast_e2e::{Lab, Poll, TIMEOUT, count, none_left, objects, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, count, none_left, until};
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::json;
 use std::collections::BTreeSet;

@@ -7,19 +7,16 @@ use std::sync::{Mutex, PoisonError};
 
 use anyhow::Result;
 
-use super::report::{Outcome, Status};
+use super::report::Outcome;
 use super::runner::Env;
+use super::selection::Test;
+use super::stages::Stage;
 use super::{Args, Cleanup, Context, join};
 use crate::cluster;
 
-/// Test binary and module prefix. The suites run in this order, one at a time: `quota_keys` restarts the
-/// controller manager, and `quota` runs cluster-wide controllers.
-const SUITES: [(&str, &str); 4] = [
-    ("holdfast-quota::quota_keys", ""),
-    ("holdfast-quota::quota", ""),
-    ("kubectl-holdfast::quota", ""),
-    ("holdfast-operator::controllers", "conformance::"),
-];
+/// Test binaries run one at a time, and these run first: `quota_keys` restarts the controller manager, and `quota`
+/// runs cluster-wide controllers, which must not see the objects of other binaries.
+const FIRST_BINARIES: [&str; 2] = ["holdfast-quota::quota_keys", "holdfast-quota::quota"];
 
 /// The number of versions that are tested at the same time. The suites mostly wait.
 const CONCURRENT_VERSIONS: usize = 2;
@@ -40,30 +37,36 @@ pub fn name(minor: &str) -> String {
 
 /// Runs the suites on every selected version.
 pub fn run(context: &Context) -> Result<Outcome> {
+    let mut tests = context.select(Stage::ControlPlane)?;
+    if tests.is_empty() {
+        return Ok(Outcome::default());
+    }
+    tests.sort_by_key(|test| FIRST_BINARIES.map(|first| test.binary != first));
+    let tests = &tests;
     let set_up = &Mutex::new(());
-    let mut results = Vec::new();
+    let mut results = Outcome::default();
     for group in minors(context.args).chunks(CONCURRENT_VERSIONS) {
         std::thread::scope(|scope| {
             let threads: Vec<_> = group
                 .iter()
-                .map(|&minor| (minor, scope.spawn(move || run_version(context, minor, set_up))))
+                .map(|&minor| {
+                    (
+                        minor,
+                        scope.spawn(move || run_version(context, minor, tests, set_up)),
+                    )
+                })
                 .collect();
             for (minor, thread) in threads {
                 let outcome = join(thread).unwrap_or_else(|error| Outcome::of("setup", Err(error)));
-                for mut test in outcome.0 {
-                    if let Status::Failed(reason) = &mut test.status {
-                        *reason = format!("on Kubernetes {minor}: {reason}");
-                    }
-                    results.push(test);
-                }
+                results.extend(outcome.on(&format!("Kubernetes {minor}")));
             }
         });
     }
-    Ok(Outcome(results))
+    Ok(results)
 }
 
 /// Holds `set_up` until the suites start, because the versions download tools into the same cache.
-fn run_version(context: &Context, minor: &str, set_up: &Mutex<()>) -> Result<Outcome> {
+fn run_version(context: &Context, minor: &str, tests: &[&Test], set_up: &Mutex<()>) -> Result<Outcome> {
     let setting_up = set_up.lock().unwrap_or_else(PoisonError::into_inner);
     let runner = context.runner()?;
     let name = name(minor);
@@ -82,22 +85,19 @@ fn run_version(context: &Context, minor: &str, set_up: &Mutex<()>) -> Result<Out
         "'{}' cluster program --name {name}",
         runner.binary("xtask")?.display()
     );
-    let mut tools = vec![cluster::helm(&context.workspace)?];
-    tools.extend(cluster::weed()?);
     drop(setting_up);
     // Tests name their directories after namespaces, which are unique only within a cluster.
     let temporary = tempfile::tempdir()?;
     let env: Env = vec![
         ("TMPDIR", temporary.path().into()),
-        ("PATH", cluster::path_with(&tools)?),
         ("HOLDFAST_E2E_CONTROL_PLANE", running.kubeconfig().into()),
         ("HOLDFAST_E2E_PROGRAM", control.into()),
     ];
-    let mut results = Vec::new();
-    for suite in SUITES {
-        results.extend(runner.libtest(context, &name, suite, env.clone())?.0);
+    let mut results = Outcome::default();
+    for suite in tests.chunk_by(|a, b| a.binary == b.binary) {
+        results.extend(runner.libtest(context, &name, suite, env.clone())?);
     }
-    Ok(Outcome(results))
+    Ok(results)
 }
 
 #[cfg(test)]

@@ -1,23 +1,22 @@
 //! Collects the results of all test stages and renders the summary.
 //!
-//! A test counts as skipped only if no stage ran it. The summary groups skipped tests by reason;
+//! The summary groups skipped tests by reason;
 //! `target/test/results.tsv` lists every test with its duration.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use comfy_table::{CellAlignment, Table, presets};
-use serde::{Deserialize, Serialize};
 
+use super::stages::Stage;
 use crate::progress::seconds;
 
 /// Limits the summary to one screen. Each stage prints all its failures when it finishes.
 const MAX_FAILURES_SHOWN: usize = 10;
 
 /// How a test ended.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Status {
-    /// The test ran and passed.
     Passed,
     /// The test failed for this reason.
     Failed(String),
@@ -26,18 +25,16 @@ pub enum Status {
 }
 
 /// The result of one test or check.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct TestResult {
-    /// Identifies the test across stages.
     pub name: String,
-    /// How the test ended.
     pub status: Status,
     /// Wall-clock time; 0 for checks, which are timed only as a stage.
     pub seconds: f64,
 }
 
 /// The results of one stage.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub struct Outcome(pub Vec<TestResult>);
 
 impl Outcome {
@@ -48,10 +45,10 @@ impl Outcome {
         outcome
     }
 
-    /// The outcome of a stage that did not run.
-    pub fn skip(stage: &str, reason: impl Into<String>) -> Self {
+    /// The outcome of a stage, test or check that did not run.
+    pub fn skip(name: &str, reason: impl Into<String>) -> Self {
         Self(vec![TestResult {
-            name: stage.to_owned(),
+            name: name.to_owned(),
             status: Status::Skipped(reason.into()),
             seconds: 0.0,
         }])
@@ -67,7 +64,30 @@ impl Outcome {
         });
     }
 
-    /// Number of tests that passed.
+    pub fn extend(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+
+    /// Adds an engine or a Kubernetes version to the name of each result.
+    pub fn on(mut self, variant: &str) -> Self {
+        for test in &mut self.0 {
+            test.name += &format!(" on {variant}");
+        }
+        self
+    }
+
+    /// The progress message of a finished stage.
+    pub fn describe(&self, stage: Stage, time: Duration) -> String {
+        let mut text = format!(
+            "{}: {stage} ({} passed, {})",
+            self.label(),
+            self.passed(),
+            seconds(time)
+        );
+        text.extend(self.failures().map(|failure| format!("\n  {failure}")));
+        text
+    }
+
     pub fn passed(&self) -> usize {
         self.0.iter().filter(|test| test.status == Status::Passed).count()
     }
@@ -92,58 +112,41 @@ impl Outcome {
 /// The finished stages.
 #[derive(Debug, Default)]
 pub struct Report {
-    stages: Vec<(&'static str, Outcome, Duration)>,
+    stages: BTreeMap<Stage, (Outcome, Duration)>,
 }
 
 impl Report {
-    /// Records a finished stage and returns its progress message.
-    pub fn add(&mut self, stage: &'static str, outcome: Outcome, time: Duration) -> String {
-        let mut text = format!(
-            "{}: {stage} ({} passed, {})",
-            outcome.label(),
-            outcome.passed(),
-            seconds(time)
-        );
-        text.extend(outcome.failures().map(|failure| format!("\n  {failure}")));
-        self.stages.push((stage, outcome, time));
-        text
+    /// Adds results and time to a stage.
+    pub fn add(&mut self, stage: Stage, outcome: Outcome, time: Duration) {
+        let (results, total) = self.stages.entry(stage).or_default();
+        results.extend(outcome);
+        *total += time;
     }
 
     /// Whether something ran and nothing failed.
     pub fn succeeded(&self) -> bool {
-        self.tests().any(|(_, test)| test.status == Status::Passed)
+        // The build alone does not count if a mistyped filter left the other stages empty.
+        let counts = |stage| stage != Stage::Build || self.stages.len() == 1;
+        self.tests()
+            .any(|(stage, test)| counts(stage) && test.status == Status::Passed)
             && !self
                 .tests()
                 .any(|(_, test)| matches!(test.status, Status::Failed(_)))
     }
 
-    /// Whether the stage `name` ran without failures.
-    pub fn passed(&self, name: &str) -> bool {
+    fn tests(&self) -> impl Iterator<Item = (Stage, &TestResult)> {
         self.stages
             .iter()
-            .any(|(stage, outcome, _)| *stage == name && outcome.label() == "ok")
+            .flat_map(|(stage, (outcome, _))| outcome.0.iter().map(|test| (*stage, test)))
     }
 
-    fn tests(&self) -> impl Iterator<Item = (&str, &TestResult)> {
-        self.stages
-            .iter()
-            .flat_map(|(stage, outcome, _)| outcome.0.iter().map(|test| (*stage, test)))
-    }
-
-    /// The tests that no stage ran, grouped by the last reason given.
+    /// The names of the skipped tests by reason.
     fn skipped(&self) -> BTreeMap<&str, Vec<&str>> {
-        let mut ran = BTreeSet::new();
-        let mut reasons = BTreeMap::new();
+        let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (_, test) in self.tests() {
             if let Status::Skipped(reason) = &test.status {
-                reasons.insert(&test.name, reason);
-            } else {
-                ran.insert(&test.name);
+                groups.entry(reason).or_default().push(&test.name);
             }
-        }
-        let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for (name, reason) in reasons.into_iter().filter(|(name, _)| !ran.contains(name)) {
-            groups.entry(reason).or_default().push(name);
         }
         groups
     }
@@ -160,7 +163,7 @@ impl Report {
     }
 
     /// Renders the summary, which ends with `N passed, N failed, N skipped`.
-    pub fn render(&self, total: Duration) -> String {
+    pub fn render(&self, total: Duration, warning: Option<&str>) -> String {
         let mut table = Table::new();
         table
             .load_style(presets::NOTHING)
@@ -168,9 +171,9 @@ impl Report {
         let mut passed = 0;
         let mut skipped = 0;
         let mut failures = Vec::new();
-        for (stage, outcome, time) in &self.stages {
+        for (stage, (outcome, time)) in &self.stages {
             table.add_row([
-                *stage,
+                stage.to_string().as_str(),
                 outcome.label(),
                 &outcome.passed().to_string(),
                 &outcome.failures().count().to_string(),
@@ -200,6 +203,7 @@ impl Report {
                 .take(MAX_FAILURES_SHOWN)
                 .map(|failure| truncate(failure, 300)),
         );
+        lines.extend(warning.map(str::to_owned));
         lines.push(format!(
             "Total: {} (stages overlap). Every result and duration: target/test/results.tsv",
             seconds(total)
@@ -223,28 +227,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn summary_counts_a_skip_only_if_no_stage_ran_the_test() {
+    fn summary_ends_with_the_counts() {
         let mut report = Report::default();
-        let mut unit = Outcome::skip("restore", "no cluster");
+        let mut unit = Outcome::skip("pin", "no kopia");
         unit.check("lint", Err(anyhow::anyhow!("line 3 is wrong")));
-        report.add("unit", unit, Duration::ZERO);
-        report.add("e2e", Outcome::of("restore", Ok(())), Duration::ZERO);
-        for stage in ["a", "b"] {
-            report.add(stage, Outcome::skip("pin", "no kopia"), Duration::ZERO);
-        }
-        let text = report.render(Duration::ZERO);
+        report.add(Stage::Unit, unit, Duration::ZERO);
+        report.add(Stage::E2e, Outcome::of("restore", Ok(())), Duration::ZERO);
+        let text = report.render(Duration::ZERO, Some("Kopia was not tested"));
         assert_eq!(text.lines().last(), Some("1 passed, 1 failed, 1 skipped"));
         assert!(text.contains("1 skipped: no kopia: pin"), "{text}");
         assert!(text.contains("FAILED in unit: lint: line 3 is wrong"), "{text}");
         assert!(!report.succeeded());
-        assert!(report.passed("e2e") && !report.passed("unit") && !report.passed("a"));
+        assert!(text.contains("Kopia was not tested"), "{text}");
     }
 
     #[test]
     fn empty_run_fails() {
         let mut report = Report::default();
         assert!(!report.succeeded());
-        report.add("all", Outcome::skip("all", "requested"), Duration::ZERO);
+        report.add(Stage::Build, Outcome::of("build", Ok(())), Duration::ZERO);
+        report.add(Stage::Unit, Outcome::skip("all", "requested"), Duration::ZERO);
         assert!(!report.succeeded());
     }
 }

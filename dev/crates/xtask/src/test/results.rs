@@ -1,7 +1,4 @@
 //! Parses test results from cargo-nextest's JUnit report and from libtest's JSON output.
-//!
-//! Rust tests cannot skip themselves at run time, so a test that passes after printing a line
-//! `skipped: <reason>` is counted as skipped.
 
 use anyhow::Result;
 use serde::Deserialize;
@@ -36,7 +33,7 @@ struct Case {
     system_err: String,
 }
 
-/// Parses a JUnit report that includes the output of passing tests.
+/// Parses a JUnit report.
 pub fn from_junit(xml: &str) -> Result<Outcome> {
     let report: Junit = quick_xml::de::from_str(xml)?;
     let cases = report.testsuite.into_iter().flat_map(|suite| suite.testcase);
@@ -61,7 +58,6 @@ pub fn from_libtest(binary: &str, log: &str) -> Outcome {
             status: match event["event"].as_str()? {
                 "ok" => status(true, output),
                 "failed" => status(false, output),
-                "ignored" => Status::Skipped("ignored".to_owned()),
                 _ => return None,
             },
             seconds: event["exec_time"].as_f64().unwrap_or_default(),
@@ -72,11 +68,7 @@ pub fn from_libtest(binary: &str, log: &str) -> Outcome {
 
 fn status(passed: bool, output: &str) -> Status {
     if passed {
-        // On a single thread, libtest prints `test <name> ... ` before the test's first line.
-        let reason = output
-            .lines()
-            .find_map(|line| line.rsplit(" ... ").next()?.strip_prefix("skipped: "));
-        return reason.map_or(Status::Passed, |reason| Status::Skipped(reason.to_owned()));
+        return Status::Passed;
     }
     let cause = output
         .lines()
@@ -101,11 +93,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_formats_yield_names_times_skips_and_failure_reasons() {
+    fn both_formats_yield_names_times_and_failure_reasons() {
         let junit = r#"<testsuites><testsuite>
 <testcase classname="api" name="a" time="1.5"/>
-<testcase classname="api" name="b"><system-out>test b ... skipped: no kopia</system-out></testcase>
-<testcase classname="api" name="c"><failure type="x">y</failure><system-out>skipped: no</system-out>
+<testcase classname="api" name="c"><failure type="x">y</failure><system-out>output</system-out>
 <system-err>thread &apos;c&apos; panicked at c.rs:3:
 1 &lt; 0</system-err></testcase>
 <testcase classname="api" name="d"><failure/><system-err>Error: timeout</system-err></testcase>
@@ -113,7 +104,6 @@ mod tests {
 </testsuite></testsuites>"#;
         let libtest = r#"{"name":"a","event":"started"}
 {"name":"a","event":"ok","exec_time":1.5}
-{"name":"b","event":"ok","stdout":"searching\nskipped: no kopia\n"}
 {"name":"c","event":"failed","stdout":"thread 'c' panicked at c.rs:3:\n1 < 0\nnote: backtrace"}
 {"name":"d","event":"failed","stdout":"Error: timeout"}
 {"name":"e","event":"failed"}
@@ -121,7 +111,6 @@ mod tests {
         let outcome = from_junit(junit).expect("valid XML");
         assert_eq!(outcome.0, from_libtest("api", libtest).0);
         assert_eq!((outcome.passed(), outcome.0[0].seconds), (1, 1.5));
-        assert_eq!(outcome.0[1].status, Status::Skipped("no kopia".into()));
         assert_eq!(
             outcome.failures().collect::<Vec<_>>(),
             [

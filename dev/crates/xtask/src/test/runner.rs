@@ -3,6 +3,7 @@
 //! Later stages reuse the recorded list of binaries, so they neither rebuild nor wait for cargo's lock.
 //! The complete output of each command is written to `target/test/<name>.log`.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -13,8 +14,9 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::Value;
 
 use super::report::Outcome;
+use super::selection::Test;
 use super::{Context, results};
-use crate::progress::{Step, print_line};
+use crate::progress::{ProgressStep, print_line};
 use crate::{cluster, sh};
 
 const BINARIES: &str = "binaries.json";
@@ -28,6 +30,8 @@ pub struct Runner {
     nextest: PathBuf,
     /// Output of `cargo nextest list`.
     binaries: Value,
+    /// Every test, grouped by binary.
+    pub tests: Vec<Test>,
 }
 
 impl Runner {
@@ -35,7 +39,13 @@ impl Runner {
     pub fn build(context: &Context) -> Result<Self> {
         let nextest = cluster::nextest()?;
         cargo(context, "build", &["build", "--workspace", "--bins", "--tests"])?;
-        fs::write(context.logs.join(METADATA), metadata(context)?)?;
+        let metadata = sh::run(
+            "list the crates",
+            context
+                .cargo()
+                .args(["metadata", "--format-version=1", "--no-deps"]),
+        )?;
+        fs::write(context.logs.join(METADATA), metadata)?;
         let mut list = sh::cmd(
             &nextest,
             [
@@ -48,116 +58,76 @@ impl Runner {
         );
         let binaries = sh::run("list the test binaries", list.current_dir(&context.workspace))?;
         fs::write(context.logs.join(BINARIES), &binaries)?;
+        let binaries = serde_json::from_str(&binaries)?;
         Ok(Self {
             nextest,
-            binaries: serde_json::from_str(&binaries)?,
+            tests: list_tests(&binaries)?,
+            binaries,
         })
     }
 
-    /// Runs the tests of a profile in `.config/nextest.toml`, each in its own process.
-    pub fn nextest(&self, context: &Context, profile: &str, env: Env) -> Result<Outcome> {
-        self.nextest_matching(context, profile, "all()", env)
-    }
-
-    /// Like [`Self::nextest`], for the profile's tests that match a nextest filterset.
-    pub fn nextest_matching(
+    /// Runs each of `tests` in its own process, with a profile of `.config/nextest.toml`. `label` names the log.
+    ///
+    /// # Errors
+    /// If a prerequisite cannot be installed or nextest writes no report. A failed test is part of the outcome.
+    pub fn nextest(
         &self,
         context: &Context,
         profile: &str,
-        filterset: &str,
+        label: &str,
+        tests: &[&Test],
         env: Env,
     ) -> Result<Outcome> {
+        if tests.is_empty() {
+            return Ok(Outcome::default());
+        }
         let report = context
             .workspace
             .join(format!("target/nextest/{profile}/junit.xml"));
         if report.exists() {
             fs::remove_file(&report)?;
         }
-        let mut command = sh::cmd(
-            &self.nextest,
-            [
-                "nextest",
-                "run",
-                "--no-tests=pass",
-                "--run-ignored=all",
-                "--color=never",
-                "--profile",
-                profile,
-                "--filterset",
-                filterset,
-            ],
-        );
+        let filterset =
+            |test: &&Test| format!("--filterset=binary_id(={}) & test(={})", test.binary, test.name);
+        let mut command = sh::cmd(&self.nextest, ["nextest", "run", "--profile", profile]);
         command
+            .args(["--run-ignored=all", "--color=never"])
             .arg("--binaries-metadata")
             .arg(context.logs.join(BINARIES))
             .arg("--cargo-metadata")
             .arg(context.logs.join(METADATA))
-            .args(&context.args.filter)
+            .args(tests.iter().map(filterset))
             .current_dir(&context.workspace)
-            .env_remove("HOLDFAST_E2E_KUBECONFIG")
-            .env_remove("HOLDFAST_E2E_CONTROL_PLANE")
-            .envs(seed(context))
+            .envs(prepare(context, tests)?)
             .envs(env);
-        let log = context.log(profile);
-        let success = run_logged(profile, &log, &mut command)?;
+        let log = context.log(label);
+        let success = run_logged(label, &log, &mut command)?;
         let xml = fs::read_to_string(report)
             .with_context(|| format!("nextest wrote no report:\n{}", sh::tail_of_file(&log, 20)))?;
-        Ok(verify(
-            results::from_junit(&xml)?,
-            success,
-            &context.args.filter,
-            &log,
-        ))
+        Ok(verify(results::from_junit(&xml)?, success, tests.len(), &log))
     }
 
-    /// Runs the tests of `binary` (a nextest binary id) whose names start with `module` in a single process.
+    /// Runs `tests`, which belong to one binary, in a single process.
     ///
     /// For suites that share in-process state, which nextest's process-per-test model does not support.
-    pub fn libtest(
-        &self,
-        context: &Context,
-        label: &str,
-        (binary, module): (&str, &str),
-        env: Env,
-    ) -> Result<Outcome> {
-        let path = self.binaries["rust-binaries"][binary]["binary-path"]
-            .as_str()
-            .with_context(|| format!("there is no test binary {binary}"))?;
-        let filter = &context.args.filter;
-        let listed = sh::run("list the tests", &mut sh::cmd(path, ["--list"]))?;
-        let tests = listed
-            .lines()
-            .filter_map(|line| line.strip_suffix(": test"))
-            .filter(|name| {
-                name.starts_with(module)
-                    && (filter.is_empty() || filter.iter().any(|part| name.contains(part)))
-            });
-        let mut command = sh::cmd(
-            path,
-            [
-                "-Zunstable-options",
-                "--format=json",
-                "--report-time",
-                "--show-output",
-                "--test-threads=6",
-            ],
-        );
-        // RUSTC_BOOTSTRAP unlocks the JSON format. The empty name keeps an empty selection from running every test.
+    pub fn libtest(&self, context: &Context, label: &str, tests: &[&Test], env: Env) -> Result<Outcome> {
+        let binary = &tests.first().context("no test is selected")?.binary;
+        let mut command = libtest_command(&self.binaries["rust-binaries"][binary])?;
         command
-            .env("RUSTC_BOOTSTRAP", "1")
-            .args(["--exact", ""])
-            .args(tests)
-            .envs(seed(context))
+            .args([
+                "--report-time",
+                "--test-threads=6",
+                "--include-ignored",
+                "--exact",
+            ])
+            .args(tests.iter().map(|test| &test.name))
+            .envs(prepare(context, tests)?)
             .envs(env);
         let name = format!("{label}-{}", binary.replace("::", "-"));
         let log = context.log(&name);
         let success = run_logged(&name, &log, &mut command)?;
-        Ok(verify(
-            results::from_libtest(binary, &fs::read_to_string(&log)?),
-            success,
-            filter,
-            &log,
-        ))
+        let outcome = results::from_libtest(binary, &fs::read_to_string(&log)?);
+        Ok(verify(outcome, success, tests.len(), &log))
     }
 
     /// Path of the workspace binary `name`.
@@ -169,14 +139,55 @@ impl Runner {
     }
 }
 
-/// Fixes the seed of randomized tests, so that a commit always gets the same result. The full tier tries new seeds.
-fn seed(context: &Context) -> Option<(&'static str, &'static str)> {
-    const SEED: &str = "PROPTEST_RNG_SEED";
-    (!context.args.full && std::env::var_os(SEED).is_none()).then_some((SEED, "20260101"))
+/// A command that runs an entry of nextest's list of binaries with JSON output.
+fn libtest_command(binary: &Value) -> Result<Command> {
+    let path = binary["binary-path"]
+        .as_str()
+        .context("nextest reported a binary without a path")?;
+    let mut command = sh::cmd(path, ["-Zunstable-options", "--format=json"]);
+    // Unlocks the JSON format on a stable toolchain.
+    command.env("RUSTC_BOOTSTRAP", "1");
+    Ok(command)
 }
 
-/// Adds a failure if the process failed without a failing test, or if an unfiltered run ran nothing.
-fn verify(mut outcome: Outcome, success: bool, filter: &[String], log: &Path) -> Outcome {
+/// Asks the binaries for their tests, because nextest does not report why a test is ignored.
+fn list_tests(binaries: &Value) -> Result<Vec<Test>> {
+    let mut tests = Vec::new();
+    for (id, binary) in binaries["rust-binaries"]
+        .as_object()
+        .context("nextest reported no binaries")?
+    {
+        for line in sh::run("list the tests", libtest_command(binary)?.arg("--list"))?.lines() {
+            let event: Value = serde_json::from_str(line)?;
+            if let Some(name) = event["name"].as_str() {
+                let declaration = event["ignore_message"].as_str().unwrap_or_default();
+                tests.push(Test::new(id, name, declaration).with_context(|| format!("{id} {name}"))?);
+            }
+        }
+    }
+    Ok(tests)
+}
+
+/// Installs the programs that `tests` need, and returns the environment of the tier.
+fn prepare(context: &Context, tests: &[&Test]) -> Result<Env> {
+    const SEED: &str = "PROPTEST_RNG_SEED";
+    let mut programs = Vec::new();
+    for need in BTreeSet::from_iter(tests.iter().flat_map(|test| &test.needs)) {
+        programs.extend(need.install(&context.workspace)?);
+    }
+    let mut env: Env = vec![("PATH", cluster::path_with(&programs)?)];
+    if context.args.full {
+        env.push(("HOLDFAST_DIFFERENTIAL_CASES", "20".into()));
+        env.push(("HOLDFAST_SWEEP", "whole".into()));
+    } else if std::env::var_os(SEED).is_none() {
+        // A commit always gets the same result. The full tier tries new seeds.
+        env.push((SEED, "20260101".into()));
+    }
+    Ok(env)
+}
+
+/// Adds a failure if the process failed without a failing test, or if it did not run every selected test.
+fn verify(mut outcome: Outcome, success: bool, selected: usize, log: &Path) -> Outcome {
     let name = log.display().to_string();
     if outcome.failures().count() > 0 {
         print_line(format!("the output of the failed tests is in {name}"));
@@ -185,20 +196,13 @@ fn verify(mut outcome: Outcome, success: bool, filter: &[String], log: &Path) ->
             &name,
             Err(anyhow!("the test process failed:\n{}", sh::tail_of_file(log, 20))),
         );
-    } else if outcome.passed() == 0 && filter.is_empty() {
-        outcome.check(&name, Err(anyhow!("no test ran")));
+    } else if outcome.passed() != selected {
+        outcome.check(
+            &name,
+            Err(anyhow!("{} of {selected} tests ran", outcome.passed())),
+        );
     }
     outcome
-}
-
-/// Returns the JSON of `cargo metadata` for the workspace's own crates.
-pub fn metadata(context: &Context) -> Result<String> {
-    sh::run(
-        "list the workspace's crates",
-        context
-            .cargo()
-            .args(["metadata", "--format-version=1", "--no-deps"]),
-    )
 }
 
 /// Runs a cargo command. The error includes the end of its output.
@@ -212,7 +216,7 @@ pub fn cargo(context: &Context, name: &str, args: &[&str]) -> Result<()> {
 /// Runs `command` with its output in `log`, shows its progress, and returns whether it succeeded.
 fn run_logged(name: &str, log: &Path, command: &mut Command) -> Result<bool> {
     let mut file = File::create(log).with_context(|| format!("cannot write {}", log.display()))?;
-    let step = Step::start(name);
+    let step = ProgressStep::start(name);
     let (reader, writer) = std::io::pipe()?;
     let mut child = command
         .stdin(Stdio::null())
@@ -242,7 +246,7 @@ mod tests {
 
     #[test]
     fn crashed_or_empty_run_is_a_failure() {
-        let failures = |outcome, success| verify(outcome, success, &[], Path::new("log")).failures().count();
+        let failures = |outcome, success| verify(outcome, success, 1, Path::new("log")).failures().count();
         assert_eq!(failures(Outcome::of("test", Ok(())), true), 0);
         assert_eq!(failures(Outcome::of("test", Ok(())), false), 1);
         assert_eq!(failures(Outcome::default(), true), 1);

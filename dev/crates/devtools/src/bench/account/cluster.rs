@@ -20,10 +20,7 @@ use std::time::{Duration, Instant};
 const CONCURRENCY: usize = 64;
 /// Size of every Backup at first.
 pub const SIZE: i64 = 1_000_000;
-/// The quota's name.
 const QUOTA: &str = "backup-storage";
-/// The namespace in which write conflicts are measured.
-pub const BUSY: &str = "bench-busy";
 
 /// The control plane and the size of the data set.
 pub struct Cluster {
@@ -113,18 +110,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// Creates the namespace [`BUSY`] with one Backup.
-    pub async fn create_busy(&self) -> Result<()> {
-        self.create_namespace(BUSY).await?;
-        let hard = json!({
-            names::QUOTA_SIZE: "100Ti", names::QUOTA_COUNT: "1000000", "secrets": "100000", "pods": "100000",
-        });
-        self.create_quota(BUSY, &hard).await?;
-        self.create_backup(BUSY, 0, &PostParams::default()).await?;
-        let accounts: Api<ServiceAccount> = Api::namespaced(self.client.clone(), BUSY);
-        // Pods are rejected until the default ServiceAccount exists.
-        wait("the default ServiceAccount", async || {
-            Ok(accounts.get_opt("default").await?.is_some())
+    /// Waits until the ResourceQuotas of this many namespaces report `size` bytes.
+    pub async fn until_usage(&self, namespaces: usize, size: i64) -> Result<()> {
+        let api = Api::<ResourceQuota>::all(self.client.clone());
+        wait_for("the usage", crate::bench::TIMEOUT, async || {
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            let quotas = api.list(&ListParams::default()).await?.into_iter();
+            let sizes = quotas.filter_map(|quota| quota.status?.used?.remove(names::QUOTA_SIZE));
+            let current = sizes.filter(|used| holdfast_quota_core::amount::same(&used.0, &size.to_string()));
+            Ok(current.count() >= namespaces)
         })
         .await
     }
@@ -215,11 +209,6 @@ impl Cluster {
 
     /// The operator's writes to Artifacts, ResourceQuotas and events, from API server metrics.
     pub async fn writes(&self) -> Result<f64> {
-        self.writes_to(|_| true).await
-    }
-
-    /// Like [`Self::writes`], for the selected resources only.
-    pub async fn writes_to(&self, selected: impl Fn(&str) -> bool) -> Result<f64> {
         let request = http::Request::get("/metrics").body(Vec::new())?;
         let text = self.client.request_text(request).await?;
         let mut total = 0.0;
@@ -229,7 +218,7 @@ impl Cluster {
             ("resourcequotas", &["PATCH", "APPLY"]),
             ("events", &["POST", "PATCH", "APPLY"]),
         ] {
-            for verb in verbs.iter().filter(|_| selected(resource)) {
+            for verb in verbs {
                 let labels = [format!("resource=\"{resource}\""), format!("verb=\"{verb}\"")];
                 total += super::sum(
                     &text,
@@ -252,20 +241,10 @@ pub async fn run_all(
     label: &str,
     number: usize,
 ) -> Result<()> {
-    run_limited(CONCURRENCY, work, label, number).await
-}
-
-/// Like [`run_all`], with a custom concurrency.
-pub async fn run_limited(
-    concurrency: usize,
-    work: impl Iterator<Item = impl Future<Output = Result<()>>>,
-    label: &str,
-    number: usize,
-) -> Result<()> {
     let began = Instant::now();
     let mut done = 0_usize;
     let mut last_report = Instant::now();
-    let mut all = futures::stream::iter(work).buffer_unordered(concurrency);
+    let mut all = futures::stream::iter(work).buffer_unordered(CONCURRENCY);
     while let Some(()) = all.try_next().await? {
         done += 1;
         if last_report.elapsed() > Duration::from_secs(2) {

@@ -1,14 +1,7 @@
-//! Runs the operator as a child process for the quota benchmark, and reads its memory use and metrics.
+//! Runs the operator as a child process for the quota benchmark, and reads its memory use.
 
 use crate::bench::measure;
-use crate::sh;
 use anyhow::{Context as _, Result, bail};
-use holdfast_api::names;
-use http::Request;
-use k8s_openapi::api::core::v1::Secret;
-use kube::config::KubeConfigOptions;
-use kube::{Api, Client, Config};
-use serde_json::json;
 use std::cell::RefCell;
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -27,8 +20,6 @@ pub struct Launch {
 pub struct Operator {
     child: RefCell<Child>,
     pid: u32,
-    plain: Client,
-    https_port: u16,
 }
 
 impl Operator {
@@ -60,8 +51,6 @@ impl Operator {
         Ok(Self {
             pid: child.id().context("the operator exited immediately")?,
             child: RefCell::new(child),
-            plain: Client::try_from(Config::new(format!("http://127.0.0.1:{http}").parse()?))?,
-            https_port: https,
         })
     }
 
@@ -77,54 +66,6 @@ impl Operator {
     pub fn peak_mebibytes(&self) -> Result<f64> {
         self.is_alive()?;
         measure::peak_mebibytes(self.pid)
-    }
-
-    /// Runs `work` while the operator has real-time priority, so that no ordinary process preempts the operator.
-    /// Fails if `chrt` is not installed or the benchmark lacks CAP_SYS_NICE.
-    pub async fn without_preemption<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
-        self.set_scheduling("--rr", "1")?;
-        let result = work.await;
-        self.set_scheduling("--other", "0")?;
-        result
-    }
-
-    fn set_scheduling(&self, policy: &str, priority: &str) -> Result<()> {
-        let arguments = ["--all-tasks", policy, "--pid", priority, &self.pid.to_string()];
-        sh::run(
-            "set the operator's scheduling policy",
-            &mut sh::cmd("chrt", arguments),
-        )
-        .map(drop)
-    }
-
-    /// Scrapes the metrics.
-    pub async fn metrics(&self) -> Result<String> {
-        Ok(self
-            .plain
-            .request_text(Request::get("/metrics").body(Vec::new())?)
-            .await?)
-    }
-
-    /// A client of its HTTPS server.
-    pub async fn admission(&self, cluster: &Client) -> Result<Client> {
-        let secrets: Api<Secret> = Api::namespaced(cluster.clone(), names::OPERATOR_NAMESPACE);
-        let secret = secrets.get("holdfast-tls").await?;
-        let bundle = secret
-            .data
-            .unwrap_or_default()
-            .remove("ca.crt")
-            .context("the Secret has no ca.crt")?;
-        let kubeconfig = serde_json::from_value(json!({
-            "current-context": "webhook",
-            "contexts": [{ "name": "webhook", "context": { "cluster": "webhook" } }],
-            "clusters": [{ "name": "webhook", "cluster": {
-                "server": format!("https://127.0.0.1:{}", self.https_port),
-                "certificate-authority-data": bundle,
-                "tls-server-name": "localhost",
-            } }],
-        }))?;
-        let config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
-        Ok(Client::try_from(config)?)
     }
 
     /// Sends SIGTERM and waits for a clean exit.

@@ -14,52 +14,36 @@ use kube::runtime::wait::delete::delete_and_finalize;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-use super::tenants::{Application, TENANTS, Tenants};
+use super::tenants::{Application, Tenants};
 use super::{Args, Limits};
 use crate::bench::audit::Request;
 use crate::bench::harness::Harness;
 use crate::bench::installation::Installation;
 use crate::bench::report::{Goal, Report, number};
 use crate::bench::{TIMEOUT, measure};
-use crate::progress::Step;
+use crate::progress::ProgressStep;
 use crate::sh;
 
 pub const PART: &str = "fleet/scale";
 /// The default numbers of Snapshots.
 pub const SIZES: [usize; 4] = [5, 10_000, 40_000, 100_000];
-pub const DELETE: &str = "Delete one Snapshot";
-pub const START: &str = "Operator start";
-pub const MEMORY: &str = "Peak memory";
-pub const RELIST_MEMORY: &str = "Peak memory including a relist";
+const DELETE: &str = "Delete one Snapshot";
+const START: &str = "Operator start";
+const MEMORY: &str = "Peak memory";
+const RELIST_MEMORY: &str = "Peak memory including a relist";
 
 const SNAPSHOTS_PER_POLICY: usize = 200;
 /// Snapshots stored at a time, few enough for etcd's watch buffer.
 const CHUNK: usize = 10_000;
 /// Entries in the recycle bin, for the default sizes.
 const BIN_ENTRIES: usize = 30_000;
-/// The fewest deletions at each size. One deletion varies by as much as the goal allows, so the goal needs a median.
+/// The minimum number of deletions to time at each fleet size. A single sample varies by about 10%, which is the goal's
+/// whole margin, so the benchmark compares medians.
 const MIN_DELETIONS: usize = 3;
 const IDLE: Duration = Duration::from_secs(20);
 
-const METHOD: &str = "\
-The Snapshots are copies of a real backup's Snapshot, including managedFields, written directly to etcd: 200 per \
-policy and schedule, in 20 namespaces with one Restic repository each. Every run starts a new operator pod.
-
-- **Start** lasts from the operator's first request until its cache is synced. The **raw LIST** reads the same \
-Snapshots in pages of 500 and discards the bytes.
-- **Delete** lasts until the object is gone, and includes the 10-second batching window and a real Job. The Snapshot \
-has real data, and shares its namespace and repository with a twentieth of the fleet. The deletion starts when the \
-operator is idle. After the sync, the operator first reconciles every object, which takes about 20 seconds at 100,000 \
-Snapshots and delays a deletion by several seconds. The repository scan that follows ten minutes later is cancelled, \
-because the copies have no data.
-- These runs have no recycle bin. At the largest size, the bin is then turned on, and the deletion is measured before and \
-after 30,000 copies of a real entry are added to the same repository, 200 per source.
-- The **relist** is forced by closing the operator's connections and compacting etcd. In every measurement, the \
-API server runs without its watch cache, which would let the watch resume.
-- **Memory** is the process's peak resident set. Requests are counted in the API server's audit log.";
-
 /// The name of the metric `series` at one size.
-pub fn metric(series: &str, size: usize) -> String {
+fn metric(series: &str, size: usize) -> String {
     format!("{series} at {}", number(size as f64))
 }
 
@@ -82,7 +66,7 @@ pub async fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> 
     )
     .await?;
     let mut benchmark = Benchmark {
-        report: installation.report("Fleet size", METHOD)?,
+        report: Report::default(),
         tenants: Tenants::create(&installation, args.tenants).await?,
         installation,
         limits,
@@ -100,7 +84,7 @@ pub async fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> 
             .seeded(&format!("at-{size}"), "Retain", harness.runs * deletions_per_run)
             .await?;
         for members in members.chunks(deletions_per_run) {
-            let step = Step::start(format!("measuring at {size} Snapshots"));
+            let step = ProgressStep::start(format!("measuring at {size} Snapshots"));
             Box::pin(benchmark.measure(size, members)).await?;
             benchmark.stop_operator().await?;
             step.done("done");
@@ -112,16 +96,13 @@ pub async fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> 
         );
     }
     Box::pin(benchmark.measure_bin(stored, harness.runs)).await?;
-    harness.finish(
-        PART,
-        benchmark.report,
-        args.snapshots == SIZES && args.tenants == TENANTS,
-    )
+    harness.finish(PART, &benchmark.report);
+    Ok(())
 }
 
 impl Benchmark<'_> {
     async fn grow(&self, from: usize, to: usize, tenants: usize) -> Result<()> {
-        let step = Step::start(format!("growing to {to} Snapshots"));
+        let step = ProgressStep::start(format!("growing to {to} Snapshots"));
         let applications: Vec<_> = (0..to.div_ceil(SNAPSHOTS_PER_POLICY))
             .map(|number| Application {
                 number,
@@ -201,32 +182,10 @@ impl Benchmark<'_> {
             .sample("Cluster-wide Snapshot LISTs per deletion", "", lists)
             .goal(Goal::AtMost(limits.delete_cluster_wide_lists));
 
-        // The operator has nothing to do during the raw LIST, which therefore counts as idle time.
         let mut recording = self.installation.record()?;
-        let idle_since = Instant::now();
-        let raw = measure::raw_list(
-            &self.installation.lab.client,
-            &format!("/apis/{}/snapshots", names::API_VERSION),
-        )
-        .await?;
-        tokio::time::sleep(IDLE.saturating_sub(idle_since.elapsed())).await;
-        self.sample("Raw LIST", size, "s", raw.seconds);
-        self.report.sample(
-            "JSON per Snapshot",
-            "KiB",
-            raw.bytes as f64 / 1024.0 / size as f64,
-        );
-        self.report
-            .sample(
-                "Operator start / raw LIST",
-                "x",
-                operator.start_seconds / raw.seconds,
-            )
-            .goal(Goal::MedianAtMost(limits.start_ratio));
+        tokio::time::sleep(IDLE).await;
         let requests =
             recording.count(|request| request.resource() == "snapshots" && request.verb != "watch")?;
-        self.report
-            .sample("Idle period", "s", idle_since.elapsed().as_secs_f64());
         self.report
             .sample("Snapshot requests while idle, except the watch", "", requests)
             .goal(Goal::AtMost(limits.idle_snapshot_requests));

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use crate::bench::TIMEOUT;
 use crate::bench::etcd::{self, Etcd};
 use crate::bench::installation::Installation;
-use crate::progress::Step;
+use crate::progress::ProgressStep;
 
 /// The default number of namespaces.
 pub const TENANTS: usize = 20;
@@ -56,7 +56,7 @@ impl Tenants {
     /// Creates the namespaces and takes the real backup.
     pub async fn create(installation: &Installation<'_>, count: usize) -> Result<Self> {
         let lab = &installation.lab;
-        let step = Step::start(format!("creating {count} repositories"));
+        let step = ProgressStep::start(format!("creating {count} repositories"));
         let all: Vec<_> = stream::iter(0..count)
             .map(|_| Box::pin(tenant(lab)))
             .buffered(10)

@@ -17,7 +17,6 @@ use clap::ValueEnum as _;
 use serde_json::Value;
 
 pub use self::inject::Fault;
-pub use self::previous::unavailable as upgrade_unavailable;
 use self::proxy::{Mode, Proxy};
 use self::workload::Workload;
 use super::s3::S3;
@@ -37,24 +36,13 @@ pub(super) fn run(context: &Context, named: &[Fault], keep: bool) -> Result<()> 
     } else {
         named
     };
-    let upgrade = faults.contains(&Fault::Upgrade) && can_upgrade(context);
-    ensure!(
-        upgrade || !named.contains(&Fault::Upgrade),
-        "the requested upgrade cannot be tested"
-    );
+    let upgrade = faults.contains(&Fault::Upgrade);
     let env = Environment::start(context, upgrade, keep)?;
     let mut run = Run::start(&env, upgrade)?;
     for &fault in faults.iter().filter(|fault| **fault != Fault::Upgrade) {
         run.round(fault);
     }
     run.finish()
-}
-
-fn can_upgrade(context: &Context) -> bool {
-    let obstacle = upgrade_unavailable(&context.workspace);
-    obstacle
-        .inspect(|reason| print_line(format!("SKIPPED Upgrade: {reason}")))
-        .is_none()
 }
 
 /// A cluster with two operator replicas, whose Jobs reach S3 through a proxy.
@@ -71,6 +59,7 @@ impl<'a> Environment<'a> {
     /// Reuses a running cluster, unless the earlier release has to be installed.
     fn start(context: &'a Context, previous_release: bool, keep: bool) -> Result<Self> {
         if previous_release {
+            previous::ensure_available(&context.workspace)?;
             cluster::down(&context.workspace, CLUSTER)?;
         }
         let audit = context.workspace.join("target/drill-faults-audit");

@@ -3,24 +3,28 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::drill::Context;
 use crate::drill::site::Site;
-use crate::progress::Step;
+use crate::progress::ProgressStep;
 use crate::{cargo, deploy, paths, sh};
 
 const COMMIT: &str = "49e2521eda33a5c392be084569827304c3aacefb";
 /// Environment variable with a directory that contains that commit's operator and mover.
 const PREBUILT: &str = "HOLDFAST_PREBUILT_PREVIOUS";
 
-/// Why the upgrade cannot be tested in this checkout, if so.
-pub fn unavailable(workspace: &Path) -> Option<&'static str> {
-    if !sh::succeeds(sh::cmd("git", ["cat-file", "-e", COMMIT]).current_dir(workspace)) {
-        return Some("the earlier release is not in this clone (run `git fetch --unshallow`)");
-    }
-    (std::env::var_os("HOLDFAST_PREBUILT").is_some() && std::env::var_os(PREBUILT).is_none())
-        .then_some("HOLDFAST_PREBUILT is set without HOLDFAST_PREBUILT_PREVIOUS")
+/// Fails if the upgrade cannot be tested in this checkout.
+pub fn ensure_available(workspace: &Path) -> Result<()> {
+    ensure!(
+        sh::succeeds(sh::cmd("git", ["cat-file", "-e", COMMIT]).current_dir(workspace)),
+        "the earlier release is not in this clone: run `git fetch --unshallow`"
+    );
+    ensure!(
+        std::env::var_os("HOLDFAST_PREBUILT").is_none() || std::env::var_os(PREBUILT).is_some(),
+        "HOLDFAST_PREBUILT has no earlier release: also set {PREBUILT}"
+    );
+    Ok(())
 }
 
 /// Installs the earlier release with its own chart.
@@ -61,7 +65,7 @@ fn build(source: &Path) -> Result<PathBuf> {
     if cached.exists() {
         return Ok(cached);
     }
-    let step = Step::start("building the earlier release");
+    let step = ProgressStep::start("building the earlier release");
     let mut cargo = cargo::command();
     cargo
         .args([

@@ -6,29 +6,27 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use clap::ValueEnum as _;
 
-use super::{Environment, Fault, Run, can_upgrade};
+use super::{Environment, Fault, Run};
 use crate::bench::measure::proc_mebibytes;
 use crate::drill::Context;
 use crate::progress::print_line;
 
 /// The default duration.
 pub const MINUTES: u64 = 30;
-/// The duration in the `soak` stage, which must end within 30 minutes including its set-up and final checks.
-pub const STAGE_MINUTES: u64 = 15;
+/// A soak of at least this duration injects every fault, however slow the machine is.
+const EVERY_FAULT_MINUTES: u64 = 15;
 /// Allowed growth from the first to the last third of the run.
 const MAX_GROWTH_MIB: f64 = 16.0;
 const MAX_GROWTH_DESCRIPTORS: f64 = 8.0;
 
 pub(in crate::drill) fn run(context: &Context, seed: u64, minutes: u64, keep: bool) -> Result<()> {
     print_line(format!("soaking for {minutes} minutes with --seed {seed}"));
-    let upgrade = can_upgrade(context);
-    let env = Environment::start(context, upgrade, keep)?;
-    let mut run = Run::start(&env, upgrade)?;
+    let env = Environment::start(context, true, keep)?;
+    let mut run = Run::start(&env, true)?;
     let started = Instant::now();
     let mut memory = Vec::new();
     let mut descriptors = Vec::new();
-    // The stage injects every fault, however slow the machine is.
-    let min_rounds = if minutes < STAGE_MINUTES {
+    let min_rounds = if minutes < EVERY_FAULT_MINUTES {
         3
     } else {
         repeatable().len()

@@ -54,7 +54,6 @@ pub struct User {
 
 impl User {
     /// A copy whose writes are dry runs.
-    #[must_use]
     pub fn dry(&self) -> Self {
         Self {
             dry: true,
@@ -63,7 +62,6 @@ impl User {
     }
 
     /// The API of `kind` as this user.
-    #[must_use]
     pub fn api(&self, kind: &str) -> Api<DynamicObject> {
         let wide = kind.starts_with("Cluster")
             || kind.starts_with("Validating")
@@ -78,7 +76,6 @@ impl User {
         }
     }
 
-    /// Creates `object`.
     pub async fn create(&self, object: Value) -> Response {
         let kind = object["kind"].as_str().unwrap_or_default().to_owned();
         let object: DynamicObject = serde_json::from_value(object).map_err(kube::Error::SerdeError)?;
@@ -96,7 +93,6 @@ impl User {
             .await
     }
 
-    /// Sets an annotation.
     pub async fn annotate(&self, kind: &str, name: &str, key: &str, value: Value) -> Response {
         self.patch(
             kind,
@@ -146,7 +142,6 @@ impl User {
 
 /// A namespace with a Repository and a Snapshot in it, a ClusterRepository, and their users.
 pub struct Fixture {
-    /// The namespace.
     pub namespace: String,
     /// An administrator of the cluster.
     pub admin: User,

@@ -6,7 +6,6 @@ use holdfast_api::{Restore, SnapshotPolicy, conditions, names};
 use holdfast_e2e::scenario::{Scenario, describe_condition, remove_namespace, shared_ready, shell, suffix};
 use holdfast_e2e::{Lab, Poll, TIMEOUT, count, eventually, objects, pods, restores, testkit, until};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
-use k8s_openapi::api::storage::v1::StorageClass;
 use kube::Api;
 use kube::config::Kubeconfig;
 use serde_json::{Value, json};

@@ -1,7 +1,6 @@
 //! Tests replication, kopia's web UI, damage detection and Secrets in other namespaces on a cluster.
 
 use anyhow::{Context, Result};
-use holdfast_api::repository::Engine;
 use holdfast_api::{ClusterRepository, Repository, RepositoryReplication, SnapshotPolicy, conditions, names};
 use holdfast_e2e::scenario::{
     DATA_PVC, POLICY, REPOSITORY, SECRET, Scenario, VAULT_PVC, remove_namespace, shared_ready, suffix,

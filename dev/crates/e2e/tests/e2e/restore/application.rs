@@ -4,8 +4,6 @@ use crate::cli::User;
 use anyhow::Result;
 use holdfast_e2e::scenario::{REPOSITORY, SECRET, Scenario, shell, suffix};
 use holdfast_e2e::{Lab, objects};
-use k8s_openapi::api::storage::v1::StorageClass;
-use kube::api::Api;
 use serde_json::{Value, json};
 
 /// Lists the owner and mode of every entry, and prints the files.

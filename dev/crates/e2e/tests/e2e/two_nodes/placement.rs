@@ -3,7 +3,6 @@
 use super::{APP, App, FIRST, LOCAL, NETWORK, SECOND, kubectl};
 use anyhow::Result;
 use holdfast_api::names::CACHE_PREFIX;
-use holdfast_api::repository::Engine;
 use holdfast_e2e::{Lab, eventually, objects, restores};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;

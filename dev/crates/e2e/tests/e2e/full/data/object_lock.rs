@@ -3,7 +3,7 @@
 #[path = "../../../../../../../crates/mover/tests/mover_tests/object_lock/client.rs"]
 mod client;
 
-use super::{TIMEOUT, checksums, host_program, is_kopia, job_with_program, patch, restore, status_with};
+use super::{TIMEOUT, checksums, host_program, job_with_program, patch, restore, status_with};
 use anyhow::{Context, Result};
 use client::{Client, SECRET};
 use holdfast_api::conditions;

@@ -1,0 +1,188 @@
+//! Tests that the chart grants minimal RBAC permissions.
+
+use anyhow::{Context, Result, bail};
+use holdfast_api::names;
+use serde_json::{Value, json};
+
+use super::{chart, of_kind};
+
+#[test]
+#[ignore = "needs helm"]
+fn permissions_are_minimal() -> Result<()> {
+    for settings in [&[][..], &["quota.enforcement=true"], &["quota.accounting=false"]] {
+        let objects = chart()?.render(settings)?;
+        least_privilege(&objects)?;
+    }
+    Ok(())
+}
+
+/// No wildcards, no listing of Secrets and no privilege escalation.
+fn least_privilege(objects: &[Value]) -> Result<()> {
+    let mut rules = 0;
+    for kind in ["ClusterRole", "Role"] {
+        for role in of_kind(objects, kind) {
+            let name = role["metadata"]["name"].as_str().unwrap_or_default();
+            for rule in role["rules"].as_array().into_iter().flatten() {
+                rules += 1;
+                rule_is_narrow(kind, rule).with_context(|| format!("{kind} {name}"))?;
+            }
+        }
+    }
+    if rules == 0 {
+        bail!("no rule at all");
+    }
+    Ok(())
+}
+
+fn rule_is_narrow(kind: &str, rule: &Value) -> Result<()> {
+    let strings = |key: &str| -> Vec<&str> {
+        rule[key]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+            .collect()
+    };
+    let groups = strings("apiGroups");
+    let resources = strings("resources");
+    let verbs = strings("verbs");
+    if [&groups, &resources, &verbs]
+        .iter()
+        .any(|list| list.is_empty() || list.contains(&"*"))
+    {
+        bail!("wildcard or empty list: {rule}");
+    }
+    if verbs
+        .iter()
+        .any(|verb| ["escalate", "bind", "impersonate"].contains(verb))
+    {
+        bail!("allows privilege escalation: {rule}");
+    }
+    if kind == "ClusterRole" && groups.contains(&"") && resources.contains(&"secrets") && verbs != ["get"] {
+        bail!("Secrets of every namespace may only be read by name: {rule}");
+    }
+    if groups.contains(&"rbac.authorization.k8s.io") || resources.contains(&"pods/exec") {
+        bail!("unnecessary permission: {rule}");
+    }
+    Ok(())
+}
+
+#[test]
+fn overly_broad_rule_is_detected() {
+    let rule = |groups: &[&str], resources: &[&str], verbs: &[&str]| json!({ "apiGroups": groups, "resources": resources, "verbs": verbs });
+    rule_is_narrow("ClusterRole", &rule(&[""], &["secrets"], &["get"])).expect("narrow");
+    rule_is_narrow("Role", &rule(&[""], &["secrets"], &["create"])).expect("narrow");
+    for wide in [
+        rule(&[""], &["secrets"], &["get", "list"]),
+        rule(&["*"], &["snapshots"], &["get"]),
+        rule(&["batch"], &["jobs"], &["*"]),
+        rule(&["batch"], &[], &["get"]),
+        rule(&["rbac.authorization.k8s.io"], &["roles"], &["get"]),
+        rule(&[""], &["serviceaccounts"], &["impersonate"]),
+    ] {
+        rule_is_narrow("ClusterRole", &wide).expect_err(&wide.to_string());
+    }
+}
+
+/// The operator may import snapshots and hand over volumes only with central movers, and only under their policies.
+#[test]
+#[ignore = "needs helm"]
+fn central_movers_are_opt_in() -> Result<()> {
+    let chart = &chart()?;
+    for enabled in [false, true] {
+        let objects = chart.render(&[&format!("features.centralMovers.enabled={enabled}")])?;
+        let text = serde_json::to_string(&objects)?;
+        let roles = of_kind(&objects, "ClusterRole");
+        let mut rules = roles.iter().filter_map(|role| role["rules"].as_array()).flatten();
+        let imports = rules.any(|rule| {
+            rule["resources"][0] == "volumesnapshotcontents" && rule["verbs"].to_string().contains("create")
+        });
+        let found = [
+            imports,
+            text.contains("HOLDFAST_CENTRAL_MOVERS"),
+            text.contains(r#""policyName":"holdfast-central-contents""#),
+            text.contains(&format!("'{}'", holdfast_api::names::CENTRAL_STAGE_PREFIX)),
+            text.contains("variables.handsOver"),
+        ];
+        if found != [enabled; 5] {
+            bail!(
+                "with enabled={enabled}, the RBAC rule, setting, binding, prefix and hand-over are {found:?}"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// With `rbac.secrets`, the operator can read only the listed Secrets.
+#[test]
+#[ignore = "needs helm"]
+fn only_listed_secrets_are_readable() -> Result<()> {
+    let chart = &chart()?;
+    let objects = chart.render(&["rbac.secrets[0].namespace=shop", "rbac.secrets[0].names={a,b}"])?;
+    let reads = |kind: &str| -> Vec<Value> {
+        let roles = of_kind(&objects, kind).into_iter();
+        let rules = roles.flat_map(|role| {
+            let namespace = role["metadata"]["namespace"].clone();
+            let rules = role["rules"].as_array().cloned().unwrap_or_default();
+            rules.into_iter().map(move |rule| (namespace.clone(), rule))
+        });
+        let of_secrets = rules.filter(|(_, rule)| {
+            let has = |key: &str, word: &str| {
+                rule[key]
+                    .as_array()
+                    .is_some_and(|list| list.iter().any(|w| w == word))
+            };
+            has("resources", "secrets") && has("verbs", "get")
+        });
+        of_secrets
+            .map(|(namespace, rule)| json!([namespace, rule["resourceNames"]]))
+            .collect()
+    };
+    let everywhere = reads("ClusterRole");
+    if !everywhere.is_empty() {
+        bail!("Secrets are read in every namespace: {everywhere:?}");
+    }
+    let found = reads("Role");
+    let wanted = [
+        json!(["holdfast-system", ["holdfast-tls"]]),
+        json!(["shop", ["a", "b"]]),
+    ];
+    if found.len() != wanted.len() || wanted.iter().any(|one| !found.contains(one)) {
+        bail!("the Secrets that are read are {found:?}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn custom_verbs_are_granted_only_to_their_roles() -> Result<()> {
+    let objects = &chart()?.render(&[])?;
+    let mut found = Vec::new();
+    for role in of_kind(objects, "ClusterRole")
+        .into_iter()
+        .chain(of_kind(objects, "Role"))
+    {
+        for rule in role["rules"].as_array().into_iter().flatten() {
+            for verb in ["prune", "acknowledge", names::WRITE_OFF_VERB] {
+                if rule["verbs"]
+                    .as_array()
+                    .is_some_and(|verbs| verbs.contains(&json!(verb)))
+                {
+                    let name = role["metadata"]["name"].as_str().unwrap_or_default();
+                    found.push(format!("{name}: {verb} {}", rule["resources"]));
+                }
+            }
+        }
+    }
+    found.sort();
+    let wanted = [
+        r#"holdfast-accountant: write-off ["artifacts","backupstores"]"#,
+        r#"holdfast-approver: acknowledge ["repositories","clusterrepositories"]"#,
+        r#"holdfast-approver: acknowledge ["snapshots","deletedsnapshots"]"#,
+        r#"holdfast-operator: prune ["snapshots"]"#,
+    ];
+    if found != wanted {
+        bail!("the roles grant {found:?}, expected {wanted:?}");
+    }
+    Ok(())
+}

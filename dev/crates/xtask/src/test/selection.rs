@@ -1,0 +1,211 @@
+//! Decides in which stage a test runs, and whether it can run on this machine.
+//!
+//! A test declares its prerequisites in its `ignore` attribute, as in `#[ignore = "slow, needs cluster, csi"]`. Plain
+//! `cargo test` therefore reports it as ignored, and the declaration moves with the test.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, anyhow};
+use clap::ValueEnum;
+
+use super::stages::Stage;
+use super::{Args, Engine};
+use crate::{cluster, sh};
+
+/// The modules, at any depth, whose tests belong to [`Stage::Model`].
+const MODEL_MODULES: [&str; 5] = ["model", "sweep", "differential", "properties", "history"];
+
+/// A prerequisite of a test, written in kebab case. CONTRIBUTING.md describes each.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Need {
+    Kopia,
+    Restic,
+    Weed,
+    Helm,
+    Root,
+    StorageServers,
+    ControlPlane,
+    Cozystack,
+    Cluster,
+    LocalCluster,
+    Csi,
+    TwoNodes,
+    Chromium,
+}
+
+impl Need {
+    /// Why this run cannot provide the prerequisite, if so.
+    pub fn unmet(self, args: &Args) -> Option<&'static str> {
+        let unless = |met: bool, reason| (!met).then_some(reason);
+        let any = |programs: &[&str]| programs.iter().copied().any(sh::available);
+        let root = cluster::preflight::is_root();
+        let external = args.kubeconfig.is_some();
+        let can_install = || root && sh::available("apt-get");
+        match self {
+            Self::Kopia => unless(args.allows(Engine::Kopia), "needs kopia"),
+            Self::Restic => unless(
+                args.allows(Engine::Restic) && (any(&["restic"]) || can_install()),
+                "needs restic",
+            ),
+            Self::Weed => unless(any(&["weed", "micromamba"]), "needs SeaweedFS or micromamba"),
+            Self::Helm => unless(any(&["helm", "micromamba", "go"]), "needs helm, micromamba or Go"),
+            Self::Root => unless(root, "needs root"),
+            Self::StorageServers | Self::Chromium => unless(can_install(), "needs root and apt-get"),
+            Self::Cozystack => unless(
+                std::env::var_os("HOLDFAST_E2E_COZYSTACK").is_some(),
+                "needs HOLDFAST_E2E_COZYSTACK",
+            ),
+            Self::Cluster => unless(root || external, "needs root or --kubeconfig"),
+            Self::LocalCluster | Self::ControlPlane => unless(
+                root && !external,
+                "needs a local cluster (root, and no --kubeconfig)",
+            ),
+            Self::Csi | Self::TwoNodes => Self::LocalCluster
+                .unmet(args)
+                .or_else(|| unless(any(&["go"]), "needs Go, which builds the CSI driver")),
+        }
+    }
+
+    /// Installs the prerequisite if it is a program, and returns the programs to add to `PATH`.
+    pub fn install(self, workspace: &Path) -> Result<Vec<PathBuf>> {
+        Ok(match self {
+            Self::Restic => vec![cluster::restic()?],
+            Self::Weed => Vec::from_iter(cluster::weed()?),
+            // The quota tests take their RBAC rules from the chart.
+            Self::Helm | Self::ControlPlane => vec![cluster::helm(workspace)?],
+            Self::StorageServers => cluster::storage_servers()?,
+            Self::Chromium => cluster::chromium().map(|_| Vec::new())?,
+            Self::Kopia
+            | Self::Root
+            | Self::Cozystack
+            | Self::Cluster
+            | Self::LocalCluster
+            | Self::Csi
+            | Self::TwoNodes => Vec::new(),
+        })
+    }
+}
+
+/// A test function with its declaration.
+#[derive(Debug)]
+pub struct Test {
+    /// The nextest binary ID, such as `holdfast-core::model`.
+    pub binary: String,
+    pub name: String,
+    pub needs: Vec<Need>,
+    /// Whether the test runs only with `--full` or a name filter.
+    pub slow: bool,
+}
+
+impl Test {
+    /// Parses `declaration`, the reason in the test's `ignore` attribute. Fails on an unknown word.
+    pub fn new(binary: &str, name: &str, declaration: &str) -> Result<Self> {
+        let words = || declaration.split([' ', ',']);
+        let need = |word| {
+            Need::from_str(word, false)
+                .map_err(|_| anyhow!("`{word}` in #[ignore] is not a prerequisite: see CONTRIBUTING.md"))
+        };
+        Ok(Self {
+            binary: binary.to_owned(),
+            name: name.to_owned(),
+            needs: words()
+                .filter(|word| !["", "slow", "needs"].contains(word))
+                .map(need)
+                .collect::<Result<_>>()?,
+            slow: words().any(|word| word == "slow"),
+        })
+    }
+
+    pub fn stage(&self) -> Stage {
+        let needs = |need| self.needs.contains(&need);
+        if needs(Need::TwoNodes) {
+            Stage::TwoNodes
+        } else if needs(Need::Cluster) {
+            Stage::E2e
+        } else if needs(Need::ControlPlane) {
+            Stage::ControlPlane
+        } else if needs(Need::StorageServers) {
+            Stage::Backends
+        } else if MODEL_MODULES.iter().any(|module| self.is_in(module)) {
+            Stage::Model
+        } else {
+            Stage::Unit
+        }
+    }
+
+    /// Whether the test's binary or one of its enclosing modules is named `module`.
+    pub fn is_in(&self, module: &str) -> bool {
+        let modules = self.name.rsplit("::").skip(1);
+        self.binary.split("::").chain(modules).any(|part| part == module)
+    }
+
+    pub fn skip_reason(&self, args: &Args) -> Option<&'static str> {
+        if self.slow && !args.full && args.filter.is_empty() {
+            return Some("only with --full");
+        }
+        self.needs.iter().find_map(|need| need.unmet(args))
+    }
+
+    /// Whether a scenario runs on `engine`. One that needs no particular engine runs on those in `selected`.
+    pub fn runs_on(&self, engine: Engine, selected: &[Engine]) -> bool {
+        if self.needs.contains(&Need::Kopia) {
+            engine == Engine::Kopia
+        } else if self.needs.contains(&Need::Restic) {
+            engine == Engine::Restic
+        } else {
+            selected.contains(&engine)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn declaration_decides_the_stage_before_the_module_does() -> Result<()> {
+        for (name, declaration, stage) in [
+            ("sweep", "needs kopia, root", Stage::Unit),
+            ("deletion::sweep::test", "", Stage::Model),
+            ("history::test", "needs control-plane", Stage::ControlPlane),
+            ("test", "slow, needs cluster, csi", Stage::E2e),
+            ("test", "needs cluster, two-nodes", Stage::TwoNodes),
+        ] {
+            assert_eq!(Test::new("binary", name, declaration)?.stage(), stage);
+        }
+        assert!(Test::new("binary", "test", "needs kopja").is_err());
+        Ok(())
+    }
+
+    #[test]
+    fn slow_test_runs_with_full_or_by_name() -> Result<()> {
+        let test = Test::new("binary", "test", "slow")?;
+        let runs = |full, filter| {
+            test.skip_reason(&Args {
+                full,
+                filter,
+                ..Args::default()
+            })
+            .is_none()
+        };
+        assert!(!runs(false, vec![]));
+        assert!(runs(true, vec![]));
+        assert!(runs(false, vec!["test".into()]));
+        Ok(())
+    }
+
+    #[test]
+    fn scenario_for_one_engine_runs_only_there() -> Result<()> {
+        for (declaration, expected) in [
+            ("needs cluster", [true, false]),
+            ("needs cluster, restic", [false, true]),
+        ] {
+            let test = Test::new("binary", "test", declaration)?;
+            assert_eq!(
+                Engine::ALL.map(|engine| test.runs_on(engine, &[Engine::Kopia])),
+                expected
+            );
+        }
+        Ok(())
+    }
+}
