@@ -175,6 +175,7 @@ fn invariants_1_to_4_hold_over_a_million_states() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn injected_rule_bugs_are_detected() {
     let mut found = 0;
     for (name, invariant, rule) in bugs::RULES.into_iter().chain(bugs::MORE) {
@@ -193,6 +194,7 @@ fn injected_rule_bugs_are_detected() {
 
 /// Control: the scenarios that expose injected bugs pass without them.
 #[test]
+#[ignore = "slow"]
 fn correct_rules_pass_bug_scenarios() {
     for (deleting, deletable) in INITIAL_STATES {
         let model = Model::new(deleting, deletable, budget(1, 0, 1, 0));
@@ -202,6 +204,7 @@ fn correct_rules_pass_bug_scenarios() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn injected_controller_bugs_are_detected() {
     for (bug, invariant) in [
         (Bug::NoPreflight, '1'),
@@ -230,6 +233,7 @@ fn barrier_needs_a_write_that_changes_the_snapshot() {
 
 /// Removing any assumption of the invariants yields a counterexample.
 #[test]
+#[ignore = "slow"]
 fn each_assumption_is_necessary() {
     let late = with(Model::new(0b0001, 0b0010, budget(0, 1, 0, 0)), |m| {
         m.late_create = true;

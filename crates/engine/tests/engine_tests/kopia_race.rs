@@ -23,7 +23,7 @@ fn list(repository: &Path) -> Listing {
 }
 
 #[test]
-#[ignore = "needs kopia"]
+#[ignore = "slow, needs kopia"]
 fn no_deletion_is_lost_with_competing_backups() {
     let binary = binary();
     let dir = tempfile::tempdir().unwrap();

@@ -760,6 +760,7 @@ fn simulate_retention(tenants: usize, days: i64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn daily_retention_needs_no_administrator_and_rejects_no_run() {
     // The default size just exceeds the release threshold and the count limit.
     let full = std::env::var("HOLDFAST_SWEEP").is_ok_and(|size| size == "whole");

@@ -23,7 +23,7 @@ impl Rng {
 
 /// The model charges each URI once, at the largest size ever reported for it.
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn usage_matches_recount_after_random_history() {
     use std::hash::{BuildHasher, Hasher, RandomState};
     let tenant = Tenant::exclusive("history").await;

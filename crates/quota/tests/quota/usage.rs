@@ -19,7 +19,7 @@ async fn version(fixture: &Fixture) -> String {
 
 /// Usage, including retained bytes, survives resyncs and recreation of the quota.
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn usage_survives_resyncs_and_quota_recreation() {
     let tenant = Tenant::new("returns").await;
     let hard = json!({ SIZE: "10Gi", COUNT: "100", "configmaps": "100" });
@@ -143,7 +143,7 @@ async fn equal_quantity_is_not_rewritten() {
 }
 
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn usage_is_published_across_controller_manager_restart() {
     let tenant = Tenant::new("kcm").await;
     let _guard = tenant.fixture.controller_manager().await;

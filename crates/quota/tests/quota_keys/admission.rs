@@ -5,7 +5,7 @@ use serde_json::json;
 use super::fixture::{CONTROLLER_MANAGER, COUNT, Fixture, SIZE, rejection};
 
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn unpublished_backup_usage_blocks_no_pod() {
     let fixture = Fixture::new("lags").await;
     fixture.quota("cap", json!({ "pods": "5", SIZE: "1Gi" })).await;
@@ -37,7 +37,7 @@ async fn exceeded_backup_limit_blocks_no_other_object() {
 
 /// Kubernetes treats a key with the `requests.` prefix as a Pod resource.
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn requests_prefix_blocks_pods_and_loses_usage() {
     let fixture = Fixture::new("requests").await;
     let _guard = fixture.controller_manager().await;
@@ -80,7 +80,7 @@ async fn requests_prefix_blocks_pods_and_loses_usage() {
 
 /// The same scenario with the plain key.
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn plain_key_blocks_no_pod_before_first_publish() {
     let fixture = Fixture::new("plain").await;
     let _guard = fixture.controller_manager().await;

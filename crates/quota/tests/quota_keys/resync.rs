@@ -26,7 +26,7 @@ fn owners(quota: &ResourceQuota) -> Vec<String> {
 }
 
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn published_usage_and_its_ownership_survive_resyncs() {
     let fixture = Fixture::new("resync").await;
     fixture
@@ -53,7 +53,7 @@ async fn published_usage_and_its_ownership_survive_resyncs() {
 }
 
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn usage_survives_pod_admission_and_resync() {
     let fixture = Fixture::new("pods").await;
     fixture
@@ -83,7 +83,7 @@ async fn usage_survives_pod_admission_and_resync() {
 }
 
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn removed_key_loses_usage_until_published_again() {
     let fixture = Fixture::new("key").await;
     fixture
@@ -125,7 +125,7 @@ async fn removed_key_loses_usage_until_published_again() {
 
 /// A ResourceQuota that is deleted and created again has no `status.used`, so a ResourceQuota cannot store the ledger.
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn recreated_quota_loses_usage() {
     let fixture = Fixture::new("anew").await;
     let hard = json!({ SIZE: "10Gi" });
@@ -145,7 +145,7 @@ async fn recreated_quota_loses_usage() {
 }
 
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn scoped_quota_accepts_key_and_has_no_usage() {
     let fixture = Fixture::new("scoped").await;
     let spec = json!({ "hard": { SIZE: "1Gi", "pods": "5" }, "scopes": ["BestEffort"] });
@@ -155,7 +155,7 @@ async fn scoped_quota_accepts_key_and_has_no_usage() {
 }
 
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn usage_survives_controller_manager_restart() {
     let fixture = Fixture::new("restart").await;
     let _guard = fixture.controller_manager().await;
@@ -175,7 +175,7 @@ async fn usage_survives_controller_manager_restart() {
 }
 
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn quota_with_only_backup_keys_is_not_rewritten() {
     let fixture = Fixture::new("quiet").await;
     fixture.quota("cap", json!({ SIZE: "10Gi", COUNT: "5" })).await;
@@ -205,7 +205,7 @@ async fn quota_with_only_backup_keys_is_not_rewritten() {
 
 /// Only `spec.hard` changes immediately.
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn status_hard_lags_while_controller_manager_is_paused() {
     let fixture = Fixture::new("raised").await;
     let _guard = fixture.controller_manager().await;
@@ -236,7 +236,7 @@ async fn status_hard_lags_while_controller_manager_is_paused() {
 
 /// Cozystack's tenant chart renders each backup limit with both `limits.` and `requests.`.
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn usage_under_limits_aliases_survives_resyncs_and_blocks_no_pod() {
     let fixture = Fixture::new("aliases").await;
     let mut hard = json!({ "configmaps": "100", "pods": "10" });

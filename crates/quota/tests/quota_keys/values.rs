@@ -5,7 +5,7 @@ use serde_json::json;
 use super::fixture::{COUNT, Fixture, SIZE, rejection};
 
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn limits_must_be_non_negative_integers_up_to_eight_pebibytes() {
     let fixture = Fixture::new("values").await;
     let quota = async |name: &str, key: &str, value: &str| {
@@ -42,7 +42,7 @@ async fn limits_must_be_non_negative_integers_up_to_eight_pebibytes() {
 
 /// This is why Holdfast clamps the published usage.
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn oversized_usage_rejects_whole_status_write() {
     let fixture = Fixture::new("clamp").await;
     fixture.quota("cap", json!({ SIZE: "8Pi", COUNT: "9" })).await;

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::fixture::{COUNT, Fixture, MANAGER, SIZE, rejection};
 
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn stale_put_conflicts_and_apply_keeps_other_writers_keys() {
     let fixture = Fixture::new("writers").await;
     fixture
@@ -51,7 +51,7 @@ async fn stale_put_conflicts_and_apply_keeps_other_writers_keys() {
 }
 
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn manual_edit_conflicts_unless_apply_is_forced() {
     let fixture = Fixture::new("edit").await;
     fixture.quota("cap", json!({ SIZE: "10Gi" })).await;
@@ -76,7 +76,7 @@ async fn manual_edit_conflicts_unless_apply_is_forced() {
 }
 
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn breakdown_annotation_needs_only_status_permission() {
     let fixture = Fixture::new("annotation").await;
     fixture.quota("cap", json!({ SIZE: "10Gi" })).await;
@@ -215,7 +215,7 @@ async fn one_write_per_second_causes_no_conflicts_for_fifty_clients() {
 }
 
 #[tokio::test]
-#[ignore = "needs control-plane"]
+#[ignore = "slow, needs control-plane"]
 async fn publishing_in_deleted_namespace_fails_permanently() {
     let fixture = Fixture::new("goes").await;
     fixture.quota("cap", json!({ SIZE: "10Gi" })).await;

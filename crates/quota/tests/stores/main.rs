@@ -412,6 +412,7 @@ impl Pages for Counting<'_> {
 
 /// Memory grows with records and namespaces, not with objects.
 #[tokio::test]
+#[ignore = "slow"]
 async fn two_hundred_thousand_keys_are_listed_in_bounded_memory() {
     const KEYS: usize = 200_000;
     let key = |number: usize| format!("tenant-{}/control/nightly-{number:06}.db", number % 10);

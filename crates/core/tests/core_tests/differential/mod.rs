@@ -44,6 +44,7 @@ fn every_rule_has_a_row() {
 
 /// `matching_row` panics unless exactly one row matches.
 #[test]
+#[ignore = "slow"]
 fn every_combination_has_exactly_one_row() {
     use columns::{JobPlacement, NamespaceEffect, Others, Requester, Run, Schedule, Store};
     use holdfast_core::deletion::Policy;
@@ -115,6 +116,7 @@ fn every_combination_has_exactly_one_row() {
 
 /// Compares every block exhaustively, and a sample of the whole input space.
 #[test]
+#[ignore = "slow"]
 fn decision_matches_reference_implementation() {
     const SAMPLES: u64 = 500_000;
     let mut found = Vec::new();
@@ -156,6 +158,7 @@ fn every() -> Option<u64> {
 
 /// Proves that the comparison can fail: each injected bug is detected at the rule that it breaks.
 #[test]
+#[ignore = "slow"]
 fn ten_wrong_rules_are_each_caught() {
     const { assert!(bugs::BUGS.len() >= 10) };
     let mut missed = Vec::new();

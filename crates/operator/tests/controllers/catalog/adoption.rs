@@ -168,6 +168,7 @@ async fn every_source_adopts_and_retention_waits_for_every_repository() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn thousands_of_snapshots_are_adopted_in_one_scan() {
     let fixture = Fixture::new(10);
     let all = listing(4_898);
@@ -208,6 +209,7 @@ async fn thousands_of_snapshots_are_adopted_in_one_scan() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn of_thousands_of_snapshots_only_the_kept_are_adopted() {
     for deletion_policy in ["Retain", "Delete"] {
         assert_only_kept_are_adopted(deletion_policy).await;

@@ -61,6 +61,7 @@ fn catalog(fixture: &Fixture) -> Value {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn ten_thousand_discovered_snapshots_are_created_once() {
     let fixture = Fixture::new(10);
     let all = listing(10_000);

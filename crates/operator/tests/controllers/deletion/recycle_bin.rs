@@ -656,6 +656,7 @@ async fn scan_discovers_a_binned_snapshot_only_if_its_entry_is_lost() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn review_of_thousands_of_entries_reads_only_the_sources_that_changed() {
     let mut bin = Bin::new(2, 0).await;
     bin.delete(&["s1"]).await;

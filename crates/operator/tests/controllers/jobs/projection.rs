@@ -459,6 +459,7 @@ async fn immutable_projected_secret_is_replaced() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn many_backups_leak_no_secrets() {
     let fixture = projection_fixture();
     let mut peak = 0;

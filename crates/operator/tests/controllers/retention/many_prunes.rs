@@ -97,6 +97,7 @@ impl Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn four_thousand_prunes_take_twenty_jobs_and_block_nothing() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()

@@ -142,7 +142,7 @@ async fn mover_is_unprivileged_and_has_no_api_access() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn schedule_creates_one_snapshot_per_slot() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "scheduled", None).await?;
@@ -188,7 +188,7 @@ async fn schedule_creates_one_snapshot_per_slot() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn only_the_leader_writes() -> Result<()> {
     let lab = Lab::for_test().await?;
     let system = names::OPERATOR_NAMESPACE;

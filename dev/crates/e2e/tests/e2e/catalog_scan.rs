@@ -5,7 +5,7 @@ use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario};
 use holdfast_e2e::{Lab, count};
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn scan_count_matches_the_volume() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "lists", None).await?;

@@ -148,7 +148,7 @@ impl Shared {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn projection_requires_every_opt_in_and_ends_with_the_job() -> Result<()> {
     let lab = Lab::for_test().await?;
     let shared = Shared::start(&lab).await?;
@@ -244,7 +244,7 @@ async fn deletes_when_its_policy_is_gone(scenario: &Scenario, name: &str) -> Res
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn restore_with_mismatched_identity_is_blocked() -> Result<()> {
     let lab = Lab::for_test().await?;
     let shared = Shared::start(&lab).await?;

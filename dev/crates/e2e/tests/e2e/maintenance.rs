@@ -72,7 +72,7 @@ async fn wait_for_run(scenario: &Scenario, at: &str) -> Result<MaintenanceStatus
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn full_maintenance_waits_for_verification_scan_then_marks_unused_data() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "maintains", None).await?;
@@ -117,7 +117,7 @@ async fn full_maintenance_waits_for_verification_scan_then_marks_unused_data() -
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn scheduled_maintenance_runs() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "slots", None).await?;
@@ -140,7 +140,7 @@ fn ownership(owner: &str, policy: &str) -> Value {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster, restic"]
+#[ignore = "slow, needs cluster, restic"]
 async fn ownership_is_rejected_if_the_engine_lacks_it() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "no-owners", None).await?;
@@ -157,7 +157,7 @@ async fn ownership_is_rejected_if_the_engine_lacks_it() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster, kopia"]
+#[ignore = "slow, needs cluster, kopia"]
 async fn foreign_owner_blocks_maintenance_until_takeover() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "owners", None).await?;

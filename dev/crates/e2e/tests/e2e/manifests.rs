@@ -57,7 +57,7 @@ async fn wait_for_snapshots(scenario: &Scenario, count: usize) -> Result<Vec<Str
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn schedule_with_jitter_runs() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "jitter", None).await?;
@@ -98,7 +98,7 @@ async fn schedule_with_jitter_runs() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn selector_fans_out() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "fan-out", None).await?;
@@ -135,7 +135,7 @@ async fn selector_fans_out() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster, kopia"]
+#[ignore = "slow, needs cluster, kopia"]
 async fn external_maintenance_runs() -> Result<()> {
     let lab = Lab::for_test().await?;
     let ns = names::OPERATOR_NAMESPACE;

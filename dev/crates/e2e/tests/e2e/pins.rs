@@ -37,7 +37,7 @@ async fn stored_ids(scenario: &Scenario) -> Result<BTreeSet<String>> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn pin_is_set_cleared_and_deleted_with_the_snapshot() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "pins", None).await?;
@@ -67,7 +67,7 @@ async fn pin_is_set_cleared_and_deleted_with_the_snapshot() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster, kopia"]
+#[ignore = "slow, needs cluster, kopia"]
 async fn external_pin_is_detected_and_preserved() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "pinned-there", None).await?;

@@ -130,7 +130,7 @@ fn condition(status: &RestoreStatus, kind: &str) -> (String, String) {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn unprivileged_backup_fails_on_unreadable_files() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "unreadable", None).await?;
@@ -181,7 +181,7 @@ async fn unprivileged_backup_fails_on_unreadable_files() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn privileged_mover_requires_namespace_opt_in_and_pod_security() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "agrees", None).await?;
@@ -253,7 +253,7 @@ async fn privileged_mover_requires_namespace_opt_in_and_pod_security() -> Result
 }
 
 #[tokio::test]
-#[ignore = "needs cluster, local-cluster"]
+#[ignore = "slow, needs cluster, local-cluster"]
 async fn privileged_restore_preserves_all_metadata() -> Result<()> {
     let lab = Lab::for_test().await?;
     let old = Scenario::with_repository(&lab, "whole", None).await?;

@@ -11,7 +11,7 @@ use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::json;
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn recovers_from_missing_secret() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::bare(&lab, "no-secret").await?;
@@ -50,7 +50,7 @@ async fn recovers_from_missing_secret() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn recovers_from_wrong_password() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "wrong-password", None).await?;
@@ -109,7 +109,7 @@ async fn recovers_from_wrong_password() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn recovers_from_missing_source_pvc() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "no-source", None).await?;
@@ -135,7 +135,7 @@ async fn recovers_from_missing_source_pvc() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn backend_outage_queues_one_scheduled_run_and_recovers() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::bare(&lab, "goes-away").await?;

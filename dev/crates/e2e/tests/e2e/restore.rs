@@ -187,7 +187,7 @@ async fn restores_into_a_new_namespace() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn created_pvc_outlives_the_restore() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "makes", None).await?;
@@ -246,7 +246,7 @@ async fn created_pvc_outlives_the_restore() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn missing_snapshot_follows_on_missing_snapshot() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "missing", None).await?;
@@ -307,7 +307,7 @@ async fn missing_snapshot_follows_on_missing_snapshot() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn restores_a_held_snapshot_from_a_suspended_repository() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "held", Some(3)).await?;

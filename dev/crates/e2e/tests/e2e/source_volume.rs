@@ -13,7 +13,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 
 #[tokio::test]
-#[ignore = "needs cluster, local-cluster"]
+#[ignore = "slow, needs cluster, local-cluster"]
 async fn backup_does_not_apply_fs_group_to_the_source() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "untouched", None).await?;
@@ -56,7 +56,7 @@ async fn backup_does_not_apply_fs_group_to_the_source() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn mover_follows_the_application_node() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "colocated", None).await?;

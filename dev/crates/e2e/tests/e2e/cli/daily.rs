@@ -46,7 +46,7 @@ async fn look_inside(tenant: &User, viewer: &User) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn tenant_backs_up_lists_and_restores() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "daily", None).await?;

@@ -114,7 +114,7 @@ async fn first_batch(watch: &Watch, limit: Duration) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn delete_job_excludes_backups_only_if_the_engine_requires_it() -> Result<()> {
     with("turns", None, async |scenario, watch| {
         let (_, to_delete) = scenario.seeded("nightly", "Retain", 3).await?;

@@ -40,7 +40,7 @@ pub async fn copy_repository(scenario: &Scenario, backend: &Value) -> Result<()>
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn failover_keeps_the_snapshots_that_were_deleted_from_the_original() -> Result<()> {
     super::with("failover", None, async |scenario, watch| {
         let lab = &scenario.lab;

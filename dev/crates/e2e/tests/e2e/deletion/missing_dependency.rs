@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, DeleteParams};
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn missing_repository_orphans_the_data() -> Result<()> {
     with("no-repository", Some(2), async |scenario, watch| {
         let (_, members) = scenario.seeded("nightly", "Delete", 3).await?;
@@ -43,7 +43,7 @@ async fn missing_repository_orphans_the_data() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn missing_secret_blocks_deletion_until_restored() -> Result<()> {
     with("no-secret-left", None, async |scenario, watch| {
         scenario.back_up("doomed", POLICY).await?;

@@ -59,7 +59,7 @@ async fn tear_down(lab: &Lab, name: &str) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn cascade_to_cluster_repository_is_opt_in() -> Result<()> {
     let lab = Lab::for_test().await?;
     let location = Location {
@@ -157,7 +157,7 @@ async fn cascade_to_cluster_repository_is_opt_in() -> Result<()> {
 
 /// New backups to a Repository in another namespace are rejected, but existing ones can be deleted.
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn cascade_to_repository_in_another_namespace_is_opt_in() -> Result<()> {
     let lab = Lab::for_test().await?;
     let main = Scenario::with_repository(&lab, "elsewhere", Some(3)).await?;

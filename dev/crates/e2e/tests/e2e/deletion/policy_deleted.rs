@@ -50,7 +50,7 @@ async fn policy_deletion_retains_data_and_warns() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn opted_in_cascade_is_held_without_blocking_policy_deletion() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "policy-deletes", Some(3)).await?;

@@ -35,7 +35,7 @@ async fn ended(watch: &Watch, wanted: usize) -> Result<Vec<Batch>> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn deletion_is_retried_until_repository_is_writable() -> Result<()> {
     with("read-only", None, async |scenario, watch| {
         let (_, members) = scenario.seeded("nightly", "Retain", 3).await?;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 const WINDOW: Duration = Duration::from_secs(30);
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn deleted_snapshot_can_be_undeleted_until_it_expires() -> Result<()> {
     let lab = Lab::for_test().await?;
     let protection = json!({ "recoveryWindow": format!("{}s", WINDOW.as_secs()) });

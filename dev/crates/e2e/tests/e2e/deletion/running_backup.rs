@@ -49,7 +49,7 @@ async fn in_data(scenario: &Scenario, script: &str) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn deletion_stops_a_running_backup() -> Result<()> {
     with("stops-a-run", None, async |scenario, watch| {
         let ns = &scenario.namespace;
@@ -91,7 +91,7 @@ async fn deletion_stops_a_running_backup() -> Result<()> {
 
 /// The operator reads the Job's result before deciding, so the data is deleted too.
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn deletion_right_after_backup_deletes_the_data() -> Result<()> {
     with("ends-a-run", None, async |scenario, watch| {
         let ns = &scenario.namespace;
@@ -126,7 +126,7 @@ async fn deletion_right_after_backup_deletes_the_data() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn deletion_at_any_time_leaves_no_untracked_snapshot() -> Result<()> {
     with("stops-runs", None, async |scenario, _| {
         for (n, pause) in [0, 500, 1000, 1500, 2000, 3000].into_iter().enumerate() {

@@ -25,7 +25,7 @@ async fn schedule_deletion_retains_data_and_warns() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn opted_in_cascade_deletes_below_the_threshold() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "cascades", Some(3)).await?;

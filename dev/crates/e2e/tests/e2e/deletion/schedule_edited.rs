@@ -9,7 +9,7 @@ use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::json;
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn last_moment_retain_keeps_the_data() -> Result<()> {
     with("tightens", None, async |scenario, watch| {
         let (_, members) = scenario.seeded("nightly", "Delete", 4).await?;

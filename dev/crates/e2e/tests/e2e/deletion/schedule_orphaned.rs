@@ -11,7 +11,7 @@ use kube::api::{Api, DeleteParams, Patch, PatchParams, PropagationPolicy};
 use serde_json::json;
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn orphaned_snapshots_follow_their_deletion_policy() -> Result<()> {
     with("orphans", None, async |scenario, watch| {
         let (_, members) = scenario.seeded("nightly", "Retain", 3).await?;

@@ -50,7 +50,7 @@ async fn deletion_runs_one_job_after_the_batch_window() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn skip_retain_and_orphan_keep_the_data() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "keeps-one", None).await?;

@@ -7,7 +7,7 @@ use holdfast_e2e::deletions::uids;
 use std::time::Duration;
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn hold_persists_below_the_threshold() -> Result<()> {
     with("rescues", None, async |scenario, watch| {
         let (_, members) = scenario.seeded("nightly", "Retain", 12).await?;

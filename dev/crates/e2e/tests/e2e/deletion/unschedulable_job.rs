@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 const UNSCHEDULABLE_CPU: &str = "100000";
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn unschedulable_delete_job_is_replaced() -> Result<()> {
     with("unschedulable", None, async |scenario, watch| {
         let ns = &scenario.namespace;

@@ -91,7 +91,7 @@ impl Wiki {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster, csi"]
+#[ignore = "slow, needs cluster, csi"]
 async fn application_keeps_its_owners_modes_and_write_access() -> Result<()> {
     let wiki = Wiki::new("owners", "Deployment").await?;
     let scenario = &wiki.scenario;

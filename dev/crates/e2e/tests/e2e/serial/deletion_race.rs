@@ -42,7 +42,7 @@ fn rounds() -> Result<usize> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn concurrent_backups_lose_no_deletion() -> Result<()> {
     let lab = Lab::for_test().await?;
     // Seeding and counting keep only one core busy, so two repositories take little longer than one.

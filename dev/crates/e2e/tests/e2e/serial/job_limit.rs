@@ -15,7 +15,7 @@ const CAP: &str = "KOPIUR_MAX_CONCURRENT_DELETE_JOBS";
 const DELAY: (&str, &str) = ("HOLDFAST_TEST_CONNECT_DELAY_SECONDS", "10");
 
 #[tokio::test]
-#[ignore = "needs cluster, restic"]
+#[ignore = "slow, needs cluster, restic"]
 async fn delete_jobs_run_one_at_a_time_with_default_timers() -> Result<()> {
     let lab = Lab::for_test().await?;
     let changed = [(CAP, "1"), DELAY].map(|(name, value)| (name.to_owned(), Some(value.to_owned())));

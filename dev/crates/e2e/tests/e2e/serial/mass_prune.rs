@@ -38,7 +38,7 @@ const CONCURRENCY: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[tokio::test]
-#[ignore = "needs cluster, restic"]
+#[ignore = "slow, needs cluster, restic"]
 async fn backlog_drains_in_batches_without_blocking_other_repositories() -> Result<()> {
     let lab = Lab::for_test().await?;
     let begun = Instant::now();

@@ -17,7 +17,7 @@ use serde_json::json;
 const MIB: u64 = 1 << 20;
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "slow, needs cluster"]
 async fn outage_rejects_only_new_backup_jobs_under_a_limit() -> Result<()> {
     let lab = Lab::for_test().await?;
     cozystack::install(&lab.client).await?;

@@ -209,7 +209,7 @@ impl Run {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs cluster, restic"]
+#[ignore = "slow, needs cluster, restic"]
 async fn leader_kills_do_not_change_the_outcome() -> Result<()> {
     let lab = Lab::for_test().await?;
     let seed = match std::env::var("HOLDFAST_KILL_SEED") {

@@ -88,7 +88,7 @@ async fn reinstall(api: &Api<CustomResourceDefinition>, stored: &CustomResourceD
 }
 
 #[tokio::test]
-#[ignore = "needs cluster, local-cluster"]
+#[ignore = "slow, needs cluster, local-cluster"]
 async fn crd_deletion_keeps_the_data() -> Result<()> {
     let lab = Lab::for_test().await?;
     let others = all_objects(&lab).await?;
