@@ -74,7 +74,8 @@ const VARIANTS: &[&[&str]] = &[
 ];
 
 /// Labels that every object has.
-const COMMON_LABELS: [&str; 5] = [
+const COMMON_LABELS: [&str; 6] = [
+    "app.kubernetes.io/part-of",
     "app.kubernetes.io/name",
     "app.kubernetes.io/instance",
     "app.kubernetes.io/managed-by",

@@ -11,7 +11,6 @@ use holdfast_api::{Snapshot, conditions, names};
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY, SECRET, VAULT_PVC};
 use holdfast_e2e::{Lab, Poll, Scenario, TIMEOUT, objects, until};
-use jiff::Timestamp;
 use kube::api::ListParams;
 use serde_json::json;
 

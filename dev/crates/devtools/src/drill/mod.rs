@@ -14,7 +14,7 @@ mod site;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use serde_json::Value;
 
 use crate::progress::{ProgressStep, print_line};

@@ -6,7 +6,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use holdfast_api::backups::Backup;
 use holdfast_api::ledger::Artifact;
 use holdfast_api::names;
-use k8s_openapi::api::core::v1::{Namespace, ResourceQuota, ServiceAccount};
+use k8s_openapi::api::core::v1::{Namespace, ResourceQuota};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
