@@ -2,11 +2,10 @@
 //! respected, and that deleting a pinned Snapshot deletes its data.
 
 use anyhow::{Context, Result, ensure};
-use holdfast_api::repository::Engine;
 use holdfast_api::snapshot::SnapshotStatus;
 use holdfast_api::{Snapshot, SnapshotPolicy, conditions};
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario, VAULT_PVC};
-use holdfast_e2e::{Lab, Poll, TIMEOUT, count, none_left, objects, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, count, none_left, until};
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -38,10 +37,9 @@ async fn stored_ids(scenario: &Scenario) -> Result<BTreeSet<String>> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster"]
 async fn pin_is_set_cleared_and_deleted_with_the_snapshot() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "pins", None).await?;
     let taken = scenario.back_up("kept", POLICY).await?;
     scenario.back_up("other", POLICY).await?;
@@ -69,17 +67,9 @@ async fn pin_is_set_cleared_and_deleted_with_the_snapshot() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, kopia"]
 async fn external_pin_is_detected_and_preserved() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
-    match objects::engine() {
-        Engine::Kopia => {}
-        Engine::Restic | Engine::Unknown => {
-            println!("skipped: requires the Kopia engine");
-            return Ok(());
-        }
-    }
+    let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "pinned-there", None).await?;
     let taken = scenario.back_up("first", POLICY).await?;
     let old = id(&taken.status.context("a status")?)?;

@@ -4,8 +4,6 @@ use crate::cli::User;
 use anyhow::Result;
 use holdfast_e2e::scenario::{REPOSITORY, SECRET, Scenario, shell, suffix};
 use holdfast_e2e::{Lab, objects};
-use k8s_openapi::api::storage::v1::StorageClass;
-use kube::api::Api;
 use serde_json::{Value, json};
 
 /// Lists the owner and mode of every entry, and prints the files.
@@ -26,16 +24,9 @@ pub struct Wiki {
 }
 
 impl Wiki {
-    /// Creates the namespace and the repository. `None` if the test is skipped.
-    pub async fn new(name: &str, kind: &'static str) -> Result<Option<Self>> {
-        let Some(lab) = Lab::for_test().await? else {
-            return Ok(None);
-        };
-        let classes = Api::<StorageClass>::all(lab.client.clone());
-        if classes.get_opt("holdfast-csi").await?.is_none() {
-            eprintln!("skipped: no CSI driver");
-            return Ok(None);
-        }
+    /// Creates the namespace and the repository.
+    pub async fn new(name: &str, kind: &'static str) -> Result<Self> {
+        let lab = Lab::for_test().await?;
         let namespace = format!("{name}-{}", suffix());
         let this = Self {
             scenario: Scenario { lab, namespace },
@@ -48,7 +39,7 @@ impl Wiki {
         lab.create(objects::secret(ns, SECRET, objects::PASSWORD)).await?;
         lab.create(objects::repository(ns, REPOSITORY, "vault", SECRET, None))
             .await?;
-        Ok(Some(this))
+        Ok(this)
     }
 
     /// A CSI PVC whose size is not the default of a restore.
@@ -100,10 +91,9 @@ impl Wiki {
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi"]
 async fn application_keeps_its_owners_modes_and_write_access() -> Result<()> {
-    let Some(wiki) = Wiki::new("owners", "Deployment").await? else {
-        return Ok(());
-    };
+    let wiki = Wiki::new("owners", "Deployment").await?;
     let scenario = &wiki.scenario;
     let lab = &scenario.lab;
     let ns = &scenario.namespace;
