@@ -201,8 +201,7 @@ mod tests {
             .unwrap()
         };
         let ours = json!({ "apiGroup": names::GROUP, "kind": "Restore", "name": "r" });
-        assert!(names_restore(&pvc(ours.clone()), "r"));
-        assert!(!names_restore(&pvc(ours.clone()), "other"));
+        assert_eq!(workload::populator(&pvc(ours.clone())), Some("r"));
         for (field, value) in [
             ("kind", "Snapshot"),
             ("apiGroup", "example.org"),
@@ -210,7 +209,7 @@ mod tests {
         ] {
             let mut changed = ours.clone();
             changed[field] = json!(value);
-            assert!(!names_restore(&pvc(changed), "r"), "{field}");
+            assert_eq!(workload::populator(&pvc(changed)), None, "{field}");
         }
     }
 }
