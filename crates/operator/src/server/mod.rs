@@ -1,4 +1,5 @@
-//! Runs kopia's web UI for a repository with `spec.server`, as a Deployment and a Service (ADR 17).
+//! Runs kopia's web UI for a repository with `spec.server`, as a Deployment and a Service
+//! (`docs/design/backups.md#movers`).
 //!
 //! The UI's namespace is recorded in the status before anything is created there, so that a moved or removed UI is
 //! always cleaned up. If the spec cannot be applied, the UI is stopped: the old pod may have a weaker login.
@@ -10,7 +11,6 @@ mod pod;
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::jobs::StartError;
 use crate::repository_state::status;
 use holdfast_api::names;
 use holdfast_core::server::{ServerFacts, decide};

@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::identity;
 use crate::jobs::{self, Mover, Owner, StartError, blocked};
 use crate::repository_state::access;
-use crate::targets::{self, Target};
+use crate::targets::Target;
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::snapshot::FailurePolicy;
 use holdfast_api::verification::{DeepVerification, QuickVerification, Scratch, Verification};
@@ -105,10 +105,8 @@ fn usable_repository(
     if let Some(error) = validate::policy(&policy.spec).first() {
         return Err(blocked(Reason::InvalidSpec, error.to_string()));
     }
-    let repository = access::find(&ctx.cache, keys::repositories(policy).next().as_ref())
-        .map_err(|message| blocked(Reason::RepositoryNotFound, message))?;
-    access::check_namespace(&ctx.cache, &repository, &key.namespace)
-        .map_err(|message| blocked(Reason::NamespaceNotAllowed, message))?;
+    let repository = access::find(&ctx.cache, keys::repositories(policy).next().as_ref())?;
+    access::check_namespace(&ctx.cache, &repository, &key.namespace)?;
     if !access::is_initialized(&repository) || repository.spec.suspend {
         let message = format!(
             "Cannot verify backups: {} is suspended or not connected.",

@@ -3,7 +3,7 @@
 #[path = "../../../../../../../crates/mover/tests/mover_tests/object_lock/client.rs"]
 mod client;
 
-use super::{TIMEOUT, checksums, host_program, is_kopia, job_with_program, patch, restore, status_with};
+use super::{TIMEOUT, checksums, host_program, job_with_program, patch, restore, status_with};
 use anyhow::{Context, Result};
 use client::{Client, SECRET};
 use holdfast_api::conditions;
@@ -81,18 +81,11 @@ async fn assert_locks_are_extended_during_a_hold(s: &Scenario, client: &Client) 
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, kopia, weed, local-cluster"]
 async fn backups_survive_stolen_credentials() -> Result<()> {
-    let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
-    };
-    if !is_kopia() {
-        println!("skipped: no kopia");
-        return Ok(());
-    }
+    let lab = Lab::for_test().await?;
     let s = Scenario::bare(&lab, "data-locked").await?;
-    let Some(weed) = host_program(&s, "weed").await? else {
-        return s.end().await;
-    };
+    let weed = host_program("weed")?;
     let ns = &s.namespace;
     let client = seaweed(&s, weed).await?;
     let mut live = repository(ns, REPOSITORY);
