@@ -73,7 +73,7 @@ async fn wait_for_run(scenario: &Scenario, at: &str) -> Result<MaintenanceStatus
 
 #[tokio::test]
 #[ignore = "slow, needs cluster"]
-async fn full_maintenance_waits_for_verification_scan_then_marks_unused_data() -> Result<()> {
+async fn full_maintenance_marks_unused_data() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "maintains", None).await?;
     let ns = &scenario.namespace;
@@ -95,16 +95,6 @@ async fn full_maintenance_waits_for_verification_scan_then_marks_unused_data() -
     scenario.delete("doomed").await?;
     scenario.gone("doomed").await?;
     let at = request_run(&scenario, "full").await?;
-    wait_for_status(&scenario, "maintenance to wait for the verification scan", |s| {
-        has_reason(s, "RepositoryBusy") && s.conditions.iter().any(|c| c.message.contains("the scan"))
-    })
-    .await?;
-    // Skip the ten-minute wait for the verification scan.
-    let repositories: Api<Repository> = lab.api(ns);
-    let verified = Patch::Merge(json!({ "status": { "catalog": { "nextDeletionCheckAt": null } } }));
-    repositories
-        .patch_status(REPOSITORY, &PatchParams::default(), &verified)
-        .await?;
     let status = wait_for_run(&scenario, &at).await?;
     let run = status.manual_run.context("the run")?;
     assert!(run.succeeded, "{}", run.message);

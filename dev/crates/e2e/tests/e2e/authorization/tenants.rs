@@ -1,7 +1,7 @@
 //! Tests the limits that the API server enforces on a tenant with the `edit` role, on an approver and on the operator
 //! (`docs/security.md`). No pod is started.
 
-use super::fixture::{Fixture, NAME, User, allowed, job, rejected, with};
+use super::fixture::{Fixture, NAME, User, allowed, job, rejected, snapshot, with};
 use anyhow::{Result, ensure};
 use holdfast_api::names;
 use serde_json::{Value, json};
@@ -233,6 +233,31 @@ async fn out_of_range_numbers_and_times_are_rejected() -> Result<()> {
                 ensure!(response.is_ok() == valid, "{response:?}");
             }
         }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+#[ignore = "needs cluster"]
+async fn snapshot_cannot_be_moved_to_another_policy() -> Result<()> {
+    with("policy-ref", async |fixture| {
+        let tenant = user_with(fixture, "edit").await?;
+        fixture.admin.create(snapshot("kept", json!({}))).await?;
+        for policy in [json!({ "name": "other" }), Value::Null] {
+            let change = json!({ "spec": { "policyRef": policy } });
+            rejected(
+                &change.to_string(),
+                tenant.patch("Snapshot", "kept", change).await,
+                &["policyRef is immutable"],
+            )?;
+        }
+        allowed(
+            "a pin",
+            tenant
+                .patch("Snapshot", "kept", json!({ "spec": { "pin": true } }))
+                .await,
+        )?;
         Ok(())
     })
     .await
