@@ -3,18 +3,19 @@
 //!
 //! Runs on the leader. Nothing is deleted while another operator manages the same API group.
 
+use crate::cache::Cache;
 use crate::cache::keys::QueueKey;
 use crate::context::{Context, Error};
-use crate::recycle_bin;
 use crate::repository_state::lease::DeletionLease;
 use crate::repository_state::{backups, batch_log, lock};
-use holdfast_api::names;
+use holdfast_api::{DeletedSnapshot, names};
 use holdfast_runtime::read;
 use holdfast_runtime::write::{Namespaced, WriteError};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::ResourceExt;
 use kube::api::ListParams;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Delay before the first run.
@@ -36,7 +37,7 @@ pub async fn collect_garbage(ctx: &Context, now: Timestamp) -> Result<(), Error>
     }
     batch_log::expire(ctx, now).await?;
     // No Job can delete their data. If the repository is connected again, a scan discovers it.
-    for entry in recycle_bin::abandoned(&ctx.cache, now - ABANDONED_ENTRY_TTL) {
+    for entry in abandoned(&ctx.cache, now - ABANDONED_ENTRY_TTL) {
         delete(ctx, &*entry).await?;
     }
     for job in ctx.cache.batch_jobs() {
@@ -80,4 +81,19 @@ async fn delete<K: Namespaced>(ctx: &Context, object: &K) -> Result<(), Error> {
         Err(WriteError::Conflict) => Ok(()),
         result => Ok(result?),
     }
+}
+
+/// The entries that expired before `cutoff` and whose repository no Repository or ClusterRepository connects to.
+fn abandoned(cache: &Cache, cutoff: Timestamp) -> Vec<Arc<DeletedSnapshot>> {
+    let mut entries = Vec::new();
+    for unique_id in cache.bin_repositories() {
+        if cache
+            .repositories_of(&QueueKey::Physical(unique_id.clone()))
+            .is_empty()
+        {
+            entries.extend(cache.bin_entries_of(&unique_id));
+        }
+    }
+    entries.retain(|entry| entry.spec.expires_at < cutoff && !entry.is_undelete_requested());
+    entries
 }

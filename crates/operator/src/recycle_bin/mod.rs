@@ -11,8 +11,7 @@ mod undelete;
 pub(crate) use apply::{delete_entry, delete_now, enters_bin, review};
 pub use review::{Action, Expired, Findings, Review, ReviewInputs, Totals};
 
-use crate::cache::Cache;
-use crate::cache::keys::{self, QueueKey};
+use crate::cache::keys;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::repository_state::binned::{entry_name, storage_id};
 use holdfast_api::bin::{BinnedSnapshot, Cause, DeletedSnapshotSpec};
@@ -21,7 +20,6 @@ use holdfast_core::deletion::PrunedBy;
 use holdfast_core::recycle_bin::{Class, expiry};
 use jiff::{SignedDuration, Timestamp};
 use kube::core::ObjectMeta;
-use std::sync::Arc;
 
 fn class(cause: Cause) -> Class {
     match cause {
@@ -99,20 +97,4 @@ fn entry(
         },
         status: None,
     })
-}
-
-/// The entries that expired before `cutoff` and whose repository no Repository or ClusterRepository connects to.
-#[must_use]
-pub fn abandoned(cache: &Cache, cutoff: Timestamp) -> Vec<Arc<DeletedSnapshot>> {
-    let mut entries = Vec::new();
-    for unique_id in cache.bin_repositories() {
-        if cache
-            .repositories_of(&QueueKey::Physical(unique_id.clone()))
-            .is_empty()
-        {
-            entries.extend(cache.bin_entries_of(&unique_id));
-        }
-    }
-    entries.retain(|entry| entry.spec.expires_at < cutoff && !entry.is_undelete_requested());
-    entries
 }

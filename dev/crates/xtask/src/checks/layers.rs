@@ -34,6 +34,7 @@ const FEATURES: &[&str] = &[
     "periodic",
     "pins",
     "purge",
+    "recycle_bin",
     "repository",
     "restore",
     "retention",
@@ -45,6 +46,13 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("context", "repository_state::lock::Locks"),
     ("context", "backup::exec::HookRunner"),
     ("context", "jobs::driver::limits::WaitList"),
+    ("context", "recycle_bin::Review"),
+    // The bin and the delete Jobs are stages of one reconcile, whose state is in `deletion`.
+    ("deletion", "purge"),
+    ("deletion", "recycle_bin"),
+    ("purge", "deletion"),
+    ("recycle_bin", "deletion"),
+    ("recycle_bin", "purge::BatchJob"),
     // The repository controller runs the scans and passes their listings to the catalog.
     ("repository", "catalog"),
     // Quota admission predicts what retention will prune after a backup.
