@@ -6,7 +6,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub use holdfast_cache as cache;
-mod backup;
+pub mod backup;
 pub mod catalog;
 pub mod context;
 pub mod controllers;

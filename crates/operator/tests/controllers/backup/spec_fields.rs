@@ -2,7 +2,7 @@
 //! covers pod and PVC settings.
 
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
-use crate::jobs::pod_fields::{policy_path, work};
+use crate::jobs::pod_fields::work;
 use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
 use holdfast_operator::repository;
 use jiff::Timestamp;

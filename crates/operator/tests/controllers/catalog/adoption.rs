@@ -145,7 +145,9 @@ async fn every_source_adopts_and_retention_waits_for_every_repository() {
     fixture.adopter(crate::backup::targets::spec());
     let key = ObjectKey::new("backup", "p");
     let policy = fixture.ctx.cache.policy(&key).unwrap();
-    let far = holdfast_operator::targets::repositories(&policy).last().unwrap();
+    let far = holdfast_operator::cache::keys::repositories(&policy)
+        .last()
+        .unwrap();
     begin(&fixture.ctx, &policy, &far).await.unwrap();
     let mut all = listing(3);
     all[1].source.path = "/pvc/logs".into();

@@ -2,6 +2,7 @@
 
 use crate::fake_api::Write;
 use crate::fixture::{Fixture, snapshot_path};
+use crate::jobs::pod_fields::policy_path;
 use axum::http::Method;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::schedule;
