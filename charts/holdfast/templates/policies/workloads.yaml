@@ -1,6 +1,8 @@
 {{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
 # Permission to create Jobs in every namespace would make the operator a cluster administrator. This policy limits its
 # Jobs and Deployments to the mover image, without API or host access. In a Job, the checked fields are immutable.
+# Any tag or digest of the image is allowed, so that the old operator keeps working if an upgraded one never starts.
+{{- $imageName := regexReplaceAll "[:@][^/]*$" .Values.image.mover "" }}
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -56,7 +58,7 @@ spec:
   validations:
     - expression: >-
         size(variables.pod.containers) == 1 && !has(variables.pod.initContainers)
-        && variables.container.image == {{ .Values.image.mover | quote }}
+        && variables.container.image.matches({{ printf "^%s([:@][^/]+)?$" (regexQuoteMeta $imageName) | quote }})
         && !['command', 'args', 'lifecycle', 'livenessProbe', 'startupProbe']
         .exists(field, field in variables.container)
         && (!has(variables.container.readinessProbe) || (has(variables.container.readinessProbe.tcpSocket)
@@ -65,8 +67,9 @@ spec:
       message: the operator may run only the mover image
       messageExpression: >-
         request.userInfo.username + ' may not create ' + variables.workload
-        + ': the operator may run only the mover image (Helm value image.mover), with its default command. This clears'
-        + ' when an upgrade completes. Otherwise, exempt Holdfast Jobs from webhooks that modify them.'
+        + ': the operator may run only the mover image (Helm value image.mover), with its default command. If an upgrade'
+        + ' renamed the image, complete or roll back the upgrade. Otherwise, exempt Holdfast Jobs from webhooks that'
+        + ' modify them.'
     - expression: >-
         variables.pod.?serviceAccountName.orValue('') in ['holdfast-mover'
         {{- range .Values.features.workloadIdentity.serviceAccountNames }}, '{{ . }}'{{ end }}]

@@ -108,8 +108,8 @@ fn walk(schema: &Value, defaults: Option<&Value>, path: &str, rows: &mut Vec<Row
         }
     }
     for (key, child) in properties {
-        // Set by Helm.
-        if path.is_empty() && key == "global" {
+        // Set only when the chart is a subchart.
+        if path.is_empty() && (key == "global" || key == "enabled") {
             continue;
         }
         walk(child, defaults.and_then(|d| d.get(key)), &join(path, key), rows)?;

@@ -140,9 +140,29 @@ async fn operator_can_create_only_confined_jobs() -> Result<()> {
                 .await?;
         }
 
+        // After a failed upgrade, the old operator still uses the previous version of the image.
+        let image = valid["spec"]["template"]["spec"]["containers"][0]["image"].as_str();
+        let (image_name, _tag) = image
+            .and_then(|image| image.rsplit_once(':'))
+            .ok_or_else(|| anyhow::anyhow!("the mover image has no tag"))?;
+        let previous = json!(format!("{image_name}:previous"));
+        allowed("the previous image", create(container, "image", &previous).await)?;
+
         let token = json!({ "sources": [{ "serviceAccountToken": { "path": "token" } }] });
         for (parent, field, value, message) in [
             (container, "image", json!("other"), "mover image"),
+            (
+                container,
+                "image",
+                json!(format!("{image_name}-other:1")),
+                "mover image",
+            ),
+            (
+                container,
+                "image",
+                json!(format!("{image_name}:5000/other")),
+                "mover image",
+            ),
             (container, "command", json!(["sh"]), "mover image"),
             (
                 "",
