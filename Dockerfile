@@ -1,6 +1,7 @@
 # Builds the release images: `docker build --target operator .` and `docker build --target mover .` For development
 # clusters, `cargo xtask deploy` builds images without a container engine.
 
+# The workflows also use this stage, for the local test cluster, which needs Debian 12, and to build the plugin.
 FROM docker.io/library/rust:1.95-bookworm AS toolchain
 
 FROM toolchain AS build
@@ -11,12 +12,12 @@ RUN cargo build --locked --release --package=holdfast-operator --package=holdfas
 # The kopia version is pinned because the mover parses its output.
 FROM docker.io/kopia/kopia:0.23.1 AS kopia
 
-FROM gcr.io/distroless/cc-debian12:nonroot AS operator
+FROM gcr.io/distroless/cc-debian13:nonroot AS operator
 COPY --from=build /holdfast/target/release/holdfast-operator /usr/bin/holdfast-operator
 USER 65532:65532
 ENTRYPOINT ["/usr/bin/holdfast-operator"]
 
-FROM gcr.io/distroless/cc-debian12:nonroot AS mover
+FROM gcr.io/distroless/cc-debian13:nonroot AS mover
 COPY --from=build /holdfast/target/release/holdfast-mover /usr/bin/holdfast-mover
 COPY --from=kopia /bin/kopia /usr/bin/kopia
 # Otherwise glibc keeps freed memory for each restore thread, which adds up to hundreds of MiB.

@@ -13,6 +13,9 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
+  images:
+    uses: ./.github/workflows/images.yaml
+
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 90

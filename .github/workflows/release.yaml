@@ -14,11 +14,13 @@ env:
   IMAGE_PREFIX: ${{ vars.IMAGE_PREFIX }}
 
 jobs:
+  images:
+    uses: ./.github/workflows/images.yaml
+
   linux:
     strategy:
       matrix:
-        # The plugin needs at least the glibc version of these hosts.
-        runner: [ubuntu-22.04, ubuntu-22.04-arm]
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     steps:
       - uses: actions/checkout@v5
@@ -27,12 +29,12 @@ jobs:
       - name: Check that the tag matches the version
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - uses: mamba-org/setup-micromamba@v2
-      - name: Take kopia from the image that the Dockerfile pins
+      # The toolchain image has an older glibc than the runner, so the plugin runs on more distributions.
+      - name: Package the plugin and the chart
         run: |
-          docker build --target kopia --tag kopia .
-          docker cp "$(docker create kopia):/bin/kopia" "$RUNNER_TEMP/kopia"
-      - run: rustup default 1.95
-      - run: KOPIA_BIN="$RUNNER_TEMP/kopia" cargo xtask dist --image-prefix "${IMAGE_PREFIX:?}"
+          docker build --target toolchain --tag toolchain .
+          docker run --rm --workdir /holdfast --volume "$PWD:/holdfast" --volume "$MAMBA_EXE:/usr/local/bin/micromamba:ro" \
+            toolchain cargo xtask dist --image-prefix "${IMAGE_PREFIX:?}"
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}
@@ -40,7 +42,7 @@ jobs:
 
   # `cargo xtask` runs only on Linux, so this job packages the plugin in the same layout as `cargo xtask dist`.
   macos:
-    runs-on: macos-14
+    runs-on: macos-26
     steps:
       - uses: actions/checkout@v5
         with:
@@ -66,7 +68,7 @@ jobs:
           path: dist
 
   publish:
-    needs: [linux, macos]
+    needs: [images, linux, macos]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

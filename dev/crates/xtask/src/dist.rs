@@ -1,5 +1,5 @@
 //! `cargo xtask dist`: writes the release files to `target/dist`, by building them for this host's platform or by
-//! merging the builds of several platforms. Publishes nothing.
+//! merging the builds of several platforms. Publishes nothing. The release images come from the Dockerfile.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ pub struct Args {
     merge: Option<PathBuf>,
 }
 
-/// Writes the image archives, the chart, the plugin archives, the krew manifest and `SHA256SUMS`.
+/// Writes the chart, the plugin archives, the krew manifest and `SHA256SUMS`.
 pub fn run(args: &Args) -> Result<()> {
     let workspace = paths::workspace()?;
     let out = workspace.join("target/dist");
@@ -61,11 +61,6 @@ fn build(workspace: &Path, prefix: Option<&str>, out: &Path) -> Result<()> {
     let suffix = format!("{VERSION}-linux-{architecture}");
     let prefix = prefix.map(|prefix| prefix.trim_end_matches('/'));
     package_chart(workspace, prefix, out)?;
-    deploy::warn_without_kopia();
-    let images = deploy::build_images_as(workspace, prefix.unwrap_or("localhost"), deploy::RELEASE)?;
-    for (name, image) in [("operator", images.operator), ("mover", images.mover)] {
-        fs::rename(image.archive, out.join(format!("holdfast-{name}-{suffix}.tar")))?;
-    }
     package_plugin(workspace, &out.join(format!("{PLUGIN}-{suffix}.tar.gz")))
 }
 
@@ -152,8 +147,8 @@ pub fn build_and_check(workspace: &Path) -> Result<()> {
     let shell = |action: &str, script: &str| sh::run(action, cmd("sh", ["-ec", script]).current_dir(&out));
     let sums = shell("verify the checksums", "sha256sum --check SHA256SUMS")?;
     ensure!(
-        sums.lines().count() == 5,
-        "expected two images, the chart, the plugin and its krew manifest: {sums}"
+        sums.lines().count() == 3,
+        "expected the chart, the plugin and its krew manifest: {sums}"
     );
     let mut template = cmd(
         cluster::helm(workspace)?,
