@@ -8,7 +8,6 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-pub mod dry_run;
 mod events;
 pub mod facts;
 pub mod foreign_writes;

@@ -2,54 +2,29 @@
 //! approves their deletion, and reports backup quota.
 //!
 //! The plugin uses only the user's kubeconfig credentials, and asks before any write that can destroy data.
+//!
+//! Each layer imports only those before it: [`client`], [`terminal`], [`commands`], [`console`].
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-mod approve;
-mod approve_pending;
-mod backup;
-mod browse;
-mod cluster;
-mod completion;
-mod connect;
-mod deletions;
-mod doctor;
-mod failure;
-mod forecast;
-mod init;
-mod inventory;
-mod kinds;
-mod logs;
-mod objects;
-mod output;
-mod prompt;
-mod protect;
-mod purge;
-mod quota;
-mod read;
-mod restore;
-mod rollback;
-mod snapshots;
-mod source;
-mod status;
-mod style;
-mod submit;
-mod suspend;
-mod target;
-mod transcript;
-mod ui;
-mod undelete;
-mod why;
+mod client;
+mod commands;
+mod console;
+#[cfg(test)]
+mod fixtures;
+mod terminal;
 
-use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
 
-use anyhow::{Context, Result};
-use clap::{Parser, Subcommand};
+use anyhow::{Context as _, Result};
+use clap::{CommandFactory as _, Parser, Subcommand};
 
-use crate::style::Style;
-
-/// Field manager for the plugin's writes.
-const MANAGER: &str = "kubectl-holdfast";
+use crate::client::{connect, failure};
+use crate::commands::{
+    approve, backup, browse, completion, deletions, doctor, forecast, init, logs, protect, purge, quota,
+    restore, rollback, snapshots, status, suspend, undelete,
+};
+use crate::terminal::style::Style;
+use crate::terminal::{output, transcript};
 
 /// Back up and restore PVCs, review mass deletions and check backup quota. Start with `init` and `protect`.
 #[derive(Debug, Parser)]
@@ -70,7 +45,7 @@ enum Command {
     /// Show repositories, policies, restore points, quota and PVCs without backups.
     Status(status::Args),
     /// Serve a web console on this computer.
-    Ui(ui::Args),
+    Ui(console::Args),
     /// Back up now and wait for the result.
     Backup(backup::Args),
     /// List backups, oldest first.
@@ -101,10 +76,9 @@ enum Command {
     Deletions(deletions::Args),
     /// Get held or recently deleted backups back.
     Undelete(undelete::Args),
-    /// Explain the state of a Snapshot's deletion, or what would happen if it were deleted.
-    Why(why::Args),
-    /// Preview the effect of a deletion or of retention without changing anything.
-    Forecast(forecast::Args),
+    /// Preview the effect of retention without changing anything.
+    #[command(subcommand)]
+    Forecast(forecast::Command),
     /// Approve what an object waits for, such as permanently deleting the data of held Snapshots.
     Approve(approve::Args),
     /// Permanently delete named binned, retained or discovered snapshots now.
@@ -117,6 +91,7 @@ enum Command {
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
+    client::set_warning_handler(transcript::warn);
     match run(&cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -138,7 +113,7 @@ fn run(cli: &Cli) -> Result<()> {
         .enable_all()
         .build()
         .context("cannot start the async runtime")?;
-    print(&runtime.block_on(Box::pin(dispatch(cli)))?)
+    output::print(&runtime.block_on(Box::pin(dispatch(cli)))?)
 }
 
 async fn dispatch(cli: &Cli) -> Result<String> {
@@ -148,7 +123,7 @@ async fn dispatch(cli: &Cli) -> Result<String> {
         Command::Init(args) => init::run(&connect().await?, args).await,
         Command::Protect(args) => protect::run(&connect().await?, args).await,
         Command::Status(args) => status::run(&connect().await?, args, style).await,
-        Command::Ui(args) => Box::pin(ui::run(&cli.connection, args)).await,
+        Command::Ui(args) => Box::pin(console::run(&cli.connection, args)).await,
         Command::Backup(args) => backup::run(&connect().await?, args).await,
         Command::Snapshots(args) => snapshots::run(&connect().await?, args).await,
         Command::Ls(args) => browse::ls(&connect().await?, args).await,
@@ -161,32 +136,23 @@ async fn dispatch(cli: &Cli) -> Result<String> {
         Command::Logs(args) => logs::run(&connect().await?, args).await,
         Command::Suspend(args) => suspend::run(&connect().await?, args, true).await,
         Command::Deletions(args) => deletions::run(&connect().await?, args, style).await,
-        Command::Why(args) => why::run(&connect().await?, args, style).await,
-        Command::Forecast(args) => forecast::run(&connect().await?, args, style).await,
-        Command::Approve(args) => approve::run(&connect().await?, args, style).await,
+        Command::Forecast(command) => forecast::run(&connect().await?, command).await,
+        Command::Approve(args) => match args.backup_store() {
+            Some(name) => quota::approve::run(&connect().await?, name, args.yes, args.output, style).await,
+            None => approve::run(&connect().await?, args, style).await,
+        },
         Command::Undelete(args) => undelete::run(&connect().await?, args).await,
         Command::Purge(args) => purge::run(&connect().await?, args).await,
         Command::Quota(args) => quota::run(&connect().await?, args, style).await,
         Command::Resume(args) => suspend::run(&connect().await?, args, false).await,
         Command::Doctor(args) => doctor::run(&cli.connection, args, style).await,
-        Command::Completion(args) => Ok(completion::run(args).await),
-    }
-}
-
-/// Writes to standard output.
-fn print(text: &str) -> Result<()> {
-    transcript::record(text.trim_end().to_owned());
-    match std::io::stdout().write_all(text.as_bytes()) {
-        // A closed pipe, as with `head`, is not an error.
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
-        other => other.context("cannot write to stdout"),
+        Command::Completion(args) => Ok(completion::run(Cli::command(), args).await),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory as _;
 
     #[test]
     fn cli_definition_is_valid() {

@@ -43,7 +43,8 @@ macro_rules! reasons {
     };
 }
 
-const WHY: Remedy = Run(&["kubectl holdfast why {this}"]);
+const DESCRIBE: Remedy = Run(&["kubectl describe {this}"]);
+const LIST_DELETIONS: Remedy = Run(&["kubectl holdfast deletions {scope}"]);
 const CHECK_BACKEND: Remedy = Run(&[
     "kubectl holdfast logs {repository}",
     "kubectl edit {repository}  # only if the message names a field",
@@ -190,7 +191,7 @@ reasons! {
         StagedClassMismatch: Error, Edit(Policy, "correct spec.staging.storageClassName"), "The StorageClass for the temporary PVC is missing or uses another CSI driver. Correct `staging.storageClassName`.";
         StagingTimedOut: Error, Edit(Policy, "raise spec.staging.timeout"), "The VolumeSnapshot was not ready within `staging.timeout`.";
         SnapshotVanished: Error, NewBackup, "The data is missing from the repository, although Holdfast did not delete it. Retention no longer counts the Snapshot.";
-        StatusLost: Error, WHY, "The Snapshot was restored without its status. It neither runs a backup nor causes deletions until it has a status.";
+        StatusLost: Error, DESCRIBE, "The Snapshot was restored without its status. It neither runs a backup nor causes deletions until it has a status.";
         Pinned: Normal, NoCommand, "The snapshot is pinned by Holdfast, so retention never prunes it.";
         PinnedInRepository: Normal, NoCommand, "Another client pinned the snapshot. Holdfast never removes such a pin.";
         NotPinned: Normal, NoCommand, "The snapshot has no pin.";
@@ -198,8 +199,8 @@ reasons! {
         PinJobFailed: Error, ReadLogs, "The Job that adds or removes the pin failed. The operator retries.";
     }
     "Snapshot deletion" {
-        MassDeletionBreaker: Error, WHY, "Pending deletions reached the repository's `spec.deletionProtection.threshold`. The hold ends when a user runs the approval command in the message, the Snapshot gets the annotation `kopiur.home-operations.com/skip-snapshot-cleanup`, its deletion policy no longer deletes data, or every affected repository object has `threshold: 0`. Raising the threshold does not end the hold.";
-        SnapshotDeletionHeld: Error, WHY, "The event for a Snapshot that [`MassDeletionBreaker`](#massdeletionbreaker) holds.";
+        MassDeletionBreaker: Error, LIST_DELETIONS, "Pending deletions reached the repository's `spec.deletionProtection.threshold`. The hold ends when a user runs the approval command in the message, the Snapshot gets the annotation `kopiur.home-operations.com/skip-snapshot-cleanup`, its deletion policy no longer deletes data, or every affected repository object has `threshold: 0`. Raising the threshold does not end the hold.";
+        SnapshotDeletionHeld: Error, LIST_DELETIONS, "The event for a Snapshot that [`MassDeletionBreaker`](#massdeletionbreaker) holds.";
         ThresholdExceeded: Error, DecideDeletions, "The deletions in a repository, or the backups missing from a BackupStore, reached a threshold and need approval.";
         BelowThreshold: Normal, NoCommand, "The count is below its threshold, or the threshold is 0.";
         Acknowledged: Normal, NoCommand, "A user approved the deletion, or accepted an incomplete journal.";
@@ -216,8 +217,8 @@ reasons! {
         BatchIsolated: Normal, NoCommand, "The deletion waits for its own Job, because the Snapshot has no recorded repository or every delete Job that included it exited without a result.";
         DeletionJobsFailing: Warning, NoCommand, "The event for the first of consecutive delete Jobs that cannot start or connect. The condition of this name has the cause.";
         JobCancelled: Normal, NoCommand, "The delete Job is cancelled before it starts. Its Snapshots are evaluated again.";
-        BackOff: Transient, WHY, "The last attempt failed and is retried. See `status.deletion.lastError` or the repository's `DeletionJobsFailing` condition.";
-        InvalidStatus: Error, WHY, "The Snapshot's status does not identify data that a Job can safely delete. Correct it, or set the `skip-snapshot-cleanup` annotation to remove the Snapshot and keep its data.";
+        BackOff: Transient, DESCRIBE, "The last attempt failed and is retried. See `status.deletion.lastError` or the repository's `DeletionJobsFailing` condition.";
+        InvalidStatus: Error, DESCRIBE, "The Snapshot's status does not identify data that a Job can safely delete. Correct it, or set the `skip-snapshot-cleanup` annotation to remove the Snapshot and keep its data.";
         SharedSnapshot: Normal, NoCommand, "Another Snapshot refers to the same data, which is therefore neither deleted nor pinned. The last Snapshot to be deleted determines the outcome.";
         SnapshotOrphaned: Normal, NoCommand, "The Snapshot was removed without contacting the repository, and its data was kept.";
         NamespaceTerminating: Normal, NoCommand, "The Snapshot's namespace is being deleted, and its data is kept because `spec.onNamespaceDelete` is not Delete.";

@@ -1,4 +1,4 @@
-//! Tests `kubectl holdfast` on a cluster: forecasting, inspecting, approving and undoing deletions
+//! Tests `kubectl holdfast` on a cluster: inspecting, approving and undoing deletions
 //! with the caller's RBAC permissions.
 
 mod daily;
@@ -153,42 +153,15 @@ async fn acknowledged(scenario: &Scenario) -> Result<Option<String>> {
 
 #[tokio::test]
 #[ignore = "needs cluster"]
-async fn forecast_matches_hold_and_approval_deletes() -> Result<()> {
+async fn held_deletions_are_listed_and_approval_deletes() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "person", Some(3)).await?;
-    let (_, members) = scenario.seeded("nightly", "Delete", 4).await?;
+    scenario.seeded("nightly", "Delete", 4).await?;
     let admin = User::new(&scenario)?;
     let viewer = admin.with_role(&scenario, "viewer", "view").await?;
 
-    // The forecast needs only read access.
-    for one in [&admin, &viewer] {
-        let reported = one
-            .run(&["forecast", "delete", "snapshotschedule/nightly", "-o", "json"])
-            .await?;
-        assert_eq!(reported.code, Some(0), "{}", reported.err);
-        let forecast = reported.json()?;
-        assert_eq!(
-            (&forecast["snapshots"], &forecast["totals"]["held"]),
-            (&json!(4), &json!(4))
-        );
-    }
-    let one = format!("snapshot/{}", members[0].name);
-    let reported = viewer.run(&["why", &one]).await?;
-    assert!(
-        reported.out.contains("If it were deleted now") && reported.out.contains("BelowThreshold"),
-        "{}{}",
-        reported.out,
-        reported.err
-    );
     scenario.delete_schedule("nightly").await?;
     let message = held(&scenario, 4).await?;
-    let reported = viewer.run(&["why", &one, "-o", "wide"]).await?;
-    assert!(
-        reported.out.contains("by rule 9 (MassDeletionBreaker)"),
-        "{}{}",
-        reported.out,
-        reported.err
-    );
 
     let listed = viewer.run(&["deletions", "-o", "json"]).await?.json()?;
     let states = listed["deletions"]
@@ -259,12 +232,6 @@ async fn deleting_all_snapshots_is_undone_with_default_settings() -> Result<()> 
     let edit = ["forecast", "retention", POLICY, "--keep-daily", "2", "-o", "json"];
     let forecast = viewer.run(&edit).await?.json()?;
     assert_eq!([&forecast["kept"], &forecast["pruned"]], [2, 5], "{forecast}");
-    assert!(
-        forecast["histories"][0][6]["recoverableUntil"].is_string(),
-        "{forecast}"
-    );
-    let why = format!("why {}", members[0].name);
-    viewer.expect(&why, 0, "can be undeleted for 7 d").await?;
 
     // Seven deletions are below the threshold.
     scenario.delete_each(&members).await?;

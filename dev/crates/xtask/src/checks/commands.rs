@@ -71,7 +71,7 @@ mod tests {
             let text = format!("Run `kubectl {command}` now.");
             assert_eq!(Vec::from_iter(ambiguous(&text)), [command]);
         }
-        let unambiguous = "kubectl holdfast forecast delete snapshot/a
+        let unambiguous = "kubectl holdfast undelete snapshot/a
             kubectl -n restore get kopiasnap snapshot
             kubectl get restores.kopiur.home-operations.com";
         assert_eq!(ambiguous(unambiguous).next(), None);

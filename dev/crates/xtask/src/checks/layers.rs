@@ -1,9 +1,10 @@
-//! Checks the dependency rules between the operator's modules.
+//! Checks the dependency rules between the modules of the operator and of the kubectl plugin.
 //!
 //! - Imports go one way: `controllers`, the features, `jobs`, `repository_state`. No feature imports another.
 //! - The backup code uses only `snapshot_quota` from `holdfast-quota`, which does not depend on the backup cache.
 //! - Only `holdfast-runtime` builds write requests, so that every write passes its leadership check.
-//! - The kubectl plugin does not depend on the operator crate.
+//! - The kubectl plugin does not depend on the operator crate. Its imports go one way: `console`, `commands`,
+//!   `terminal`, `client`. No command imports another, and `client` prints nothing.
 
 use std::fs;
 use std::path::Path;
@@ -48,10 +49,24 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("settings", "quota::settings"),
 ];
 const WRITE_TYPES: &[&str] = &["PostParams", "PatchParams", "DeleteParams"];
+/// The plugin's layers, lowest first.
+const PLUGIN_LAYERS: &[&str] = &["client", "terminal", "commands", "console", "main"];
+/// The macros, functions and crates that write to the terminal.
+const PRINTERS: &[&str] = &[
+    "print",
+    "println",
+    "eprint",
+    "eprintln",
+    "dbg",
+    "stdout",
+    "stderr",
+    "indicatif",
+];
 
 /// Fails with a list of all violations.
 pub fn layers_are_respected(workspace: &Path) -> Result<()> {
     check_operator(workspace)?;
+    check_plugin(workspace)?;
     no_such_dependency(workspace, "holdfast-quota", &["holdfast-cache"])?;
     no_such_dependency(workspace, "kubectl-holdfast", &["holdfast-operator"])
 }
@@ -75,18 +90,54 @@ fn check_operator(workspace: &Path) -> Result<()> {
     Ok(())
 }
 
+fn check_plugin(workspace: &Path) -> Result<()> {
+    let root = workspace.join("crates/cli/src");
+    let mut files = Vec::new();
+    sources(&root, &mut files)?;
+    let mut found = Vec::new();
+    for file in files {
+        let name = file.strip_prefix(&root)?.display().to_string();
+        found.extend(plugin_violations(&name, &fs::read_to_string(&file)?));
+    }
+    ensure!(
+        found.is_empty(),
+        "move the plugin's shared code to `client`, or to `terminal` if it prints:\n{}",
+        found.join("\n")
+    );
+    Ok(())
+}
+
+fn plugin_violations(file: &str, source: &str) -> Vec<String> {
+    let rank = |name: &str| PLUGIN_LAYERS.iter().position(|layer| *layer == name);
+    forbidden_paths(file, source, |module, path| {
+        match (module, resolve(module, path).as_deref()) {
+            ([.., "tests" | "fixtures"], _) | (_, Some(["cache", ..])) => false,
+            (["client", ..], None) => path.split("::").any(|name| PRINTERS.contains(&name)),
+            (["commands", own, ..], Some(["commands", target @ ..])) => target.first() != Some(own),
+            ([own, ..], Some([target, ..])) => rank(target).is_none() || rank(target) > rank(own),
+            _ => false,
+        }
+    })
+}
+
 fn violations(file: &str, source: &str) -> Vec<String> {
+    forbidden_paths(file, source, |module, path| {
+        let writes = path.split("::").any(|name| WRITE_TYPES.contains(&name));
+        writes || resolve(module, path).is_some_and(|to| !allowed(module, &to))
+    })
+}
+
+/// Returns a message for each path in `source` that `is_forbidden` in the file's module.
+fn forbidden_paths(file: &str, source: &str, is_forbidden: impl Fn(&[&str], &str) -> bool) -> Vec<String> {
     let module = file.trim_end_matches(".rs").trim_end_matches("/mod");
     let module: Vec<&str> = module.split('/').collect();
     // `super` has another meaning in an inline test module.
     let source = source.split("\nmod tests {").next().unwrap_or_default();
     let lines = source.lines().filter(|line| !line.trim_start().starts_with("//"));
     let code = lines.collect::<Vec<_>>().join("\n");
-    let forbidden = |path: &String| {
-        let writes = path.split("::").any(|name| WRITE_TYPES.contains(&name));
-        writes || resolve(&module, path).is_some_and(|to| !allowed(&module, &to))
-    };
-    let found = paths(&code).into_iter().filter(forbidden);
+    let found = paths(&code)
+        .into_iter()
+        .filter(|path| is_forbidden(&module, path));
     found.map(|path| format!("{file} uses {path}")).collect()
 }
 
@@ -152,6 +203,25 @@ mod tests {
     #[test]
     fn operator_follows_the_rules() -> Result<()> {
         check_operator(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.."))
+    }
+
+    #[test]
+    fn plugin_follows_the_rules() -> Result<()> {
+        check_plugin(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.."))
+    }
+
+    #[test]
+    fn plugin_violations_are_found() {
+        for (file, source) in [
+            ("client/a.rs", "fn f() { eprintln!() }"),
+            ("client/a.rs", "use crate::terminal::output;"),
+            ("commands/a.rs", "use super::b;"),
+            ("commands/a/b.rs", "use crate::commands::{a, c};"),
+            ("console/a.rs", "use crate::{Cli, commands::a};"),
+            ("unlisted.rs", "use crate::client;"),
+        ] {
+            assert_eq!(plugin_violations(file, source).len(), 1, "{file}: {source}");
+        }
     }
 
     #[test]

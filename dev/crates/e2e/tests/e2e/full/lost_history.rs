@@ -282,7 +282,7 @@ async fn backup_names_the_snapshot_it_displaces_whose_files_can_be_restored() ->
         scenario.gone("first").await?;
         stored(scenario, 2).await?;
 
-        editor.expect("why first", 0, "recycle bin").await?;
+        editor.expect("deletions", 0, "Routine").await?;
         editor
             .expect("ls first notes --timeout 4m", 0, "notes/1.txt")
             .await?;

@@ -1,0 +1,216 @@
+//! Writes files from a backup to the local disk.
+//!
+//! Paths in a backup are untrusted. Nothing is ever replaced, and an entry is created only directly inside a directory
+//! that this download created, so neither `..` nor a symlink can lead outside the destination.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Write as _};
+#[cfg(unix)]
+use std::os::unix::fs::symlink;
+#[cfg(windows)]
+use std::os::windows::fs::symlink_file as symlink;
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_protocol::browse::{File, Kind};
+
+use super::protocol::Sink;
+
+/// Maximum bytes of a link's target.
+const LINK_LIMIT: u64 = 4096;
+
+/// A download in progress. Dropping it removes an incomplete file.
+pub struct Download {
+    destination: PathBuf,
+    /// The backup's path of the first entry, which becomes the destination.
+    top: Option<PathBuf>,
+    /// The directories that this download created, by local path.
+    directories: BTreeMap<PathBuf, File>,
+    current: Option<Current>,
+    summary: Summary,
+}
+
+struct Current {
+    path: PathBuf,
+    file: File,
+    /// `None` for a symlink.
+    handle: Option<fs::File>,
+    link: Vec<u8>,
+}
+
+/// What a download wrote.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// Files and symlinks.
+    pub files: u64,
+    /// Their total size.
+    pub bytes: u64,
+    /// Devices, sockets and pipes, which are not created.
+    pub skipped: u64,
+}
+
+impl Download {
+    /// `destination` must not exist.
+    pub fn new(destination: PathBuf) -> Self {
+        Self {
+            destination,
+            top: None,
+            directories: BTreeMap::new(),
+            current: None,
+            summary: Summary::default(),
+        }
+    }
+
+    /// Finishes writing the last file, then sets each directory's mode and modification time.
+    pub fn finish(mut self) -> Result<Summary> {
+        self.complete_file()?;
+        for (path, directory) in self.directories.iter().rev() {
+            // Not every platform can open a directory.
+            if let Ok(handle) = fs::File::open(path) {
+                set_metadata(&handle, directory);
+            }
+        }
+        Ok(self.summary)
+    }
+
+    fn local_path(&mut self, file: &File) -> Result<PathBuf> {
+        let remote = file
+            .raw_path
+            .as_deref()
+            .map_or_else(|| PathBuf::from(&file.path), path_from);
+        let Some(top) = &self.top else {
+            self.top = Some(remote);
+            return Ok(self.destination.clone());
+        };
+        let relative = remote.strip_prefix(top).ok();
+        relative
+            .filter(|relative| {
+                relative
+                    .components()
+                    .all(|part| matches!(part, Component::Normal(_)))
+            })
+            .map(|relative| self.destination.join(relative))
+            .filter(|path| {
+                path.parent()
+                    .is_some_and(|parent| self.directories.contains_key(parent))
+            })
+            .with_context(|| {
+                format!(
+                    "the backup has the unsafe path {:?}, so the download stops",
+                    file.path
+                )
+            })
+    }
+
+    fn complete_file(&mut self) -> Result<()> {
+        let Some(Current {
+            path,
+            file,
+            handle,
+            link,
+        }) = self.current.take()
+        else {
+            return Ok(());
+        };
+        match handle {
+            Some(handle) => set_metadata(&handle, &file),
+            None => symlink(path_from(&link), &path).with_context(|| format!("cannot create {path:?}"))?,
+        }
+        self.summary.files += 1;
+        self.summary.bytes += file.size;
+        Ok(())
+    }
+}
+
+impl Sink for Download {
+    fn begin(&mut self, file: &File) -> Result<()> {
+        self.complete_file()?;
+        let path = self.local_path(file)?;
+        let failed = || format!("cannot create {path:?}");
+        let handle = match file.kind {
+            Kind::File => Some(create_private(&path).with_context(failed)?),
+            Kind::Symlink => {
+                ensure!(
+                    file.size <= LINK_LIMIT,
+                    "the target of the link {path:?} is too long"
+                );
+                None
+            }
+            Kind::Directory => {
+                create_private_directory(&path).with_context(failed)?;
+                self.directories.insert(path, file.clone());
+                return Ok(());
+            }
+            Kind::Special => {
+                self.summary.skipped += 1;
+                return Ok(());
+            }
+        };
+        self.current = Some(Current {
+            path,
+            file: file.clone(),
+            handle,
+            link: Vec::new(),
+        });
+        Ok(())
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<()> {
+        let Current {
+            path, handle, link, ..
+        } = self
+            .current
+            .as_mut()
+            .context("the session sent unexpected data")?;
+        match handle {
+            Some(handle) => handle
+                .write_all(bytes)
+                .with_context(|| format!("cannot write {path:?}"))?,
+            None => link.extend_from_slice(bytes),
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Download {
+    fn drop(&mut self) {
+        if let Some(current) = self.current.take().filter(|current| current.handle.is_some()) {
+            let _ = fs::remove_file(current.path);
+        }
+    }
+}
+
+/// Creates a file that only the user can read. Fails if anything, even a symlink, has that path.
+pub fn create_private(path: &Path) -> io::Result<fs::File> {
+    let mut options = fs::OpenOptions::new();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options.write(true).create_new(true).open(path)
+}
+
+fn create_private_directory(path: &Path) -> io::Result<()> {
+    let mut builder = fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.recursive(false).create(path)
+}
+
+/// Drops setuid, setgid and others' write permission. Errors are ignored, because some filesystems store no modes.
+fn set_metadata(handle: &fs::File, file: &File) {
+    if let Some(time) = file.modified {
+        let _ = handle.set_modified(time.into());
+    }
+    #[cfg(unix)]
+    let _ = handle.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(file.mode & 0o755));
+}
+
+#[cfg(unix)]
+fn path_from(bytes: &[u8]) -> PathBuf {
+    <std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(bytes).into()
+}
+
+#[cfg(not(unix))]
+fn path_from(bytes: &[u8]) -> PathBuf {
+    String::from_utf8_lossy(bytes).into_owned().into()
+}

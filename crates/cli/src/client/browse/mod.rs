@@ -1,0 +1,5 @@
+//! Reads files in backups through a browse session (`docs/design/browse.md`).
+
+pub mod download;
+pub mod protocol;
+pub mod session;

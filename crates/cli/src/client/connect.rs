@@ -1,0 +1,383 @@
+//! Connects to the cluster with the user's kubeconfig and turns API errors into actionable messages.
+
+use anyhow::{Result, anyhow};
+use holdfast_api::decode::Decoded;
+use holdfast_core::deletion::RepositoryKey;
+use k8s_openapi::api::authorization::v1::{
+    ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec,
+};
+use kube::api::{ListParams, PostParams};
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::core::{NamespaceResourceScope, ObjectList, Request};
+use kube::{Api, Client, Config, Resource};
+use serde::de::DeserializeOwned;
+use std::error::Error as _;
+use std::path::PathBuf;
+
+use crate::client::failure::{Code, failure};
+
+/// Connection flags.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Connection options")]
+#[group(skip)]
+pub struct Args {
+    /// Namespace to use. Defaults to the namespace of the kubeconfig context.
+    #[arg(short, long, global = true)]
+    pub namespace: Option<String>,
+    /// Path to the kubeconfig file. Defaults to $KUBECONFIG or ~/.kube/config.
+    #[arg(long, global = true)]
+    kubeconfig: Option<PathBuf>,
+    /// Kubeconfig context to use. Defaults to the current context.
+    #[arg(long, global = true)]
+    context: Option<String>,
+    /// Username to impersonate.
+    #[arg(long = "as", global = true, value_name = "USER")]
+    impersonate: Option<String>,
+    /// Group to impersonate. Can be repeated.
+    #[arg(long, global = true, value_name = "GROUP")]
+    as_group: Vec<String>,
+}
+
+/// A connection to the API server.
+pub struct Connection {
+    /// Client with the user's credentials.
+    pub client: Client,
+    pub namespace: String,
+}
+
+impl Connection {
+    /// Checks each RBAC permission with a SelfSubjectAccessReview. If reviews are forbidden, the check is
+    /// left to the actual write.
+    ///
+    /// # Errors
+    /// With the paired message for the first denied permission, or if the review request fails.
+    pub async fn require_permissions(
+        &self,
+        permissions: impl IntoIterator<Item = (ResourceAttributes, String)>,
+    ) -> Result<()> {
+        let api: Api<SelfSubjectAccessReview> = Api::all(self.client.clone());
+        for (permission, missing) in permissions {
+            let review = SelfSubjectAccessReview {
+                spec: SelfSubjectAccessReviewSpec {
+                    resource_attributes: Some(permission),
+                    ..SelfSubjectAccessReviewSpec::default()
+                },
+                ..SelfSubjectAccessReview::default()
+            };
+            match api.create(&PostParams::default(), &review).await {
+                Ok(response) if response.status.as_ref().is_some_and(|status| !status.allowed) => {
+                    return Err(failure(Code::Forbidden, missing));
+                }
+                Ok(_) => {}
+                Err(error) if RequestInfo::forbidden(&error) => return Ok(()),
+                Err(error) => {
+                    let request = RequestInfo {
+                        verb: "create",
+                        plural: "selfsubjectaccessreviews",
+                        name: None,
+                        namespace: None,
+                    };
+                    return Err(request.failed(error));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Args {
+    /// The flags that select the same cluster and user in another command.
+    pub fn flags(&self) -> Vec<String> {
+        let kubeconfig = self
+            .kubeconfig
+            .iter()
+            .map(|path| format!("--kubeconfig={}", path.display()));
+        kubeconfig
+            .chain(self.context.iter().map(|name| format!("--context={name}")))
+            .chain(self.impersonate.iter().map(|name| format!("--as={name}")))
+            .chain(self.as_group.iter().map(|name| format!("--as-group={name}")))
+            .collect()
+    }
+
+    /// Reads the kubeconfig; nothing is sent yet.
+    pub async fn connect(&self) -> Result<Connection> {
+        let options = KubeConfigOptions {
+            context: self.context.clone(),
+            ..KubeConfigOptions::default()
+        };
+        let mut config = match &self.kubeconfig {
+            Some(path) => {
+                let kubeconfig = Kubeconfig::read_from(path)
+                    .with_context(|| format!("cannot read kubeconfig {}", path.display()))?;
+                Config::from_custom_kubeconfig(kubeconfig, &options).await
+            }
+            // Like kubectl, fall back to the pod's ServiceAccount.
+            None if self.context.is_none()
+                && Kubeconfig::read().is_err()
+                && let Ok(config) = Config::incluster() =>
+            {
+                Ok(config)
+            }
+            None => Config::from_kubeconfig(&options).await,
+        }
+        .context("cannot load the cluster configuration: check --kubeconfig and --context")?;
+        if let Some(user) = &self.impersonate {
+            config.auth_info.impersonate = Some(user.clone());
+        }
+        if !self.as_group.is_empty() {
+            anyhow::ensure!(self.impersonate.is_some(), "--as-group requires --as");
+            config.auth_info.impersonate_groups = Some(self.as_group.clone());
+        }
+        let namespace = self
+            .namespace
+            .clone()
+            .unwrap_or_else(|| config.default_namespace.clone());
+        let client =
+            Client::try_from(config).context("cannot create a Kubernetes client from the kubeconfig")?;
+        Ok(Connection { client, namespace })
+    }
+}
+
+/// The API for a namespaced kind; `None` selects all namespaces.
+pub fn scoped<K>(connection: &Connection, namespace: Option<&str>) -> Api<K>
+where
+    K: Resource<Scope = NamespaceResourceScope>,
+    K::DynamicType: Default,
+{
+    match namespace {
+        Some(namespace) => Api::namespaced(connection.client.clone(), namespace),
+        None => Api::all(connection.client.clone()),
+    }
+}
+
+/// Lists all objects with pagination. An object that cannot be decoded is skipped with a warning.
+pub async fn list<K: Resource + Clone + DeserializeOwned>(api: &Api<K>) -> Result<Vec<K>, kube::Error> {
+    list_matching(api, ListParams::default()).await
+}
+
+/// Like [`list`], with selectors.
+pub async fn list_matching<K>(api: &Api<K>, params: ListParams) -> Result<Vec<K>, kube::Error>
+where
+    K: Resource + Clone + DeserializeOwned,
+{
+    let client = api.clone().into_client();
+    let url = Request::new(api.resource_url());
+    let mut all = Vec::new();
+    let mut params = params.limit(500);
+    loop {
+        let request = if K::metadata_api() {
+            url.list_metadata(&params)
+        } else {
+            url.list(&params)
+        };
+        let page: ObjectList<Decoded<K>> = client
+            .request(request.map_err(kube::Error::BuildRequest)?)
+            .await?;
+        for item in page.items {
+            match item.into_object() {
+                Ok(object) => all.push(object),
+                Err(error) => super::warn(&format!(
+                    "the output omits an object in {}: {error}",
+                    api.resource_url()
+                )),
+            }
+        }
+        match page.metadata.continue_.filter(|token| !token.is_empty()) {
+            Some(token) => params.continue_token = Some(token),
+            None => return Ok(all),
+        }
+    }
+}
+
+/// Describes an API request for use in error messages.
+#[derive(Debug, Clone, Copy)]
+pub struct RequestInfo<'a> {
+    /// `get`, `list` or `patch`.
+    pub verb: &'a str,
+    /// Plural of the kind.
+    pub plural: &'a str,
+    /// The object, for `get`.
+    pub name: Option<&'a str>,
+    /// The namespace; `None` for cluster scope.
+    pub namespace: Option<&'a str>,
+}
+
+impl<'a> RequestInfo<'a> {
+    /// Describes a `get` of a Repository or ClusterRepository.
+    #[must_use]
+    pub fn get_repository(key: &'a RepositoryKey) -> Self {
+        Self {
+            verb: "get",
+            plural: match key {
+                RepositoryKey::Repository { .. } => "repositories",
+                RepositoryKey::ClusterRepository { .. } => "clusterrepositories",
+            },
+            name: Some(key.name()),
+            namespace: key.namespace(),
+        }
+    }
+
+    fn scope(&self) -> String {
+        self.namespace.map_or_else(
+            || "at the cluster scope".to_owned(),
+            |n| format!("in namespace {n}"),
+        )
+    }
+
+    fn is_ledger_resource(&self) -> bool {
+        ["artifacts", "backupstores"].contains(&self.plural)
+    }
+
+    /// Names the missing permission and a role that grants it. Admission policy denials are passed through.
+    fn forbidden_message(&self, message: &str) -> String {
+        let Self { verb, plural, .. } = self;
+        let role = match (*verb, self.namespace) {
+            _ if [
+                "ValidatingAdmissionPolicy",
+                "admission webhook",
+                "exceeded quota",
+                "being terminated",
+            ]
+            .iter()
+            .any(|cause| message.contains(cause)) =>
+            {
+                message
+            }
+            _ if self.is_ledger_resource() => "ask an administrator for the ClusterRole holdfast-accountant",
+            ("get" | "list", Some(_)) => {
+                "ask an administrator for the ClusterRole view, or choose another namespace with -n"
+            }
+            ("get" | "list", None) => "ask an administrator for the ClusterRole holdfast-view",
+            ("create" | "update", _) if plural.ends_with("repositories") => {
+                "ask a cluster administrator to run this command"
+            }
+            _ if plural.ends_with("repositories") => {
+                "ask an administrator for the ClusterRole holdfast-approver"
+            }
+            _ => "ask an administrator for the ClusterRole edit",
+        };
+        format!("you may not {verb} {plural} {}: {role}", self.scope())
+    }
+
+    /// Converts `error` into a message with a suggested fix.
+    pub fn failed(&self, error: kube::Error) -> anyhow::Error {
+        let Self { verb, plural, .. } = self;
+        match (&error, self.name) {
+            (kube::Error::Api(status), _) if status.code == 401 => anyhow!(
+                "the API server rejected your credentials: {}; log in again or choose another context \
+                 with --context",
+                status.message
+            ),
+            (kube::Error::Api(status), _) if status.code == 403 => {
+                failure(Code::Forbidden, self.forbidden_message(&status.message))
+            }
+            (kube::Error::Api(status), Some(name))
+                if status.code == 404 && status.message.contains(name) && self.is_ledger_resource() =>
+            {
+                anyhow!(
+                    "there is no {} {name}: list them with `kubectl get {plural}.{}`",
+                    plural.trim_end_matches('s'),
+                    holdfast_api::names::LEDGER_GROUP,
+                )
+            }
+            (kube::Error::Api(status), Some(name)) if status.code == 404 && status.message.contains(name) => {
+                anyhow!(
+                    "there is no {} {name} {}: choose another namespace with -n, or check `kubectl \
+                     get events` if it was already deleted",
+                    plural.trim_end_matches('s'),
+                    self.scope()
+                )
+            }
+            (kube::Error::Api(status), _) if status.code == 404 && self.is_ledger_resource() => anyhow!(
+                "the cluster has no resource {plural} in {}: Holdfast is not installed, or is installed \
+                 without the quota; install the chart with quota.enabled=true or choose another cluster \
+                 with --context",
+                holdfast_api::names::LEDGER_GROUP
+            ),
+            (kube::Error::Api(status), _) if status.code == 404 => anyhow!(
+                "the cluster has no resource {plural} in {}: Holdfast is not installed; install the \
+                 chart or choose another cluster with --context",
+                holdfast_api::names::API_VERSION
+            ),
+            (kube::Error::Api(status), _) => {
+                anyhow!(
+                    "the API server rejected the request to {verb} {plural} {}: {}",
+                    self.scope(),
+                    status.message
+                )
+            }
+            (error, _) => anyhow!(
+                "cannot {verb} {plural}: {}; check that the API server is reachable and that \
+                 --kubeconfig and --context are correct",
+                root_cause(error)
+            ),
+        }
+    }
+
+    /// Whether `error` is HTTP 403 Forbidden.
+    pub fn forbidden(error: &kube::Error) -> bool {
+        matches!(error, kube::Error::Api(status) if status.code == 403)
+    }
+}
+
+fn root_cause(error: &kube::Error) -> String {
+    let mut cause: &dyn std::error::Error = error;
+    let mut boxed = error.source();
+    while let Some(next) = boxed {
+        cause = next;
+        boxed = next.source();
+    }
+    cause.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kube::core::Status;
+
+    fn api(code: u16, message: &str) -> kube::Error {
+        kube::Error::Api(Status::failure(message, "").with_code(code).boxed())
+    }
+
+    #[test]
+    fn api_errors_suggest_a_fix() {
+        let list = RequestInfo {
+            verb: "list",
+            plural: "repositories",
+            name: None,
+            namespace: Some("a"),
+        };
+        let text = list.failed(api(403, "forbidden")).to_string();
+        assert!(
+            text.contains("may not list repositories in namespace a"),
+            "{text}"
+        );
+        let text = list.failed(api(404, "page not found")).to_string();
+        assert!(text.contains("not installed"), "{text}");
+        let ledger = RequestInfo {
+            plural: "artifacts",
+            ..list
+        };
+        let text = ledger.failed(api(404, "page not found")).to_string();
+        assert!(
+            text.contains("not installed") && text.contains("quota.enabled"),
+            "{text}"
+        );
+        let get = RequestInfo {
+            verb: "get",
+            plural: "snapshots",
+            name: Some("x"),
+            namespace: Some("a"),
+        };
+        let text = get
+            .failed(api(404, "snapshots.kopiur.home-operations.com \"x\" not found"))
+            .to_string();
+        assert!(text.contains("there is no snapshot x in namespace a"), "{text}");
+        assert!(
+            get.failed(api(401, "Unauthorized"))
+                .to_string()
+                .contains("log in")
+        );
+        assert!(RequestInfo::forbidden(&api(403, "")) && !RequestInfo::forbidden(&api(404, "")));
+    }
+}

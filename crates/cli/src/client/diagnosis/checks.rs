@@ -1,0 +1,593 @@
+//! Finds problems in backup objects, mostly from their status conditions. Performs no I/O.
+//!
+//! The tables of condition types and reasons say which conditions are problems. An unknown reason is an error.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, conditions as c, names};
+use holdfast_core::reasons::{self, Reason};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::ResourceExt as _;
+use kube::api::DynamicObject;
+use serde_json::{from_value, json};
+
+use super::Finding;
+use super::Severity::{self, Error, Warning};
+use super::fixes::{self, Fixes};
+use crate::client::inventory::{Inventory, MissingPassword, conditions_of};
+use crate::client::kinds::{Kind, kubectl_argument};
+use crate::client::operator::{DEPLOYMENT, is_paused};
+use crate::client::snapshots;
+use crate::client::text::word;
+
+/// How long the operator may take to reconcile an object, or a pod to start.
+const GRACE: SignedDuration = SignedDuration::from_mins(2);
+
+/// All problems, errors first.
+pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> Vec<Finding> {
+    let mut findings = of_objects(inventory, operator_namespace, now);
+    let all_schedules = inventory.typed::<SnapshotSchedule>();
+    let policies = inventory.typed::<SnapshotPolicy>();
+    for policy in &policies {
+        if !all_schedules.iter().any(|schedule| schedules(schedule, policy)) {
+            let object = kubectl_argument(
+                "SnapshotPolicy",
+                names::GROUP,
+                &policy.name_any(),
+                policy.metadata.namespace.as_deref(),
+            );
+
+            let schedule = json!({
+                "apiVersion": names::API_VERSION,
+                "kind": "SnapshotSchedule",
+                "metadata": { "name": policy.name_any(), "namespace": policy.namespace() },
+                "spec": { "policyRef": { "name": policy.name_any() }, "schedule": { "cron": "H 2 * * *" } },
+            });
+            findings.push(
+                Finding::new(
+                    Warning,
+                    &object,
+                    Reason::NoSchedule,
+                    &Reason::NoSchedule.message(),
+                )
+                .command(format!(
+                    "echo '{schedule}' | kubectl create -f -  # backs up every night"
+                ))
+                .command(format!("kubectl holdfast backup {object}  # or backs up once")),
+            );
+        }
+    }
+    for limit in inventory
+        .limits()
+        .iter()
+        .filter(|limit| limit.used >= Some(limit.hard))
+    {
+        // Retention can keep a policy running at the limit, and the usage exceeds the limit between a backup and its
+        // prune. A Snapshot that has to wait reports the error itself.
+        let has_policy = policies
+            .iter()
+            .any(|policy| policy.metadata.namespace.as_ref() == Some(&limit.namespace));
+        let severity = if has_policy || inventory.quota_enforced == Some(false) {
+            Warning
+        } else {
+            Error
+        };
+        let object = format!("resourcequota/{} -n {}", limit.name, limit.namespace);
+        let effect = match inventory.quota_enforced {
+            Some(true) | None if has_policy => {
+                "Backups still run if retention prunes an older backup in exchange."
+            }
+            Some(true) => "The quota is enforced, so backups that add to the usage do not run.",
+            Some(false) => "Backups still run, because the Helm value quota.enforcement is false.",
+            None => "If the quota is enforced, backups that add to the usage do not run.",
+        };
+        let message = format!("{} is at {}. {effect}", limit.resource, limit.usage());
+        findings.push(
+            Finding::new(severity, &object, Reason::QuotaExceeded, &message)
+                .command(format!(
+                    "kubectl holdfast quota -n {}  # shows how to free space",
+                    limit.namespace
+                ))
+                .command(format!("kubectl edit {object}  # or raise the limit")),
+        );
+    }
+    for stopped in &inventory.rollbacks {
+        let reason = Reason::RollbackUnfinished;
+        // A stopped application is listed before the failures that caused it.
+        let finding = Finding::new(Error, &stopped.workload, reason, &reason.message());
+        findings.insert(0, finding.command(stopped.command.clone()));
+    }
+    findings.extend(inventory.missing_passwords.iter().map(missing_password));
+    findings.extend(unmanaged(inventory));
+    findings.extend(unprotected(inventory));
+    findings.sort_by_key(|finding| finding.severity);
+    findings
+}
+
+fn missing_password(missing: &MissingPassword) -> Finding {
+    let message = format!(
+        "Secret {}/{} does not exist, so no backup can be taken or restored. Create it again with the original \
+         password: no other password opens the repository.",
+        missing.namespace, missing.secret
+    );
+    // The command is pasted into a shell. A key can have underscores.
+    let is_plain = word(&missing.key.replace('_', "-")).is_some();
+    let key = if is_plain { missing.key.as_str() } else { "KEY" };
+    Finding::new(
+        Error,
+        &missing.repository,
+        Reason::MissingCredentialsSecret,
+        &message,
+    )
+    .command(format!(
+        "kubectl create secret generic {} -n {} --from-file={key}=FILE  # FILE has the original password",
+        word(&missing.secret).unwrap_or("NAME"),
+        word(&missing.namespace).unwrap_or("NAMESPACE"),
+    ))
+}
+
+/// One finding for each namespace with PVCs that no policy backs up.
+fn unprotected(inventory: &Inventory) -> Vec<Finding> {
+    const NAMED: usize = 8;
+    let all = inventory.uncovered_pvcs();
+    let mut namespaces = BTreeMap::<&str, Vec<&str>>::new();
+    for (namespace, name) in all.iter().filter_map(|pvc| pvc.split_once('/')) {
+        namespaces.entry(namespace).or_default().push(name);
+    }
+    let findings = namespaces.into_iter().map(|(namespace, pvcs)| {
+        let more = if pvcs.len() > NAMED { " and others" } else { "" };
+        let message = format!(
+            "No policy backs up PVC {}{more}.",
+            pvcs[..pvcs.len().min(NAMED)].join(", ")
+        );
+        let object = format!("pvc/{} -n {namespace}", pvcs[0]);
+        let mut finding = Finding::new(Warning, &object, Reason::PvcNotProtected, &message);
+        finding.similar = pvcs.len() - 1;
+        let has_repository = inventory.objects.iter().any(|(kind, object)| {
+            kind.name == "ClusterRepository"
+                || (kind.name == "Repository" && object.metadata.namespace.as_deref() == Some(namespace))
+        });
+        if !has_repository && inventory.unused_repositories.is_empty() {
+            finding = finding.command(format!(
+                "kubectl holdfast init URL -n {namespace}  # such as s3://BUCKET/PREFIX"
+            ));
+        }
+        let which = if pvcs.len() == 1 { pvcs[0] } else { "--all" };
+        finding.command(format!("kubectl holdfast protect {which} -n {namespace}"))
+    });
+    findings.collect()
+}
+
+/// One finding for each source with restore points that belong to no policy.
+fn unmanaged(inventory: &Inventory) -> Vec<Finding> {
+    let all = inventory.typed::<Snapshot>();
+    let mut sources = BTreeMap::<_, Vec<&Snapshot>>::new();
+    for snapshot in all
+        .iter()
+        .filter(|s| snapshots::policy(s).is_none() && snapshots::is_restore_point(s))
+    {
+        let source = (
+            snapshot.namespace(),
+            snapshots::repository(snapshot),
+            snapshots::path(snapshot),
+        );
+        sources.entry(source).or_default().push(snapshot);
+    }
+    let findings = sources.into_iter().map(|((namespace, _, path), found)| {
+        let object = kubectl_argument("Snapshot", names::GROUP, &found[0].name_any(), namespace.as_deref());
+        let message = format!(
+            "No policy manages {} restore points of {}, so retention never prunes them and they count against any \
+             quota. A policy with the same identity adopts them, unless a user chose to retain them. If their \
+             schedule was just deleted, do nothing: their policy adopts them again within about ten minutes.",
+            found.len(),
+            path.unwrap_or("an unknown path"),
+        );
+        let namespace = namespace.unwrap_or_default();
+        Finding {
+            similar: found.len() - 1,
+            ..Finding::new(Warning, &object, Reason::UnmanagedSnapshots, &message)
+        }
+        .command(format!("kubectl holdfast snapshots -n {namespace}  # lists them without a policy"))
+        .command(format!("kubectl holdfast purge NAME -n {namespace}  # {} deletes one", fixes::DELETES))
+    });
+    findings.collect()
+}
+
+/// Whether the schedule creates Snapshots for the policy.
+pub fn schedules(schedule: &SnapshotSchedule, policy: &SnapshotPolicy) -> bool {
+    let spec = &schedule.spec;
+    schedule.metadata.namespace == policy.metadata.namespace
+        && (spec
+            .policy_ref
+            .as_ref()
+            .is_some_and(|named| named.name == policy.name_any())
+            || spec
+                .policy_selector
+                .as_ref()
+                .is_some_and(|selector| selector.selects(policy.labels())))
+}
+
+/// Checks the operator's Deployment.
+pub fn operator(deployment: Option<&Deployment>, namespace: &str) -> Option<Finding> {
+    let object = format!("deployment/{DEPLOYMENT} -n {namespace}");
+    if deployment
+        .and_then(|d| d.status.as_ref()?.available_replicas)
+        .unwrap_or(0)
+        == 0
+    {
+        let reason = Reason::OperatorUnavailable;
+        return Some(
+            Finding::new(Error, &object, reason, &reason.message())
+                .command(format!("kubectl describe deployments,pods -n {namespace}")),
+        );
+    }
+    deployment.is_some_and(is_paused).then(|| Finding {
+        commands: fixes::resume_deletions(namespace),
+        ..Finding::new(
+            Warning,
+            &object,
+            Reason::DeletionsPaused,
+            "Snapshot deletions are paused in all repositories.",
+        )
+    })
+}
+
+fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> Vec<Finding> {
+    let fixes = Fixes::new(inventory, operator_namespace);
+    let mut newest_first = Vec::from_iter(&inventory.objects);
+    newest_first.sort_by_key(|(_, object)| std::cmp::Reverse(object.creation_timestamp()));
+    let mut succeeded = BTreeSet::new();
+    let mut groups = BTreeMap::<_, Finding>::new();
+    for (kind, object) in newest_first {
+        let mut conditions = conditions_of(object);
+        let target = run_target(kind, object);
+        let superseded = target.as_ref().is_some_and(|target| succeeded.contains(target));
+        if c::is_true(&conditions, c::READY) {
+            succeeded.extend(target);
+            // A backup that failed before it started has no recorded PVC.
+            succeeded.insert(
+                json!([
+                    object.namespace(),
+                    object.data["spec"]["policyRef"]["name"],
+                    null,
+                    null
+                ])
+                .to_string(),
+            );
+        }
+        if superseded || object.metadata.deletion_timestamp.is_some() {
+            conditions.retain(|x| {
+                ![
+                    c::READY,
+                    c::STALLED,
+                    c::HOOKS_SUCCEEDED,
+                    c::SECURITY_CONTEXT_COMPATIBLE,
+                ]
+                .iter()
+                .any(|kind| x.type_ == *kind)
+            });
+        }
+        for finding in of_object(&fixes, kind, object, &conditions, now) {
+            let group = if kind.name == "Snapshot" {
+                object.data["spec"]["policyRef"]["name"].to_string()
+            } else {
+                object.name_any()
+            };
+            // Sorting by kind puts repositories, the usual root cause, before their policies.
+            let key = (object.namespace(), &kind.name, group, finding.reason.clone());
+            groups
+                .entry(key)
+                .and_modify(|first| first.similar += 1)
+                .or_insert(finding);
+        }
+    }
+    groups.into_values().collect()
+}
+
+/// Identifies the volume of a finished backup or restore. A later success for it supersedes a failure.
+fn run_target(kind: &Kind, object: &DynamicObject) -> Option<String> {
+    let spec = &object.data["spec"];
+    let status = &object.data["status"];
+    let resolved = &status["resolved"];
+    let target = &spec["target"];
+    let key = match (kind.name.as_str(), status["phase"].as_str()?) {
+        ("Snapshot", "Succeeded" | "Failed") => {
+            json!([
+                object.namespace(),
+                spec["policyRef"]["name"],
+                resolved["sources"][0]["pvc"],
+                resolved["repository"]
+            ])
+        }
+        ("Restore", "Completed" | "Failed") => json!([
+            object.namespace(),
+            target.get("pvc").or(target.get("pvcRef"))?["name"]
+        ]),
+        _ => return None,
+    };
+    Some(key.to_string())
+}
+
+fn of_object(
+    fixes: &Fixes<'_>,
+    kind: &Kind,
+    object: &DynamicObject,
+    conditions: &[Condition],
+    now: Timestamp,
+) -> Vec<Finding> {
+    let argument = kind.argument(object);
+    let is_old = object
+        .creation_timestamp()
+        .is_some_and(|created| now.duration_since(created.0) > GRACE);
+    // An entry of the bin has no status until it is held or expires.
+    if object.data["status"].is_null() && is_old && kind.name != "DeletedSnapshot" {
+        let reason = Reason::NotReconciled;
+        let finding = Finding::new(Error, &argument, reason, &reason.message());
+        return vec![fixes.add(finding, Some(reason), kind, object)];
+    }
+    let mut findings: Vec<Finding> = Vec::new();
+    if let Some(error) = decoding_error(kind, object) {
+        findings.push(
+            Finding::new(Error, &argument, Reason::UndecodableObject, &error)
+                .command(format!("kubectl edit {argument}")),
+        );
+    }
+    for condition in conditions {
+        let Some(severity) = severity(condition, now) else {
+            continue;
+        };
+        let names_problem = condition.status == "True" && condition.type_ != c::STALLED;
+        let reason = if names_problem {
+            &condition.type_
+        } else {
+            &condition.reason
+        };
+        if findings.iter().all(|earlier| earlier.reason != *reason) {
+            findings.push(fixes.add(
+                Finding::new(severity, &argument, reason, &condition.message),
+                Reason::parse(&condition.reason),
+                kind,
+                object,
+            ));
+        }
+    }
+    findings
+}
+
+/// The operator skips an object that it cannot decode, so its conditions may be stale.
+fn decoding_error(kind: &Kind, object: &DynamicObject) -> Option<String> {
+    let error = match kind.name.as_str() {
+        "Snapshot" => from_value::<Snapshot>(json!(object)).err(),
+        "DeletedSnapshot" => from_value::<holdfast_api::DeletedSnapshot>(json!(object)).err(),
+        "SnapshotPolicy" => from_value::<SnapshotPolicy>(json!(object)).err(),
+        "SnapshotSchedule" => from_value::<SnapshotSchedule>(json!(object)).err(),
+        "Restore" => from_value::<holdfast_api::Restore>(json!(object)).err(),
+        "Repository" => from_value::<holdfast_api::Repository>(json!(object)).err(),
+        "ClusterRepository" => from_value::<holdfast_api::ClusterRepository>(json!(object)).err(),
+        _ => None,
+    };
+    error.map(|error| error.to_string())
+}
+
+fn severity(condition: &Condition, now: Timestamp) -> Option<Severity> {
+    let kind = c::TYPES.iter().find(|kind| condition.type_ == **kind)?;
+    if condition.status != if kind.problem? { "True" } else { "False" } {
+        return None;
+    }
+    let of_reason = Reason::parse(&condition.reason).map(Reason::severity);
+    match kind.severity.or(of_reason) {
+        Some(reasons::Severity::Normal) => None,
+        Some(reasons::Severity::Transient) => {
+            (now.duration_since(condition.last_transition_time.0) > GRACE).then_some(Error)
+        }
+        Some(reasons::Severity::Warning) => Some(Warning),
+        Some(reasons::Severity::Error) | None => Some(Error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::inventory::tests::{condition, now};
+    use crate::terminal::findings::headline;
+    use crate::terminal::style::Style;
+
+    #[test]
+    fn failures_are_grouped_until_a_backup_of_the_same_pvc_succeeds() {
+        let mut inventory = Inventory::default();
+        for (pvc, day, succeeded) in [("db", 1, false), ("db", 2, false), ("web", 3, true)] {
+            inventory.insert_backup(pvc, day, succeeded);
+        }
+        let headlines = Vec::from_iter(
+            all(&inventory, "ops", now())
+                .iter()
+                .map(|f| headline(f, Style::PLAIN)),
+        );
+        assert_eq!(
+            headlines,
+            ["ERROR snapshot/db-2 -n shop (and 1 more): SnapshotFailed"]
+        );
+        inventory.insert_backup("db", 4, true);
+        assert!(all(&inventory, "ops", now()).is_empty());
+    }
+
+    #[test]
+    fn conditions_map_to_a_severity_and_a_command() {
+        let policy = json!({ "repository": { "name": "vault" }, "sources": [{ "pvc": { "name": "db" } }] });
+        for (kind, status, reason, message, expected) in [
+            ("Ready", "True", "AsExpected", "", None),
+            (
+                "IdentityChangeHeld",
+                "True",
+                "IdentityChangeHeld",
+                "Path /kubectl delete x --overwrite. Run: kubectl annotate x --overwrite",
+                Some((
+                    Error,
+                    "kubectl edit snapshotpolicy.kopiur.home-operations.com/app -n shop",
+                )),
+            ),
+            ("Ready", "False", "Running", "Job x is running.", None),
+            ("SourceShrank", "False", "None", "", None),
+            (
+                "Ready",
+                "False",
+                "PodNotStarted",
+                "",
+                Some((Error, "kubectl events")),
+            ),
+            (
+                "Ready",
+                "False",
+                "FromANewerRelease",
+                "kubectl delete ns x --overwrite",
+                Some((Error, "kubectl describe")),
+            ),
+            (
+                "Ready",
+                "False",
+                "Suspended",
+                "",
+                Some((
+                    Warning,
+                    "kubectl holdfast resume snapshotpolicy.kopiur.home-operations.com/app -n shop",
+                )),
+            ),
+            (
+                "Verified",
+                "False",
+                "SnapshotsDamaged",
+                "",
+                Some((Error, "kubectl holdfast logs")),
+            ),
+        ] {
+            let mut inventory = Inventory::default();
+            inventory.insert(
+                "SnapshotPolicy",
+                "app",
+                1,
+                policy.clone(),
+                json!({ "conditions": [condition(kind, status, reason, message)] }),
+            );
+            match (of_objects(&inventory, "ops", now()).as_slice(), expected) {
+                ([], None) => {}
+                ([found], Some((severity, command)))
+                    if found.severity == severity && found.commands[0].starts_with(command) => {}
+                (found, _) => panic!("{kind}={status} {reason}: {found:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn restore_points_without_a_policy_are_reported_but_the_bin_is_not() {
+        let mut inventory = Inventory::default();
+        let entry = crate::fixtures::entry("x", 1, |_| {});
+        inventory.insert("DeletedSnapshot", "x", 1, json!(entry.spec), json!(null));
+        inventory.insert_backup("db", 1, true);
+        inventory.insert_discovered("db", 2);
+        inventory.insert_discovered("db", 3);
+        let found = all(&inventory, "ops", now());
+        assert_eq!(
+            Vec::from_iter(found.iter().map(|f| headline(f, Style::PLAIN))),
+            ["WARNING snapshot/found-2 -n shop (and 1 more): UnmanagedSnapshots"]
+        );
+    }
+
+    #[test]
+    fn unprotected_pvc_is_a_warning_and_a_missing_source_is_an_error() {
+        let mut inventory = Inventory::default();
+        inventory.insert("PersistentVolumeClaim", "photos", 1, json!({}), json!({}));
+        let found = all(&inventory, "ops", now());
+        assert_eq!(
+            headline(&found[0], Style::PLAIN),
+            "WARNING pvc/photos -n shop: PvcNotProtected"
+        );
+        assert!(found[0].commands[0].contains(" init "), "{found:?}");
+        assert_eq!(found[0].commands[1], "kubectl holdfast protect photos -n shop");
+
+        let spec = json!({ "repository": { "name": "vault" }, "sources": [{ "pvc": { "name": "fotos" } }] });
+        let conditions = [
+            condition("Ready", "True", "AsExpected", ""),
+            condition("SourcesReady", "False", "SourcePvcMissing", ""),
+        ];
+        inventory.insert(
+            "SnapshotPolicy",
+            "app",
+            1,
+            spec,
+            json!({ "conditions": conditions }),
+        );
+        assert_eq!(
+            headline(&all(&inventory, "ops", now())[0], Style::PLAIN),
+            "ERROR snapshotpolicy/app -n shop: SourcePvcMissing"
+        );
+    }
+
+    #[test]
+    fn exceeded_quota_is_a_warning_if_it_is_not_enforced() {
+        let mut inventory = Inventory::default();
+        let spec = json!({ "hard": { "backups.cozystack.io/count": "1" } });
+        let status = json!({ "used": { "backups.cozystack.io/count": "2" } });
+        inventory.insert("ResourceQuota", "q", 1, spec, status);
+        for (enforced, expected, text) in [
+            (Some(true), Error, "The quota is enforced"),
+            (Some(false), Warning, "Backups still run"),
+            (None, Error, "If the quota is enforced"),
+        ] {
+            inventory.quota_enforced = enforced;
+            let found = all(&inventory, "ops", now());
+            assert_eq!(found[0].severity, expected);
+            assert!(found[0].message.contains(text), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn usage_above_the_limit_before_a_prune_is_a_warning() {
+        let mut inventory = Inventory::default();
+        inventory.insert("SnapshotPolicy", "app", 1, json!({ "sources": [] }), json!(null));
+        let spec = json!({ "hard": { "backups.cozystack.io/count": "3" } });
+        let status = json!({ "used": { "backups.cozystack.io/count": "4" } });
+        inventory.insert("ResourceQuota", "q", 1, spec, status);
+        for enforced in [Some(true), None] {
+            inventory.quota_enforced = enforced;
+            let found = all(&inventory, "ops", now());
+            let quota = found.iter().find(|one| one.reason == "QuotaExceeded").unwrap();
+            assert_eq!(quota.severity, Warning);
+            assert!(
+                quota.message.contains("4 of 3. Backups still run if"),
+                "{found:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn problems_without_a_condition_are_found() {
+        let mut inventory = Inventory::default();
+        inventory.insert("SnapshotPolicy", "new", 1, json!({ "sources": [] }), json!(null));
+        inventory.insert("SnapshotPolicy", "odd", 1, json!({ "sources": 3 }), json!({}));
+        let size = json!({ "backups.cozystack.io/size": "1Gi" });
+        inventory.insert(
+            "ResourceQuota",
+            "q",
+            1,
+            json!({ "hard": size }),
+            json!({ "used": size }),
+        );
+        let reasons = Vec::from_iter(
+            all(&inventory, "ops", now())
+                .into_iter()
+                .map(|finding| finding.reason),
+        );
+        assert_eq!(
+            reasons,
+            [
+                "NotReconciled",
+                "UndecodableObject",
+                "NoSchedule",
+                "QuotaExceeded"
+            ]
+        );
+        assert_eq!(operator(None, "x").unwrap().severity, Error);
+    }
+}

@@ -1,0 +1,289 @@
+//! `kubectl holdfast doctor -f`: validates manifest files against the CRDs' rules, without a cluster.
+
+use holdfast_core::reasons::Reason;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_api::{manifest, names};
+use serde_json::Value;
+
+use super::{Finding, Severity};
+use crate::client::kinds::Kind;
+
+/// The file name of standard input in findings.
+const STDIN: &str = "stdin";
+
+const RENDER_FLUX: &str = "kubectl kustomize DIRECTORY | flux envsubst | kubectl holdfast doctor -f -";
+
+#[derive(Default)]
+struct Checker {
+    findings: Vec<Finding>,
+    objects: usize,
+}
+
+/// Returns the findings and a note. Objects of other API groups are ignored.
+///
+/// # Errors
+/// If a path is unreadable, or there is no backup object, which usually means that the path is wrong.
+pub fn check(paths: &[PathBuf]) -> Result<(Vec<Finding>, Vec<String>)> {
+    let mut checker = Checker::default();
+    for path in paths {
+        checker.path(path)?;
+    }
+    ensure!(
+        checker.objects > 0 || !checker.findings.is_empty(),
+        "the input has no {} objects: check the path",
+        names::GROUP
+    );
+    let note = format!(
+        "Checked {} objects. References to Secrets, PVCs and other objects were not checked.",
+        checker.objects
+    );
+    Ok((checker.findings, vec![note]))
+}
+
+impl Checker {
+    fn path(&mut self, path: &Path) -> Result<()> {
+        let unreadable = || format!("cannot read {}", path.display());
+        if path == Path::new("-") {
+            self.text(STDIN, &std::io::read_to_string(std::io::stdin())?);
+        } else if path.is_dir() {
+            let mut entries = fs::read_dir(path)
+                .with_context(unreadable)?
+                .collect::<Result<Vec<_>, _>>()?;
+            entries.sort_by_key(fs::DirEntry::path);
+            for entry in entries {
+                let path = entry.path();
+                if entry.file_type()?.is_dir()
+                    || path
+                        .extension()
+                        .is_some_and(|e| e == "yaml" || e == "yml" || e == "json")
+                {
+                    self.path(&path)?;
+                }
+            }
+        } else {
+            let bytes = fs::read(path).with_context(unreadable)?;
+            self.text(&path.display().to_string(), &String::from_utf8_lossy(&bytes));
+        }
+        Ok(())
+    }
+
+    fn text(&mut self, file: &str, text: &str) {
+        // A GitOps repository also has templates that are not valid YAML.
+        if !text.contains(names::GROUP) {
+            return;
+        }
+        match serde_saphyr::from_str_multiple::<Value, Vec<Value>>(text) {
+            Ok(documents) => documents.iter().for_each(|document| self.object(file, document)),
+            Err(error) => {
+                // Later lines quote the file, which may contain Secrets.
+                let error = error.to_string();
+                let message = format!(
+                    "{}. Render templates first.",
+                    error.lines().next().unwrap_or_default()
+                );
+                let mut finding = Finding::new(Severity::Error, file, Reason::InvalidSpec, &message);
+                finding.commands.extend(edit(file));
+                let render =
+                    "helm template CHART | kubectl holdfast doctor -f -  # if the input is a template";
+                self.findings.push(finding.command(render.to_owned()));
+            }
+        }
+    }
+
+    fn object(&mut self, file: &str, object: &Value) {
+        if let Some(items) = object["items"].as_array() {
+            return items.iter().for_each(|item| self.object(file, item));
+        }
+        if !object["apiVersion"]
+            .as_str()
+            .is_some_and(|version| version.starts_with(names::GROUP))
+        {
+            return;
+        }
+        self.objects += 1;
+        let messages: Vec<String> = match manifest::violations(object) {
+            Ok(violations) => violations.into_iter().map(|violation| violation.0).collect(),
+            Err(error) => vec![error.to_string()],
+        };
+        let [kind, name] =
+            [&object["kind"], &object["metadata"]["name"]].map(|field| field.as_str().unwrap_or("?"));
+        let title = format!("{file}: {kind} {name}");
+        let has_variables = object["spec"].to_string().contains("${");
+        for message in &messages {
+            let mut finding = Finding::new(Severity::Error, &title, Reason::InvalidSpec, message);
+            if has_variables {
+                finding
+                    .message
+                    .push_str(". The spec contains ${...} variables: substitute them first.");
+                finding.commands.push(RENDER_FLUX.to_owned());
+            }
+            finding.commands.extend(edit(file));
+            self.findings.push(finding.command(explain(kind)));
+        }
+        for message in kopiur_differences(kind, &object["spec"]) {
+            let mut finding = Finding::new(Severity::Warning, &title, "DiffersFromKopiur", message);
+            finding.commands.extend(edit(file));
+            self.findings.push(finding.command(explain(kind)));
+        }
+    }
+}
+
+/// Explains each part of a spec that is accepted, but means something else in Kopiur (`docs/reference/kopiur-differences.md`).
+fn kopiur_differences(kind: &str, spec: &Value) -> Vec<&'static str> {
+    let options = &spec["options"];
+    let sources = spec["sources"].as_array().map_or(&[][..], Vec::as_slice);
+    let has_several = sources.len() > 1 || sources.iter().any(|source| source["pvcSelector"].is_object());
+    [
+        (
+            kind.ends_with("Repository") && spec["create"]["enabled"].is_null() && spec["mode"] != "ReadOnly",
+            "spec.create.enabled is not set. Unlike Kopiur, Holdfast then only connects to an existing repository. \
+             Set it to true for a new repository, or else to false.",
+        ),
+        (
+            spec["target"]["pvcRef"].is_object()
+                && spec["selection"].is_null()
+                && options["overwriteFiles"].is_null()
+                && options["skipExisting"] != true
+                && options["enableFileDeletion"] != true,
+            "spec.options.overwriteFiles is not set. Unlike Kopiur, Holdfast then fails the Restore if the PVC has \
+             data. Set it to true to restore over the files, or else to false.",
+        ),
+        (
+            has_several && spec["groupBy"].is_null(),
+            "spec.groupBy is not set. Unlike Kopiur, Holdfast does not copy the PVCs at the same instant. Set it to \
+             None if the application tolerates that.",
+        ),
+        (
+            spec["files"]["ignoreIdenticalSnapshots"] == true,
+            "spec.files.ignoreIdenticalSnapshots has no effect. Every backup creates a snapshot, which takes no \
+             extra space but counts toward keepLatest. Remove the field.",
+        ),
+    ]
+    .into_iter()
+    .filter_map(|(applies, message)| applies.then_some(message))
+    .collect()
+}
+
+/// The command that opens the file. File names in a shared Git repository are untrusted.
+fn edit(file: &str) -> Option<String> {
+    let is_plain = file
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
+    let path = if is_plain && !file.starts_with('-') {
+        file
+    } else {
+        "FILE"
+    };
+    (file != STDIN).then(|| format!("${{EDITOR:-vi}} {path}"))
+}
+
+/// The command that lists the fields of a kind's spec.
+fn explain(kind: &str) -> String {
+    let Ok(kind) = Kind::named(kind) else {
+        return format!(
+            "kubectl api-resources --api-group={}  # lists the supported kinds",
+            names::GROUP
+        );
+    };
+    format!(
+        "kubectl explain {}.spec --api-version={} --recursive  # lists the fields, once Holdfast is installed",
+        kind.resource.plural, kind.resource.api_version
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn documents_and_lists_are_checked() {
+        let object = |kind: &str, spec: &str| {
+            format!(
+                "{{ apiVersion: {}, kind: {kind}, metadata: {{ name: x }}, spec: {spec} }}",
+                names::API_VERSION
+            )
+        };
+        let text = format!(
+            "---\nkind: Secret\n---\n{}\n---\nitems: [{}, {}]\n",
+            object("Snapshot", "{ policyRef: { name: p }, pin: false, tags: {} }"),
+            object("Snapshot", "{ policyRef: { name: p }, pinn: true }"),
+            object("SnapshotReplication", "{}"),
+        );
+        let mut checker = Checker::default();
+        checker.text("a.yaml", &text);
+        checker.text("template.yaml", "{{ unrelated");
+        let messages = Vec::from_iter(checker.findings.iter().map(|finding| finding.message.as_str()));
+        assert_eq!(
+            messages,
+            [
+                "spec.pinn is not a field of Snapshot",
+                "this release has no kind SnapshotReplication: use a RepositoryReplication, or a policy's spec.repositories"
+            ]
+        );
+        assert_eq!(checker.objects, 3);
+        let unknown_field = &checker.findings[0].commands;
+        let unknown_kind = &checker.findings[1].commands;
+        assert_eq!(unknown_field[0], "${EDITOR:-vi} a.yaml");
+        assert!(unknown_field[1].starts_with("kubectl explain snapshots.spec --api-version="));
+        assert!(unknown_kind[1].starts_with("kubectl api-resources "));
+    }
+
+    fn findings(kind: &str, spec: &Value) -> Vec<Finding> {
+        let object = serde_json::json!({
+            "apiVersion": names::API_VERSION, "kind": kind, "metadata": { "name": "x" }, "spec": spec,
+        });
+        let mut checker = Checker::default();
+        checker.object("a.yaml", &object);
+        checker.findings
+    }
+
+    #[test]
+    fn defaults_that_differ_from_kopiur_are_warnings_until_set() {
+        use serde_json::json;
+        let repository = json!({
+            "backend": { "filesystem": { "volume": { "pvc": { "name": "r" } } } },
+            "encryption": { "passwordSecretRef": { "name": "s" } },
+        });
+        let restore =
+            json!({ "source": { "fromPolicy": { "name": "p" } }, "target": { "pvcRef": { "name": "c" } } });
+        let policy = json!({ "repository": { "name": "r" }, "sources": [{ "pvcSelector": {} }] });
+        for (kind, mut spec, field, value) in [
+            ("Repository", repository, "create", json!({ "enabled": false })),
+            ("Restore", restore, "options", json!({ "overwriteFiles": true })),
+            ("SnapshotPolicy", policy, "groupBy", json!("None")),
+        ] {
+            let found = findings(kind, &spec);
+            assert!(
+                found.len() == 1
+                    && found[0].severity == Severity::Warning
+                    && found[0].message.contains(field),
+                "{found:?}"
+            );
+            spec[field] = value;
+            let found = findings(kind, &spec);
+            assert!(found.is_empty(), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn unsubstituted_variable_gets_a_hint_to_render() {
+        let spec = serde_json::json!({
+            "repository": { "name": "r" }, "sources": [{ "pvc": { "name": "c" } }],
+            "mover": { "securityContext": { "runAsUser": "${PUID:=1000}" } },
+        });
+        let found = findings("SnapshotPolicy", &spec);
+        assert_eq!(found[0].commands[0], RENDER_FLUX, "{found:?}");
+    }
+
+    #[test]
+    fn commands_contain_no_untrusted_text() {
+        assert_eq!(edit(STDIN), None);
+        for file in ["a;evil.yaml", "$(evil).yaml", "+!evil.yaml", "-evil.yaml"] {
+            assert_eq!(edit(file).unwrap(), "${EDITOR:-vi} FILE");
+        }
+        assert!(!explain("SnapshotPolicy.$(evil)").contains("evil"));
+    }
+}

@@ -1,0 +1,429 @@
+//! Reads the backup objects, PVCs and ResourceQuotas that `status` and `doctor` report on.
+//!
+//! A kind that the user may not list is named in a note, so that it never looks healthy or empty.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Result, bail};
+use futures::StreamExt as _;
+use holdfast_api::repository::AllowedNamespaces;
+use holdfast_api::{SnapshotPolicy, conditions, names};
+use holdfast_cache::views::allows;
+use holdfast_quota_core::amount;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::ResourceExt as _;
+use kube::api::{Api, DynamicObject, ListParams};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::client::connect::{Connection, RequestInfo, list_matching, scoped};
+use crate::client::failure;
+use crate::client::kinds::{KINDS, Kind};
+use crate::client::objects::{self, Object, Scope};
+use crate::client::operator::{DEPLOYMENT, enforces_quota};
+use crate::client::text::word;
+use crate::client::workload::Unfinished;
+
+/// Maximum concurrent requests for password Secrets.
+const CONCURRENT_GETS: usize = 16;
+
+/// The fields in which an object refers to one repository.
+const REPOSITORY_REFS: [&str; 4] = [
+    "/spec/repository",
+    "/spec/sourceRef",
+    "/spec/snapshot/repository",
+    "/status/resolved/repository",
+];
+
+/// The objects in the selected namespaces.
+#[derive(Debug, Default)]
+pub struct Inventory {
+    /// Holdfast's objects. For one namespace, this has only the ClusterRepositories that its objects refer to.
+    pub objects: Vec<(&'static Kind, DynamicObject)>,
+    /// The other ClusterRepositories that the namespace may use.
+    pub unused_repositories: Vec<DynamicObject>,
+    /// Empty if a label selector hides some policies, because coverage is then unknown.
+    pub pvcs: Vec<PersistentVolumeClaim>,
+    /// The workloads that an unfinished rollback keeps stopped.
+    pub rollbacks: Vec<Unfinished>,
+    /// The password Secrets that [`Self::read_passwords`] found missing.
+    pub missing_passwords: Vec<MissingPassword>,
+    pub quotas: Vec<ResourceQuota>,
+    /// The Helm value `quota.enforcement`; `None` unless the operator's Deployment was read.
+    pub quota_enforced: Option<bool>,
+    /// Messages about objects that could not be read.
+    pub notes: Vec<String>,
+}
+
+/// A ready repository whose password Secret does not exist.
+#[derive(Debug)]
+pub struct MissingPassword {
+    /// The repository as kubectl arguments.
+    pub repository: String,
+    pub namespace: String,
+    pub secret: String,
+    pub key: String,
+}
+
+/// One backup limit of a ResourceQuota, in bytes or as a count.
+#[derive(Debug, Serialize)]
+pub struct Limit {
+    pub namespace: String,
+    pub name: String,
+    pub resource: &'static str,
+    /// `None` until the operator publishes the usage.
+    pub used: Option<i64>,
+    pub hard: i64,
+}
+
+impl Limit {
+    /// For example, `1.5 GiB of 10.0 GiB`.
+    pub fn usage(&self) -> String {
+        let show = |n: i64| {
+            if self.resource == names::QUOTA_SIZE {
+                holdfast_core::units::bytes(n)
+            } else {
+                n.to_string()
+            }
+        };
+        format!(
+            "{} of {}",
+            self.used.map_or_else(|| "unknown".to_owned(), show),
+            show(self.hard)
+        )
+    }
+}
+
+impl Inventory {
+    /// Lists the objects. The label selector picks SnapshotPolicies, with their Snapshots and schedules.
+    ///
+    /// # Errors
+    /// Fails if Holdfast is not installed, the namespace does not exist, or Holdfast's namespaced kinds cannot be
+    /// listed.
+    pub async fn read(connection: &Connection, scope: &Scope) -> Result<Self> {
+        let mut this = Self::default();
+        let mut installed = false;
+        for kind in KINDS.iter() {
+            let namespace = scope.namespace(connection).filter(|_| kind.namespaced);
+            let plural = &kind.resource.plural;
+            let labels = scope
+                .selector
+                .as_deref()
+                .filter(|_| kind.name == "SnapshotPolicy");
+            let params = ListParams::default().labels(labels.unwrap_or_default());
+            match list_matching(&kind.api(connection, namespace), params).await {
+                Ok(found) => {
+                    installed = true;
+                    this.objects
+                        .extend(found.into_iter().map(|object| (kind, object)));
+                }
+                // The chart can install backups or the quota alone.
+                Err(kube::Error::Api(status)) if status.code == 404 => {}
+                Err(error) if RequestInfo::forbidden(&error) && !kind.namespaced => {
+                    this.notes
+                        .push(format!("Not checked: you may not list {plural}."));
+                }
+                Err(error) => return Err(objects::failed("list", plural, namespace, error)),
+            }
+        }
+        if !installed {
+            bail!("Holdfast is not installed: install the chart or choose another cluster with --context");
+        }
+        // Lists in a missing namespace are empty, which would look healthy. Tenants may be forbidden to check.
+        let namespaces: Api<Namespace> = Api::all(connection.client.clone());
+        if let Some(name) = scope.namespace(connection) {
+            let found = namespaces.get_opt(name).await;
+            if matches!(found, Ok(None)) {
+                bail!("there is no namespace {name}: to list the namespaces, run `kubectl get namespaces`");
+            }
+            // The operator's namespace runs the Jobs of every ClusterRepository.
+            if name != names::OPERATOR_NAMESPACE {
+                let found = found.ok().flatten();
+                this.set_aside_unused_repositories(name, found.as_ref().map(|found| found.labels()));
+            }
+        }
+        this.quotas = this.optional(connection, scope).await?;
+        for found in this.optional::<Deployment>(connection, scope).await? {
+            let replicas = found.spec.and_then(|spec| spec.replicas);
+            this.rollbacks
+                .extend(Unfinished::of("deployment", &found.metadata, replicas));
+        }
+        for found in this.optional::<StatefulSet>(connection, scope).await? {
+            let replicas = found.spec.and_then(|spec| spec.replicas);
+            this.rollbacks
+                .extend(Unfinished::of("statefulset", &found.metadata, replicas));
+        }
+        match scope.selector {
+            None => this.pvcs = this.optional(connection, scope).await?,
+            Some(_) => this.drop_other_policies(),
+        }
+        Ok(this)
+    }
+
+    /// Gets the operator's Deployment, and notes whether it enforces the quota.
+    pub async fn read_operator(
+        &mut self,
+        connection: &Connection,
+        namespace: &str,
+    ) -> Result<Option<Deployment>, kube::Error> {
+        let api = scoped::<Deployment>(connection, Some(namespace));
+        let deployment = api.get_opt(DEPLOYMENT).await?;
+        self.quota_enforced = deployment.as_ref().map(enforces_quota);
+        Ok(deployment)
+    }
+
+    /// Looks for deleted password Secrets, which the operator notices only at its next probe or Job. Reads no Secret
+    /// data, and skips the Secrets that the user may not get.
+    pub async fn read_passwords(&mut self, connection: &Connection) {
+        let mut requests = Vec::new();
+        for (kind, object) in &self.objects {
+            let reference = &object.data["spec"]["encryption"]["passwordSecretRef"];
+            let namespace = object
+                .metadata
+                .namespace
+                .as_deref()
+                .or(reference["namespace"].as_str());
+            // A tenant writes the name, and it becomes part of a request's path.
+            let secret = reference["name"].as_str().and_then(word);
+            let (Some(secret), Some(namespace)) = (secret, namespace) else {
+                continue;
+            };
+            if !conditions::is_true(&conditions_of(object), conditions::READY) {
+                continue;
+            }
+            let api = scoped::<Secret>(connection, Some(namespace));
+            let password = MissingPassword {
+                repository: kind.argument(object),
+                namespace: namespace.to_owned(),
+                secret: secret.to_owned(),
+                key: reference["key"]
+                    .as_str()
+                    .unwrap_or(names::PASSWORD_KEY)
+                    .to_owned(),
+            };
+            requests.push(async move {
+                let is_missing = matches!(api.get_metadata_opt(&password.secret).await, Ok(None));
+                is_missing.then_some(password)
+            });
+        }
+        let mut responses = futures::stream::iter(requests).buffered(CONCURRENT_GETS);
+        while let Some(missing) = responses.next().await {
+            self.missing_passwords.extend(missing);
+        }
+    }
+
+    async fn optional<K: Object>(&mut self, connection: &Connection, scope: &Scope) -> Result<Vec<K>> {
+        match objects::list(connection, scope.namespace(connection), None).await {
+            Err(error) if failure::is_forbidden(&error) => {
+                self.notes
+                    .push(format!("Not checked: you may not list {}.", K::plural(&())));
+                Ok(Vec::new())
+            }
+            other => other,
+        }
+    }
+
+    /// Removes the ClusterRepositories that no object refers to from `objects`. `labels` are those of the namespace, if
+    /// the user may read it.
+    pub fn set_aside_unused_repositories(
+        &mut self,
+        namespace: &str,
+        labels: Option<&BTreeMap<String, String>>,
+    ) {
+        let mut used = BTreeSet::new();
+        for (_, object) in &self.objects {
+            let single = REPOSITORY_REFS
+                .iter()
+                .filter_map(|pointer| object.data.pointer(pointer));
+            let listed = object.data["spec"]["repositories"]
+                .as_array()
+                .into_iter()
+                .flatten();
+            let shared = single
+                .chain(listed)
+                .filter(|reference| reference["kind"] == "ClusterRepository");
+            used.extend(shared.filter_map(|reference| reference["name"].as_str().map(str::to_owned)));
+        }
+        let may_use = |object: &DynamicObject| {
+            let allowed: AllowedNamespaces =
+                serde_json::from_value(object.data["spec"]["allowedNamespaces"].clone()).unwrap_or_default();
+            match labels {
+                Some(labels) => allows(&allowed, namespace, labels),
+                None => allowed.selector.is_some() || allows(&allowed, namespace, &BTreeMap::new()),
+            }
+        };
+        for (kind, object) in std::mem::take(&mut self.objects) {
+            if kind.name != "ClusterRepository" || used.contains(&object.name_any()) {
+                self.objects.push((kind, object));
+            } else if may_use(&object) {
+                self.unused_repositories.push(object);
+            }
+        }
+    }
+
+    fn drop_other_policies(&mut self) {
+        let policies = self.typed::<SnapshotPolicy>();
+        let selected: BTreeSet<_> = policies.iter().map(|p| (p.namespace(), p.name_any())).collect();
+        self.objects.retain(|(_, object)| {
+            let policy = object.data["spec"]["policyRef"]["name"].as_str();
+            policy.is_none_or(|name| selected.contains(&(object.namespace(), name.to_owned())))
+        });
+    }
+
+    /// The objects of one kind that can be decoded. `doctor` reports the others.
+    pub fn typed<K: Object>(&self) -> Vec<K> {
+        let of_kind = self.objects.iter().filter(|(kind, _)| kind.name == K::kind(&()));
+        of_kind
+            .filter_map(|(_, object)| serde_json::from_value(json!(object)).ok())
+            .collect()
+    }
+
+    /// The PVCs that no policy backs up, as `namespace/name`. Repository and temporary volumes are left out.
+    pub fn uncovered_pvcs(&self) -> Vec<String> {
+        let mut covered = BTreeSet::new();
+        for policy in self.typed::<SnapshotPolicy>() {
+            let pvcs = policy.reported_pvcs().into_iter();
+            covered.extend(pvcs.map(|pvc| (policy.namespace(), pvc.to_owned())));
+        }
+        let objects = self.objects.iter().map(|(_, object)| object);
+        for object in objects.chain(&self.unused_repositories) {
+            for field in ["backend", "destination"] {
+                let name = object.data["spec"][field]["filesystem"]["volume"]["pvc"]["name"].as_str();
+                covered.extend(name.map(|name| (object.namespace(), name.to_owned())));
+            }
+        }
+        let uncovered = self.pvcs.iter().filter(|pvc| {
+            // A ClusterRepository uses the PVC of that name in every namespace.
+            let known = [pvc.namespace(), None]
+                .into_iter()
+                .any(|namespace| covered.contains(&(namespace, pvc.name_any())));
+            !known && holdfast_cache::selection::selectable(&pvc.metadata).is_some()
+        });
+        uncovered
+            .map(|pvc| format!("{}/{}", pvc.namespace().unwrap_or_default(), pvc.name_any()))
+            .collect()
+    }
+
+    /// The backup limits of all ResourceQuotas.
+    pub fn limits(&self) -> Vec<Limit> {
+        let limit = |quota: &ResourceQuota, resource: &'static str| {
+            let used = quota
+                .status
+                .as_ref()
+                .and_then(|status| status.used.as_ref()?.get(resource));
+            Some(Limit {
+                hard: amount::limit(&quota.spec.as_ref()?.hard.as_ref()?.get(resource)?.0).ok()?,
+                used: used.and_then(|used| amount::units(&used.0).ok()),
+                namespace: quota.namespace()?,
+                name: quota.name_any(),
+                resource,
+            })
+        };
+        let pairs = self
+            .quotas
+            .iter()
+            .flat_map(|quota| [limit(quota, names::QUOTA_SIZE), limit(quota, names::QUOTA_COUNT)]);
+        pairs.flatten().collect()
+    }
+}
+
+/// The status conditions of an object.
+pub fn conditions_of(object: &DynamicObject) -> Vec<Condition> {
+    serde_json::from_value(object.data["status"]["conditions"].clone()).unwrap_or_default()
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+    use jiff::Timestamp;
+    use serde_json::Value;
+
+    pub fn now() -> Timestamp {
+        "2026-03-20T12:00:00Z".parse().unwrap()
+    }
+
+    pub fn condition(kind: &str, status: &str, reason: &str, message: &str) -> Value {
+        json!({ "type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": "2026-03-20T00:00:00Z" })
+    }
+
+    #[test]
+    fn namespace_has_only_the_cluster_repositories_that_it_uses() {
+        let mut inventory = Inventory::default();
+        for (name, namespace) in [
+            ("by-policy", "shop"),
+            ("by-bin", "other"),
+            ("offered", "shop"),
+            ("foreign", "other"),
+        ] {
+            let spec = json!({ "allowedNamespaces": { "list": [namespace] } });
+            inventory.insert("ClusterRepository", name, 1, spec, json!({}));
+        }
+        let shared = |name: &str| json!({ "kind": "ClusterRepository", "name": name });
+        let policy = json!({ "repositories": [shared("by-policy"), { "name": "offered" }] });
+        inventory.insert("SnapshotPolicy", "app", 1, policy, json!({}));
+        let entry = json!({ "snapshot": { "repository": shared("by-bin") } });
+        inventory.insert("DeletedSnapshot", "old", 1, entry, json!({}));
+        inventory.set_aside_unused_repositories("shop", None);
+        let kept = Vec::from_iter(inventory.objects.iter().map(|(_, object)| object.name_any()));
+        assert_eq!(kept, ["by-policy", "by-bin", "app", "old"]);
+        let unused = Vec::from_iter(
+            inventory
+                .unused_repositories
+                .iter()
+                .map(|object| object.name_any()),
+        );
+        assert_eq!(unused, ["offered"]);
+    }
+
+    impl Inventory {
+        /// Adds an object to namespace `shop`, created on this day of the month of [`now`].
+        pub fn insert(&mut self, kind: &str, name: &str, day: u8, spec: Value, status: Value) {
+            let metadata = json!({ "name": name, "namespace": "shop", "creationTimestamp": format!("2026-03-{day:02}T02:00:00Z") });
+            let object = json!({ "apiVersion": names::API_VERSION, "kind": kind, "metadata": metadata, "spec": spec, "status": status });
+            match kind {
+                "PersistentVolumeClaim" => self
+                    .pvcs
+                    .push(serde_json::from_value(json!({ "metadata": metadata })).unwrap()),
+                "ResourceQuota" => self.quotas.push(
+                    serde_json::from_value(json!({ "metadata": metadata, "spec": spec, "status": status }))
+                        .unwrap(),
+                ),
+                _ => self.objects.push((
+                    Kind::named(kind).unwrap(),
+                    serde_json::from_value(object).unwrap(),
+                )),
+            }
+        }
+
+        /// Adds a restore point that belongs to no policy.
+        pub fn insert_discovered(&mut self, pvc: &str, day: u8) {
+            let identity =
+                json!({ "username": "old", "hostname": "shop", "sourcePath": format!("/pvc/{pvc}") });
+            let status = json!({ "phase": "Discovered", "snapshot": { "kopiaSnapshotID": "abc", "identity": identity } });
+            self.insert("Snapshot", &format!("found-{day}"), day, json!({}), status);
+        }
+
+        /// Adds a finished backup of policy `app`.
+        pub fn insert_backup(&mut self, pvc: &str, day: u8, succeeded: bool) {
+            let mut status = json!({
+                "phase": "Failed",
+                "resolved": { "repository": { "name": "vault" }, "sources": [{ "pvc": pvc, "sourcePath": "/" }] },
+                "conditions": [condition("Ready", "False", "SnapshotFailed", "No space."), condition("Stalled", "True", "SnapshotFailed", "No space.")],
+            });
+            if succeeded {
+                status["phase"] = json!("Succeeded");
+                status["snapshot"] = json!({ "kopiaSnapshotID": "abc" });
+                status["conditions"] = json!([condition("Ready", "True", "SnapshotCreated", "")]);
+            }
+            self.insert(
+                "Snapshot",
+                &format!("{pvc}-{day}"),
+                day,
+                json!({ "policyRef": { "name": "app" } }),
+                status,
+            );
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Holdfast's resource kinds, for commands that handle objects of any kind without a Rust type.
+
+use std::sync::LazyLock;
+
+use anyhow::{Context as _, Result};
+use holdfast_api::{crd, names};
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
+use kube::{Api, ResourceExt as _};
+
+use crate::client::connect::Connection;
+use crate::client::objects;
+
+/// A custom resource kind.
+#[derive(Debug)]
+pub struct Kind {
+    /// The kind as in manifests, such as `SnapshotPolicy`.
+    pub name: String,
+    /// The group, version and plural name.
+    pub resource: ApiResource,
+    /// Whether its objects are in a namespace.
+    pub namespaced: bool,
+    /// Lowercase names that the command line accepts.
+    aliases: Vec<String>,
+}
+
+/// Every kind that has a CRD in the chart, except the quota's Artifact records.
+pub static KINDS: LazyLock<Vec<Kind>> = LazyLock::new(|| {
+    let specs = crd::all().into_iter().map(|crd| crd.spec);
+    let kinds = specs.filter(|spec| spec.names.kind != "Artifact").map(|spec| {
+        let gvk = GroupVersionKind::gvk(&spec.group, names::VERSION, &spec.names.kind);
+        let singular = spec.names.kind.to_lowercase();
+        let mut aliases = spec.names.short_names.unwrap_or_default();
+        // `policy` and `schedule`.
+        aliases.extend(singular.strip_prefix("snapshot").map(str::to_owned));
+        aliases.extend([singular, spec.names.plural.clone()]);
+        Kind {
+            resource: ApiResource::from_gvk_with_plural(&gvk, &spec.names.plural),
+            name: spec.names.kind,
+            namespaced: spec.scope == "Namespaced",
+            aliases,
+        }
+    });
+    kinds.collect()
+});
+
+impl Kind {
+    /// Finds a kind by its singular, plural or short name. A group suffix, as in `kubectl get -o name`, is ignored.
+    pub fn named(name: &str) -> Result<&'static Self> {
+        let name = name.split('.').next().unwrap_or_default().to_lowercase();
+        KINDS
+            .iter()
+            .find(|kind| kind.aliases.contains(&name))
+            .with_context(|| {
+                let all: Vec<String> = KINDS.iter().map(|kind| kind.name.to_lowercase()).collect();
+                format!("unknown kind {name}: use one of {}", all.join(", "))
+            })
+    }
+
+    /// Gets the object `KIND/NAME`. A name alone means a SnapshotPolicy.
+    pub async fn get(connection: &Connection, argument: &str) -> Result<(&'static Self, DynamicObject)> {
+        let (kind, name) = argument.split_once('/').unwrap_or(("policy", argument));
+        let kind = Self::named(kind)?;
+        Ok((kind, kind.object(connection, name).await?))
+    }
+
+    /// Gets an object of this kind. Fails if it does not exist.
+    pub async fn object(&self, connection: &Connection, name: &str) -> Result<DynamicObject> {
+        let namespace = self.namespaced.then_some(connection.namespace.as_str());
+        let found = self.api(connection, namespace).get_opt(name).await;
+        found
+            .map_err(|error| objects::failed("get", &self.resource.plural, namespace, error))?
+            .with_context(|| {
+                format!(
+                    "there is no {} {name}: check the namespace (-n), or name another kind as KIND/{name}",
+                    self.name
+                )
+            })
+    }
+
+    /// The API in one namespace or (`None`) in all.
+    pub fn api(&self, connection: &Connection, namespace: Option<&str>) -> Api<DynamicObject> {
+        match namespace.filter(|_| self.namespaced) {
+            Some(namespace) => Api::namespaced_with(connection.client.clone(), namespace, &self.resource),
+            None => Api::all_with(connection.client.clone(), &self.resource),
+        }
+    }
+
+    /// Calls [`kubectl_argument`] for an object of this kind.
+    pub fn argument(&self, object: &DynamicObject) -> String {
+        let namespace = object.metadata.namespace.as_deref();
+        kubectl_argument(&self.name, &self.resource.group, &object.name_any(), namespace)
+    }
+}
+
+/// An object as kubectl arguments: `kind.group/name`, followed by `-n namespace` if a namespace is given.
+///
+/// Without the group, kubectl may choose another operator's Snapshot or Restore CRD.
+pub fn kubectl_argument(kind: &str, group: &str, name: &str, namespace: Option<&str>) -> String {
+    let scope = namespace.map_or_else(String::new, |namespace| format!(" -n {namespace}"));
+    format!("{}.{group}/{name}{scope}", kind.to_lowercase())
+}

@@ -1,0 +1,38 @@
+//! Reads and changes the cluster with the user's credentials. This layer returns data and prints nothing.
+
+pub mod approval;
+pub mod browse;
+pub mod connect;
+pub mod deletions;
+pub mod diagnosis;
+pub mod failure;
+pub mod inventory;
+pub mod kinds;
+pub mod objects;
+pub mod operator;
+pub mod pods;
+pub mod retention;
+pub mod runs;
+pub mod snapshots;
+pub mod source;
+pub mod target;
+pub mod text;
+pub mod workload;
+
+use std::sync::OnceLock;
+
+/// Field manager for the plugin's writes.
+pub const MANAGER: &str = "kubectl-holdfast";
+
+static WARNING_HANDLER: OnceLock<fn(&str)> = OnceLock::new();
+
+/// Sets the function that receives warnings about requests that succeeded. Only the first call has an effect.
+pub fn set_warning_handler(handler: fn(&str)) {
+    let _ = WARNING_HANDLER.set(handler);
+}
+
+fn warn(message: &str) {
+    if let Some(handler) = WARNING_HANDLER.get() {
+        handler(message);
+    }
+}

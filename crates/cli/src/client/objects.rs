@@ -1,0 +1,179 @@
+//! Gets and lists namespaced Kubernetes objects, with kubectl's `-A` and `-l` flags.
+
+use std::fmt::Debug;
+
+use anyhow::{Result, bail};
+use kube::Resource;
+use kube::api::{ListParams, ObjectMeta};
+use kube::core::NamespaceResourceScope;
+use serde::de::DeserializeOwned;
+
+use crate::client::connect::{Connection, RequestInfo, list_matching, scoped};
+
+/// The most names that an error offers instead of a missing one.
+const MAX_ALTERNATIVES: u32 = 8;
+
+/// A namespaced kind with a Rust type.
+pub trait Object:
+    Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + DeserializeOwned
+{
+}
+
+impl<K> Object for K where
+    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + DeserializeOwned
+{
+}
+
+/// Flags that select objects.
+#[derive(Debug, clap::Args)]
+pub struct Scope {
+    /// Include all namespaces.
+    #[arg(short = 'A', long)]
+    pub all_namespaces: bool,
+    /// Label selector, such as app=shop.
+    #[arg(short = 'l', long)]
+    pub selector: Option<String>,
+}
+
+impl Scope {
+    /// The selected namespace; `None` for all.
+    pub fn namespace<'a>(&self, connection: &'a Connection) -> Option<&'a str> {
+        (!self.all_namespaces).then_some(connection.namespace.as_str())
+    }
+
+    /// The selection as the end of a sentence, such as "in namespace shop".
+    pub fn describe(&self, connection: &Connection) -> String {
+        let labels: String = self
+            .selector
+            .as_ref()
+            .map(|s| format!("with labels {s} "))
+            .unwrap_or_default();
+        match self.namespace(connection) {
+            Some(namespace) => format!("{labels}in namespace {namespace}"),
+            None => format!("{labels}in the cluster"),
+        }
+    }
+
+    /// Like [`Self::describe`], for an empty result. Suggests `-A`, because the namespace may be wrong.
+    pub fn describe_empty(&self, connection: &Connection) -> String {
+        let hint = if self.all_namespaces {
+            ""
+        } else {
+            " (use -A for all namespaces)"
+        };
+        format!("{}{hint}", self.describe(connection))
+    }
+
+    /// Lists the selected objects.
+    pub async fn list<K: Object>(&self, connection: &Connection) -> Result<Vec<K>> {
+        list(connection, self.namespace(connection), self.selector.as_deref()).await
+    }
+}
+
+/// Lists the objects that match a label selector, in one namespace or (`None`) in all.
+pub async fn list<K: Object>(
+    connection: &Connection,
+    namespace: Option<&str>,
+    labels: Option<&str>,
+) -> Result<Vec<K>> {
+    let params = ListParams::default().labels(labels.unwrap_or_default());
+    list_matching(&scoped::<K>(connection, namespace), params)
+        .await
+        .map_err(|error| failed("list", &K::plural(&()), namespace, error))
+}
+
+/// Gets an object in the selected namespace, if it exists.
+pub async fn find<K: Object>(connection: &Connection, name: &str) -> Result<Option<K>> {
+    let namespace = Some(connection.namespace.as_str());
+    scoped::<K>(connection, namespace)
+        .get_opt(name)
+        .await
+        .map_err(|error| failed("get", &K::plural(&()), namespace, error))
+}
+
+/// Like [`find`], but a missing object is an error.
+pub async fn get<K: Object>(connection: &Connection, name: &str) -> Result<K> {
+    match find(connection, name).await? {
+        Some(object) => Ok(object),
+        None => bail!(
+            "there is no {} {name} in namespace {}: {}",
+            K::kind(&()),
+            connection.namespace,
+            alternatives::<K>(connection, name).await
+        ),
+    }
+}
+
+/// Advice for a name that does not exist, which is usually a typo or a forgotten `-n`. Failed requests are ignored.
+pub async fn alternatives<K: Object>(connection: &Connection, name: &str) -> String {
+    let named = first::<K>(
+        connection,
+        None,
+        ListParams::default().fields(&format!("metadata.name={name}")),
+    )
+    .await;
+    let named = named
+        .into_iter()
+        .filter(|meta| meta.name.as_deref() == Some(name));
+    let own = first::<K>(
+        connection,
+        Some(connection.namespace.as_str()),
+        ListParams::default(),
+    )
+    .await;
+    advise(
+        &Vec::from_iter(own.into_iter().filter_map(|meta| meta.name)),
+        &Vec::from_iter(named.filter_map(|meta| meta.namespace)),
+        format!("{}.{}", K::plural(&()), K::group(&())).trim_end_matches('.'),
+        &connection.namespace,
+    )
+}
+
+/// The metadata of the first few matching objects, or none if they cannot be listed.
+async fn first<K: Object>(
+    connection: &Connection,
+    namespace: Option<&str>,
+    params: ListParams,
+) -> Vec<ObjectMeta> {
+    let api = scoped::<K>(connection, namespace);
+    let params = params.limit(MAX_ALTERNATIVES + 1);
+    match api.list(&params).await {
+        Ok(list) => Vec::from_iter(list.items.iter().map(|object| object.meta().clone())),
+        Err(_) => Vec::new(),
+    }
+}
+
+/// `names` exist in the namespace, and the missing name exists in the namespaces `elsewhere`.
+fn advise(names: &[String], elsewhere: &[String], resource: &str, namespace: &str) -> String {
+    match (names, elsewhere) {
+        (_, [other]) => format!("namespace {other} has one, so add -n {other}"),
+        ([], _) => format!("list those of all namespaces with `kubectl get {resource} -A`"),
+        _ if names.len() <= MAX_ALTERNATIVES as usize => format!("the namespace has {}", names.join(", ")),
+        _ => format!("list them with `kubectl get {resource} -n {namespace}`"),
+    }
+}
+
+/// Converts the error of an API request into a message with a suggested fix.
+pub fn failed(verb: &str, plural: &str, namespace: Option<&str>, error: kube::Error) -> anyhow::Error {
+    RequestInfo {
+        verb,
+        plural,
+        name: None,
+        namespace,
+    }
+    .failed(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn typo_and_forgotten_namespace_get_different_advice() {
+        let wiki = ["wiki".to_owned()];
+        let shop = ["shop".to_owned()];
+        assert_eq!(advise(&wiki, &[], "pods", "shop"), "the namespace has wiki");
+        assert!(advise(&[], &shop, "pods", "default").ends_with("add -n shop"));
+        assert!(advise(&[], &[], "pods", "default").ends_with("`kubectl get pods -A`"));
+    }
+}

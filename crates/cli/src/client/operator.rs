@@ -1,0 +1,24 @@
+//! Reads Helm values from the operator's Deployment.
+
+use k8s_openapi::api::apps::v1::Deployment;
+
+/// Name of the operator's Deployment as the chart installs it.
+pub const DEPLOYMENT: &str = "holdfast-operator";
+
+/// Whether the operator's Deployment has the Helm value `deletions.paused`.
+pub fn is_paused(deployment: &Deployment) -> bool {
+    is_enabled(deployment, "HOLDFAST_DELETIONS_PAUSED")
+}
+
+/// Whether the operator's Deployment has the Helm value `quota.enforcement`.
+pub fn enforces_quota(deployment: &Deployment) -> bool {
+    is_enabled(deployment, "HOLDFAST_QUOTA_ENFORCEMENT")
+}
+
+fn is_enabled(deployment: &Deployment, name: &str) -> bool {
+    let pod = deployment.spec.as_ref().and_then(|s| s.template.spec.as_ref());
+    pod.into_iter()
+        .flat_map(|pod| &pod.containers)
+        .flat_map(|container| container.env.iter().flatten())
+        .any(|variable| variable.name == name && variable.value.as_deref() == Some("true"))
+}

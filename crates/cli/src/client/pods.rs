@@ -1,0 +1,90 @@
+//! Finds the pods of Holdfast's Jobs and of applications, and reads the Jobs' logs.
+
+use anyhow::{Context as _, Result};
+use futures::{AsyncBufReadExt as _, TryStreamExt as _};
+use holdfast_api::names;
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use kube::ResourceExt as _;
+use kube::api::LogParams;
+
+use crate::client::connect::{Connection, scoped};
+use crate::client::objects;
+
+/// The newest pod of the newest Job that ran for an object with one of these UIDs.
+pub async fn newest_pod(
+    connection: &Connection,
+    namespace: Option<&str>,
+    uids: &[String],
+) -> Result<Option<Pod>> {
+    // Admission reserves this label for the operator.
+    let mut selector = names::OP_LABEL.to_owned();
+    if let [uid] = uids {
+        selector.push_str(&format!(",{}={uid}", names::OWNER_UID_LABEL));
+    }
+    let mut jobs = objects::list::<Job>(connection, namespace, Some(&selector)).await?;
+    jobs.retain(|job| {
+        job.labels()
+            .get(names::OWNER_UID_LABEL)
+            .is_some_and(|uid| uids.contains(uid))
+    });
+    let Some(job) = jobs.iter().max_by_key(|job| {
+        // A Restore's two Jobs can be created within the same second.
+        let resolves = job
+            .labels()
+            .get(names::OP_LABEL)
+            .is_some_and(|op| op == names::OP_RESOLVE);
+        (job.creation_timestamp(), !resolves)
+    }) else {
+        return Ok(None);
+    };
+    let labels = format!(
+        "batch.kubernetes.io/controller-uid={}",
+        job.uid().unwrap_or_default()
+    );
+    let pods = objects::list::<Pod>(connection, job.namespace().as_deref(), Some(&labels)).await?;
+    Ok(pods.into_iter().max_by_key(|pod| pod.creation_timestamp()))
+}
+
+/// Calls `on_line` with each line of the pod's log, including the newline.
+pub async fn read_log(
+    connection: &Connection,
+    pod: &Pod,
+    mut params: LogParams,
+    mut on_line: impl FnMut(&str) -> Result<()>,
+) -> Result<()> {
+    let namespace = pod.metadata.namespace.as_deref();
+    params.container = Some("mover".to_owned());
+    let api = scoped::<Pod>(connection, namespace);
+    let name = pod.name_any();
+    let stream = api
+        .log_stream(&name, &params)
+        .await
+        .map_err(|error| objects::failed("get", "pods/log", namespace, error))?;
+    let mut lines = std::pin::pin!(stream.lines());
+    while let Some(line) = lines.try_next().await.context("cannot read the pod's log")? {
+        on_line(&format!("{line}\n"))?;
+    }
+    Ok(())
+}
+
+/// The unfinished pods that have the PVC as a volume, except Holdfast's Jobs.
+pub async fn pods_using(connection: &Connection, pvc: &str) -> Result<Vec<Pod>> {
+    let no_jobs = format!("!{}", names::OP_LABEL);
+    let mut pods = objects::list::<Pod>(connection, Some(&connection.namespace), Some(&no_jobs)).await?;
+    pods.retain(|pod| {
+        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+        !matches!(phase, Some("Succeeded" | "Failed")) && pod.spec.iter().any(|spec| has_volume(spec, pvc))
+    });
+    Ok(pods)
+}
+
+/// Whether one of the pod's volumes is the PVC.
+pub fn has_volume(pod: &PodSpec, pvc: &str) -> bool {
+    let mut claims = pod
+        .volumes
+        .iter()
+        .flatten()
+        .flat_map(|volume| &volume.persistent_volume_claim);
+    claims.any(|claim| claim.claim_name == pvc)
+}

@@ -1,0 +1,172 @@
+//! Creates objects from manifests, and reads the progress and outcome of those that run once.
+
+use anyhow::{Result, bail};
+use holdfast_api::restore::RestorePhase;
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::{Restore, Snapshot, conditions};
+use holdfast_core::reasons::{Reason, Severity};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::ResourceExt as _;
+use kube::api::{LogParams, PostParams};
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::client::connect::{Connection, scoped};
+use crate::client::objects::{self, Object};
+use crate::client::text::printable;
+use crate::client::{MANAGER, pods, snapshots};
+
+/// An object that runs once.
+pub trait Run: Object + Serialize {
+    fn conditions(&self) -> &[Condition];
+    /// Whether the run succeeded; `None` until it ends.
+    fn outcome(&self) -> Option<bool>;
+    /// Bytes done and, if known, in total.
+    async fn progress(&self, connection: &Connection) -> Option<(i64, Option<i64>)>;
+    /// An estimate of the total bytes, for a run that does not report the total.
+    async fn estimate(&self, _connection: &Connection) -> Option<i64> {
+        None
+    }
+}
+
+/// Implements [`Run::conditions`]. The status types have the same field, but no common trait.
+macro_rules! conditions_from_status {
+    () => {
+        fn conditions(&self) -> &[Condition] {
+            self.status
+                .as_ref()
+                .map_or(&[], |status| status.conditions.as_slice())
+        }
+    };
+}
+pub(crate) use conditions_from_status;
+
+impl Run for Snapshot {
+    conditions_from_status!();
+
+    fn outcome(&self) -> Option<bool> {
+        match self.status.as_ref()?.phase? {
+            SnapshotPhase::Succeeded | SnapshotPhase::Unchanged | SnapshotPhase::Discovered => Some(true),
+            SnapshotPhase::Failed | SnapshotPhase::Deleting | SnapshotPhase::Unknown => Some(false),
+            SnapshotPhase::Pending | SnapshotPhase::Running => {
+                conditions::is_true(self.conditions(), conditions::STALLED).then_some(false)
+            }
+        }
+    }
+
+    /// Read from the Job's log, so that unattended backups cause no status updates.
+    async fn progress(&self, connection: &Connection) -> Option<(i64, Option<i64>)> {
+        let central = self.status.as_ref()?.job.as_ref()?.namespace.as_deref();
+        let pod = pods::newest_pod(
+            connection,
+            central.or(self.metadata.namespace.as_deref()),
+            &[self.uid()?],
+        )
+        .await
+        .ok()??;
+        let params = LogParams {
+            tail_lines: Some(1),
+            ..LogParams::default()
+        };
+        let mut last = String::new();
+        pods::read_log(connection, &pod, params, |line| {
+            last.push_str(line);
+            Ok(())
+        })
+        .await
+        .ok()?;
+        Some((
+            last.trim()
+                .strip_prefix(holdfast_protocol::BACKUP_PROGRESS_PREFIX)?
+                .parse()
+                .ok()?,
+            None,
+        ))
+    }
+
+    /// The size of the PVC's previous backup.
+    async fn estimate(&self, connection: &Connection) -> Option<i64> {
+        let mut all = objects::list::<Self>(connection, self.metadata.namespace.as_deref(), None)
+            .await
+            .ok()?;
+        all.retain(|other| {
+            snapshots::is_restore_point(other) && snapshots::pvc(other) == snapshots::pvc(self)
+        });
+        Some(
+            all.into_iter()
+                .max_by_key(snapshots::started)?
+                .status?
+                .stats?
+                .size_bytes,
+        )
+    }
+}
+
+impl Run for Restore {
+    conditions_from_status!();
+
+    fn outcome(&self) -> Option<bool> {
+        match self.status.as_ref()?.phase? {
+            RestorePhase::Completed => Some(true),
+            RestorePhase::Failed | RestorePhase::Unknown => Some(false),
+            RestorePhase::Pending | RestorePhase::Resolving | RestorePhase::Restoring => None,
+        }
+    }
+
+    async fn progress(&self, _: &Connection) -> Option<(i64, Option<i64>)> {
+        let progress = self.status.as_ref()?.progress.as_ref()?;
+        Some((progress.bytes_restored, progress.bytes_total))
+    }
+}
+
+/// The `Ready` condition, if it reports an error that a user has to fix.
+pub fn obstacle(list: &[Condition]) -> Option<&Condition> {
+    let is_error = |reason: Reason| reason.severity() == Severity::Error;
+    conditions::get(list, conditions::READY)
+        .filter(|ready| ready.status == "False" && Reason::parse(&ready.reason).is_some_and(is_error))
+}
+
+/// Whether a backup limit of the namespace blocks the object.
+pub fn needs_quota(object: &impl Run) -> bool {
+    conditions::get(object.conditions(), conditions::READY)
+        .is_some_and(|ready| ready.reason == Reason::QuotaExceeded)
+}
+
+/// Fails if the operator would reject the manifest.
+pub fn validate(manifest: &Value) -> Result<()> {
+    match holdfast_api::manifest::violations(manifest)?.first() {
+        Some(violation) => bail!(
+            "the {} would be invalid: {violation}",
+            manifest["kind"].as_str().unwrap_or_default()
+        ),
+        None => Ok(()),
+    }
+}
+
+/// The object as `kind/name`.
+pub fn title<K: Run>(object: &K) -> String {
+    format!("{}/{}", K::kind(&()).to_lowercase(), object.name_any())
+}
+
+/// The message of the `Ready` condition.
+pub fn message(object: &impl Run) -> String {
+    let ready = conditions::get(object.conditions(), conditions::READY);
+    printable(ready.map_or("Waiting for the operator.", |ready| ready.message.as_str()))
+}
+
+/// Creates the object that `manifest` describes.
+pub async fn create<K: Object + Serialize>(
+    connection: &Connection,
+    manifest: &Value,
+    dry_run: bool,
+) -> Result<K> {
+    let namespace = manifest["metadata"]["namespace"].as_str();
+    let params = PostParams {
+        dry_run,
+        field_manager: Some(MANAGER.to_owned()),
+    };
+    scoped::<K>(connection, namespace)
+        .create(&params, &serde_json::from_value(manifest.clone())?)
+        .await
+        .map_err(|error| objects::failed("create", &K::plural(&()), namespace, error))
+}

@@ -1,0 +1,321 @@
+//! Selects the backup that `restore` and `ls` read, and builds the matching part of a Restore's spec.
+
+use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_api::mover::InheritSecurityContext;
+use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, names};
+use jiff::civil::{Date, Time};
+use jiff::tz::TimeZone;
+use jiff::{Span, Timestamp};
+use kube::ResourceExt as _;
+use serde_json::{Value, json};
+
+use crate::client::connect::Connection;
+use crate::client::{deletions, objects, snapshots, target};
+
+/// Flags that select a backup.
+#[derive(Debug, clap::Args)]
+pub struct Selection {
+    /// Name of a SnapshotPolicy, for its newest backup, or of a Snapshot, also one in the recycle bin. Write
+    /// snapshot/NAME if both exist.
+    source: String,
+    /// Use the policy's newest backup started by this time: 2026-03-01T12:00:00Z, 2026-03-01 for the end of that day
+    /// in UTC, or an age such as 3h or 2d.
+    #[arg(long, value_name = "TIME", value_parser = parse_at)]
+    pub at: Option<Timestamp>,
+    /// The PVC that was backed up, if the policy has several.
+    #[arg(long)]
+    pvc: Option<String>,
+    /// The repository to read, if the policy has several. Defaults to the first.
+    #[arg(long, value_name = "NAME")]
+    repository: Option<String>,
+}
+
+/// A selected backup.
+#[derive(Debug)]
+pub struct Source {
+    /// A Restore's spec without the target.
+    pub spec: Value,
+    /// The PVC that was backed up, if known.
+    pub pvc: Option<String>,
+    /// The policy that took the backup, if it exists.
+    pub policy: Option<SnapshotPolicy>,
+    /// The snapshot ID, if one snapshot was named and it has data.
+    pub id: Option<String>,
+    /// The backup in words.
+    pub description: String,
+    /// Whether the backup was named and is the safety backup of a rollback.
+    pub is_safety_backup: bool,
+}
+
+impl Selection {
+    /// Selects by name, without flags.
+    pub fn named(source: &str) -> Self {
+        Self {
+            source: source.to_owned(),
+            at: None,
+            pvc: None,
+            repository: None,
+        }
+    }
+
+    /// Looks up the SnapshotPolicy or Snapshot.
+    pub async fn resolve(&self, connection: &Connection) -> Result<Source> {
+        let name = &self.source;
+        let namespace = &connection.namespace;
+        if name.contains('/') {
+            if let Ok(name) = target::policy(name) {
+                return self.of_policy(&objects::get(connection, &name).await?);
+            }
+        } else if let Some(policy) = objects::find(connection, name).await? {
+            return self.of_policy(&policy);
+        }
+        let name = &target::any_snapshot(name)?;
+        ensure!(
+            self.at.is_none() && self.pvc.is_none() && self.repository.is_none(),
+            "--at, --pvc and --repository choose among a policy's backups, but {name} is not a SnapshotPolicy in \
+             namespace {namespace}"
+        );
+        let Some(snapshot) = objects::find::<Snapshot>(connection, name).await? else {
+            let Some(entry) = deletions::find_entry(connection, name).await? else {
+                bail!(
+                    "there is no SnapshotPolicy, Snapshot or DeletedSnapshot {name} in namespace {namespace}. If you \
+                     mean a policy, {}. To list backups, run `kubectl holdfast snapshots`",
+                    objects::alternatives::<SnapshotPolicy>(connection, name).await
+                );
+            };
+            let policy = match &entry.spec.snapshot.policy {
+                Some(name) => objects::find(connection, name).await?,
+                None => None,
+            };
+            return Ok(of_entry(&entry, policy.as_ref()));
+        };
+        let policy: Option<SnapshotPolicy> = match snapshots::policy(&snapshot) {
+            Some(name) => objects::find(connection, name).await?,
+            None => None,
+        };
+        Ok(Source {
+            spec: spec(
+                json!({ "snapshotRef": { "name": snapshot.name_any() } }),
+                policy.as_ref(),
+            ),
+            pvc: snapshots::pvc(&snapshot).map(str::to_owned),
+            id: snapshot
+                .status
+                .as_ref()
+                .and_then(|status| Some(status.snapshot.as_ref()?.kopia_snapshot_id.clone())),
+            description: format!("Snapshot {}", snapshot.name_any()),
+            is_safety_backup: snapshot.annotations().contains_key(names::SAFETY_BACKUP),
+            policy,
+        })
+    }
+
+    fn of_policy(&self, policy: &SnapshotPolicy) -> Result<Source> {
+        let name = policy.name_any();
+        let pvcs = policy.reported_pvcs();
+        let namespace = policy.namespace().unwrap_or_default();
+        // With a selector, --pvc may name a PVC that no longer exists.
+        let pvc = self
+            .pvc
+            .as_deref()
+            .or(pvcs.first().copied().filter(|_| pvcs.len() == 1));
+        let Some((pvc, path)) = pvc.and_then(|pvc| Some((pvc, policy.spec.path_of(&namespace, pvc)?))) else {
+            let names = if pvcs.is_empty() {
+                "no PVC at present".to_owned()
+            } else {
+                pvcs.join(", ")
+            };
+            bail!("SnapshotPolicy {name} backs up {names}: choose one with --pvc");
+        };
+        let mut from = json!({ "name": name });
+        let mut description = format!("the newest backup of SnapshotPolicy {name}");
+        if policy.spec.has_several_sources() {
+            from["sourcePath"] = json!(path);
+        }
+        if let Some(at) = self.at {
+            from["asOf"] = json!(at);
+            description.push_str(&format!(" as of {at:.0}"));
+        }
+        let mut spec = spec(json!({ "fromPolicy": from }), Some(policy));
+        let repositories = Vec::from_iter(policy.spec.repository_refs());
+        let repository = repositories
+            .iter()
+            .find(|repository| {
+                self.repository
+                    .as_ref()
+                    .is_none_or(|name| *name == repository.name)
+            })
+            .with_context(|| format!("SnapshotPolicy {name} does not use that repository"))?;
+        if repositories.len() > 1 {
+            spec["repository"] = json!(repository);
+        }
+        Ok(Source {
+            spec,
+            pvc: Some(pvc.to_owned()),
+            id: None,
+            description,
+            is_safety_backup: false,
+            policy: Some(policy.clone()),
+        })
+    }
+}
+
+/// Selects a snapshot in the recycle bin by its ID, because it has no Snapshot object.
+fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> Source {
+    let binned = &entry.spec.snapshot;
+    let mut identity = json!(binned.identity);
+    identity["snapshotID"] = json!(binned.id);
+    let mut spec = spec(json!({ "identity": identity }), policy);
+    spec["repository"] = json!(binned.repository);
+    Source {
+        spec,
+        pvc: deletions::pvc_of(entry).map(str::to_owned),
+        policy: policy.cloned(),
+        id: Some(binned.id.clone()),
+        description: format!("the deleted Snapshot {}", binned.name),
+        is_safety_backup: binned.safety_backup,
+    }
+}
+
+/// The Job gets the policy's credentials and pod settings, which are known to reach the repository.
+fn spec(source: Value, policy: Option<&SnapshotPolicy>) -> Value {
+    // The default for a policy is to succeed with an empty volume.
+    let mut spec = json!({ "source": source, "policy": { "onMissingSnapshot": "Fail" } });
+    let Some(policy) = policy else { return spec };
+    if let Some(projection) = &policy.spec.credential_projection {
+        spec["credentialProjection"] = json!(projection);
+    }
+    if let Some(mut mover) = policy.spec.mover.clone() {
+        // The workload may be stopped for the restore, so inherit the user that the backup recorded.
+        if let Some(from) = &mut mover.inherit_security_context_from {
+            *from = InheritSecurityContext {
+                snapshot: Some(Default::default()),
+                ..Default::default()
+            };
+        }
+        // A backup's fsGroup only adds a group. In a Restore, it would change every file in the target.
+        if let Some(pod) = &mut mover.own.pod_security_context
+            && let Some(group) = pod.fs_group.take()
+        {
+            pod.supplemental_groups.get_or_insert_default().push(group);
+        }
+        // A Restore has no persistent cache.
+        if let Some(cache) = &mut mover.own.cache {
+            cache.mode = None;
+        }
+        spec["mover"] = json!(mover);
+    }
+    spec
+}
+
+/// Parses the value of `--at`.
+pub fn parse_at(text: &str) -> Result<Timestamp> {
+    parse_time(text, Timestamp::now())
+}
+
+fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
+    if let Ok(time) = text.parse::<Timestamp>() {
+        // Listed times are in whole seconds, and must select the backup that they are shown for.
+        let rest = if time.subsec_nanosecond() == 0 {
+            999_999_999
+        } else {
+            time.subsec_nanosecond()
+        };
+        return Ok(Timestamp::new(time.as_second(), rest)?);
+    }
+    // `Date::from_str` would ignore a time after the date.
+    if let Ok(date) = Date::strptime("%Y-%m-%d", text) {
+        return Ok(date.to_datetime(Time::MAX).to_zoned(TimeZone::UTC)?.timestamp());
+    }
+    let age: Span = text.parse().ok().context(
+        "use a time such as 2026-03-01T12:00:00Z, a date such as 2026-03-01, or an age such as 3h or 2d",
+    )?;
+    Ok(now.to_zoned(TimeZone::UTC).checked_sub(age.abs())?.timestamp())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_is_absolute_or_a_date_or_an_age() {
+        let parse =
+            |text| parse_time(text, "2026-03-05T00:00:00Z".parse().unwrap()).map(|time| time.to_string());
+        assert_eq!(parse("2d").unwrap(), "2026-03-03T00:00:00Z");
+        assert_eq!(parse("90m ago").unwrap(), "2026-03-04T22:30:00Z");
+        assert_eq!(
+            parse("2026-03-01T12:00:00+01:00").unwrap(),
+            "2026-03-01T11:00:00.999999999Z"
+        );
+        assert_eq!(parse("2026-03-01").unwrap(), "2026-03-01T23:59:59.999999999Z");
+        parse("2026-03-01 12:00").expect_err("the time zone is ambiguous");
+    }
+
+    #[test]
+    fn binned_snapshot_yields_a_valid_restore() {
+        let mut spec = of_entry(&crate::fixtures::entry("x", 1, |_| {}), None).spec;
+        assert_eq!(spec["source"]["identity"]["snapshotID"], "id-x");
+        spec["target"] = json!({ "browse": {} });
+        assert_eq!(
+            holdfast_api::validate::restore(&serde_json::from_value(spec).unwrap(), None),
+            []
+        );
+    }
+
+    #[test]
+    fn policy_with_several_targets_yields_a_valid_restore() {
+        let policy = json!({
+            "repositories": [{ "name": "near" }, { "name": "far" }],
+            "sources": [{ "pvc": { "name": "a" } }, { "pvc": { "name": "b" }, "sourcePathOverride": "/data" }],
+            "mover": {
+                "securityContext": { "runAsUser": 1000 },
+                "podSecurityContext": { "fsGroup": 2000 },
+                "cache": { "mode": "Persistent", "capacity": "1Gi" },
+                "inheritSecurityContextFrom": { "pvcConsumer": {} },
+            },
+        });
+        let policy = SnapshotPolicy::new("p", serde_json::from_value(policy).unwrap());
+        let mut selection = Selection {
+            source: "p".into(),
+            at: None,
+            pvc: None,
+            repository: Some("far".into()),
+        };
+        let error = selection.of_policy(&policy).unwrap_err().to_string();
+        assert!(error.contains("a, b: choose one with --pvc"), "{error}");
+        selection.pvc = Some("b".into());
+        let mut spec = selection.of_policy(&policy).unwrap().spec;
+        assert_eq!(spec["source"]["fromPolicy"]["sourcePath"], "/data");
+        assert_eq!(spec["repository"]["name"], "far");
+        assert_eq!(spec["mover"]["securityContext"]["runAsUser"], 1000);
+        assert_eq!(
+            spec["mover"]["podSecurityContext"],
+            json!({ "supplementalGroups": [2000] })
+        );
+        spec["target"] = json!({ "browse": {} });
+        assert_eq!(
+            holdfast_api::validate::restore(&serde_json::from_value(spec).unwrap(), None),
+            []
+        );
+    }
+
+    #[test]
+    fn pvc_that_a_selector_no_longer_matches_can_be_chosen() {
+        let spec = json!({
+            "repository": { "name": "r" },
+            "sources": [{ "pvcSelector": {}, "sourcePathStrategy": "PvcNamespacedName" }],
+        });
+        let mut policy = SnapshotPolicy::new("p", serde_json::from_value(spec).unwrap());
+        policy.metadata.namespace = Some("shop".into());
+        policy.status.get_or_insert_default().selected_pvcs = vec!["data-0".into()];
+        for (pvc, path) in [(None, "/pvc/shop/data-0"), (Some("gone"), "/pvc/shop/gone")] {
+            let selection = Selection {
+                source: "p".into(),
+                at: None,
+                pvc: pvc.map(str::to_owned),
+                repository: None,
+            };
+            let spec = selection.of_policy(&policy).unwrap().spec;
+            assert_eq!(spec["source"]["fromPolicy"]["sourcePath"], path);
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Makes text that a tenant controls safe for a terminal or a shell.
+
+/// Replaces control characters, so that a tenant's file names and messages cannot control the terminal.
+pub fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+/// Returns `text` if a shell reads it as one literal word and kubectl does not read it as a flag.
+pub fn word(text: &str) -> Option<&str> {
+    let is_plain = text
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "-.:".contains(c));
+    (is_plain && text.starts_with(|c: char| c.is_ascii_alphanumeric())).then_some(text)
+}

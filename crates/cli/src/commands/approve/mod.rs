@@ -1,0 +1,186 @@
+//! `kubectl holdfast approve`: shows a repository's held deletions with what remains of each PVC, and approves them.
+//! [`pending`] grants the other approvals.
+
+mod pending;
+
+use anyhow::{Result, bail};
+use holdfast_api::{ClusterRepository, Repository, conditions, names};
+use holdfast_cache::views::RepositoryView;
+use holdfast_core::deletion::RepositoryKey;
+use kube::Api;
+use serde_json::json;
+
+use crate::client::approval::{self, Review};
+use crate::client::connect::{Connection, RequestInfo, list};
+use crate::client::deletions::{Listing, argument};
+use crate::client::kinds::Kind;
+use crate::client::{objects, target};
+use crate::terminal::output::Output;
+use crate::terminal::style::Style;
+use crate::terminal::{prompt, review};
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The repository, policy, restore, replication or BackupStore. Optional if only one repository has held deletions.
+    #[arg(value_name = "KIND/NAME")]
+    object: Option<String>,
+    /// Skip the confirmation prompt.
+    #[arg(short, long)]
+    pub yes: bool,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    pub output: Output,
+    /// Namespace of the operator.
+    #[arg(long, value_name = "NAMESPACE", default_value = names::OPERATOR_NAMESPACE)]
+    operator_namespace: String,
+}
+
+impl Args {
+    /// The name of the object if it is a BackupStore, which the quota commands approve instead of [`run`].
+    pub fn backup_store(&self) -> Option<&str> {
+        target::name_of("BackupStore", self.object.as_deref()?)
+    }
+}
+
+/// Shows what the object waits for, asks for confirmation, and approves only what was shown.
+///
+/// # Errors
+/// Fails without approving if the user declines, may not approve, or may not list all affected snapshots.
+pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
+    if let Some((kind, name)) = args.object.as_deref().and_then(|object| object.split_once('/')) {
+        let kind = Kind::named(kind)?;
+        if let Some(text) = pending::run(connection, kind, name, args.yes, args.output).await? {
+            return Ok(text);
+        }
+    }
+    let nothing = |text: String| {
+        if args.output.is_structured() {
+            return args.output.serialize(&json!({ "approved": false }));
+        }
+        Ok(text)
+    };
+    let Some(view) = find(connection, args.object.as_deref()).await? else {
+        return nothing(format!(
+            "No deletion is held in namespace {}.\n",
+            connection.namespace
+        ));
+    };
+    let key = &view.key;
+    approval::require(connection, key, &["acknowledge", "patch"]).await?;
+    let listing = approval::read_affected(connection, &view, &args.operator_namespace).await?;
+    let Some(review) = Review::new(key, view.protection().latest_held_deletion_at, &listing) else {
+        return nothing(format!("{key} has no held deletions.\n"));
+    };
+    eprint!(
+        "{}",
+        render(&review, key, &listing, Style::of(&std::io::stderr()))
+    );
+    let count = review.wave.len() + review.binned.len();
+    prompt::confirm(
+        &format!("This permanently deletes the data of {count} snapshots."),
+        args.yes,
+    )?;
+    approval::write(connection, key, &review.value).await?;
+    if args.output.is_structured() {
+        let deletions = Vec::from_iter(review.wave.iter().chain(&review.binned));
+        return args.output.serialize(&json!({
+            "approved": true, "repository": key.to_string(), "value": review.value, "deletions": deletions,
+        }));
+    }
+    let scope = key
+        .namespace()
+        .map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"));
+    Ok(format!(
+        "{} the deletions held on {key} up to {}.\nTo watch progress:\n    {}\n",
+        style.good("Approved"),
+        review.value,
+        style.strong(&format!("kubectl holdfast deletions {scope}")),
+    ))
+}
+
+/// Gets the named repository, or else the only visible one with held deletions. Fails if there are several.
+async fn find(connection: &Connection, object: Option<&str>) -> Result<Option<RepositoryView>> {
+    if let Some(object) = object {
+        return approval::find_repository(connection, object).await;
+    }
+    let own: Vec<Repository> = objects::list(connection, Some(&connection.namespace), None).await?;
+    let mut all = Vec::from_iter(own.into_iter().map(RepositoryView::namespaced));
+    match list(&Api::<ClusterRepository>::all(connection.client.clone())).await {
+        Ok(shared) => all.extend(shared.into_iter().map(RepositoryView::cluster)),
+        Err(error) if RequestInfo::forbidden(&error) => {
+            eprintln!("note: ClusterRepositories are left out, because you may not list them");
+        }
+        Err(error) => return Err(objects::failed("list", "clusterrepositories", None, error)),
+    }
+    let kinds = [conditions::MASS_DELETION_HELD, conditions::EXPIRY_HELD];
+    all.retain(|view| {
+        kinds
+            .iter()
+            .any(|kind| conditions::is_true(&view.status.conditions, kind))
+    });
+    if all.len() > 1 {
+        let names = Vec::from_iter(all.iter().map(|view| argument(&view.key)));
+        bail!(
+            "several repositories have held deletions; specify one of: {}",
+            names.join(", ")
+        );
+    }
+    Ok(all.pop())
+}
+
+fn render(held: &Review, key: &RepositoryKey, listing: &Listing, style: Style) -> String {
+    let mut text = format!(
+        "{}\n",
+        style.strong(&format!("Deletions held on {key} up to {}", held.value))
+    );
+    for (group, effect) in [
+        (
+            &held.wave,
+            "Snapshots are deleted at once, without passing through the recycle bin",
+        ),
+        (
+            &held.binned,
+            "snapshots in the recycle bin are deleted when they expire, or now if they have",
+        ),
+    ] {
+        if !group.is_empty() {
+            let table = review::render(group, &listing.snapshots, style);
+            text.push_str(&format!("\n{} {effect}:\n{table}", group.len()));
+        }
+    }
+    text + &format!(
+        "\nTo keep them instead: kubectl holdfast undelete {}\n",
+        argument(key)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{lines, listing};
+
+    #[test]
+    fn review_shows_what_is_deleted_and_what_remains_of_each_pvc() {
+        let key = target::repository("repository/main", "a").unwrap();
+        let listing = listing();
+        let review = Review::new(&key, None, &listing).unwrap();
+        assert_eq!(
+            review.value, "2026-01-02T02:00:00Z",
+            "the newest hold, in whole seconds"
+        );
+        let shown = lines(&render(&review, &key, &listing, Style::PLAIN));
+        for line in [
+            "a p db 1 2026-01-01 00:00Z 1.0 KiB 0 -",
+            "a p data 1 2025-12-04 02:00Z 1.0 KiB 1 2026-01-01 00:00Z",
+        ] {
+            assert!(shown.iter().any(|one| one == line), "{line}: {shown:#?}");
+        }
+        for part in [
+            "No Snapshot remains for 1 of 1 PVCs.",
+            "retained backups",
+            "frees less than the logical size",
+        ] {
+            assert!(shown.join(" ").contains(part), "{part}: {shown:#?}");
+        }
+    }
+}

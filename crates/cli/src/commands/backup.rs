@@ -1,0 +1,52 @@
+//! `kubectl holdfast backup`: backs up the selected SnapshotPolicies now.
+
+use anyhow::{Result, ensure};
+use holdfast_api::SnapshotPolicy;
+
+use crate::client::connect::Connection;
+use crate::client::objects::{self, Scope};
+use crate::client::target;
+use crate::terminal::backup::{BackupOptions, back_up};
+use crate::terminal::submit::Flags;
+
+const EXAMPLES: &str = "Examples:
+  kubectl holdfast backup photos
+  kubectl holdfast backup photos --pin --description 'before the upgrade'
+  kubectl holdfast backup -A -l tier=database
+  kubectl holdfast backup photos --dry-run -o yaml";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Name of the SnapshotPolicy.
+    #[arg(required_unless_present = "selector", conflicts_with_all = ["selector", "all_namespaces"])]
+    policy: Option<String>,
+    #[command(flatten)]
+    scope: Scope,
+    /// Exempt the backup from retention.
+    #[arg(long)]
+    pin: bool,
+    /// Text to store with the backup.
+    #[arg(long, value_name = "TEXT")]
+    description: Option<String>,
+    #[command(flatten)]
+    flags: Flags,
+}
+
+/// Succeeds only if every source was backed up to every repository.
+pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    let policies: Vec<SnapshotPolicy> = match &args.policy {
+        Some(name) => vec![objects::get(connection, &target::policy(name)?).await?],
+        None => args.scope.list(connection).await?,
+    };
+    ensure!(
+        !policies.is_empty(),
+        "there is no SnapshotPolicy {}",
+        args.scope.describe(connection)
+    );
+    let options = BackupOptions {
+        pin: args.pin,
+        description: args.description.as_deref(),
+    };
+    back_up(connection, &policies, &options, &args.flags).await
+}

@@ -1,0 +1,357 @@
+//! `kubectl holdfast ls`, `cat`, `download`, `find` and `diff`: read files in backups without restoring them.
+
+pub mod render;
+#[cfg(all(test, unix))]
+mod tests;
+
+use std::io::{ErrorKind, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use holdfast_api::{DeletedSnapshot, Snapshot};
+use holdfast_protocol::browse::{Backup, File, Kind, Wanted};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use jiff::SignedDuration;
+use kube::ResourceExt as _;
+
+use crate::client::browse::download::Download;
+use crate::client::browse::protocol::{Client, Missing, Sink};
+use crate::client::browse::session::{self, Sessions};
+use crate::client::connect::Connection;
+use crate::client::failure::{Code, failure};
+use crate::client::objects;
+use crate::client::source::{Selection, Source, parse_at};
+use crate::client::text::printable;
+use crate::terminal::output::{Output, print};
+use crate::terminal::style::bytes;
+use crate::terminal::submit;
+use render::Names;
+
+const EXAMPLES: &str = "Starts a read-only pod, which later commands reuse until it has been idle for a few minutes. Needs permission to
+create Restores and to forward ports to pods.
+
+Examples:
+  kubectl holdfast ls photos 2025 --at 2d
+  kubectl holdfast find photos 2025/cat.jpg              # every version of a file
+  kubectl holdfast cat snapshot/wiki-x7k2p pages/home.md
+  kubectl holdfast download photos 2025 ./photos-2025 --at 2026-03-01
+  kubectl holdfast diff photos                           # what the newest backup changed
+  kubectl holdfast diff photos --at 7d --path 2025       # what changed in a week";
+
+/// The arguments of all five commands.
+#[derive(Debug, clap::Args)]
+struct Common {
+    #[command(flatten)]
+    backup: Selection,
+    /// How long to wait for the pod. 0 is unlimited.
+    #[arg(long, default_value = "10m", value_name = "DURATION")]
+    timeout: SignedDuration,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct LsArgs {
+    #[command(flatten)]
+    common: Common,
+    /// Directory or file, relative to the volume's root.
+    #[arg(default_value = "/")]
+    path: String,
+    /// List subdirectories too.
+    #[arg(short = 'R', long)]
+    recursive: bool,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct CatArgs {
+    #[command(flatten)]
+    common: Common,
+    /// File, relative to the volume's root.
+    path: String,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct DownloadArgs {
+    #[command(flatten)]
+    common: Common,
+    /// File or directory, relative to the volume's root.
+    path: String,
+    /// A new local path, or an existing directory to download into. Nothing is overwritten.
+    #[arg(default_value = ".")]
+    destination: PathBuf,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct FindArgs {
+    #[command(flatten)]
+    common: Common,
+    /// File or directory, relative to the volume's root. No wildcards.
+    path: String,
+    /// Output format. The table has one row for each version; the others have one for each backup.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct DiffArgs {
+    #[command(flatten)]
+    common: Common,
+    /// The backup to compare with: a Snapshot of the same PVC, or a time as for --at. Defaults to the newest backup,
+    /// or to the one before it if the newest is selected.
+    other: Option<String>,
+    /// Compare only this file or directory.
+    #[arg(long, default_value = "/")]
+    path: String,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+/// A connection to the session of the selected source.
+struct Opened {
+    client: Client,
+    source: Source,
+    selected: Option<Backup>,
+}
+
+impl Opened {
+    async fn new(connection: &Connection, args: &Common) -> Result<Self> {
+        let source = args.backup.resolve(connection).await?;
+        let bar = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
+        bar.set_style(ProgressStyle::with_template("{spinner} {elapsed} {msg}")?);
+        bar.enable_steady_tick(Duration::from_millis(120));
+        let report = |message: String| bar.set_message(printable(&message));
+        let sessions = Sessions::new(connection, &report)?;
+        let opening = Box::pin(sessions.open(&source));
+        let (client, selected) = match submit::deadline(args.timeout) {
+            None => opening.await?,
+            Some(deadline) => tokio::time::timeout_at(deadline.into(), opening)
+                .await
+                .map_err(|_| anyhow!("timed out waiting for the session's pod: {}", bar.message()))??,
+        };
+        Ok(Self {
+            client,
+            source,
+            selected,
+        })
+    }
+
+    async fn backup(&mut self, connection: &Connection) -> Result<Backup> {
+        match self.selected.clone() {
+            Some(backup) => Ok(backup),
+            None => Err(no_backup(connection, &mut self.client, &self.source.description).await),
+        }
+    }
+}
+
+/// The error for a backup that does not exist. It names the oldest backup.
+async fn no_backup(connection: &Connection, client: &mut Client, description: &str) -> anyhow::Error {
+    // Every backup has a root.
+    match (client.find("/").await, session::newest(connection).await) {
+        (Ok(versions), Ok(wanted)) => {
+            let all = Vec::from_iter(versions.found.into_iter().map(|(backup, _)| backup));
+            anyhow::Error::msg(render::no_backup(description, &all, &wanted.binned))
+        }
+        (Err(error), _) | (_, Err(error)) => {
+            error.context(format!("cannot find {description} in the repository"))
+        }
+    }
+}
+
+/// The argument that selects each snapshot, by ID.
+async fn names(connection: &Connection) -> Result<Names> {
+    let namespace = Some(connection.namespace.as_str());
+    let mut names = Names::new();
+    for entry in objects::list::<DeletedSnapshot>(connection, namespace, None).await? {
+        names.insert(
+            entry.spec.snapshot.id.clone(),
+            format!("deletedsnapshot/{}", entry.name_any()),
+        );
+    }
+    for snapshot in objects::list::<Snapshot>(connection, namespace, None).await? {
+        let name = format!("snapshot/{}", snapshot.name_any());
+        let stored = snapshot.status.and_then(|status| status.snapshot);
+        names.extend(stored.map(|stored| (stored.kopia_snapshot_id, name)));
+    }
+    Ok(names)
+}
+
+/// Makes the error for a missing path name the newest backup that has it.
+async fn explain<T>(connection: &Connection, path: &str, result: Result<T>) -> Result<T> {
+    let Some(Missing(newest)) = result
+        .as_ref()
+        .err()
+        .and_then(|error| error.downcast_ref::<Missing>())
+    else {
+        return result;
+    };
+    let names = names(connection).await.unwrap_or_default();
+    Err(anyhow::Error::msg(render::missing(path, newest.as_ref(), &names)))
+}
+
+pub async fn ls(connection: &Connection, args: &LsArgs) -> Result<String> {
+    let mut opened = Opened::new(connection, &args.common).await?;
+    let backup = opened.backup(connection).await?;
+    let files = opened.client.list(&backup, &args.path, args.recursive).await;
+    render::files(&explain(connection, &args.path, files).await?, args.output)
+}
+
+/// Writes one regular file to standard output.
+#[derive(Default)]
+struct Cat {
+    pipe_closed: bool,
+}
+
+impl Sink for Cat {
+    fn begin(&mut self, file: &File) -> Result<()> {
+        let path = &file.path;
+        let kind = render::kind(file);
+        ensure!(
+            file.kind == Kind::File,
+            "{path:?} has the type {kind}, not file: use `ls` or `download`"
+        );
+        Ok(())
+    }
+
+    fn write(&mut self, data: &[u8]) -> Result<()> {
+        let mut stdout = std::io::stdout();
+        let written = stdout.write_all(data).and_then(|()| stdout.flush());
+        self.pipe_closed = written
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::BrokenPipe);
+        written.context("cannot write to stdout")
+    }
+}
+
+pub async fn cat(connection: &Connection, args: &CatArgs) -> Result<String> {
+    let mut opened = Opened::new(connection, &args.common).await?;
+    let backup = opened.backup(connection).await?;
+    let mut sink = Cat::default();
+    let read = opened.client.read(&backup, &args.path, &mut sink).await;
+    // A closed pipe, as with `head`, is not an error.
+    if !sink.pipe_closed {
+        explain(connection, &args.path, read).await?;
+    }
+    Ok(String::new())
+}
+
+pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<String> {
+    let destination = match Path::new(&args.path).file_name() {
+        Some(name) if args.destination.is_dir() => args.destination.join(name),
+        Some(_) | None => args.destination.clone(),
+    };
+    let shown = destination.display().to_string();
+    ensure!(
+        destination.symlink_metadata().is_err(),
+        "{shown} already exists, and `download` overwrites nothing: name a new destination"
+    );
+    let mut opened = Opened::new(connection, &args.common).await?;
+    let backup = opened.backup(connection).await?;
+    let mut sink = Download::new(destination.clone());
+    let read = tokio::select! {
+        read = opened.client.read(&backup, &args.path, &mut sink) => read,
+        _ = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
+    };
+    let written = explain(connection, &args.path, read)
+        .await
+        .and_then(|()| sink.finish());
+    if written.is_err() && destination.is_dir() {
+        eprintln!("warning: {shown} is incomplete");
+    }
+    let summary = written?;
+    if summary.skipped > 0 {
+        eprintln!("warning: skipped {} devices, sockets or pipes", summary.skipped);
+    }
+    Ok(format!(
+        "Downloaded {} {} ({}) from the backup of {:.0} to {shown}.\n",
+        summary.files,
+        if summary.files == 1 { "file" } else { "files" },
+        bytes(summary.bytes),
+        backup.started
+    ))
+}
+
+pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
+    let mut opened = Opened::new(connection, &args.common).await?;
+    let mut versions = opened.client.find(&args.path).await?;
+    if let Some(at) = args.common.backup.at {
+        versions.found.retain(|(backup, _)| backup.started <= at);
+        versions.unreadable.retain(|(backup, _)| backup.started <= at);
+    }
+    let names = names(connection).await?;
+    let text = render::versions(&versions.found, &names, args.output)?;
+    if let Some((backup, cause)) = versions.unreadable.last() {
+        print(&text)?;
+        let count = versions.unreadable.len();
+        let time = backup.started;
+        let message = format!("{count} backups could not be searched. The newest is of {time:.0}: {cause}");
+        return Err(failure(Code::Partial, printable(&message)));
+    }
+    ensure!(
+        !versions.found.is_empty(),
+        "{}",
+        render::missing(&args.path, None, &names)
+    );
+    Ok(text)
+}
+
+pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
+    let mut opened = Opened::new(connection, &args.common).await?;
+    let selected = opened.backup(connection).await?;
+    let newest = session::newest(connection).await?;
+    let other = match &args.other {
+        None => match opened.client.select(newest.clone()).await? {
+            Some(backup) if backup != selected => Some(backup),
+            Some(_) | None => {
+                let as_of = Some(selected.started.checked_sub(SignedDuration::from_nanos(1))?);
+                opened.client.select(Wanted { as_of, ..newest }).await?
+            }
+        },
+        Some(text) => {
+            let wanted = match parse_at(text) {
+                Ok(time) => Wanted {
+                    as_of: Some(time),
+                    ..newest
+                },
+                Err(_) => {
+                    let id = Selection::named(text).resolve(connection).await?.id;
+                    ensure!(
+                        id.is_some(),
+                        "{text} is neither a time nor a Snapshot that has data"
+                    );
+                    Wanted { id, ..newest }
+                }
+            };
+            opened.client.select(wanted).await?
+        }
+    };
+    let Some(other) = other else {
+        return Err(no_backup(
+            connection,
+            &mut opened.client,
+            "a backup of the same PVC to compare with",
+        )
+        .await);
+    };
+    let (from, to) = if other.started < selected.started {
+        (other, selected)
+    } else {
+        (selected, other)
+    };
+    let changes = opened.client.diff(&from, &to, &args.path).await;
+    let changes = explain(connection, &args.path, changes).await?;
+    eprintln!(
+        "Changes from the backup of {:.0} to the backup of {:.0}: {}",
+        from.started,
+        to.started,
+        changes.len()
+    );
+    render::changes(&changes, args.output)
+}

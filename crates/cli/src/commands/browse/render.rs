@@ -1,0 +1,189 @@
+//! Formats the files, versions and differences that a browse session reports.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use holdfast_protocol::browse::{Backup, Change, File, Kind};
+use holdfast_protocol::work::short_id;
+use serde_json::{Value, json};
+
+use crate::client::browse::protocol::path_of;
+use crate::terminal::output::{Output, cell, table};
+use crate::terminal::style::bytes;
+
+/// `snapshot/NAME` or `deletedsnapshot/NAME`, by snapshot ID.
+pub type Names = BTreeMap<String, String>;
+
+/// Formats one property of a file.
+type Column = fn(&File) -> String;
+
+/// The type in words.
+pub fn kind(file: &File) -> &'static str {
+    match file.kind {
+        Kind::File => "file",
+        Kind::Directory => "directory",
+        Kind::Symlink => "symlink",
+        Kind::Special => "special",
+    }
+}
+
+fn size(file: &File) -> String {
+    cell((file.kind == Kind::File).then(|| bytes(file.size)))
+}
+
+fn kind_name(file: &File) -> String {
+    kind(file).to_owned()
+}
+
+fn permissions(file: &File) -> String {
+    format!("{:04o} {}:{}", file.mode, file.uid, file.gid)
+}
+
+fn modified(file: &File) -> String {
+    cell(file.modified.map(|time| format!("{time:.0}")))
+}
+
+fn suffix(file: &File) -> &'static str {
+    if file.kind == Kind::Directory { "/" } else { "" }
+}
+
+/// The error for a path that a backup lacks.
+pub fn missing(path: &str, newest: Option<&Backup>, names: &Names) -> String {
+    let Some(Backup { id, started }) = newest else {
+        return format!(
+            "found no backup that has {path:?}. Paths are relative to the volume's root and have no wildcards"
+        );
+    };
+    let argument = names
+        .get(id)
+        .cloned()
+        .unwrap_or_else(|| format!("--at {started:.0}"));
+    format!(
+        "{path:?} is not in this backup. The newest backup that has it is of {started:.0}: select it with {argument}, \
+         or list all versions with `kubectl holdfast find`"
+    )
+}
+
+/// The error if no backup matches. `all` are the source's backups, oldest first, and `binned` the shortened IDs of those
+/// in the recycle bin.
+pub fn no_backup(description: &str, all: &[Backup], binned: &[String]) -> String {
+    let is_kept = |backup: &&Backup| binned.iter().all(|id| id != short_id(&backup.id));
+    let advice = match all.iter().find(is_kept) {
+        Some(oldest) => format!(
+            "the oldest backup is of {:.0}; list backups with `kubectl holdfast snapshots`",
+            oldest.started
+        ),
+        None if all.is_empty() => "the source has no backups".to_owned(),
+        None => "all backups are in the recycle bin; list them with `kubectl holdfast deletions -o wide`, and name one"
+            .to_owned(),
+    };
+    format!("cannot find {description} in the repository: {advice}")
+}
+
+/// The output of `ls`.
+pub fn files(files: &[File], output: Output) -> Result<String> {
+    if output.is_structured() {
+        return output.serialize(&files);
+    }
+    let wide = output == Output::Wide;
+    let columns = [
+        ("TYPE", wide),
+        ("MODE", wide),
+        ("OWNER", wide),
+        ("SIZE", true),
+        ("MODIFIED", true),
+        ("PATH", true),
+    ];
+    let rows = files.iter().map(|file| {
+        [
+            kind(file).to_owned(),
+            format!("{:04o}", file.mode),
+            format!("{}:{}", file.uid, file.gid),
+            size(file),
+            modified(file),
+            match &file.target {
+                Some(target) => format!("{} -> {target}", file.path),
+                None => format!("{}{}", file.path, suffix(file)),
+            },
+        ]
+    });
+    Ok(table(columns, rows))
+}
+
+/// The output of `find`. The table shows only the newest of consecutive backups with the same contents.
+pub fn versions(found: &[(Backup, File)], names: &Names, output: Output) -> Result<String> {
+    if output.is_structured() {
+        let all: Vec<Value> = found
+            .iter()
+            .map(|(backup, file)| {
+                json!({ "name": names.get(&backup.id), "id": backup.id, "started": backup.started, "file": file })
+            })
+            .collect();
+        return output.serialize(&all);
+    }
+    let wide = output == Output::Wide;
+    let columns = [
+        ("BACKUP", true),
+        ("STARTED", true),
+        ("BACKUPS", !wide),
+        ("TYPE", wide),
+        ("SIZE", true),
+        ("MODIFIED", true),
+        ("FINGERPRINT", wide),
+    ];
+    let runs = found.chunk_by(|(_, a), (_, b)| !wide && a.kind == b.kind && a.fingerprint == b.fingerprint);
+    let rows = runs.filter_map(|run| {
+        let (backup, file) = run.last()?;
+        Some([
+            cell(names.get(&backup.id)),
+            format!("{:.0}", backup.started),
+            run.len().to_string(),
+            kind(file).to_owned(),
+            size(file),
+            modified(file),
+            file.fingerprint.clone(),
+        ])
+    });
+    Ok(table(columns, rows))
+}
+
+/// The type of a change, the property before and after it, and the path.
+pub fn change_row(change: &Change) -> [String; 4] {
+    let before = change.before.as_ref();
+    let after = change.after.as_ref();
+    let (what, show) = match (before, after) {
+        (None, _) => ("added", size as Column),
+        (_, None) => ("removed", size as Column),
+        (Some(a), Some(b)) if a.kind != b.kind => ("type", kind_name as Column),
+        (Some(a), Some(b)) if a.kind == Kind::Directory || a.fingerprint == b.fingerprint => {
+            ("permissions", permissions as Column)
+        }
+        (Some(_), Some(_)) => ("modified", size as Column),
+    };
+    [
+        what.to_owned(),
+        cell(before.map(show)),
+        cell(after.map(show)),
+        format!("{}{}", path_of(change), after.or(before).map_or("", suffix)),
+    ]
+}
+
+/// The output of `diff`.
+pub fn changes(changes: &[Change], output: Output) -> Result<String> {
+    if output.is_structured() {
+        return output.serialize(&changes);
+    }
+    if changes.is_empty() {
+        return Ok(String::new());
+    }
+    let rows = changes.iter().map(change_row);
+    Ok(table(
+        [
+            ("CHANGE", true),
+            ("BEFORE", true),
+            ("AFTER", true),
+            ("PATH", true),
+        ],
+        rows,
+    ))
+}

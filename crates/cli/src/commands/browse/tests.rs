@@ -1,0 +1,201 @@
+//! Runs the client against recorded answers, including those of a malicious backup.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use anyhow::Result;
+use holdfast_protocol::browse::{Backup, Change, File, Kind, Response, send};
+use jiff::Timestamp;
+use tokio::io::AsyncWriteExt as _;
+
+use super::render::{self, Names};
+use crate::client::browse::download::{Download, Summary};
+use crate::client::browse::protocol::{Client, Disconnected};
+use crate::terminal::output::Output;
+
+fn file(path: &str, kind: Kind, contents: &str) -> File {
+    File {
+        path: path.to_owned(),
+        raw_path: None,
+        kind,
+        size: contents.len() as u64,
+        target: (kind == Kind::Symlink).then(|| contents.to_owned()),
+        mode: 0o4777,
+        uid: 0,
+        gid: 0,
+        modified: Some(Timestamp::UNIX_EPOCH),
+        fingerprint: contents.to_owned(),
+    }
+}
+
+fn backup(second: i64) -> Backup {
+    Backup {
+        id: format!("id-{second}"),
+        started: Timestamp::from_second(second).unwrap(),
+    }
+}
+
+/// Downloads the entries from a session whose answer lacks its last `cut` bytes.
+async fn download(to: &Path, entries: &[(&str, Kind, &str)], cut: usize) -> Result<Summary> {
+    let mut answer: Vec<u8> = Vec::new();
+    send(&mut answer, &Response::Done)?;
+    for (path, kind, contents) in entries {
+        send(&mut answer, &Response::File(file(path, *kind, contents)))?;
+        for byte in contents.bytes() {
+            send(&mut answer, &Response::Data(1))?;
+            answer.push(byte);
+        }
+    }
+    send(&mut answer, &Response::Done)?;
+    let (ours, mut theirs) = tokio::io::duplex(1 << 16);
+    theirs.write_all(&answer[..answer.len() - cut]).await?;
+    theirs.shutdown().await?;
+    let mut sink = Download::new(to.to_owned());
+    let mut client = Client::open(ours, "token").await?;
+    client.read(&backup(0), "top", &mut sink).await?;
+    sink.finish()
+}
+
+#[tokio::test]
+async fn download_writes_a_tree_without_dangerous_modes() {
+    let directory = tempfile::tempdir().unwrap();
+    let to = directory.path().join("new");
+    let entries = [
+        ("top", Kind::Directory, ""),
+        ("top/sub", Kind::Directory, ""),
+        ("top/pipe", Kind::Special, ""),
+        ("top/link", Kind::Symlink, "sub/a"),
+        ("top/sub/a", Kind::File, "one"),
+    ];
+    let summary = download(&to, &entries, 0).await.unwrap();
+    assert_eq!(
+        summary,
+        Summary {
+            files: 2,
+            bytes: 8,
+            skipped: 1
+        }
+    );
+    assert_eq!(fs::read_to_string(to.join("link")).unwrap(), "one");
+    let metadata = fs::metadata(to.join("sub/a")).unwrap();
+    assert_eq!(metadata.permissions().mode() & 0o7777, 0o755);
+    assert_eq!(metadata.modified().unwrap(), std::time::UNIX_EPOCH);
+}
+
+#[tokio::test]
+async fn download_never_writes_outside_its_destination() {
+    let directory = tempfile::tempdir().unwrap();
+    let absolute = directory.path().join("escaped").display().to_string();
+    for (number, (path, kind)) in [
+        ("top/../escaped", Kind::File),
+        ("top/..", Kind::Directory),
+        ("escaped", Kind::File),
+        (absolute.as_str(), Kind::File),
+        ("top/up/escaped", Kind::File),
+        ("top/up", Kind::Directory),
+        ("top/dangling", Kind::File),
+        ("top", Kind::File),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let entries = [
+            ("top", Kind::Directory, ""),
+            ("top/up", Kind::Symlink, ".."),
+            ("top/dangling", Kind::Symlink, "../escaped"),
+            (path, kind, ""),
+        ];
+        let result = download(&directory.path().join(number.to_string()), &entries, 0).await;
+        assert!(
+            result.is_err() && !Path::new(&absolute).exists(),
+            "{path}: {result:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn lost_connection_leaves_no_partial_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let to = directory.path().join("new");
+    // In the final message, before it, and in the data.
+    for cut in [1, 7, 8, 12] {
+        let error = download(&to, &[("top", Kind::File, "abc")], cut)
+            .await
+            .unwrap_err();
+        assert!(error.is::<Disconnected>() && !to.exists(), "{cut}: {error:#}");
+    }
+}
+
+#[test]
+fn versions_and_missing_paths_name_the_newest_backup() {
+    let names = Names::from([("id-2".to_owned(), "deletedsnapshot/b".to_owned())]);
+    let found =
+        [(1, "old"), (2, "old"), (3, "newer")].map(|(n, text)| (backup(n), file("f", Kind::File, text)));
+    let text = render::versions(&found, &names, Output::Table).unwrap();
+    let rows = Vec::from_iter(
+        text.lines()
+            .map(|line| Vec::from_iter(line.split_whitespace().take(3)).join(" ")),
+    );
+    assert_eq!(
+        rows[1..],
+        [
+            "deletedsnapshot/b 1970-01-01T00:00:02Z 2",
+            "- 1970-01-01T00:00:03Z 1"
+        ]
+    );
+    for (second, expected) in [
+        (2, "with deletedsnapshot/b,"),
+        (3, "with --at 1970-01-01T00:00:03Z,"),
+    ] {
+        let message = render::missing("f", Some(&backup(second)), &names);
+        assert!(message.contains(expected), "{message}");
+    }
+}
+
+#[test]
+fn missing_backup_names_the_oldest_one_or_the_recycle_bin() {
+    let all = [1, 2].map(backup);
+    let binned = ["id-1", "id-2"].map(str::to_owned);
+    for (count, expected) in [
+        (0, "oldest backup is of 1970-01-01T00:00:01Z"),
+        (1, "00:00:02Z"),
+        (2, "recycle bin"),
+    ] {
+        let message = render::no_backup("it", &all, &binned[..count]);
+        assert!(message.contains(expected), "{message}");
+    }
+}
+
+#[test]
+fn listing_shows_link_targets_and_diff_shows_what_changed() {
+    let text = render::files(&[file("l", Kind::Symlink, "a/b")], Output::Table).unwrap();
+    assert!(text.contains("l -> a/b"), "{text}");
+    let before = file("f", Kind::File, "same");
+    let changed = [
+        File {
+            mode: 0o644,
+            ..before.clone()
+        },
+        file("f", Kind::Directory, ""),
+    ];
+    let changes = changed.map(|after| Change {
+        before: Some(before.clone()),
+        after: Some(after),
+    });
+    let text = render::changes(&changes, Output::Table).unwrap();
+    let words = Vec::from_iter(text.split_whitespace().skip(4)).join(" ");
+    assert_eq!(words, "permissions 4777 0:0 0644 0:0 f type file directory f/");
+}
+
+#[test]
+fn file_names_cannot_control_the_terminal() {
+    let evil = file("a\x1b[2Jb", Kind::File, "");
+    let removed = Change {
+        before: Some(evil.clone()),
+        after: None,
+    };
+    let text =
+        render::changes(&[removed], Output::Table).unwrap() + &render::files(&[evil], Output::Wide).unwrap();
+    assert!(text.contains("removed") && !text.contains('\x1b'), "{text:?}");
+}

@@ -1,0 +1,202 @@
+//! `kubectl holdfast deletions`: lists the deleted Snapshots whose data still exists, because the deletion is held
+//! for approval or the snapshot is in the recycle bin.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use holdfast_api::bin::Cause;
+use jiff::Timestamp;
+use serde_json::json;
+
+use crate::client::connect::Connection;
+use crate::client::deletions::{Deletion, Listing, State, argument};
+use crate::client::target;
+use crate::terminal::output::{Output, cell, table, wrap};
+use crate::terminal::review::{dates, minute, size};
+use crate::terminal::style::{Style, ago};
+
+const EXAMPLES: &str = "Examples:
+  kubectl holdfast deletions -A       # one row for each PVC and cause
+  kubectl holdfast deletions photos   # one row for each snapshot of a policy";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// List each deleted snapshot of this SnapshotPolicy.
+    policy: Option<String>,
+    /// Include all namespaces.
+    #[arg(short = 'A', long)]
+    all_namespaces: bool,
+    /// Output format. `wide` lists each snapshot.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
+    let namespace = (!args.all_namespaces).then_some(connection.namespace.as_str());
+    let mut all = Listing::read(connection, namespace).await?.deletions();
+    if let Some(policy) = &args.policy {
+        let policy = Some(target::policy(policy)?);
+        all.retain(|deletion| deletion.policy == policy);
+    }
+    if args.output.is_structured() {
+        return args.output.serialize(&json!({ "deletions": all }));
+    }
+    if let Some(policy) = args.policy.as_ref().filter(|_| all.is_empty()) {
+        return Ok(format!(
+            "No deletion of policy {policy} is held or recoverable.\n"
+        ));
+    }
+    let each = args.policy.is_some() || args.output == Output::Wide;
+    Ok(list(&all, namespace, each, Timestamp::now(), style))
+}
+
+/// Lists deletions by policy, followed by the commands that apply. With `each`, every snapshot has its own row.
+fn list(all: &[Deletion], namespace: Option<&str>, each: bool, now: Timestamp, style: Style) -> String {
+    if all.is_empty() {
+        let scope = namespace.map_or_else(
+            || "in any namespace".to_owned(),
+            |namespace| format!("in namespace {namespace} (use -A for all namespaces)"),
+        );
+        return format!("{} {scope}.\n", style.good("No deletion is held or recoverable"));
+    }
+    let mut groups: BTreeMap<_, Vec<&Deletion>> = BTreeMap::new();
+    for (index, one) in all.iter().enumerate() {
+        let source = (&one.namespace, &one.policy, &one.pvc);
+        let key = (
+            source,
+            each.then_some(index),
+            &one.repository,
+            one.state,
+            &one.cause,
+        );
+        groups.entry(key).or_default().push(one);
+    }
+    let rows = groups.values().map(|group| {
+        let first = group[0];
+        let expires = match group.iter().filter_map(|one| one.expires_at).min() {
+            _ if first.state.is_held() => "needs approval".to_owned(),
+            Some(at) if first.state == State::Recoverable => format!("{} ({})", minute(at), ago(at, now)),
+            Some(_) | None => "-".to_owned(),
+        };
+        [
+            first.namespace.clone(),
+            first.name.clone(),
+            cell(first.policy.as_ref()),
+            cell(first.pvc.as_ref()),
+            group.len().to_string(),
+            dates(group.iter().copied()),
+            size(group),
+            first.cause.clone(),
+            format!("{:?}", first.state),
+            expires,
+        ]
+    });
+    let columns = [
+        ("NAMESPACE", namespace.is_none()),
+        ("NAME", each),
+        ("POLICY", true),
+        ("PVC", true),
+        ("SNAPSHOTS", !each),
+        ("TAKEN", true),
+        ("LOGICAL SIZE", true),
+        ("CAUSE", true),
+        ("STATE", true),
+        (if each { "EXPIRES" } else { "NEXT EXPIRY" }, true),
+    ];
+    table(columns, rows) + &legend(all) + &commands(all, namespace, style)
+}
+
+/// Explains the causes and states in the table that are not self-explanatory.
+fn legend(all: &[Deletion]) -> String {
+    let has_state = |state: State| all.iter().any(|one| one.state == state);
+    let has_cause = |cause: Cause| all.iter().any(|one| one.cause == cause.as_str());
+    let terms = [
+        (
+            has_cause(Cause::External),
+            "External: a user or another controller deleted the Snapshot.",
+        ),
+        (
+            has_cause(Cause::Routine),
+            "Routine: retention pruned the Snapshot.",
+        ),
+        (
+            has_cause(Cause::Flood),
+            "Flood: many new backups displaced much of the PVC's history.",
+        ),
+        (
+            has_state(State::Held),
+            "Held: so many Snapshots were deleted at once that an approver must confirm it.",
+        ),
+        (
+            has_state(State::ExpiryHeld),
+            "ExpiryHeld: the backup stays in the recycle bin until an approver confirms the deletion, because it is \
+             the last of its PVC or too many days would have no backup.",
+        ),
+    ];
+    let used = terms.into_iter().filter(|(is_used, _)| *is_used);
+    String::from_iter(used.map(|(_, text)| wrap(text) + "\n"))
+}
+
+fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
+    let command = |arguments: String| style.strong(&format!("kubectl holdfast {arguments}"));
+    let mut text = format!(
+        "\nTo get back one snapshot, or those of a policy except routine prunes:\n    {}\n",
+        command(format!(
+            "undelete NAME|POLICY -n {}",
+            namespace.unwrap_or("NAMESPACE")
+        ))
+    );
+    if all.iter().any(|one| one.cause == Cause::RetentionChange.as_str()) {
+        text.push_str("Correct the policy's retention first. Otherwise its snapshots come back pinned.\n");
+    }
+    let held = all.iter().filter(|one| one.state.is_held());
+    for key in held
+        .filter_map(|one| one.repository.as_ref())
+        .collect::<BTreeSet<_>>()
+    {
+        text.push_str(&format!(
+            "\n{} To get only the held snapshots back, or to review and approve their deletion:\n    {}\n    {}\n",
+            style.bad(&format!("Deletions are held on {key}.")),
+            command(format!("undelete {}", argument(key))),
+            command(format!("approve {}", argument(key))),
+        ));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{lines, listing, now};
+
+    #[test]
+    fn deletions_are_listed_by_policy_with_dates_cause_and_expiry() {
+        let text = list(&listing().deletions(), Some("a"), false, now(), Style::PLAIN);
+        assert_eq!(
+            lines(&text)[..5],
+            [
+                "POLICY PVC SNAPSHOTS TAKEN LOGICAL SIZE CAUSE STATE NEXT EXPIRY",
+                "p data 1 2025-12-04 02:00Z 1.0 KiB External ExpiryHeld needs approval",
+                "p data 2 2025-12-01 02:00Z to 2025-12-02 02:00Z 2.0 KiB External Recoverable 2026-01-08 03:04Z (in 6 d)",
+                "p data 1 2025-12-03 02:00Z 1.0 KiB Routine Recoverable 2026-01-08 03:04Z (in 6 d)",
+                "p db 1 2026-01-01 00:00Z 1.0 KiB External Held needs approval",
+            ]
+        );
+        assert_eq!(
+            text.matches("kubectl holdfast approve repository/main -n a\n")
+                .count(),
+            1,
+            "{text}"
+        );
+        assert!(
+            text.contains("\nExternal: a user") && !text.contains("Flood"),
+            "{text}"
+        );
+        let each = list(&listing().deletions(), None, true, now(), Style::PLAIN);
+        assert!(
+            lines(&each)[1].starts_with("a one-0a1b2c3d p data 2025-12-01"),
+            "{each}"
+        );
+    }
+}

@@ -1,0 +1,167 @@
+//! `kubectl holdfast forecast retention`: previews which Snapshots a policy would prune, and which rule keeps the
+//! others. The command changes nothing.
+
+use anyhow::{Result, bail};
+use holdfast_api::policy::Retention;
+use holdfast_api::{Snapshot, SnapshotPolicy};
+use jiff::Timestamp;
+use serde_json::json;
+
+use crate::client::connect::Connection;
+use crate::client::{objects, retention, target};
+use crate::terminal::output::{Output, cell, table};
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Preview which Snapshots a policy's retention would prune, with its current or different settings.
+    Retention(Args),
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The policy, as NAME or snapshotpolicy/NAME.
+    #[arg(value_name = "POLICY")]
+    policy: String,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+    // Last, because its help heading also applies to the flags that follow.
+    #[command(flatten)]
+    edit: Edit,
+}
+
+/// Counts to try instead of those of the policy.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Simulate replacing spec.retention with these values")]
+struct Edit {
+    /// Keep the N newest backups.
+    #[arg(long, value_name = "N")]
+    keep_latest: Option<u32>,
+    /// Keep the newest backup of each of N hours.
+    #[arg(long, value_name = "N")]
+    keep_hourly: Option<u32>,
+    /// Keep the newest backup of each of N days.
+    #[arg(long, value_name = "N")]
+    keep_daily: Option<u32>,
+    /// Keep the newest backup of each of N weeks.
+    #[arg(long, value_name = "N")]
+    keep_weekly: Option<u32>,
+    /// Keep the newest backup of each of N months.
+    #[arg(long, value_name = "N")]
+    keep_monthly: Option<u32>,
+    /// Keep the newest backup of each of N years.
+    #[arg(long, value_name = "N")]
+    keep_annual: Option<u32>,
+}
+
+impl Edit {
+    /// The retention given by the flags; `None` if no flag is set.
+    fn retention(&self) -> Option<Retention> {
+        let asked = Retention {
+            keep_latest: self.keep_latest,
+            keep_hourly: self.keep_hourly,
+            keep_daily: self.keep_daily,
+            keep_weekly: self.keep_weekly,
+            keep_monthly: self.keep_monthly,
+            keep_annual: self.keep_annual,
+        };
+        (asked != Retention::default()).then_some(asked)
+    }
+}
+
+pub async fn run(connection: &Connection, Command::Retention(args): &Command) -> Result<String> {
+    let mut policy: SnapshotPolicy = objects::get(connection, &target::policy(&args.policy)?).await?;
+    policy.spec.retention = args.edit.retention().or(policy.spec.retention);
+    let snapshots = objects::list(connection, Some(&connection.namespace), None).await?;
+    if let Some(violation) = holdfast_api::validate::policy(&policy.spec).first() {
+        bail!("the policy would be invalid and prune nothing: {violation}");
+    }
+    render(&policy, &snapshots, args.output, Timestamp::now())
+}
+
+fn render(policy: &SnapshotPolicy, snapshots: &[Snapshot], output: Output, now: Timestamp) -> Result<String> {
+    let outcomes = retention::preview(policy, snapshots, now);
+    let pruned = outcomes
+        .iter()
+        .filter(|outcome| outcome.kept_by.is_empty())
+        .count();
+    let kept = outcomes.len() - pruned;
+    if output.is_structured() {
+        return output.serialize(&json!({
+            "retention": policy.spec.retention, "kept": kept, "pruned": pruned, "snapshots": outcomes,
+        }));
+    }
+    let rows = outcomes.into_iter().map(|outcome| {
+        [
+            outcome.snapshot,
+            cell(outcome.pvc),
+            format!("{:.0}", outcome.ended_at),
+            if outcome.kept_by.is_empty() {
+                "pruned"
+            } else {
+                "kept"
+            }
+            .to_owned(),
+            outcome.kept_by.join(", "),
+        ]
+    });
+    let columns = ["SNAPSHOT", "PVC", "ENDED", "OUTCOME", "KEPT BY"].map(|heading| (heading, true));
+    let when = if policy.spec.suspend {
+        " once the policy is resumed"
+    } else {
+        ""
+    };
+    Ok(format!(
+        "{}\nRetention would keep {kept} and prune {pruned}{when}. Nothing was changed.\n",
+        table(columns, rows)
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{lines, now, policy, snapshot};
+    use holdfast_api::names;
+
+    #[test]
+    fn preview_names_the_rule_or_exemption_that_keeps_each_snapshot() {
+        let mut policy = policy();
+        policy.spec.retention = serde_json::from_value(json!({ "keepLatest": 1, "keepDaily": 2 })).unwrap();
+        let exempt = json!({ "id": "id-s27", "endedAt": "2025-12-27T02:00:00Z", "bytes": 1 });
+        let sizes = json!([{ "source": "", "recent": [], "exempt": [exempt] }]);
+        policy.status = serde_json::from_value(json!({ "retention": { "sizes": sizes } })).unwrap();
+        let snapshots = Vec::from_iter((24..=31).map(|day| {
+            snapshot(&format!("s{day}"), |s| {
+                s["status"]["timing"]["endTime"] = json!(format!("2025-12-{day}T02:00:00Z"));
+                match day {
+                    24 => s["spec"]["policyRef"]["name"] = json!("other"),
+                    25 | 28 => s["metadata"]["annotations"][names::SAFETY_BACKUP] = json!("true"),
+                    26 => s["spec"]["pin"] = json!(true),
+                    _ => {}
+                }
+            })
+        }));
+        assert_eq!(
+            lines(&render(&policy, &snapshots, Output::Table, now()).unwrap()),
+            [
+                "SNAPSHOT PVC ENDED OUTCOME KEPT BY",
+                "s31 - 2025-12-31T02:00:00Z kept keepLatest, keepDaily",
+                "s30 - 2025-12-30T02:00:00Z kept keepDaily",
+                "s29 - 2025-12-29T02:00:00Z pruned",
+                "s28 - 2025-12-28T02:00:00Z kept safetyBackup",
+                "s27 - 2025-12-27T02:00:00Z kept sourceShrank",
+                "s26 - 2025-12-26T02:00:00Z kept pinned",
+                "s25 - 2025-12-25T02:00:00Z pruned",
+                "",
+                "Retention would keep 5 and prune 2. Nothing was changed.",
+            ]
+        );
+
+        policy.spec.retention = None;
+        let text = render(&policy, &snapshots, Output::Table, now()).unwrap();
+        assert!(
+            text.contains("noRetention") && text.contains("keep 7 and prune 0"),
+            "{text}"
+        );
+    }
+}

@@ -1,0 +1,545 @@
+//! `kubectl holdfast init`: creates a Repository and its Secrets from a URL, and waits until it is connected.
+//!
+//! The password has its own immutable Secret, which this command only ever creates
+//! (`docs/design/plugin.md#setup-commands`).
+
+mod url;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use holdfast_api::backend::{Backend, BackendSecret, Storage};
+use holdfast_api::repository::{Engine, RepositorySpec};
+use holdfast_api::{Repository, conditions, names};
+use holdfast_core::reasons::Reason;
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::ResourceExt as _;
+use kube::api::{Patch, PatchParams, PostParams};
+use serde_json::{Value, json};
+
+use crate::client::connect::{Connection, scoped};
+use crate::client::objects;
+use crate::client::runs::{self, Run};
+use crate::client::text::printable;
+use crate::terminal::submit::{self, Flags};
+
+const DEFAULT_NAME: &str = "backups";
+/// Seconds after which the operator, which polls Secrets, has noticed a change.
+const NOTICE_WAIT: u32 = 30;
+
+const EXAMPLES: &str = "URLs, and the environment variables that hold their credentials:
+  s3://BUCKET/PREFIX                AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY
+  gs://BUCKET/PREFIX                KOPIA_GCS_CREDENTIALS
+  azure://ACCOUNT/CONTAINER/PREFIX  AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN
+  sftp://USER@HOST[:PORT]/PATH      KOPIA_SFTP_KEY_DATA, KOPIA_SFTP_KNOWN_HOSTS
+  webdav[+http]://HOST/PATH         KOPIA_WEBDAV_USERNAME, KOPIA_WEBDAV_PASSWORD
+  nfs://SERVER/PATH
+  pvc://NAME[/PATH]
+
+The Repository is named `backups` by default. Give each namespace its own prefix.
+If connecting fails, correct the command and run it again. It never changes a stored password.
+
+Examples:
+  kubectl holdfast init s3://my-bucket/shop
+  kubectl holdfast init s3://my-bucket/shop --endpoint http://minio.minio:9000
+  kubectl holdfast init s3://my-bucket/shop --existing --password-file password.txt
+  kubectl holdfast init s3://my-bucket/shop --dry-run -o yaml";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Where to store the backups, such as s3://BUCKET/PREFIX.
+    url: String,
+    /// Repository format. Defaults to kopia.
+    #[arg(long, value_parser = ["kopia", "restic"], ignore_case = true)]
+    engine: Option<String>,
+    #[command(flatten)]
+    s3: url::S3Flags,
+    /// Use the credentials in this existing Secret instead of the environment.
+    #[arg(long, value_name = "NAME")]
+    credentials_secret: Option<String>,
+    /// Read the password from this file, or - for stdin, instead of generating one.
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// Connect to a repository that already has backups, and never create one.
+    #[arg(long)]
+    existing: bool,
+    #[command(flatten)]
+    flags: Flags,
+}
+
+impl Run for Repository {
+    runs::conditions_from_status!();
+
+    fn outcome(&self) -> Option<bool> {
+        let ready = conditions::get(self.conditions(), conditions::READY)?;
+        if ready.status == "True" {
+            return Some(true);
+        }
+        (self.spec.suspend || runs::obstacle(self.conditions()).is_some()).then_some(false)
+    }
+
+    async fn progress(&self, _: &Connection) -> Option<(i64, Option<i64>)> {
+        None
+    }
+}
+
+pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    let namespace = connection.namespace.as_str();
+    let flags = &args.flags;
+    let name = flags.name.as_deref().unwrap_or(DEFAULT_NAME);
+    let old: Option<Repository> = objects::find(connection, name).await?;
+    let manifest = manifest(args, namespace, name, old.as_ref())?;
+    runs::validate(&manifest)?;
+    let wanted: Repository = serde_json::from_value(manifest.clone())?;
+    let connected = old.as_ref().filter(|old| has_connected(old));
+    if let Some(old) = connected {
+        ensure_same_storage(old, &wanted.spec)?;
+    }
+    let spec = connected.map_or(&wanted.spec, |old| &old.spec);
+
+    let reference = &spec.encryption.password_secret_ref;
+    let stored = objects::find::<Secret>(connection, &reference.name).await?;
+    let stored = stored.map(|secret| {
+        secret
+            .data
+            .unwrap_or_default()
+            .remove(&reference.key)
+            .unwrap_or_default()
+            .0
+    });
+    let given = args.password_file.as_deref().map(read_password).transpose()?;
+    let has_backups = args.existing || connected.is_some();
+    let password = new_password(stored.as_deref(), given, has_backups, &reference.name, namespace)?;
+    let password = password.map(|password| {
+        let mut secret = secret(
+            namespace,
+            &reference.name,
+            json!({ reference.key.as_str(): password }),
+        );
+        secret["immutable"] = json!(true);
+        secret
+    });
+    // The environment may hold a user's personal keys, which must not replace keys that work.
+    let is_ready = old.as_ref().and_then(Run::outcome) == Some(true);
+    let keys = match spec.backend.storage().secret() {
+        Some(needed) if !is_ready => {
+            credentials(connection, needed, args.credentials_secret.is_none()).await?
+        }
+        Some(_) | None => None,
+    };
+
+    if old.is_none() && flags.dry_run.as_deref() != Some("client") {
+        // Before any Secret is written.
+        runs::create::<Repository>(connection, &manifest, true).await?;
+    }
+    if flags.dry_run.is_some() {
+        if password.is_none() {
+            flags.say(&format!(
+                "Secret {} already holds the password, and is left out. Keep its manifest: if a GitOps tool prunes \
+                 the Secret, the backups cannot be read.",
+                reference.name
+            ))?;
+        }
+        let mut all = Vec::from_iter(password.into_iter().chain(keys));
+        if flags.output.is_structured() && !all.is_empty() {
+            flags.say(
+                "The Secrets are in clear text: encrypt them before you commit them. Keep a copy of the password \
+                 outside the cluster, because the backups cannot be read without it.",
+            )?;
+        }
+        all.push(manifest);
+        return flags.preview_all(&all);
+    }
+    if let Some(password) = &password {
+        runs::create::<Secret>(connection, password, false).await?;
+    }
+    if let Some(keys) = &keys {
+        store_credentials(connection, keys).await?;
+    }
+    let mut repository: Repository = match &old {
+        None => runs::create(connection, &manifest, false).await?,
+        Some(old) if is_ready => old.clone(),
+        Some(old) => retry(connection, old, &wanted.spec, flags.wait).await?,
+    };
+    if flags.wait {
+        repository = submit::wait(connection, repository, flags.deadline(), true).await?;
+        if repository.outcome() != Some(true) {
+            bail!("{}", failure(&repository));
+        }
+    }
+    let at_risk = conditions::get(repository.conditions(), conditions::STORAGE_AT_RISK);
+    if let Some(risk) = at_risk.filter(|risk| risk.status == "True") {
+        flags.say(&format!("Warning: {}\n", printable(&risk.message)))?;
+    }
+    flags.say(&summary(&repository))?;
+    if flags.output.is_structured() {
+        return flags.output.serialize(&repository);
+    }
+    Ok(String::new())
+}
+
+fn has_connected(repository: &Repository) -> bool {
+    repository
+        .status
+        .as_ref()
+        .is_some_and(|status| status.unique_id.is_some())
+}
+
+/// The Repository to create. It keeps the engine and the password of an `old` one.
+fn manifest(args: &Args, namespace: &str, name: &str, old: Option<&Repository>) -> Result<Value> {
+    let credentials = args
+        .credentials_secret
+        .clone()
+        .unwrap_or_else(|| format!("{name}-credentials"));
+    let backend: Backend = serde_json::from_value(url::backend(&args.url, &args.s3, &credentials)?)?;
+    let engine = match &args.engine {
+        Some(engine) if engine.eq_ignore_ascii_case("restic") => Engine::Restic,
+        Some(_) => Engine::Kopia,
+        None => old.map_or(Engine::Kopia, |old| old.spec.engine),
+    };
+    let encryption = match old {
+        Some(old) => json!(old.spec.encryption),
+        None => json!({ "passwordSecretRef": { "name": format!("{name}-password") } }),
+    };
+    let mut spec = json!({ "engine": engine, "backend": backend, "encryption": encryption });
+    if !args.existing {
+        spec["create"] = json!({ "enabled": true });
+        if engine == Engine::Restic {
+            // No other client prunes a new repository.
+            spec["maintenance"] = json!({ "enabled": true });
+        }
+    }
+    let metadata = json!({ "name": name, "namespace": namespace });
+    Ok(json!({ "apiVersion": names::API_VERSION, "kind": "Repository", "metadata": metadata, "spec": spec }))
+}
+
+/// Returns the URL that `init` accepts for the storage, and the endpoint or path that the URL leaves out. The URL is
+/// empty if the backend is invalid.
+pub fn storage_url(storage: Storage<'_>) -> (String, Option<&str>) {
+    let location = storage.location().map(|at| at.to_string()).unwrap_or_default();
+    let details = storage.address_details();
+    // Users copy the URL into `init --existing`, so the account and the user go where `init` expects them.
+    if let Storage::Azure(at) = storage {
+        (
+            location.replacen("://", &format!("://{}/", at.storage_account), 1),
+            None,
+        )
+    } else if let Storage::Sftp(at) = storage {
+        (location.replacen("://", &format!("://{}@", at.username), 1), None)
+    } else if matches!(storage, Storage::WebDav(at) if at.url.starts_with("http://")) {
+        (location.replacen("://", "+http://", 1), None)
+    } else {
+        (location, details)
+    }
+}
+
+/// The engine and the address, for messages and comparisons.
+fn address(spec: &RepositorySpec) -> String {
+    let (location, details) = storage_url(spec.backend.storage());
+    let details = details.map(|text| format!("{text}, ")).unwrap_or_default();
+    format!("{location} ({details}{:?})", spec.engine)
+}
+
+fn ensure_same_storage(old: &Repository, wanted: &RepositorySpec) -> Result<()> {
+    let current = address(&old.spec);
+    let wanted = address(wanted);
+    ensure!(
+        current == wanted,
+        "Repository {} already stores backups at {current}, so nothing was changed. To add a repository at \
+         {wanted}, choose another name with --name.",
+        old.name_any()
+    );
+    Ok(())
+}
+
+fn read_password(file: &Path) -> Result<String> {
+    let text = if file == Path::new("-") {
+        std::io::read_to_string(std::io::stdin())
+    } else {
+        std::fs::read_to_string(file)
+    };
+    let text = text.with_context(|| format!("cannot read the password from {}", file.display()))?;
+    ensure!(!without_newline(&text).is_empty(), "the password file is empty");
+    Ok(without_newline(&text).to_owned())
+}
+
+/// Jobs ignore one final line ending of a password.
+fn without_newline(text: &str) -> &str {
+    let text = text.strip_suffix('\n').unwrap_or(text);
+    text.strip_suffix('\r').unwrap_or(text)
+}
+
+/// The password to store, or `None` if the Secret exists.
+fn new_password(
+    stored: Option<&[u8]>,
+    given: Option<String>,
+    has_backups: bool,
+    secret: &str,
+    namespace: &str,
+) -> Result<Option<String>> {
+    match (stored, given) {
+        (Some(stored), Some(given)) if without_newline(&String::from_utf8_lossy(stored)) != given => bail!(
+            "Secret {secret} already holds another password, so nothing was changed. Omit --password-file to use \
+             it. If no backup was made with it, delete it and try again:\n    kubectl delete secret {secret} -n {namespace}"
+        ),
+        (Some(_), _) => Ok(None),
+        (None, Some(given)) => Ok(Some(given)),
+        (None, None) if has_backups => {
+            bail!("an existing repository needs its password: add --password-file FILE")
+        }
+        (None, None) => {
+            let mut bytes = [0_u8; 24];
+            let random = rustls::crypto::aws_lc_rs::default_provider().secure_random;
+            random
+                .fill(&mut bytes)
+                .map_err(|_| anyhow!("cannot generate a password: use --password-file"))?;
+            Ok(Some(bytes.map(|byte| format!("{byte:02x}")).concat()))
+        }
+    }
+}
+
+fn secret(namespace: &str, name: &str, values: Value) -> Value {
+    let metadata = json!({ "name": name, "namespace": namespace });
+    json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": values })
+}
+
+/// The Secret with the credentials from the environment, or `None` to use the one in the cluster.
+async fn credentials(
+    connection: &Connection,
+    needed: BackendSecret<'_>,
+    from_environment: bool,
+) -> Result<Option<Value>> {
+    let name = &needed.reference.name;
+    let keys = needed.required_keys.iter().chain(needed.optional_keys);
+    let found: BTreeMap<&str, String> = keys
+        .filter_map(|key| Some((*key, std::env::var(key).ok()?)))
+        .filter(|(_, value)| from_environment && !value.is_empty())
+        .collect();
+    if !found.is_empty() && needed.required_keys.iter().all(|key| found.contains_key(key)) {
+        return Ok(Some(secret(&connection.namespace, name, json!(found))));
+    }
+    if found.is_empty() && objects::find::<Secret>(connection, name).await?.is_some() {
+        return Ok(None);
+    }
+    ensure!(
+        from_environment,
+        "there is no Secret {name} in namespace {}: create it first",
+        connection.namespace
+    );
+    let keys = match needed.required_keys {
+        [] => needed.optional_keys.join(" or "),
+        required => required.join(" and "),
+    };
+    bail!("the storage needs credentials: set {keys} in the environment, or use --credentials-secret")
+}
+
+/// Creates the Secret, or replaces only its credentials, because a Secret that a user wrote can also hold the password.
+async fn store_credentials(connection: &Connection, manifest: &Value) -> Result<()> {
+    let name = manifest["metadata"]["name"].as_str().unwrap_or_default();
+    if objects::find::<Secret>(connection, name).await?.is_none() {
+        return runs::create::<Secret>(connection, manifest, false)
+            .await
+            .map(drop);
+    }
+    // A token belongs to the keys that it came with. `stringData` takes precedence over `data`.
+    let data = json!({ "AWS_SESSION_TOKEN": null, "AZURE_STORAGE_SAS_TOKEN": null });
+    patch_secret(
+        connection,
+        name,
+        json!({ "data": data, "stringData": manifest["stringData"] }),
+    )
+    .await
+}
+
+async fn patch_secret(connection: &Connection, name: &str, patch: Value) -> Result<()> {
+    let namespace = Some(connection.namespace.as_str());
+    let api = scoped::<Secret>(connection, namespace);
+    let patched = api
+        .patch(name, &PatchParams::default(), &Patch::Merge(patch))
+        .await;
+    patched
+        .map(drop)
+        .map_err(|error| objects::failed("patch", "secrets", namespace, error))
+}
+
+/// Corrects a Repository that has never connected, and has the operator connect again at once. With `wait`, returns when
+/// the status no longer reports the earlier attempt.
+async fn retry(
+    connection: &Connection,
+    old: &Repository,
+    wanted: &RepositorySpec,
+    wait: bool,
+) -> Result<Repository> {
+    let name = old.name_any();
+    let namespace = Some(connection.namespace.as_str());
+    let mut current: Repository = objects::get(connection, &name).await?;
+    if !has_connected(&current) {
+        current.spec.engine = wanted.engine;
+        current.spec.backend = wanted.backend.clone();
+        current.spec.create.get_or_insert_default().enabled = wanted.create.is_some();
+        let api = scoped::<Repository>(connection, namespace);
+        let replaced = api.replace(&name, &PostParams::default(), &current).await;
+        current = replaced.map_err(|error| objects::failed("update", "repositories", namespace, error))?;
+    }
+    // Any change of a Secret ends the operator's backoff.
+    let touch =
+        json!({ "metadata": { "annotations": { names::REVERIFY_REQUESTED_AT: jiff::Timestamp::now() } } });
+    patch_secret(
+        connection,
+        &current.spec.encryption.password_secret_ref.name,
+        touch,
+    )
+    .await?;
+    let attempt = |one: &Repository| one.status.as_ref()?.connection.as_ref()?.next_attempt_at;
+    for _ in 0..NOTICE_WAIT {
+        if !wait || current.outcome() != Some(false) || attempt(&current) != attempt(old) {
+            break;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        current = objects::get(connection, &name).await?;
+    }
+    Ok(current)
+}
+
+fn failure(repository: &Repository) -> String {
+    let name = repository.name_any();
+    let namespace = repository.namespace().unwrap_or_default();
+    let reason = runs::obstacle(repository.conditions()).and_then(|ready| Reason::parse(&ready.reason));
+    let at = address(&repository.spec);
+    if reason == Some(Reason::InvalidPassword) {
+        let secret = &repository.spec.encryption.password_secret_ref.name;
+        return format!(
+            "{at} holds a repository that the password in Secret {secret} does not open. For a new repository, \
+             choose another URL. To use this one, delete the Secret unless other backups need it, and run init again \
+             with --existing --password-file FILE:\n    kubectl delete secret {secret} -n {namespace}"
+        );
+    }
+    if reason == Some(Reason::RepositoryNotInitialized) && !has_connected(repository) {
+        return format!(
+            "there is no repository at {at}. Check the URL and --engine. A new repository needs an empty location and no --existing."
+        );
+    }
+    let fix = if reason == Some(Reason::CredentialsRefused) {
+        "Correct the environment variables from which init fills the Secret, or the Secret of --credentials-secret"
+    } else {
+        "Fix that"
+    };
+    format!(
+        "Repository {name} at {at} is not ready: {}.\n{fix}, and run init again.",
+        runs::message(repository).trim_end_matches('.')
+    )
+}
+
+fn summary(repository: &Repository) -> String {
+    let name = repository.name_any();
+    let namespace = repository.namespace().unwrap_or_default();
+    let state = if repository.outcome() == Some(true) {
+        "is ready"
+    } else {
+        "is connecting"
+    };
+    let stats = repository
+        .status
+        .as_ref()
+        .and_then(|status| status.storage_stats.as_ref());
+    let next = match stats.and_then(|stats| stats.snapshot_count).unwrap_or(0) {
+        0 => format!(
+            "To back up a PVC, or the PVCs of a workload:\n    kubectl holdfast protect PVC -n {namespace}\n    kubectl holdfast protect deployment/NAME -n {namespace}"
+        ),
+        count => format!(
+            "The repository has {count} backups. To list them:\n    kubectl holdfast snapshots -n {namespace}"
+        ),
+    };
+    let password = &repository.spec.encryption.password_secret_ref;
+    format!(
+        "Repository {name} {state}: {}.\n\nStore the password outside this cluster. Without it, no backup can be \
+         restored. To show it:\n    kubectl get secret {} -n {namespace} -o go-template='{{{{index .data \"{}\" | base64decode}}}}'\n\n{next}",
+        address(&repository.spec),
+        password.name,
+        password.key,
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        args: Args,
+    }
+
+    fn repository(line: &str) -> Repository {
+        let args = Line::parse_from(line.split(' ')).args;
+        let manifest = manifest(&args, "shop", "backups", None).unwrap();
+        runs::validate(&manifest).unwrap();
+        serde_json::from_value(manifest).unwrap()
+    }
+
+    #[test]
+    fn stored_password_is_never_replaced() {
+        let choose = |stored: Option<&str>, given: Option<&str>, has_backups| {
+            new_password(
+                stored.map(str::as_bytes),
+                given.map(str::to_owned),
+                has_backups,
+                "s",
+                "shop",
+            )
+        };
+        assert_eq!(choose(Some("old"), None, false).unwrap(), None);
+        assert_eq!(choose(Some("old\n"), Some("old"), true).unwrap(), None);
+        let error = choose(Some("old"), Some("new"), false).unwrap_err().to_string();
+        assert!(error.contains("nothing was changed"), "{error}");
+        assert_eq!(choose(None, Some("mine"), true).unwrap().as_deref(), Some("mine"));
+        choose(None, None, true).unwrap_err();
+        let generated = choose(None, None, false).unwrap();
+        assert_eq!(generated.as_ref().map(String::len), Some(48));
+        assert_ne!(generated, choose(None, None, false).unwrap());
+    }
+
+    #[test]
+    fn existing_repository_is_neither_created_nor_pruned() {
+        let new = repository("init s3://b/shop --endpoint http://minio:9000 --engine restic").spec;
+        assert!(new.create.is_some() && new.maintenance.is_some(), "{new:?}");
+        assert!(new.backend.s3.unwrap().is_plain_http());
+        let existing = repository("init s3://b/shop --engine restic --existing").spec;
+        assert!(
+            existing.create.is_none() && existing.maintenance.is_none(),
+            "{existing:?}"
+        );
+    }
+
+    #[test]
+    fn printed_url_is_the_one_that_init_accepts() {
+        for url in [
+            "azure://account/container/shop/",
+            "sftp://backup@nas:2222/tank/shop",
+            "webdav://nas/shop",
+            "webdav+http://nas:8080/shop",
+        ] {
+            let spec = repository(&format!("init {url}")).spec;
+            assert_eq!(address(&spec), format!("{url} (Kopia)"));
+        }
+    }
+
+    #[test]
+    fn connected_repository_is_not_moved() {
+        let old = repository("init s3://b/shop --endpoint https://s3.example.org");
+        let check = |line| ensure_same_storage(&old, &repository(line).spec);
+        check("init s3://b/shop/ --endpoint s3.example.org").unwrap();
+        for other in [
+            "init s3://b/other --endpoint s3.example.org",
+            "init s3://b/shop --endpoint other.example.org",
+            "init s3://b/shop --endpoint s3.example.org --engine restic",
+        ] {
+            check(other).expect_err(other);
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! `kubectl holdfast logs`: prints the log of the most recent Job that ran for a backup object.
+
+use anyhow::{Context as _, Result};
+use holdfast_api::Snapshot;
+use kube::ResourceExt as _;
+use kube::api::LogParams;
+
+use crate::client::connect::Connection;
+use crate::client::kinds::Kind;
+use crate::client::pods::{newest_pod, read_log};
+use crate::client::text::printable;
+use crate::client::{objects, snapshots};
+use crate::terminal::output::print;
+
+const EXAMPLES: &str = "Examples:
+  kubectl holdfast logs photos -f    # the policy's latest backup or verification
+  kubectl holdfast logs restore/photos-x7k2p
+  kubectl holdfast logs maintenance/backups";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Name of a SnapshotPolicy, Snapshot or Restore, or KIND/NAME such as maintenance/NAME.
+    object: String,
+    /// Stream the log.
+    #[arg(short, long)]
+    follow: bool,
+    /// Show only the last lines.
+    #[arg(long, value_name = "LINES")]
+    tail: Option<i64>,
+}
+
+pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    let mut found = Kind::get(connection, &args.object).await;
+    for kind in ["snapshot", "restore"] {
+        if found.is_err() && !args.object.contains('/') {
+            found = Kind::get(connection, &format!("{kind}/{}", args.object))
+                .await
+                .or(found);
+        }
+    }
+    let (kind, object) = found?;
+    let name = object.name_any();
+    let namespace = object.namespace();
+    let mut uids = Vec::from_iter(object.uid());
+    let mut central = object.data["status"]["job"]["namespace"]
+        .as_str()
+        .map(str::to_owned);
+    if kind.name == "SnapshotPolicy" {
+        let mut all = objects::list::<Snapshot>(connection, namespace.as_deref(), None).await?;
+        all.retain(|s| snapshots::policy(s) == Some(name.as_str()));
+        uids.extend(all.iter().filter_map(|s| s.uid()));
+        let jobs = all
+            .iter()
+            .filter_map(|s| Some((s.creation_timestamp(), s.status.as_ref()?.job.as_ref()?)));
+        let newest = jobs.max_by_key(|(created, _)| created.clone());
+        central = newest.and_then(|(_, job)| job.namespace.clone());
+    }
+    let pod = match &central {
+        Some(central) => newest_pod(connection, Some(central), &uids).await.with_context(|| {
+            format!(
+                "the repository uses central movers, whose logs are in namespace {central}. For the result and its \
+                 errors, run `kubectl describe {}`",
+                kind.argument(&object)
+            )
+        })?,
+        None => newest_pod(connection, namespace.as_deref(), &uids).await?,
+    };
+    let pod = pod.with_context(|| {
+        format!(
+            "{} {name} has no Job with a pod: none has started, or the Job was cleaned up (by default \
+             within an hour). See the last result with `kubectl describe {}`",
+            kind.name,
+            kind.argument(&object)
+        )
+    })?;
+    eprintln!("Log of pod {}:", pod.name_any());
+    let params = LogParams {
+        follow: args.follow,
+        tail_lines: args.tail,
+        ..LogParams::default()
+    };
+    read_log(connection, &pod, params, |line| {
+        print(&format!("{}\n", printable(line.trim_end())))
+    })
+    .await?;
+    Ok(String::new())
+}

@@ -1,0 +1,22 @@
+//! One module for each command: its `Args`, and a `run` function that returns the text for standard output.
+//!
+//! Commands do not import each other. What they share is in [`crate::client`] or [`crate::terminal`].
+
+pub mod approve;
+pub mod backup;
+pub mod browse;
+pub mod completion;
+pub mod deletions;
+pub mod doctor;
+pub mod forecast;
+pub mod init;
+pub mod logs;
+pub mod protect;
+pub mod purge;
+pub mod quota;
+pub mod restore;
+pub mod rollback;
+pub mod snapshots;
+pub mod status;
+pub mod suspend;
+pub mod undelete;

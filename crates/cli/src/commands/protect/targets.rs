@@ -1,0 +1,101 @@
+//! Finds the PVCs of the objects that `protect` names.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, bail, ensure};
+use holdfast_api::workload::is_from_claim_template;
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec};
+use kube::ResourceExt as _;
+
+use crate::client::connect::Connection;
+use crate::client::objects::{find, get};
+
+/// The PVCs for one policy.
+#[derive(Debug)]
+pub struct Group {
+    /// The name of the PVC or workload.
+    pub name: String,
+    pub pvcs: Vec<String>,
+    /// The labels that a StatefulSet gives to the PVCs of its present and future replicas.
+    pub labels: Option<BTreeMap<String, String>>,
+}
+
+impl Group {
+    pub fn of_pvc(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            pvcs: vec![name.to_owned()],
+            labels: None,
+        }
+    }
+
+    fn of_pod(name: &str, pod: Option<PodSpec>) -> Self {
+        let volumes = pod.and_then(|pod| pod.volumes).unwrap_or_default().into_iter();
+        let pvcs = volumes.filter_map(|volume| Some(volume.persistent_volume_claim?.claim_name));
+        Self {
+            name: name.to_owned(),
+            pvcs: pvcs.collect(),
+            labels: None,
+        }
+    }
+
+    fn of_stateful_set(set: StatefulSet, all: &[PersistentVolumeClaim]) -> Self {
+        let name = set.name_any();
+        let spec = set.spec.unwrap_or_default();
+        let mut group = Self::of_pod(&name, spec.template.spec);
+        for template in spec.volume_claim_templates.unwrap_or_default() {
+            let is_own = |pvc: &String| is_from_claim_template(pvc, &template.name_any(), &name);
+            group
+                .pvcs
+                .extend(all.iter().map(|pvc| pvc.name_any()).filter(is_own));
+            group.labels = spec
+                .selector
+                .match_labels
+                .clone()
+                .filter(|labels| !labels.is_empty());
+        }
+        group
+    }
+}
+
+/// Resolves `PVC` or `KIND/NAME`. `all` are the PVCs of the namespace.
+pub async fn resolve(
+    connection: &Connection,
+    argument: &str,
+    all: &[PersistentVolumeClaim],
+) -> Result<Group> {
+    if !argument.contains('/') && all.iter().all(|pvc| pvc.name_any() != argument) {
+        let deployment = find::<Deployment>(connection, argument)
+            .await
+            .is_ok_and(|found| found.is_some());
+        let set = find::<StatefulSet>(connection, argument)
+            .await
+            .is_ok_and(|found| found.is_some());
+        ensure!(
+            !deployment && !set,
+            "there is no PVC {argument}: to protect the workload of that name, write {}/{argument}",
+            if deployment { "deployment" } else { "statefulset" }
+        );
+    }
+    let (kind, name) = argument.split_once('/').unwrap_or(("pvc", argument));
+    let group = match kind.to_lowercase().trim_end_matches(".apps") {
+        "pvc" | "persistentvolumeclaim" | "persistentvolumeclaims" => Group::of_pvc(name),
+        "deploy" | "deployment" | "deployments" => {
+            let spec = get::<Deployment>(connection, name).await?.spec;
+            Group::of_pod(name, spec.and_then(|spec| spec.template.spec))
+        }
+        "ds" | "daemonset" | "daemonsets" => {
+            let spec = get::<DaemonSet>(connection, name).await?.spec;
+            Group::of_pod(name, spec.and_then(|spec| spec.template.spec))
+        }
+        "sts" | "statefulset" | "statefulsets" => Group::of_stateful_set(get(connection, name).await?, all),
+        "po" | "pod" | "pods" => Group::of_pod(name, get::<Pod>(connection, name).await?.spec),
+        _ => bail!("cannot protect a {kind}: name a pvc, deployment, statefulset, daemonset or pod"),
+    };
+    ensure!(
+        !group.pvcs.is_empty(),
+        "{argument} has no PVC, so there is nothing to back up"
+    );
+    Ok(group)
+}

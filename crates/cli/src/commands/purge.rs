@@ -1,0 +1,144 @@
+//! `kubectl holdfast purge`: deletes the data of named binned or discovered snapshots now, by setting the
+//! `delete-now` annotation. Retained snapshots are discovered ones.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, bail, ensure};
+use holdfast_api::names;
+use kube::ResourceExt as _;
+use serde_json::json;
+
+use crate::client::connect::Connection;
+use crate::client::deletions::{self, Deletion, Listing, State};
+use crate::client::snapshots::view_of;
+use crate::client::{approval, target};
+use crate::terminal::output::Output;
+use crate::terminal::style::Style;
+use crate::terminal::{prompt, review};
+
+const HELP: &str =
+    "Needs the verb acknowledge on the repository. Pinned snapshots are refused. The operator also refuses
+snapshots of another cluster that is not in the repository's replaces-clusters annotation.";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP)]
+pub struct Args {
+    /// DeletedSnapshots, by their own or their former names, or discovered Snapshots.
+    #[arg(value_name = "NAME", required = true)]
+    object: Vec<String>,
+    /// Skip the confirmation prompt.
+    #[arg(short, long)]
+    yes: bool,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+/// Nothing is requested unless every name is acceptable.
+pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    let namespace = connection.namespace.as_str();
+    let listing = Listing::read(connection, Some(namespace)).await?;
+    let named = args.object.iter().map(|object| target::any_snapshot(object));
+    let named = named.collect::<Result<BTreeSet<_>>>()?;
+    let selected = named
+        .iter()
+        .map(|name| select(&listing, name))
+        .collect::<Result<Vec<_>>>()?;
+    for key in selected
+        .iter()
+        .filter_map(|one| one.repository.as_ref())
+        .collect::<BTreeSet<_>>()
+    {
+        approval::require(connection, key, &["acknowledge"]).await?;
+    }
+    eprint!(
+        "{}",
+        review::render(&selected, &listing.snapshots, Style::of(&std::io::stderr()))
+    );
+    let question = format!(
+        "This permanently deletes the data of {} snapshots.",
+        selected.len()
+    );
+    prompt::confirm(&question, args.yes)?;
+    for one in &selected {
+        one.annotate(connection, names::DELETE_NOW).await?;
+        eprintln!("{}/{} marked for deletion", one.kind.to_lowercase(), one.name);
+    }
+    if args.output.is_structured() {
+        return args.output.serialize(&json!({ "deletions": selected }));
+    }
+    Ok(format!(
+        "The next delete Job deletes the data. To watch it, and to see any snapshot that the operator refuses:\n    \
+         kubectl holdfast deletions -n {namespace}\n    \
+         kubectl get events -n {namespace} --field-selector reason=PruneCancelled\n"
+    ))
+}
+
+/// Finds an object by its name or by the name that its Snapshot had, and checks that it may be deleted.
+fn select(listing: &Listing, name: &str) -> Result<Deletion> {
+    let mut entry = listing.entries.iter().find(|entry| entry.name_any() == name);
+    let snapshot = listing
+        .snapshots
+        .iter()
+        .find(|snapshot| snapshot.name_any() == name);
+    // An existing object takes precedence, so that a reused name never selects other data.
+    if entry.is_none() && snapshot.is_none() {
+        entry = deletions::by_former_name(&listing.entries, name)?;
+    }
+    let found = match (entry, snapshot) {
+        (Some(entry), None) => Deletion::of_entry(entry),
+        (None, Some(snapshot)) if view_of(snapshot)?.is_discovered() => Deletion::of_snapshot(snapshot),
+        (None, Some(snapshot)) if snapshot.metadata.deletion_timestamp.is_some() => {
+            bail!(
+                "Snapshot {name} is being deleted: if it is held, run `kubectl holdfast approve`; otherwise purge it once it is in the bin"
+            )
+        }
+        (None, Some(_)) => {
+            bail!("Snapshot {name} belongs to a policy: delete it with kubectl, then purge it from the bin")
+        }
+        (Some(_), Some(_)) => bail!(
+            "{name} is both a Snapshot and a DeletedSnapshot: annotate one of them with {}",
+            names::DELETE_NOW
+        ),
+        (None, None) => bail!(
+            "there is no DeletedSnapshot or Snapshot {name}: list them with `kubectl holdfast deletions -o wide` and \
+             `kubectl holdfast snapshots`"
+        ),
+    };
+    ensure!(
+        !found.pinned,
+        "{name} is pinned: remove the pin first, after undeleting the snapshot if it is in the bin"
+    );
+    ensure!(found.state != State::Undeleting, "{name} is being undeleted");
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::snapshot;
+    use crate::fixtures::{entry, listing};
+
+    #[test]
+    fn only_unpinned_binned_and_discovered_snapshots_are_accepted() {
+        let mut listing = listing();
+        listing
+            .entries
+            .push(entry("pin", 5, |e| e["spec"]["snapshot"]["pinned"] = json!(true)));
+        listing.snapshots.push(snapshot("found", |s| {
+            s["metadata"]["labels"][names::ORIGIN_LABEL] = json!("discovered");
+            s["status"]["origin"] = json!("discovered");
+        }));
+        assert_eq!(select(&listing, "one-0a1b2c3d").unwrap().kind, "DeletedSnapshot");
+        assert_eq!(select(&listing, "one").unwrap().name, "one-0a1b2c3d");
+        assert_eq!(select(&listing, "found").unwrap().kind, "Snapshot");
+        for (name, expected) in [
+            ("pin-0a1b2c3d", "is pinned"),
+            ("live", "belongs to a policy"),
+            ("typo", "there is no"),
+        ] {
+            let error = select(&listing, name).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! `kubectl holdfast quota`: shows backup storage usage and limits, and lets administrators free quota.
+//!
+//! Usage is computed from Artifact objects. Users who cannot list them see the totals published in their
+//! namespace's ResourceQuotas. Unreadable data is reported as unknown, never as zero.
+
+pub mod approve;
+mod capabilities;
+mod permissions;
+mod read;
+mod reclaimable;
+mod render;
+mod report;
+mod write_off;
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use clap::Subcommand;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ResourceQuota;
+
+use crate::client::connect::Connection;
+use crate::client::objects;
+use crate::terminal::output::Output;
+use crate::terminal::style::Style;
+
+/// Arguments of `quota`.
+#[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
+    /// Show usage in all namespaces.
+    #[arg(short = 'A', long)]
+    all_namespaces: bool,
+    /// Show only namespaces with a ResourceQuota that matches this label selector.
+    #[arg(short = 'l', long)]
+    selector: Option<String>,
+    /// Output format. `wide` adds the breakdown of the usage and the largest quota records.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Show how each installed backup strategy deletes and prunes its data.
+    Capabilities(capabilities::Args),
+    /// Stop counting the data of deleted Backups or Snapshots against quota. Deletes no data. Requires the
+    /// write-off RBAC verb.
+    WriteOff(write_off::Args),
+}
+
+/// Runs `quota` or one of its subcommands.
+pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
+    match &args.command {
+        Some(Command::Capabilities(args)) => capabilities::run(connection, args, style).await,
+        Some(Command::WriteOff(args)) => write_off::run(connection, args, style).await,
+        None => {
+            let namespace = (!args.all_namespaces).then_some(connection.namespace.as_str());
+            let cluster = read::read(connection, namespace).await?;
+            let mut report = report::report(&cluster, namespace);
+            if let Some(selector) = &args.selector {
+                let quotas = objects::list::<ResourceQuota>(connection, namespace, Some(selector)).await?;
+                let selected: BTreeSet<String> =
+                    quotas.into_iter().filter_map(|q| q.metadata.namespace).collect();
+                report.namespaces.retain(|row| selected.contains(&row.namespace));
+            }
+            match args.output {
+                Output::Table | Output::Wide => Ok(render::text(
+                    &report,
+                    namespace,
+                    args.output == Output::Wide,
+                    Timestamp::now(),
+                    style,
+                )),
+                Output::Json | Output::Yaml => args.output.serialize(&report),
+            }
+        }
+    }
+}
+
+/// `1 quota record`, `2 quota records`.
+fn artifacts(count: impl Into<u64>) -> String {
+    match count.into() {
+        1 => "1 quota record".to_owned(),
+        count => format!("{count} quota records"),
+    }
+}
+
+#[cfg(test)]
+mod tests;

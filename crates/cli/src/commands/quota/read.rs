@@ -1,0 +1,178 @@
+//! Fetches the ResourceQuotas, Artifacts, BackupStores and Namespaces for `kubectl holdfast quota`.
+//!
+//! Only permission to list ResourceQuotas is required. Any other missing permission produces a note.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use holdfast_api::ledger::{Artifact, BackupStore};
+use holdfast_api::names;
+use holdfast_quota_core::admission::Quota;
+use holdfast_quota_core::convert;
+use holdfast_quota_core::tenancy::ancestors;
+use holdfast_quota_core::{Dimensions, Ledger};
+use k8s_openapi::api::core::v1::{Namespace, ResourceQuota};
+use kube::Api;
+use kube::core::PartialObjectMeta;
+
+use crate::client::connect::{Connection, RequestInfo, list, scoped};
+
+/// The ResourceQuota keys of the two backup limits.
+pub const DIMENSIONS: Dimensions<'static> = Dimensions {
+    size: names::QUOTA_SIZE,
+    count: names::QUOTA_COUNT,
+};
+
+/// The cluster state that the report is built from.
+#[derive(Debug, Default)]
+pub struct Cluster {
+    /// All ledger records; `None` if listing is forbidden.
+    pub ledger: Option<Ledger>,
+    /// ResourceQuotas with backup-related keys, each with its namespace.
+    pub quotas: Vec<(String, Quota)>,
+    /// Existing namespaces; `None` if listing is forbidden.
+    pub live: Option<BTreeSet<String>>,
+    /// All BackupStores; `None` if listing is forbidden.
+    pub stores: Option<Vec<BackupStore>>,
+    /// Messages about data that could not be read.
+    pub notes: Vec<String>,
+}
+
+/// Fetches the state for one namespace, or for all if `namespace` is `None`.
+pub async fn read(connection: &Connection, namespace: Option<&str>) -> Result<Cluster> {
+    let mut cluster = Cluster::default();
+    cluster.quotas = quotas(connection, namespace)
+        .await?
+        .iter()
+        .filter_map(quota)
+        .collect();
+    // List all records, because a namespace is also charged for its deleted children.
+    cluster.ledger = cluster
+        .records(connection)
+        .await?
+        .map(|all| Ledger::of(all.iter().map(convert::record)));
+    cluster.stores = cluster
+        .all(connection, "backupstores", "unaccounted bytes")
+        .await?;
+    let live: Option<Vec<PartialObjectMeta<Namespace>>> = cluster
+        .all(
+            connection,
+            "namespaces",
+            "backups inherited from deleted namespaces",
+        )
+        .await?;
+    cluster.live = live.map(|all| {
+        all.into_iter()
+            .filter_map(|object| object.metadata.name)
+            .collect()
+    });
+    Ok(cluster)
+}
+
+/// The readable ResourceQuotas. Those of related tenants decide which limits a namespace shares.
+async fn quotas(connection: &Connection, namespace: Option<&str>) -> Result<Vec<ResourceQuota>> {
+    let request = RequestInfo {
+        namespace,
+        ..list_request("resourcequotas")
+    };
+    let own = match (list(&scoped(connection, None)).await, namespace) {
+        (Err(error), Some(own)) if RequestInfo::forbidden(&error) => own,
+        (all, _) => return all.map_err(|error| request.failed(error)),
+    };
+    let mut all = Vec::new();
+    for name in std::iter::once(own).chain(ancestors(own)) {
+        match list(&scoped::<ResourceQuota>(connection, Some(name))).await {
+            Ok(quotas) => all.extend(quotas),
+            Err(error) if name != own && RequestInfo::forbidden(&error) => {}
+            Err(error) => return Err(request.failed(error)),
+        }
+    }
+    Ok(all)
+}
+
+impl Cluster {
+    async fn records(&mut self, connection: &Connection) -> Result<Option<Vec<Artifact>>> {
+        match list::<Artifact>(&Api::all(connection.client.clone())).await {
+            Ok(all) => Ok(Some(all)),
+            Err(error) if RequestInfo::forbidden(&error) => {
+                self.notes.push(
+                    "showing only the totals from ResourceQuota status; details require permission to list \
+                     artifacts (quota records), which the ClusterRole holdfast-accountant grants"
+                        .to_owned(),
+                );
+                Ok(None)
+            }
+            Err(error) => Err(list_request("artifacts").failed(error)),
+        }
+    }
+
+    /// Lists a cluster-scoped kind. Returns `None` and adds a note if that is forbidden.
+    async fn all<K>(
+        &mut self,
+        connection: &Connection,
+        plural: &'static str,
+        subject: &str,
+    ) -> Result<Option<Vec<K>>>
+    where
+        K: kube::Resource<Scope = kube::core::ClusterResourceScope>
+            + Clone
+            + serde::de::DeserializeOwned
+            + std::fmt::Debug,
+        K::DynamicType: Default,
+    {
+        let request = list_request(plural);
+        match list::<K>(&Api::all(connection.client.clone())).await {
+            Ok(all) => Ok(Some(all)),
+            Err(error) if RequestInfo::forbidden(&error) => {
+                // Avoid a second note about the same missing role.
+                if self.ledger.is_some() {
+                    self.notes
+                        .push(format!("{subject} are not shown: {:#}", request.failed(error)));
+                }
+                Ok(None)
+            }
+            Err(error) => Err(request.failed(error)),
+        }
+    }
+}
+
+fn list_request(plural: &str) -> RequestInfo<'_> {
+    RequestInfo {
+        verb: "list",
+        plural,
+        name: None,
+        namespace: None,
+    }
+}
+
+/// Extracts a ResourceQuota's namespace and limits; `None` if it does not affect backups.
+pub fn quota(object: &ResourceQuota) -> Option<(String, Quota)> {
+    let spec = object.spec.as_ref()?;
+    let strings = |all: &Option<
+        std::collections::BTreeMap<String, k8s_openapi::apimachinery::pkg::api::resource::Quantity>,
+    >| {
+        all.iter()
+            .flatten()
+            .map(|(key, value)| (key.clone(), value.0.clone()))
+            .collect::<std::collections::BTreeMap<String, String>>()
+    };
+    let hard = strings(&spec.hard);
+    if !hard.keys().any(|key| key.contains(names::BACKUPS_GROUP)) {
+        return None;
+    }
+    let scoped =
+        spec.scopes.as_ref().is_some_and(|scopes| !scopes.is_empty()) || spec.scope_selector.is_some();
+    let annotations = object.metadata.annotations.as_ref();
+    let quota = Quota {
+        name: object.metadata.name.clone().unwrap_or_default(),
+        scoped,
+        hard,
+        used: object
+            .status
+            .as_ref()
+            .map(|status| strings(&status.used))
+            .unwrap_or_default(),
+        breakdown: annotations.and_then(|all| all.get(names::BREAKDOWN)).cloned(),
+    };
+    Some((object.metadata.namespace.clone().unwrap_or_default(), quota))
+}

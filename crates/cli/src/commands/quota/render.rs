@@ -1,0 +1,365 @@
+//! Renders the backup storage report of `kubectl holdfast quota` as text tables.
+
+use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
+use holdfast_api::names;
+use jiff::Timestamp;
+
+use super::artifacts;
+use super::reclaimable::{Remedy, Suggestion};
+use super::report::{Item, Namespace, Report, Store, UsageSource};
+use crate::terminal::style::{Style, ago, bytes};
+
+/// The width of the default output, in columns.
+const WIDTH: u16 = 100;
+
+/// Renders the overview table, plus details if a single namespace was requested. `wide` adds the breakdown.
+pub fn text(report: &Report, only: Option<&str>, wide: bool, now: Timestamp, style: Style) -> String {
+    let mut text = String::new();
+    if report.namespaces.is_empty() {
+        text.push_str(
+            "No namespace has a backup limit or counted backups. Snapshots count only under a limit.\n",
+        );
+    } else {
+        text.push_str(&overview(&report.namespaces, wide));
+    }
+    for namespace in &report.namespaces {
+        if only == Some(namespace.namespace.as_str()) {
+            text.push_str(&details(namespace, &report.namespaces, wide, style));
+        }
+        for warning in &namespace.warnings {
+            text.push_str(&format!(
+                "\n{} {}: {warning}\n",
+                style.waits("warning:"),
+                namespace.namespace
+            ));
+        }
+    }
+    if only.is_none() {
+        text.push_str(&stores(&report.stores, now, style));
+    }
+    for store in report
+        .stores
+        .iter()
+        .filter(|store| store.pending_release_artifacts > 0)
+    {
+        text.push_str(&format!(
+            "\n{} the bucket of BackupStore {} no longer contains the data of {} ({}). An administrator \
+             must approve freeing this quota:\n    {}\n",
+            style.waits("waiting:"),
+            store.name,
+            artifacts(store.pending_release_artifacts),
+            bytes(store.pending_release_bytes),
+            style.strong(&format!("kubectl holdfast approve backupstore/{}", store.name)),
+        ));
+    }
+    for note in &report.notes {
+        text.push_str(&format!("\n{} {note}\n", style.waits("note:")));
+    }
+    if wide {
+        text
+    } else {
+        crate::terminal::output::wrap(&text.lines().map(wrap).collect::<String>())
+    }
+}
+
+/// Breaks a long line at spaces and keeps its indentation. Commands stay on one line, so that they can be copied.
+fn wrap(line: &str) -> String {
+    let words = line.trim_start();
+    let indent = &line[..line.len() - words.len()];
+    if line.chars().count() <= WIDTH.into() || indent.len() >= 4 {
+        return format!("{line}\n");
+    }
+    let mut lines: Vec<String> = Vec::new();
+    for word in words.split(' ') {
+        match lines.last_mut() {
+            Some(last) if last.len() + word.len() < WIDTH.into() => *last = format!("{last} {word}"),
+            Some(_) | None => lines.push(format!("{indent}{word}")),
+        }
+    }
+    lines.join("\n") + "\n"
+}
+
+/// Renders a table, wrapping its cells if it would exceed [`WIDTH`].
+fn fitted(mut table: Table) -> String {
+    table
+        .set_content_arrangement(ContentArrangement::Dynamic)
+        .set_width(WIDTH)
+        .trim_fmt()
+}
+
+fn new_table(header: &[&str]) -> Table {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).set_header(header.to_vec());
+    table
+}
+
+fn overview(namespaces: &[Namespace], wide: bool) -> String {
+    let header = [
+        "NAMESPACE",
+        "SIZE",
+        "LIMIT",
+        "COUNT",
+        "LIMIT",
+        "RETAINED",
+        "PENDING PURGE",
+        "UNREPORTED",
+        "UNACCOUNTED",
+    ];
+    let columns = if wide { header.len() } else { 5 };
+    let mut table = new_table(&header[..columns]);
+    for namespace in namespaces {
+        let gone = if namespace.exists == Some(false) {
+            " (no such namespace)"
+        } else {
+            ""
+        };
+        let known = |value: String| match namespace.source {
+            UsageSource::Ledger | UsageSource::Breakdown => value,
+            UsageSource::Unknown => "?".to_owned(),
+        };
+        let parts = &namespace.parts;
+        let row = [
+            format!("{}{gone}", namespace.namespace),
+            known(bytes(namespace.used_bytes)),
+            namespace.hard_bytes.map_or_else(|| "-".to_owned(), bytes),
+            known(namespace.used_count.to_string()),
+            namespace
+                .hard_count
+                .map_or_else(|| "-".to_owned(), |hard| hard.to_string()),
+            known(bytes(parts.retained)),
+            known(bytes(parts.pending_purge)),
+            known(parts.unreported.to_string()),
+            known(parts.unaccounted.map_or_else(|| "?".to_owned(), bytes)),
+        ];
+        table.add_row(&row[..columns]);
+    }
+    for column in table.column_iter_mut().skip(1) {
+        column.set_cell_alignment(CellAlignment::Right);
+    }
+    format!("{}\n", if wide { table.trim_fmt() } else { fitted(table) })
+}
+
+/// `all` also has the ancestors whose limits the namespace shares.
+fn details(namespace: &Namespace, all: &[Namespace], wide: bool, style: Style) -> String {
+    let mut text = String::new();
+    let is_full = |one: &Namespace| {
+        one.hard_bytes.is_some_and(|hard| one.used_bytes >= hard)
+            || one.hard_count.is_some_and(|hard| one.used_count >= hard)
+    };
+    let is_shared = |one: &Namespace| namespace.shares_limits_of.contains(&one.namespace);
+    if is_full(namespace) || all.iter().any(|one| is_shared(one) && is_full(one)) {
+        text.push_str(&format!(
+            "\n{}\n",
+            style.bad(
+                "The limit is reached. With the Helm value quota.enforcement=true, new BackupJobs are \
+                 rejected, and new Snapshots wait unless retention makes room for them. Restores still run."
+            )
+        ));
+    }
+    for ancestor in &namespace.shares_limits_of {
+        text.push_str(&format!(
+            "\nThis namespace shares the backup limit of {ancestor}.\n"
+        ));
+    }
+    if namespace.hard_bytes.is_none()
+        && namespace.hard_count.is_none()
+        && namespace.shares_limits_of.is_empty()
+    {
+        // Otherwise a namespace with many Snapshots appears to store nothing.
+        text.push_str(&format!(
+            "\nThis namespace has no backup limit. Snapshots are counted only after you add {} or {} to a \
+             ResourceQuota.\n",
+            names::QUOTA_SIZE,
+            names::QUOTA_COUNT
+        ));
+    }
+    match namespace.source {
+        UsageSource::Unknown => {
+            text.push_str("\nNo backup usage has been published for this namespace yet.\n");
+            return text;
+        }
+        UsageSource::Ledger | UsageSource::Breakdown => {}
+    }
+    if namespace.parts.logical > 0 {
+        text.push_str(&format!(
+            "\nSnapshots are charged their stored size. Their logical size is {}.\n",
+            bytes(namespace.parts.logical)
+        ));
+        // Tenants cannot read the quota records, so they get no suggestions that would show this share.
+        if namespace.parts.retained > 0 && namespace.suggestions.is_empty() {
+            text.push_str(&format!(
+                "The recycle bin and other retained data use {} of the quota.\n",
+                bytes(namespace.parts.retained)
+            ));
+        }
+    }
+    if !namespace.consumers.is_empty() {
+        let mut table = new_table(&["CONSUMER", "SIZE", "COUNT"]);
+        for consumer in &namespace.consumers {
+            table.add_row([
+                consumer.name.clone(),
+                bytes(consumer.bytes),
+                consumer.count.to_string(),
+            ]);
+        }
+        for column in table.column_iter_mut().skip(1) {
+            column.set_cell_alignment(CellAlignment::Right);
+        }
+        text.push_str(&format!(
+            "\n{}\n{}\n",
+            style.strong("Largest consumers"),
+            fitted(table)
+        ));
+    }
+    if wide {
+        text.push_str(&breakdown(namespace, style));
+    }
+    if !namespace.suggestions.is_empty() {
+        text.push_str(&format!("\n{}\n", style.strong("How to free quota")));
+        for suggestion in &namespace.suggestions {
+            text.push_str(&render_suggestion(suggestion, style));
+        }
+    }
+    text
+}
+
+fn breakdown(namespace: &Namespace, style: Style) -> String {
+    let parts = &namespace.parts;
+    let mut text = format!("\n{}\n", style.strong("Usage breakdown"));
+    let mut table = new_table(&["", ""]);
+    for (label, value) in [
+        (
+            "attributed: data of existing Snapshots and Backups",
+            bytes(parts.attributed),
+        ),
+        (
+            "retained: data that no Snapshot or Backup manages",
+            bytes(parts.retained),
+        ),
+        ("  of which pending deletion", bytes(parts.pending_purge)),
+        (
+            "inherited from deleted namespaces (included above)",
+            bytes(parts.stranded),
+        ),
+        (
+            "child tenants that share the limit (included above)",
+            bytes(parts.children),
+        ),
+        ("backups of unknown size", parts.unreported.to_string()),
+        (
+            "running backups (not included in usage)",
+            parts.in_flight.to_string(),
+        ),
+        (
+            "unaccounted: data of unclear ownership (not charged)",
+            parts.unaccounted.map_or_else(|| "not measured".to_owned(), bytes),
+        ),
+        ("written off (not charged)", bytes(parts.written_off)),
+    ] {
+        table.add_row([format!("  {label}"), value]);
+    }
+    if let Some(column) = table.column_mut(1) {
+        column.set_cell_alignment(CellAlignment::Right);
+    }
+    // Drop the empty header row.
+    let rendered = table.trim_fmt();
+    text.push_str(&format!("{}\n", rendered.trim_start_matches('\n')));
+    if !namespace.largest.is_empty() {
+        text.push_str(&format!(
+            "\n{}\n{}",
+            style.strong("Largest artifacts"),
+            largest(&namespace.largest)
+        ));
+    }
+    text
+}
+
+fn size(item: &Item) -> String {
+    item.bytes.map_or_else(|| "unknown".to_owned(), bytes)
+}
+
+/// A table of artifacts with their size, state and location.
+pub fn largest(items: &[Item]) -> String {
+    let mut table = new_table(&[
+        "ARTIFACT",
+        "NAMESPACE",
+        "SIZE",
+        "STATE",
+        "REASON",
+        "APPLICATION",
+        "WHERE",
+    ]);
+    for item in items {
+        table.add_row([
+            item.name.clone(),
+            item.namespace.clone(),
+            size(item),
+            item.state.to_owned(),
+            item.reason.to_owned(),
+            // Bucket keys can contain control characters.
+            item.application.escape_debug().to_string(),
+            item.location.as_deref().unwrap_or("-").escape_debug().to_string(),
+        ]);
+    }
+    if let Some(column) = table.column_mut(2) {
+        column.set_cell_alignment(CellAlignment::Right);
+    }
+    format!("{}\n", table.trim_fmt())
+}
+
+fn render_suggestion(suggestion: &Suggestion, style: Style) -> String {
+    let unknown = if suggestion.unreported > 0 {
+        format!(" and {} of unknown size", suggestion.unreported)
+    } else {
+        String::new()
+    };
+    let mut text = format!(
+        "  {}{unknown}, {}: {}\n",
+        bytes(suggestion.bytes),
+        artifacts(suggestion.artifacts),
+        suggestion.instructions
+    );
+    match suggestion.remedy {
+        Remedy::DeleteBytes | Remedy::DeleteBytesAndWriteOff | Remedy::CheckDriver => {
+            text.push_str(&format!(
+                "    {}\n",
+                style.strong(&format!(
+                    "kubectl holdfast quota write-off {}{}",
+                    suggestion.names.join(" "),
+                    if suggestion.artifacts > u64::try_from(suggestion.names.len()).unwrap_or(u64::MAX) {
+                        " ..."
+                    } else {
+                        ""
+                    }
+                ))
+            ))
+        }
+        Remedy::WaitForDriver
+        | Remedy::WaitForExpiry
+        | Remedy::ShortenRetention
+        | Remedy::DeleteSnapshots
+        | Remedy::DeleteFromRepository
+        | Remedy::DeleteBackups
+        | Remedy::DeleteBackupsAndBytes
+        | Remedy::DeleteBackupsAndWriteOff => {}
+    }
+    text
+}
+
+fn stores(stores: &[Store], now: Timestamp, style: Style) -> String {
+    if stores.is_empty() {
+        return String::new();
+    }
+    let mut table = new_table(&["STORE", "LISTED", "UNACCOUNTED", "LAST ERROR"]);
+    for store in stores {
+        table.add_row([
+            store.name.clone(),
+            store
+                .listed_at
+                .map_or_else(|| "never".to_owned(), |at| ago(at, now)),
+            bytes(store.unaccounted),
+            store.last_error.clone().unwrap_or_else(|| "-".to_owned()),
+        ]);
+    }
+    format!("\n{}\n{}\n", style.strong("BackupStores"), fitted(table))
+}

@@ -1,0 +1,150 @@
+//! `kubectl holdfast snapshots`: lists Snapshot objects by the time of their backup.
+
+use anyhow::Result;
+use holdfast_api::snapshot::DisplayValues;
+use holdfast_api::{DeletedSnapshot, Snapshot, conditions};
+use kube::ResourceExt as _;
+
+use crate::client::connect::Connection;
+use crate::client::objects::Scope;
+use crate::client::snapshots::{policy, pvc, repository, started};
+use crate::client::target;
+use crate::terminal::output::{self, Output, cell, table};
+use crate::terminal::style::bytes;
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Show only the backups of this SnapshotPolicy.
+    policy: Option<String>,
+    #[command(flatten)]
+    scope: Scope,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+/// Points to the recycle bin if it has backups of `policy`, or any backups if `policy` is `None`.
+fn bin_hint(binned: &[DeletedSnapshot], policy: Option<&str>, namespace: Option<&str>) -> Option<String> {
+    let count = binned
+        .iter()
+        .filter(|entry| policy.is_none() || entry.spec.snapshot.policy.as_deref() == policy)
+        .count();
+    (count > 0).then(|| {
+        format!(
+            "The recycle bin has {count} deleted backup{}. To list and undelete backups, start with: kubectl holdfast \
+             deletions {}",
+            if count == 1 { "" } else { "s" },
+            namespace.map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"))
+        )
+    })
+}
+
+pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    let mut all: Vec<Snapshot> = args.scope.list(connection).await?;
+    let wanted = match &args.policy {
+        Some(name) => Some(target::policy(name)?),
+        None => None,
+    };
+    if let Some(name) = &wanted {
+        all.retain(|snapshot| policy(snapshot) == Some(name.as_str()));
+    }
+    all.sort_by_cached_key(|snapshot| (snapshot.namespace(), started(snapshot)));
+    if args.output.is_structured() {
+        return args.output.serialize(&output::list(&all));
+    }
+    if all.is_empty() {
+        eprintln!("No matching Snapshots {}.", args.scope.describe_empty(connection));
+        let binned = args
+            .scope
+            .list::<DeletedSnapshot>(connection)
+            .await
+            .unwrap_or_default();
+        if let Some(hint) = bin_hint(&binned, wanted.as_deref(), args.scope.namespace(connection)) {
+            eprintln!("{hint}");
+        }
+        return Ok(String::new());
+    }
+    let wide = args.output == Output::Wide;
+    let columns = [
+        ("NAMESPACE", args.scope.all_namespaces),
+        ("NAME", true),
+        ("POLICY", true),
+        ("PVC", true),
+        ("STATUS", true),
+        ("STARTED", true),
+        ("DURATION", true),
+        ("SIZE", true),
+        ("ID", true),
+        ("ADDED", wide),
+        ("REPOSITORY", wide),
+        ("DESCRIPTION", wide),
+    ];
+    Ok(table(columns, all.iter().map(row)))
+}
+
+fn row(snapshot: &Snapshot) -> [String; 12] {
+    let status = snapshot.status.clone().unwrap_or_default();
+    let size = status.stats.as_ref().map(|stats| stats.size_bytes);
+    let display = DisplayValues::new(status.snapshot.as_ref(), size, status.timing.as_ref());
+    let mut state = status
+        .phase
+        .map_or_else(|| "Pending".to_owned(), |phase| format!("{phase:?}"));
+    if state == "Pending"
+        && let Some(ready) = conditions::get(&status.conditions, conditions::READY)
+        && ready.reason != state
+    {
+        state = format!("{state},{}", ready.reason);
+    }
+    for flag in [conditions::DELETION_HELD, conditions::VANISHED] {
+        if conditions::is_true(&status.conditions, flag) {
+            state = format!("{state},{flag}");
+        }
+    }
+    // Retention honors a pin before a Job has stored it, and one that another client set.
+    if snapshot.spec.pin || status.pinned == Some(true) {
+        state = format!("{state},{}", conditions::PINNED);
+    }
+    [
+        cell(snapshot.namespace()),
+        snapshot.name_any(),
+        cell(policy(snapshot)),
+        cell(pvc(snapshot)),
+        state,
+        cell(started(snapshot).map(|time| format!("{time:.0}"))),
+        cell(display.duration),
+        cell(display.size),
+        cell(display.id),
+        cell(status.stats.and_then(|stats| stats.bytes_new).map(bytes)),
+        cell(repository(snapshot)),
+        cell(snapshot.spec.description.as_ref()),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::snapshot;
+    use serde_json::json;
+
+    #[test]
+    fn empty_list_points_to_the_deleted_backups_of_the_policy() {
+        let binned = crate::fixtures::listing().entries;
+        let hint = bin_hint(&binned, Some("p"), Some("a")).unwrap();
+        assert!(hint.ends_with("kubectl holdfast deletions -n a"), "{hint}");
+        assert!(bin_hint(&binned, None, None).unwrap().ends_with(" -A"));
+        assert_eq!(bin_hint(&binned, Some("other"), Some("a")), None);
+    }
+
+    #[test]
+    fn status_shows_every_pin_that_retention_honors() {
+        let all = [
+            snapshot("requested", |s| s["spec"]["pin"] = json!(true)),
+            snapshot("stored", |s| s["status"]["pinned"] = json!(true)),
+            snapshot("unpinned", |_| {}),
+        ];
+        assert_eq!(
+            all.map(|one| row(&one)[4].ends_with(",Pinned")),
+            [true, true, false]
+        );
+    }
+}

@@ -1,0 +1,448 @@
+//! `kubectl holdfast status`: summarizes the state of all backups on one screen.
+//!
+//! A policy gets a row for each PVC and repository, so that a good backup of one cannot hide failures of another.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, conditions, names};
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::ResourceExt as _;
+use serde::Serialize;
+
+use crate::client::connect::Connection;
+use crate::client::diagnosis::{Finding, checks};
+use crate::client::inventory::{Inventory, Limit, conditions_of};
+use crate::client::objects::Scope;
+use crate::client::snapshots;
+use crate::client::text::printable;
+use crate::terminal::findings::{count, headline};
+use crate::terminal::output::{self, Output, cell, table};
+use crate::terminal::style::{Style, ago, bytes};
+
+/// Length of the timeline.
+const DAYS: i64 = 14;
+/// Maximum problems and PVC names without `-o wide`.
+const SHOWN: usize = 8;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "The label selector applies to SnapshotPolicies.")]
+pub struct Args {
+    #[command(flatten)]
+    scope: Scope,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Report {
+    repositories: Vec<RepositoryRow>,
+    policies: Vec<PolicyRow>,
+    quotas: Vec<Limit>,
+    uncovered_pvcs: Vec<String>,
+    problems: Vec<Finding>,
+    notes: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct RepositoryRow {
+    kind: String,
+    namespace: Option<String>,
+    name: String,
+    state: String,
+    backend: Option<String>,
+    deletions_held: bool,
+    /// Number of snapshots in the recycle bin.
+    binned: i64,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct PolicyRow {
+    namespace: Option<String>,
+    name: String,
+    pvc: String,
+    repository: String,
+    state: String,
+    last_good: Option<Timestamp>,
+    size_bytes: Option<i64>,
+    last_verified: Option<Timestamp>,
+    next: Option<Timestamp>,
+    restore_points: Vec<Timestamp>,
+    failures: Vec<Timestamp>,
+    /// Number of further restore points of the PVC that belong to no policy.
+    unmanaged: usize,
+}
+
+pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
+    let now = Timestamp::now();
+    let mut inventory = Inventory::read(connection, &args.scope).await?;
+    inventory.read_passwords(connection).await;
+    // Tenants may not read the Deployment, and `doctor` reports other failures.
+    let _ = inventory
+        .read_operator(connection, names::OPERATOR_NAMESPACE)
+        .await;
+    let report = Report::new(inventory, now);
+    if args.output.is_structured() {
+        return args.output.serialize(&report);
+    }
+    let all = args.scope.all_namespaces;
+    let wide = args.output == Output::Wide;
+    let mut sections = report.tables(all, wide, now);
+    if report.policies.is_empty() {
+        sections.push(format!(
+            "There is no SnapshotPolicy {}.\n",
+            args.scope.describe_empty(connection)
+        ));
+    }
+    let flag = args
+        .scope
+        .namespace(connection)
+        .map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"));
+    sections.push(report.summary(&flag, if wide { usize::MAX } else { SHOWN }, style));
+    Ok(sections.join("\n"))
+}
+
+/// The report as `status -o json` prints it, and its findings.
+pub fn report(inventory: Inventory, now: Timestamp) -> (serde_json::Value, Vec<Finding>) {
+    let report = Report::new(inventory, now);
+    (serde_json::json!(report), report.problems)
+}
+
+impl Report {
+    fn new(inventory: Inventory, now: Timestamp) -> Self {
+        // Replications are listed too.
+        let repositories = inventory
+            .objects
+            .iter()
+            .filter(|(kind, _)| kind.name.contains("Repository"));
+        let repositories = repositories.map(|(kind, object)| RepositoryRow {
+            kind: kind.name.clone(),
+            namespace: object.namespace(),
+            name: object.name_any(),
+            state: state(&conditions_of(object)),
+            backend: object.data["status"]["backend"].as_str().map(str::to_owned),
+            deletions_held: [conditions::MASS_DELETION_HELD, conditions::EXPIRY_HELD]
+                .into_iter()
+                .any(|kind| conditions::is_true(&conditions_of(object), kind)),
+            binned: object.data["status"]["deletionProtection"]["bin"]["snapshots"]
+                .as_i64()
+                .unwrap_or(0),
+        });
+        let mut history: BTreeMap<_, Vec<Snapshot>> = BTreeMap::new();
+        for snapshot in inventory.typed::<Snapshot>() {
+            let key = (
+                snapshot.namespace(),
+                snapshots::policy(&snapshot).map(str::to_owned),
+            );
+            history.entry(key).or_default().push(snapshot);
+        }
+        let schedules = inventory.typed::<SnapshotSchedule>();
+        let policies = inventory
+            .typed::<SnapshotPolicy>()
+            .into_iter()
+            .flat_map(|policy| {
+                let own = history.remove(&(policy.namespace(), Some(policy.name_any())));
+                let unmanaged = history
+                    .get(&(policy.namespace(), None))
+                    .map_or(&[][..], Vec::as_slice);
+                policy_rows(&policy, own.unwrap_or_default(), unmanaged, &schedules)
+            });
+        Self {
+            repositories: repositories.collect(),
+            policies: policies.collect(),
+            quotas: inventory.limits(),
+            uncovered_pvcs: inventory.uncovered_pvcs(),
+            problems: checks::all(&inventory, names::OPERATOR_NAMESPACE, now),
+            notes: inventory.notes,
+        }
+    }
+
+    fn tables(&self, all: bool, wide: bool, now: Timestamp) -> Vec<String> {
+        let mut tables = Vec::new();
+        if !self.repositories.is_empty() {
+            let rows = self.repositories.iter().map(|row| {
+                [
+                    cell(row.namespace.as_ref()),
+                    row.name.clone(),
+                    row.kind.clone(),
+                    cell(row.backend.as_ref()),
+                    row.state.clone(),
+                    row.binned.to_string(),
+                ]
+            });
+            tables.push(table(
+                [
+                    ("NAMESPACE", all),
+                    ("REPOSITORY", true),
+                    ("KIND", true),
+                    ("BACKEND", true),
+                    ("STATUS", true),
+                    ("IN BIN", self.repositories.iter().any(|row| row.binned > 0)),
+                ],
+                rows,
+            ));
+        }
+        if let Some(first) = self.policies.first() {
+            let several = self.policies.iter().any(|row| row.repository != first.repository);
+            let heading = format!("LAST {DAYS} DAYS");
+            let columns = [
+                ("NAMESPACE", all),
+                ("POLICY", true),
+                ("PVC", true),
+                ("REPOSITORY", wide || several),
+                ("STATUS", true),
+                ("LAST GOOD", true),
+                ("SIZE", true),
+                ("VERIFIED", true),
+                ("NEXT", true),
+                ("BACKUPS", true),
+                ("UNMANAGED", self.policies.iter().any(|row| row.unmanaged > 0)),
+                ("OLDEST", wide),
+                (heading.as_str(), true),
+            ];
+            let rows = table(columns, self.policies.iter().map(|row| row.cells(now)));
+            tables.push(format!(
+                "{rows}(one mark per day in UTC: ● restore point, x only failures, · none)\n"
+            ));
+        }
+        if !self.quotas.is_empty() {
+            let rows = self.quotas.iter().map(|limit| {
+                [
+                    limit.namespace.clone(),
+                    limit.name.clone(),
+                    limit.resource.to_owned(),
+                    limit.usage(),
+                ]
+            });
+            tables.push(table(
+                [
+                    ("NAMESPACE", all),
+                    ("QUOTA", true),
+                    ("RESOURCE", true),
+                    ("USED", true),
+                ],
+                rows,
+            ));
+        }
+        tables
+    }
+
+    fn summary(&self, scope: &str, limit: usize, style: Style) -> String {
+        let mut lines = Vec::new();
+        if !self.uncovered_pvcs.is_empty() {
+            let (shown, rest) = self.uncovered_pvcs.split_at(limit.min(self.uncovered_pvcs.len()));
+            let more = if rest.is_empty() {
+                String::new()
+            } else {
+                format!(" and {} more (-o wide)", rest.len())
+            };
+            lines.push(format!(
+                "{} {}{more}",
+                style.waits("PVCs that no policy backs up:"),
+                shown.join(", ")
+            ));
+        }
+        for finding in self.problems.iter().take(limit) {
+            lines.push(headline(finding, style));
+            let (first, _) = finding.split_message();
+            if !first.is_empty() {
+                lines.push(output::wrap(&format!("  {}", printable(first))));
+            }
+        }
+        if self.repositories.iter().any(|row| row.deletions_held) {
+            lines.push(format!(
+                "Backups were deleted, but their data still exists. To undelete them, start with: kubectl holdfast \
+                 deletions {scope}"
+            ));
+        }
+        lines.push(match self.problems.as_slice() {
+            [] => style.good("No problems found."),
+            found => format!(
+                "{}. For details and fixes: kubectl holdfast doctor {scope}",
+                count(found)
+            ),
+        });
+        lines.extend(self.notes.iter().cloned());
+        lines.join("\n") + "\n"
+    }
+}
+
+/// `Ready`, or the hold or failure that needs attention.
+fn state(list: &[Condition]) -> String {
+    if let Some(held) = list
+        .iter()
+        .find(|c| c.status == "True" && c.type_.ends_with("Held"))
+    {
+        return held.type_.clone();
+    }
+    let mut relevant = [conditions::READY, conditions::SOURCES_READY, conditions::VERIFIED]
+        .into_iter()
+        .filter_map(|kind| conditions::get(list, kind));
+    match relevant.find(|c| c.status == "False") {
+        Some(failing) => failing.reason.clone(),
+        None if conditions::is_true(list, conditions::READY) => "Ready".to_owned(),
+        None => "Unknown".to_owned(),
+    }
+}
+
+fn policy_rows(
+    policy: &SnapshotPolicy,
+    mut history: Vec<Snapshot>,
+    unmanaged: &[Snapshot],
+    schedules: &[SnapshotSchedule],
+) -> Vec<PolicyRow> {
+    history.sort_by_key(snapshots::started);
+    let status = policy.status.clone().unwrap_or_default();
+    let active = schedules
+        .iter()
+        .filter(|s| checks::schedules(s, policy) && !s.spec.schedule.suspend && !policy.spec.suspend);
+    let next = active
+        .filter_map(|s| Some(s.status.as_ref()?.next_schedule.as_ref()?.at))
+        .min();
+    let mut rows = Vec::new();
+    let namespace = policy.namespace().unwrap_or_default();
+    let mut pvcs = policy.reported_pvcs();
+    // A policy that selects nothing still gets a row with its state.
+    if pvcs.is_empty() {
+        pvcs.push("<none>");
+    }
+    for pvc in pvcs {
+        let path = policy.spec.path_of(&namespace, pvc).unwrap_or_default();
+        for repository in policy.spec.repository_refs() {
+            let is_of_row = |s: &&Snapshot| {
+                (snapshots::pvc(s) == Some(pvc) || snapshots::path(s) == Some(path.as_str()))
+                    && snapshots::repository(s).is_none_or(|name| name == repository.name)
+            };
+            let own = history.iter().filter(is_of_row);
+            let good: Vec<&Snapshot> = own.clone().filter(|s| snapshots::is_restore_point(s)).collect();
+            let failed =
+                own.filter(|s| s.status.as_ref().and_then(|s| s.phase) == Some(SnapshotPhase::Failed));
+            let failures: Vec<Timestamp> = failed.filter_map(snapshots::started).collect();
+            let last_good = good.last().and_then(|s| snapshots::started(s));
+            let mut state = state(&status.conditions);
+            if state == "Ready" && failures.last().copied() > last_good {
+                "BackupFailed".clone_into(&mut state);
+            }
+            if state == "Ready" && last_good.is_none() {
+                "NoBackup".clone_into(&mut state);
+            }
+            rows.push(PolicyRow {
+                namespace: policy.namespace(),
+                name: policy.name_any(),
+                pvc: pvc.to_owned(),
+                repository: repository.name.clone(),
+                state,
+                last_good,
+                size_bytes: good
+                    .last()
+                    .and_then(|s| Some(s.status.as_ref()?.stats.as_ref()?.size_bytes)),
+                last_verified: status.last_verified,
+                next,
+                restore_points: good.into_iter().filter_map(snapshots::started).collect(),
+                failures,
+                unmanaged: unmanaged
+                    .iter()
+                    .filter(is_of_row)
+                    .filter(|s| snapshots::is_restore_point(s))
+                    .count(),
+            });
+        }
+    }
+    rows
+}
+
+impl PolicyRow {
+    fn cells(&self, now: Timestamp) -> [String; 13] {
+        let when = |time: Option<Timestamp>| cell(time.map(|time| ago(time, now)));
+        [
+            cell(self.namespace.as_ref()),
+            self.name.clone(),
+            self.pvc.clone(),
+            self.repository.clone(),
+            self.state.clone(),
+            when(self.last_good),
+            cell(self.size_bytes.map(bytes)),
+            when(self.last_verified),
+            when(self.next),
+            self.restore_points.len().to_string(),
+            self.unmanaged.to_string(),
+            when(self.restore_points.first().copied()),
+            self.timeline(now),
+        ]
+    }
+
+    /// One character per day, ending today.
+    fn timeline(&self, now: Timestamp) -> String {
+        let day = |time: &Timestamp| time.as_second().div_euclid(86_400);
+        let mark = |age: i64| {
+            let on_day = |times: &[Timestamp]| times.iter().any(|time| day(time) == day(&now) - age);
+            match (on_day(&self.restore_points), on_day(&self.failures)) {
+                (true, _) => '●',
+                (false, true) => 'x',
+                (false, false) => '·',
+            }
+        };
+        (0..DAYS).rev().map(mark).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::inventory::tests::{condition, now};
+    use serde_json::json;
+
+    #[test]
+    fn each_source_has_its_own_history() {
+        let mut inventory = Inventory::default();
+        let spec = json!({ "repository": { "name": "vault" }, "sources": [{ "pvc": { "name": "db" } }, { "pvc": { "name": "web" } }] });
+        let status = json!({ "lastVerified": "2026-03-17T12:00:00Z", "conditions": [condition("Ready", "True", "AsExpected", "")] });
+        inventory.insert("SnapshotPolicy", "app", 1, spec, status);
+        for (pvc, day, succeeded) in [
+            ("db", 2, true),
+            ("db", 17, true),
+            ("db", 19, false),
+            ("web", 20, true),
+            ("db", 20, true),
+        ] {
+            inventory.insert_backup(pvc, day, succeeded);
+        }
+        inventory.objects.last_mut().unwrap().1.data["status"]["conditions"] =
+            json!([condition("Vanished", "True", "SnapshotVanished", "")]);
+        inventory.insert_discovered("web", 5);
+        let backend = json!({ "backend": { "filesystem": { "volume": { "pvc": { "name": "vault" } } } } });
+        let held = json!({ "conditions": [condition("MassDeletionHeld", "True", "ThresholdExceeded", "")] });
+        inventory.insert("Repository", "vault", 1, backend, held);
+        for name in ["db", "vault", "forgotten"] {
+            inventory.insert("PersistentVolumeClaim", name, 1, json!({}), json!({}));
+        }
+        let report = Report::new(inventory, now());
+        assert_eq!(report.uncovered_pvcs, ["shop/forgotten"]);
+        assert_eq!(report.repositories[0].state, "MassDeletionHeld");
+        let summary = report.summary("-n shop", usize::MAX, Style::PLAIN);
+        for part in [
+            "\n  No policy backs up PVC forgotten.\n",
+            "kubectl holdfast deletions -n shop",
+        ] {
+            assert!(summary.contains(part), "{part}: {summary}");
+        }
+        let rows: Vec<String> = report
+            .policies
+            .iter()
+            .map(|row| row.cells(now())[2..].join("|"))
+            .collect();
+        assert_eq!(
+            rows,
+            [
+                "db|vault|BackupFailed|3 d ago|-|3 d ago|-|2|0|18 d ago|··········●·x·",
+                "web|vault|Ready|10 h ago|-|3 d ago|-|1|1|10 h ago|·············●",
+            ]
+        );
+    }
+}

@@ -1,0 +1,379 @@
+//! `kubectl holdfast undelete`: returns held or binned snapshots to their policy, by setting the `undelete`
+//! annotation and waiting for the operator to create the Snapshots.
+//!
+//! The command is idempotent. It continues after a failed patch and lists the failures at the end.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail, ensure};
+use holdfast_api::{Snapshot, names};
+use jiff::SignedDuration;
+use kube::ResourceExt as _;
+use serde::Serialize;
+
+use crate::client::connect::Connection;
+use crate::client::deletions::{Deletion, Listing, State};
+use crate::client::failure::{Code, failure, is_forbidden};
+use crate::client::text::printable;
+use crate::client::{snapshots, target};
+use crate::terminal::output::{Output, print};
+use crate::terminal::submit;
+
+/// Maximum number of snapshots that table output names for each result.
+const MAX_SHOWN: usize = 20;
+
+const EXAMPLES: &str = "A policy and --all leave out routine prunes. A repository selects its held deletions.
+A snapshot that retention would prune again comes back pinned.
+
+Examples:
+  kubectl holdfast undelete photos-x7k2p     # one snapshot
+  kubectl holdfast undelete policy/photos
+  kubectl holdfast undelete repository/main
+  kubectl holdfast undelete --all";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Deleted Snapshots, policies or repositories.
+    #[arg(
+        value_name = "NAME|KIND/NAME",
+        required_unless_present = "all",
+        conflicts_with = "all"
+    )]
+    object: Vec<String>,
+    /// Undelete everything in the namespace.
+    #[arg(long)]
+    all: bool,
+    /// Include all namespaces.
+    #[arg(short = 'A', long)]
+    all_namespaces: bool,
+    /// How long to wait for the Snapshots. A timeout does not cancel the request.
+    #[arg(long, default_value = "5m", value_name = "DURATION")]
+    timeout: SignedDuration,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+/// The result of `undelete`.
+#[derive(Debug, Default, Serialize)]
+struct Report {
+    undeleted: Vec<Undeleted>,
+    failed: Vec<Failed>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Undeleted {
+    namespace: String,
+    name: String,
+    /// `None` if the policy is gone, so that the Snapshot is a discovered one.
+    policy: Option<String>,
+    /// The operator pinned the Snapshot, because retention would prune it again.
+    newly_pinned: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct Failed {
+    namespace: String,
+    name: String,
+    error: String,
+}
+
+/// Requests the undeletion of the selected snapshots, and waits until each has a Snapshot again.
+///
+/// # Errors
+/// Requests nothing if a name is unknown or ambiguous. Fails with [`Code::Partial`] if a snapshot did not come back.
+pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    let (namespace, listing) = read(connection, args).await?;
+    let all = listing.deletions();
+    let mut selected = BTreeMap::new();
+    for object in &args.object {
+        let found = select(&all, object, &connection.namespace)?;
+        selected.extend(found.into_iter().map(|one| (&one.uid, one)));
+    }
+    selected.extend(
+        all.iter()
+            .filter(|one| args.all && is_unusual(one))
+            .map(|one| (&one.uid, one)),
+    );
+    let waiting = all
+        .iter()
+        .filter(|one| !matches!(one.state, State::Deleting | State::Undeleting));
+    let left = waiting.filter(|one| !selected.contains_key(&one.uid)).count();
+    // Newest first, and one at a time, so that no undeleted Snapshot displaces one that came back before it.
+    let mut selected: Vec<&Deletion> = selected.into_values().collect();
+    selected.sort_by_key(|one| std::cmp::Reverse(one.started_at));
+
+    let mut report = Report::default();
+    let mut requested = Vec::new();
+    for one in selected {
+        if one.state != State::Undeleting
+            && let Err(error) = request(connection, one).await
+        {
+            report.fail(one, &error.to_string());
+        } else {
+            requested.push(one);
+        }
+    }
+    // An entry in the operator's namespace comes back in another one.
+    let namespace = namespace.filter(|here| requested.iter().all(|one| one.snapshot_namespace == *here));
+    let deadline = submit::deadline(args.timeout);
+    let mut missing = BTreeSet::new();
+    while !requested.is_empty() {
+        if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            for one in requested.drain(..) {
+                report.fail(one, "timed out; the request stays in force and the data is kept");
+            }
+            break;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        report.collect(
+            &mut requested,
+            &mut missing,
+            &Listing::read(connection, namespace).await?,
+        );
+    }
+    let text = if args.output.is_structured() {
+        args.output.serialize(&report)?
+    } else if left == 0 {
+        report.render()
+    } else {
+        format!(
+            "{}Other deleted snapshots that stay deleted: {left}. List them with `kubectl holdfast deletions {}`, and \
+             undelete them by policy or, for routine prunes, by name.\n",
+            report.render(),
+            namespace.map_or_else(|| "-A".to_owned(), |name| format!("-n {name}"))
+        )
+    };
+    if report.failed.is_empty() {
+        return Ok(text);
+    }
+    print(&text)?;
+    let message = format!(
+        "{} snapshots are not back; check them with `kubectl holdfast deletions`",
+        report.failed.len()
+    );
+    Err(failure(Code::Partial, message))
+}
+
+/// Annotates the object. A terminating Snapshot may have moved to the bin since it was listed.
+async fn request(connection: &Connection, one: &Deletion) -> Result<()> {
+    let result = one.annotate(connection, names::UNDELETE).await;
+    if one.state != State::Pending || result.as_ref().err().is_none_or(is_forbidden) {
+        return result;
+    }
+    let current = Listing::read(connection, Some(&one.namespace)).await?.deletions();
+    match current.iter().find(|other| other.uid == one.uid) {
+        Some(entry) => entry.annotate(connection, names::UNDELETE).await,
+        None => result,
+    }
+}
+
+/// Lists the objects, and returns the namespace that was read. A ClusterRepository spans all that the user may read.
+async fn read<'a>(connection: &'a Connection, args: &Args) -> Result<(Option<&'a str>, Listing)> {
+    let here = connection.namespace.as_str();
+    let is_shared =
+        |object: &String| target::repository(object, here).is_ok_and(|key| key.namespace().is_none());
+    if args.all_namespaces || args.object.iter().any(is_shared) {
+        match Listing::read(connection, None).await {
+            Err(error) if is_forbidden(&error) && !args.all_namespaces => {
+                eprintln!("note: only namespace {here} is included: {error}");
+            }
+            result => return Ok((None, result?)),
+        }
+    }
+    Ok((Some(here), Listing::read(connection, Some(here)).await?))
+}
+
+/// Routine prunes would all come back pinned, so they are undeleted only by name.
+pub fn is_unusual(one: &Deletion) -> bool {
+    one.state != State::Deleting && (!one.is_routine() || one.state.is_held())
+}
+
+/// The deletions that one argument names. A name alone means a policy if one has deletions, and else a snapshot.
+fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<&'a Deletion>> {
+    if let Ok(key) = target::repository(object, namespace) {
+        let waits = |one: &&Deletion| one.state.is_held() || one.state == State::Undeleting;
+        return Ok(all
+            .iter()
+            .filter(|one| one.repository.as_ref() == Some(&key))
+            .filter(waits)
+            .collect());
+    }
+    if let Ok(policy) = target::policy(object) {
+        let own = Vec::from_iter(all.iter().filter(|one| one.policy.as_ref() == Some(&policy)));
+        if !own.is_empty() || object.contains('/') {
+            return Ok(own.into_iter().filter(|one| is_unusual(one)).collect());
+        }
+    }
+    let name = target::any_snapshot(object)?;
+    let mut found = Vec::from_iter(all.iter().filter(|one| one.name == name));
+    if found.is_empty() {
+        found.extend(all.iter().filter(|one| one.snapshot == name));
+    }
+    ensure!(
+        !found.is_empty(),
+        "{name} has no held or recoverable deletion in namespace {namespace}: list them with `kubectl holdfast deletions -o wide`"
+    );
+    if found.len() > 1 {
+        let names = Vec::from_iter(
+            found
+                .iter()
+                .map(|one| format!("{} -n {}", one.name, one.namespace)),
+        );
+        bail!(
+            "several deleted Snapshots were named {name}: choose one of {}",
+            names.join(", ")
+        );
+    }
+    Ok(found)
+}
+
+impl Report {
+    fn fail(&mut self, one: &Deletion, error: &str) {
+        self.failed.push(Failed {
+            namespace: one.namespace.clone(),
+            name: one.name.clone(),
+            error: error.to_owned(),
+        });
+    }
+
+    /// Moves the finished requests to the report. `missing` has the UIDs that the previous listing did not show: a
+    /// snapshot can move between the two kinds while they are listed, but not during two listings.
+    fn collect(&mut self, requested: &mut Vec<&Deletion>, missing: &mut BTreeSet<String>, listing: &Listing) {
+        let origin = |snapshot: &Snapshot| snapshot.annotations().get(names::UNDELETED_FROM).cloned();
+        let returned: BTreeMap<String, &Snapshot> = listing
+            .snapshots
+            .iter()
+            .filter_map(|s| Some((origin(s)?, s)))
+            .collect();
+        let waiting: BTreeSet<String> = listing.deletions().into_iter().map(|one| one.uid).collect();
+        requested.retain(|one| match returned.get(&one.uid) {
+            Some(snapshot)
+                if snapshot
+                    .status
+                    .as_ref()
+                    .is_some_and(|status| status.phase.is_some()) =>
+            {
+                self.undeleted.push(Undeleted {
+                    namespace: snapshot.namespace().unwrap_or_default(),
+                    name: snapshot.name_any(),
+                    policy: snapshots::policy(snapshot).map(str::to_owned),
+                    newly_pinned: snapshot.spec.pin && !one.pinned,
+                });
+                false
+            }
+            None if !waiting.contains(&one.uid) && !missing.insert(one.uid.clone()) => {
+                self.fail(
+                    one,
+                    "a delete Job had already started, or the namespace is being deleted",
+                );
+                false
+            }
+            Some(_) | None => true,
+        });
+    }
+
+    fn render(&self) -> String {
+        if self.undeleted.is_empty() && self.failed.is_empty() {
+            return "Nothing to undelete.\n".to_owned();
+        }
+        let mut lines = Vec::new();
+        for one in self.undeleted.iter().take(MAX_SHOWN) {
+            let owner = one.policy.as_ref().map_or_else(
+                || "as a discovered Snapshot".to_owned(),
+                |name| format!("to policy {name}"),
+            );
+            let pin = if one.newly_pinned { ", pinned" } else { "" };
+            lines.push(format!("snapshot/{} returned {owner}{pin}", one.name));
+        }
+        for one in self.failed.iter().take(MAX_SHOWN) {
+            lines.push(format!(
+                "{}/{} failed: {}",
+                one.namespace,
+                one.name,
+                printable(&one.error)
+            ));
+        }
+        lines.push(format!(
+            "Undeleted {} of {} snapshots.",
+            self.undeleted.len(),
+            self.undeleted.len() + self.failed.len()
+        ));
+        let pinned = Vec::from_iter(self.undeleted.iter().filter(|one| one.newly_pinned));
+        if let Some(first) = pinned.first() {
+            lines.push(format!(
+                "{} came back pinned, because retention would prune them again. If the policy's retention is \
+                 wrong, correct it and then unpin each: kubectl patch kopiasnap/NAME --type=merge -p \
+                 '{{\"spec\":{{\"pin\":false}}}}' -n {}",
+                pinned.len(),
+                first.namespace
+            ));
+        }
+        lines.join("\n") + "\n"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{listing, of_pvc};
+
+    #[test]
+    fn routine_prunes_are_selected_only_by_name() {
+        let all = listing().deletions();
+        let selected = |object| {
+            let found = select(&all, object, "a").map_err(|error| error.to_string())?;
+            Ok::<_, String>(Vec::from_iter(found.iter().map(|one| one.snapshot.as_str())).join(" "))
+        };
+        for (object, expected) in [
+            ("p", "one two last held"),
+            ("policy/other", ""),
+            ("repository/main", "last held"),
+            ("clusterrepository/main", ""),
+            ("routine", "routine"),
+            ("snapshot/held", "held"),
+            ("delsnap/two-0a1b2c3d", "two"),
+        ] {
+            assert_eq!(selected(object).as_deref(), Ok(expected), "{object}");
+        }
+        assert!(
+            selected("live")
+                .unwrap_err()
+                .contains("no held or recoverable deletion")
+        );
+    }
+
+    #[test]
+    fn report_names_new_pins_and_snapshots_that_did_not_come_back() {
+        let all = listing().deletions();
+        let mut back = of_pvc("one", "data", None);
+        back.annotations_mut()
+            .insert(names::UNDELETED_FROM.to_owned(), "uid-one".to_owned());
+        back.spec.pin = true;
+        let mut after = listing();
+        after.snapshots.push(back);
+        after.entries.drain(..2);
+        let mut report = Report::default();
+        let mut missing = BTreeSet::new();
+        let mut requested = Vec::from_iter(&all[..3]);
+        report.collect(&mut requested, &mut missing, &after);
+        assert_eq!(
+            (requested.len(), report.failed.len()),
+            (2, 0),
+            "one listing proves no loss"
+        );
+        report.collect(&mut requested, &mut missing, &after);
+        assert_eq!(requested.len(), 1);
+        let text = report.render();
+        for part in [
+            "snapshot/one returned to policy p, pinned\n",
+            "a/two-0a1b2c3d failed",
+            "1 came back pinned",
+        ] {
+            assert!(text.contains(part), "{text}");
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! Runs the console's actions. An action is a command line of the plugin, so the command that a page shows is the one
+//! that runs.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::Parser as _;
+use holdfast_api::workload::is_block;
+use holdfast_protocol::browse::digest;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+use serde_json::json;
+
+use super::Console;
+use super::http::{Params, Reply};
+use super::render::{Page, paged};
+use super::task::Task;
+use crate::client::connect::Connection;
+use crate::client::pods::pods_using;
+use crate::client::source::Selection;
+use crate::client::workload::{self, Workload};
+use crate::client::{failure, objects};
+use crate::commands::{backup, protect, quota, restore, rollback, undelete};
+use crate::terminal::style::Style;
+
+/// How long a request waits for its action, so that a quick one needs no second request.
+const QUICK: Duration = Duration::from_millis(500);
+/// How often a pending reload of the Activity page checks for progress. A reload resets the keyboard's focus, so the
+/// console answers only when the page would change. The browser keeps the previous page meanwhile.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum intervals that one reload waits. Browsers give up on a request after five minutes.
+const MAX_INTERVALS: usize = 24;
+
+/// A command that the user started in the console.
+pub struct Action {
+    /// The arguments after `kubectl holdfast`, without the namespace.
+    words: Vec<String>,
+    namespace: Option<String>,
+    /// The policy and the PVC of the page that the user returns to.
+    policy: Option<String>,
+    pvc: Option<String>,
+    started: Timestamp,
+    task: Task<String>,
+}
+
+/// The commands that the console can run.
+#[derive(clap::Parser)]
+#[command(name = "kubectl holdfast", no_binary_name = true)]
+enum Command {
+    Backup(backup::Args),
+    Protect(protect::Args),
+    Restore(restore::Args),
+    Rollback(rollback::Args),
+    Undelete(undelete::Args),
+    Quota(quota::Args),
+}
+
+/// Parses and runs a command line, and returns its output.
+pub async fn run(connection: &Connection, words: &[String]) -> Result<String> {
+    match Command::try_parse_from(words)? {
+        Command::Backup(args) => Box::pin(backup::run(connection, &args)).await,
+        Command::Protect(args) => Box::pin(protect::run(connection, &args)).await,
+        Command::Restore(args) => Box::pin(restore::run(connection, &args)).await,
+        Command::Rollback(args) => Box::pin(rollback::run(connection, &args)).await,
+        Command::Undelete(args) => Box::pin(undelete::run(connection, &args)).await,
+        Command::Quota(args) => Box::pin(quota::run(connection, &args, Style::of(&std::io::stdout()))).await,
+    }
+}
+
+/// Starts the action that a form requests.
+pub async fn start(console: &Console, params: &Params) -> Result<Reply> {
+    let connection = console.within(params.namespace()?);
+    let mut words = vec![params.page.clone()];
+    if params.page == "undelete" && params.get("all").is_some() {
+        words.push("--all".to_owned());
+        words.extend(params.namespace()?.is_none().then(|| "-A".to_owned()));
+    } else {
+        words.push(params.object("source")?.to_owned());
+    }
+    match params.page.as_str() {
+        "backup" | "protect" | "undelete" => {}
+        "rollback" => {
+            params.confirmed()?;
+            words.push("--yes".to_owned());
+        }
+        "restore" => {
+            if !params.path().is_empty() {
+                words.push(format!("--path={}", params.path()));
+            }
+            if params.get("confirm").is_some() {
+                params.confirmed()?;
+                words.push("--yes".to_owned());
+            } else {
+                let name = params.object("to")?;
+                ensure!(!name.contains('/'), "the name of a PVC cannot contain a slash");
+                ensure!(
+                    objects::find::<PersistentVolumeClaim>(&connection, name)
+                        .await?
+                        .is_none(),
+                    "PVC {name} already exists: go back and choose an unused name"
+                );
+                words.push(format!("--to={name}"));
+            }
+        }
+        _ => bail!("there is no such action"),
+    }
+    let line = words.clone();
+    launch(
+        console,
+        params,
+        words,
+        async move { run(&connection, &line).await },
+    )
+    .await
+}
+
+/// Starts `work`, which does what the command `words` does, and redirects to its progress.
+pub async fn launch(
+    console: &Console,
+    params: &Params,
+    words: Vec<String>,
+    work: impl Future<Output = Result<String>> + 'static,
+) -> Result<Reply> {
+    let namespace = params.namespace()?.map(str::to_owned);
+    let url = format!("activity?ns={}", namespace.as_deref().unwrap_or_default());
+    // A double click must not start a second restore.
+    let is_running = console.actions.borrow().iter().any(|action| {
+        action.words == words && action.namespace == namespace && action.task.result().is_none()
+    });
+    if !is_running {
+        let task = Task::start(work);
+        console.actions.borrow_mut().push(Action {
+            words,
+            namespace,
+            policy: params.get("policy").map(str::to_owned),
+            pvc: params.get("pvc").map(str::to_owned),
+            started: Timestamp::now(),
+            task: task.clone(),
+        });
+        task.wait(QUICK).await;
+    }
+    Ok(Reply::redirect(url))
+}
+
+/// The actions of this run, newest first.
+pub async fn activity(console: &Console, params: &Params) -> Page {
+    let unfinished = console
+        .actions
+        .borrow()
+        .iter()
+        .map(|action| action.task.clone())
+        .rfind(|task| task.result().is_none());
+    if let Some(task) = unfinished.filter(|_| params.get("update") == Some("wait")) {
+        for _ in 0..MAX_INTERVALS {
+            let has_ended = task.wait(UPDATE_INTERVAL).await.is_some();
+            if has_ended || params.get("shown") != Some(progress(console).as_str()) {
+                break;
+            }
+        }
+    }
+    // The actions change the objects.
+    console.cache.take();
+    let actions = console.actions.borrow();
+    let newest_first = Vec::from_iter(actions.iter().rev());
+    let rows = paged(&newest_first, params, |action| {
+        let transcript = action.task.transcript();
+        let result = action.task.result();
+        let (state, output) = match (result, &action.namespace) {
+            (None, _) => ("Running", String::new()),
+            (Some(Ok(output)), _) => ("Succeeded", output),
+            (Some(Err(error)), None) => ("Failed", error),
+            (Some(Err(error)), Some(namespace)) => ("Failed", failure::with_namespace(&error, namespace)),
+        };
+        json!({
+            "policy": action.policy, "pvc": action.pvc, "undo": transcript.undo_snapshot,
+            "needs_quota": transcript.needs_quota, "warnings": transcript.warnings,
+            "words": action.words, "namespace": action.namespace, "started": action.started,
+            "state": state, "output": output, "lines": transcript.lines,
+        })
+    });
+    let running = actions.iter().any(|action| action.task.result().is_none());
+    Page::new(
+        "activity.html",
+        json!({ "actions": rows, "running": running, "progress": progress(console) }),
+    )
+}
+
+/// A digest that changes when an action starts, reports a step or ends.
+fn progress(console: &Console) -> String {
+    let actions = console.actions.borrow();
+    let states = Vec::from_iter(
+        actions
+            .iter()
+            .map(|action| (action.task.transcript().lines, action.task.result().is_some())),
+    );
+    digest(json!(states).to_string().as_bytes())
+}
+
+/// The choices for restoring a backup or one of its paths.
+pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
+    let connection = console.within(Some(params.namespace()?.context("choose a namespace first")?));
+    let name = params.object("source")?;
+    let source = Selection::named(name).resolve(&connection).await?;
+    let started = console
+        .data(params)
+        .await?
+        .backups()
+        .into_iter()
+        .find(|one| one.source == name)
+        .and_then(|one| one.started);
+    // These only inform the user. The commands check again, and report what they cannot read.
+    let mut pods = Vec::new();
+    let mut workloads = Vec::new();
+    let mut block = false;
+    if let Some(pvc) = &source.pvc {
+        let claim = objects::find::<PersistentVolumeClaim>(&connection, pvc).await;
+        block = claim.ok().flatten().as_ref().is_some_and(is_block);
+        pods = pods_using(&connection, pvc).await.unwrap_or_default();
+        workloads = workload::find(&connection, pvc).await.unwrap_or_default();
+    }
+    let workloads = Vec::from_iter(workloads.iter().map(Workload::title));
+    let pod = pods
+        .iter()
+        .find(|pod| pod.spec.iter().any(|spec| spec.node_name.is_some()));
+    Ok(Page::new(
+        "restore.html",
+        json!({
+            "pod": pod.map(|pod| pod.name_any()), "workloads": workloads, "block": block,
+            "source": name, "path": params.path(), "pvc": source.pvc, "started": started,
+            "policy": source.policy.and_then(|policy| policy.metadata.name),
+        }),
+    ))
+}

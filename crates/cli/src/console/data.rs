@@ -1,0 +1,174 @@
+//! Reads the objects that the console's pages show, with the code of `status` and `deletions`.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use anyhow::Result;
+use holdfast_api::backend::Backend;
+use holdfast_api::{Restore, SnapshotPolicy, SnapshotSchedule, names};
+use jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt as _;
+use serde_json::Value;
+
+use super::Console;
+use super::http::Params;
+use crate::client::deletions::Listing;
+use crate::client::diagnosis::Finding;
+use crate::client::inventory::Inventory;
+use crate::client::objects::Scope;
+use crate::client::snapshots;
+use crate::commands::{init, status};
+
+/// A scope with more objects than this is reused for [`MAX_AGE`], so that paging does not list it again.
+const LARGE: usize = 1_000;
+const MAX_AGE: SignedDuration = SignedDuration::from_secs(60);
+
+/// The objects of one namespace, or of all.
+pub struct Data {
+    /// `None` for all namespaces.
+    pub namespace: Option<String>,
+    pub read_at: Timestamp,
+    /// The output of `status -o json`.
+    pub status: Value,
+    /// The problems that `status` reports.
+    pub findings: Vec<Finding>,
+    /// The Snapshots are sorted newest first.
+    pub listing: Listing,
+    pub policies: Vec<SnapshotPolicy>,
+    pub schedules: Vec<SnapshotSchedule>,
+    pub restores: Vec<Restore>,
+    /// The URL of each repository, by `kind/namespace/name`.
+    pub locations: BTreeMap<String, String>,
+    /// The requested size of each PVC, by `namespace/name`.
+    pub capacities: BTreeMap<String, String>,
+}
+
+impl Console {
+    /// The objects of the request's namespace.
+    pub(super) async fn data(&self, params: &Params) -> Result<Rc<Data>> {
+        let namespace = params.namespace()?;
+        let cached = self.cache.borrow().clone();
+        if let Some(data) = cached
+            && data.namespace.as_deref() == namespace
+            && Timestamp::now().duration_since(data.read_at) < MAX_AGE
+        {
+            return Ok(data);
+        }
+        let connection = self.within(namespace);
+        let scope = Scope {
+            all_namespaces: namespace.is_none(),
+            selector: None,
+        };
+        let mut inventory = Inventory::read(&connection, &scope).await?;
+        inventory.read_passwords(&connection).await;
+        // Tenants may not read the Deployment.
+        let _ = inventory
+            .read_operator(&connection, names::OPERATOR_NAMESPACE)
+            .await;
+        let is_large = inventory.objects.len() > LARGE;
+        let data = Rc::new(Data::new(inventory, namespace));
+        self.cache.replace(is_large.then(|| Rc::clone(&data)));
+        Ok(data)
+    }
+}
+
+impl Data {
+    fn new(inventory: Inventory, namespace: Option<&str>) -> Self {
+        let mut listing = Listing {
+            snapshots: inventory.typed(),
+            entries: inventory.typed(),
+        };
+        listing
+            .snapshots
+            .sort_by_cached_key(|snapshot| std::cmp::Reverse(snapshots::started(snapshot)));
+        let capacities = inventory.pvcs.iter().filter_map(|pvc| {
+            let size = pvc
+                .spec
+                .as_ref()?
+                .resources
+                .as_ref()?
+                .requests
+                .as_ref()?
+                .get("storage")?;
+            Some((format!("{}/{}", pvc.namespace()?, pvc.name_any()), size.0.clone()))
+        });
+        let locations = inventory.objects.iter().filter_map(|(kind, object)| {
+            let backend: Backend = serde_json::from_value(object.data["spec"]["backend"].clone()).ok()?;
+            let (url, _) = init::storage_url(backend.storage());
+            let key = format!(
+                "{}/{}/{}",
+                kind.name,
+                object.namespace().unwrap_or_default(),
+                object.name_any()
+            );
+            Some((key, url))
+        });
+        let locations = locations.collect();
+        let capacities = capacities.collect();
+        let policies = inventory.typed();
+        let schedules = inventory.typed();
+        let restores = inventory.typed();
+        let (status, findings) = status::report(inventory, Timestamp::now());
+        Self {
+            locations,
+            restores,
+            namespace: namespace.map(str::to_owned),
+            listing,
+            capacities,
+            policies,
+            schedules,
+            status,
+            findings,
+            read_at: Timestamp::now(),
+        }
+    }
+
+    /// A list in the output of `status`.
+    pub fn list(&self, field: &str) -> &[Value] {
+        self.status[field].as_array().map_or(&[], Vec::as_slice)
+    }
+}
+
+/// A Snapshot or DeletedSnapshot whose files can be read.
+#[derive(Debug, Clone, serde::Serialize)]
+pub struct Readable {
+    /// `snapshot/NAME` or `deletedsnapshot/NAME`.
+    pub source: String,
+    /// The snapshot ID.
+    pub id: String,
+    pub started: Option<Timestamp>,
+    /// Equal for the backups that one browse session serves.
+    #[serde(skip)]
+    pub series: String,
+}
+
+impl Data {
+    /// The backups that have data, newest first.
+    pub fn backups(&self) -> Vec<Readable> {
+        let live = self.listing.snapshots.iter().filter_map(|snapshot| {
+            let stored = snapshot.status.as_ref()?.snapshot.as_ref()?;
+            Some(Readable {
+                source: format!("snapshot/{}", snapshot.name_any()),
+                id: stored.kopia_snapshot_id.clone(),
+                started: snapshots::started(snapshot),
+                series: format!(
+                    "{} {:?}",
+                    snapshots::repository(snapshot)?,
+                    stored.identity.as_ref()?
+                ),
+            })
+        });
+        let binned = self.listing.entries.iter().map(|entry| {
+            let stored = &entry.spec.snapshot;
+            Readable {
+                source: format!("deletedsnapshot/{}", entry.name_any()),
+                id: stored.id.clone(),
+                started: stored.timing.start_time,
+                series: format!("{} {:?}", stored.repository.name, stored.identity),
+            }
+        });
+        let mut all = Vec::from_iter(live.chain(binned));
+        all.sort_by_key(|one| std::cmp::Reverse(one.started));
+        all
+    }
+}

@@ -1,0 +1,95 @@
+//! Streams a file from a backup to the browser, in a form that the browser saves and never displays.
+
+use std::cell::RefCell;
+use std::io;
+use std::task::Poll;
+
+use anyhow::{Result, ensure};
+use axum::body::Body;
+use axum::http::header;
+use axum::response::IntoResponse as _;
+use futures::SinkExt as _;
+use futures::channel::mpsc;
+use holdfast_protocol::browse::{Backup, File, Kind};
+
+use super::http::{Params, Reply};
+use super::render::is_deceptive;
+use super::{Console, files};
+use crate::client::browse::protocol::{Client, Sink};
+
+/// Sends the regular file that the request names.
+pub async fn respond(console: &Console, params: &Params) -> Result<Reply> {
+    let mut opened = files::open(console, params).await?;
+    let found = opened
+        .client
+        .list(&opened.backup, &format!("/{}", params.path()), false)
+        .await?;
+    ensure!(
+        matches!(&found[..], [file] if file.kind == Kind::File && file.path.trim_matches('/') == params.path()),
+        "only regular files can be downloaded here: use `kubectl holdfast download`"
+    );
+    Ok(stream(opened.client, opened.backup, params.path()))
+}
+
+/// Holds the data that the browser has not taken yet.
+struct Queue<'a>(&'a RefCell<Vec<u8>>);
+
+impl Sink for Queue<'_> {
+    fn begin(&mut self, file: &File) -> Result<()> {
+        ensure!(file.kind == Kind::File, "the path is not a regular file");
+        Ok(())
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<()> {
+        self.0.borrow_mut().extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+/// Streams the file. A failure aborts the response, so that the browser does not report a partial file as complete.
+pub fn stream(mut client: Client, backup: Backup, path: &str) -> Reply {
+    let name = path
+        .rsplit('/')
+        .next()
+        .unwrap_or_default()
+        .replace(is_deceptive, "_");
+    let encoded = Vec::from_iter(name.bytes().map(|byte| format!("%{byte:02X}"))).concat();
+    let (mut sender, receiver) = mpsc::channel::<io::Result<Vec<u8>>>(1);
+    let path = format!("/{path}");
+    tokio::task::spawn_local(async move {
+        let buffer = RefCell::new(Vec::new());
+        let mut queue = Queue(&buffer);
+        let mut read = Box::pin(client.read(&backup, &path, &mut queue));
+        loop {
+            // Reading pauses while the browser takes the data, which bounds the memory.
+            let ended = std::future::poll_fn(|context| match read.as_mut().poll(context) {
+                Poll::Ready(result) => Poll::Ready(Some(result)),
+                Poll::Pending if buffer.borrow().is_empty() => Poll::Pending,
+                Poll::Pending => Poll::Ready(None),
+            })
+            .await;
+            let part = match &ended {
+                Some(Err(error)) => {
+                    eprintln!("warning: a download failed: {error:#}");
+                    Err(io::Error::other(error.to_string()))
+                }
+                Some(Ok(())) | None => Ok(buffer.take()),
+            };
+            if sender.send(part).await.is_err() || ended.is_some() {
+                break;
+            }
+        }
+    });
+    let headers = [
+        (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
+        (
+            header::CONTENT_DISPOSITION,
+            format!("attachment; filename*=UTF-8''{encoded}"),
+        ),
+        (
+            header::CONTENT_SECURITY_POLICY,
+            "default-src 'none'; sandbox allow-downloads".to_owned(),
+        ),
+    ];
+    Reply::Other(Box::new((headers, Body::from_stream(receiver)).into_response()))
+}

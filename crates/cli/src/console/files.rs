@@ -1,0 +1,305 @@
+//! The console's pages that look inside backups: a directory, a file with its versions, and a comparison.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use holdfast_protocol::browse::{Backup, Change, File, Kind, Wanted};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use similar::TextDiff;
+
+use super::Console;
+use super::data::Readable;
+use super::http::Params;
+use super::render::{PAGE_SIZE, Page, paged};
+use super::task::Task;
+use crate::client::browse::protocol::{Client, Sink, Versions, path_of};
+use crate::client::browse::session::Sessions;
+use crate::client::source::Selection;
+use crate::commands::browse::render::{change_row, kind};
+use crate::terminal::transcript;
+
+/// How long a request waits for the browse pod before the console returns a progress page.
+const PROGRESS_DELAY: Duration = Duration::from_secs(3);
+/// How long a session may take to start.
+const START_LIMIT: Duration = Duration::from_secs(600);
+/// Maximum bytes of a file that is shown as text.
+const PREVIEW_LIMIT: u64 = 64 << 10;
+/// Maximum matches of a search that the console keeps in memory and shows.
+const SEARCH_LIMIT: usize = 1_000;
+/// After this time, the comparison of two texts settles for a longer list of changes.
+const DIFF_LIMIT: Duration = Duration::from_secs(1);
+
+/// Returns the page, or the progress if it takes long. A later request for the same URL continues to wait.
+pub async fn load(console: &Rc<Console>, params: &Params) -> Result<Page> {
+    let key = format!("{} {:?}", params.page, params.values);
+    let existing = console.loading.borrow().get(&key).cloned();
+    let task = existing.unwrap_or_else(|| {
+        let console = Rc::clone(console);
+        let params = params.clone();
+        let key = key.clone();
+        Task::start(async move {
+            let page = build(&console, &params).await;
+            // The user may have left, and must not get this result much later.
+            tokio::task::spawn_local(async move {
+                tokio::time::sleep(PROGRESS_DELAY * 5).await;
+                let mut loading = console.loading.borrow_mut();
+                if loading.get(&key).is_some_and(|task| task.result().is_some()) {
+                    loading.remove(&key);
+                }
+            });
+            page
+        })
+    });
+    console.loading.borrow_mut().insert(key.clone(), task.clone());
+    let Some(result) = task.wait(PROGRESS_DELAY).await else {
+        return Ok(Page::new(
+            "waiting.html",
+            json!({ "message": task.transcript().lines.last() }),
+        ));
+    };
+    console.loading.borrow_mut().remove(&key);
+    result.map_err(anyhow::Error::msg)
+}
+
+/// A connection to the session of the request's backup.
+pub struct Opened {
+    pub client: Client,
+    pub backup: Backup,
+    /// The values that all three pages show.
+    heading: Value,
+}
+
+/// Starts or reuses the session for the field `source`.
+pub async fn open(console: &Console, params: &Params) -> Result<Opened> {
+    let connection = console.within(Some(params.namespace()?.context("choose a namespace first")?));
+    let name = params.object("source")?;
+    let source = Selection::named(name).resolve(&connection).await?;
+    let report = transcript::record;
+    let sessions = Sessions::new(&connection, &report)?;
+    let (client, backup) = tokio::time::timeout(START_LIMIT, Box::pin(sessions.open(&source)))
+        .await
+        .map_err(|_| anyhow!("timed out waiting for the session's pod"))??;
+    let backup = backup.with_context(|| format!("cannot find {} in the repository", source.description))?;
+    let policy = source
+        .policy
+        .as_ref()
+        .and_then(|policy| policy.metadata.name.as_ref());
+    let heading = json!({ "source": name, "started": backup.started, "pvc": source.pvc, "policy": policy, "path": params.path() });
+    Ok(Opened {
+        client,
+        backup,
+        heading,
+    })
+}
+
+async fn build(console: &Console, params: &Params) -> Result<Page> {
+    let Opened {
+        mut client,
+        backup,
+        heading,
+    } = open(console, params).await?;
+    let path = format!("/{}", params.path());
+    if params.page == "files" {
+        let search = params.get("q").map(str::to_lowercase);
+        let mut matches = 0_usize;
+        let keep = |file: &File| {
+            let Some(search) = search.as_deref() else {
+                return true;
+            };
+            let name = file.path.rsplit('/').next().filter(|_| !search.contains('/'));
+            let is_match = name
+                .unwrap_or(&file.path)
+                .to_lowercase()
+                .contains(search.trim_matches('/'));
+            matches += usize::from(is_match);
+            is_match && matches <= SEARCH_LIMIT
+        };
+        let files = client
+            .list_filtered(&backup, &path, search.is_some(), keep)
+            .await?;
+        return Ok(directory(
+            heading,
+            files,
+            matches.saturating_sub(SEARCH_LIMIT),
+            params,
+        ));
+    }
+    let mut known = console.data(params).await?.backups();
+    if params.page == "file" {
+        let versions = client.find(&path).await?;
+        let current = versions.found.iter().find(|(one, _)| *one == backup);
+        let contents = preview(&mut client, current, &path).await?;
+        // The version in the backup that the Changes page compared with, or else the previous version.
+        let other = known
+            .iter()
+            .find(|one| params.get("other") == Some(one.source.as_str()));
+        let earlier = versions.found.iter().rfind(|(one, file)| {
+            contents.is_some()
+                && one.started < backup.started
+                && other.is_none_or(|other| other.id == one.id)
+                && current.is_some_and(|(_, current)| current.fingerprint != file.fingerprint)
+        });
+        // A damaged older backup must not hide the selected one.
+        let old = preview(&mut client, earlier, &path).await.unwrap_or_default();
+        let earlier = earlier.map(|(one, _)| one.started).zip(old);
+        return Ok(file(
+            heading, &versions, &backup, &known, contents, earlier, params,
+        ));
+    }
+    let series = known
+        .iter()
+        .find(|one| one.id == backup.id)
+        .map(|one| one.series.clone());
+    known.retain(|one| Some(&one.series) == series.as_ref() && one.id != backup.id);
+    let newer = known.partition_point(|one| one.started > Some(backup.started));
+    let other = match params.get("other") {
+        Some(name) => known.iter().find(|one| one.source == name),
+        None => known.get(newer).or(known.last()),
+    };
+    let other = other.context("there is no other backup of the same PVC to compare with")?;
+    let wanted = Wanted {
+        id: Some(other.id.clone()),
+        ..Wanted::default()
+    };
+    let found = client
+        .select(wanted)
+        .await?
+        .context("the other backup is not in the repository")?;
+    let (from, to) = if found.started < backup.started {
+        (&found, &backup)
+    } else {
+        (&backup, &found)
+    };
+    let changes = client.diff(from, to, &path).await?;
+    let nearest = &known[newer.saturating_sub(PAGE_SIZE)..known.len().min(newer + PAGE_SIZE)];
+    Ok(diff(heading, &changes, [from, to], other, nearest, params))
+}
+
+/// Collects a small file.
+struct Preview(Vec<u8>);
+
+impl Sink for Preview {
+    fn begin(&mut self, file: &File) -> Result<()> {
+        ensure!(
+            self.0.is_empty() && file.size <= PREVIEW_LIMIT,
+            "the session sent another file than requested"
+        );
+        Ok(())
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<()> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+/// The contents of one version, if it is a small regular file.
+async fn preview(
+    client: &mut Client,
+    version: Option<&(Backup, File)>,
+    path: &str,
+) -> Result<Option<Vec<u8>>> {
+    let Some((backup, _)) = version.filter(|(_, file)| file.kind == Kind::File && file.size <= PREVIEW_LIMIT)
+    else {
+        return Ok(None);
+    };
+    let mut contents = Preview(Vec::new());
+    client.read(backup, path, &mut contents).await?;
+    Ok(Some(contents.0))
+}
+
+fn as_text(contents: Vec<u8>) -> Option<String> {
+    let text = String::from_utf8(contents).ok()?;
+    (!text.contains('\0')).then(|| text.replace("\r\n", "\n"))
+}
+
+fn file_row(file: &File) -> Value {
+    json!({
+        "path": file.path, "name": file.path.rsplit('/').next(), "kind": kind(file), "size": file.size,
+        "modified": file.modified, "target": file.target, "exact": file.raw_path.is_none(),
+        "permissions": format!("{:04o} {}:{}", file.mode, file.uid, file.gid),
+    })
+}
+
+/// The entries of a directory or the results of a search, directories first. `omitted` is the number of matches that
+/// are not in `files`.
+pub fn directory(heading: Value, mut files: Vec<File>, omitted: usize, params: &Params) -> Page {
+    files.sort_by_key(|file| file.kind != Kind::Directory);
+    Page::new(
+        "files.html",
+        json!({ "backup": heading, "files": paged(&files, params, file_row), "omitted": omitted }),
+    )
+}
+
+/// Renders the versions of a file, newest first. `contents` is the file in `backup`. `earlier` is the start time and
+/// contents of an older version; if both are text, the page shows a line diff.
+pub fn file(
+    heading: Value,
+    versions: &Versions,
+    backup: &Backup,
+    known: &[Readable],
+    contents: Option<Vec<u8>>,
+    earlier: Option<(Timestamp, Vec<u8>)>,
+    params: &Params,
+) -> Page {
+    let names = BTreeMap::from_iter(known.iter().map(|one| (&one.id, &one.source)));
+    let runs = versions
+        .found
+        .chunk_by(|(_, a), (_, b)| a.kind == b.kind && a.fingerprint == b.fingerprint);
+    let rows = paged(&Vec::from_iter(runs.rev()), params, |run| {
+        let named = run
+            .iter()
+            .rfind(|(one, _)| names.contains_key(&one.id))
+            .or(run.last());
+        json!(named.map(|(one, file)| json!({
+            "source": names.get(&one.id), "started": one.started, "count": run.len(), "file": file_row(file),
+            "current": run.iter().any(|(one, _)| one == backup),
+        })))
+    });
+    let current = versions.found.iter().find(|(one, _)| one == backup);
+    let text = contents.and_then(as_text);
+    let changes = earlier.zip(text.as_deref()).and_then(|((since, old), new)| {
+        let old = as_text(old)?;
+        let diff = TextDiff::configure()
+            .timeout(DIFF_LIMIT)
+            .diff_lines(old.as_str(), new);
+        let unified = diff.unified_diff().missing_newline_hint(false).to_string();
+        Some(json!({ "since": since, "lines": Vec::from_iter(unified.lines()) }))
+    });
+    Page::new(
+        "file.html",
+        json!({
+            "backup": heading, "versions": rows, "unreadable": versions.unreadable.len(),
+            "file": current.map(|(_, file)| file_row(file)), "text": text, "changes": changes,
+        }),
+    )
+}
+
+/// The changes between two backups, of which `other` is one of the `choices`.
+pub fn diff(
+    heading: Value,
+    changes: &[Change],
+    [from, to]: [&Backup; 2],
+    other: &Readable,
+    choices: &[Readable],
+    params: &Params,
+) -> Page {
+    let rows = paged(changes, params, |change| {
+        // A removed file is only in the older backup.
+        let id = if change.after.is_some() { &to.id } else { &from.id };
+        let mut sources = [params.get("source"), Some(other.source.as_str())];
+        if *id == other.id {
+            sources.reverse();
+        }
+        json!({ "cells": change_row(change), "path": path_of(change), "source": sources[0], "other": sources[1] })
+    });
+    Page::new(
+        "diff.html",
+        json!({
+            "backup": heading, "changes": rows, "older": from.started, "newer": to.started, "other": other.source, "choices": choices,
+        }),
+    )
+}

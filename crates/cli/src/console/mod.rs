@@ -1,0 +1,209 @@
+//! `kubectl holdfast ui`: serves a web console on loopback, with the user's own credentials
+//! (`docs/design/plugin.md#web-console`).
+//!
+//! [`http`] checks each request, the page modules return a template's name and data, and [`render`] makes HTML of them.
+
+mod actions;
+mod approval;
+mod data;
+mod download;
+mod files;
+mod http;
+mod pages;
+mod plot;
+mod render;
+mod task;
+#[cfg(test)]
+mod tests;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::rc::Rc;
+
+use anyhow::{Context as _, Result, anyhow};
+use axum::extract::Request;
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse as _, Response};
+use holdfast_api::SnapshotPolicy;
+use holdfast_protocol::browse::digest;
+use kube::api::ListParams;
+use serde_json::json;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::{LocalSet, spawn_local};
+
+use crate::client::connect::{self, Connection, RequestInfo, scoped};
+use crate::client::{failure, objects};
+use crate::terminal::output::print;
+use http::{Params, Reply};
+use render::Page;
+use task::Task;
+
+const EXAMPLES: &str = "Prints a link, and serves the console until you press Ctrl-C. The console listens only on 127.0.0.1 and acts with
+your permissions. It opens on all namespaces if you may list them, unless you pass -n.
+
+Examples:
+  kubectl holdfast ui
+  kubectl holdfast ui -n shop --port 8080";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Port to listen on. 0 selects a free port.
+    #[arg(long, default_value_t = 0)]
+    port: u16,
+}
+
+/// The state of one run of the console.
+struct Console {
+    connection: Connection,
+    /// Whether the user may list all namespaces.
+    cluster_wide: bool,
+    /// The first segment of every path.
+    token: String,
+    templates: minijinja::Environment<'static>,
+    /// The most recently read scope, if it is large.
+    cache: RefCell<Option<Rc<data::Data>>>,
+    /// The actions of this run, in the order of their start.
+    actions: RefCell<Vec<actions::Action>>,
+    /// The pages that wait for a browse session, by URL.
+    loading: RefCell<BTreeMap<String, Task<Page>>>,
+}
+
+/// Runs `ui` until the process is interrupted.
+pub async fn run(flags: &connect::Args, args: &Args) -> Result<String> {
+    let console = Rc::new(Console::new(flags.connect().await?, flags.flags()).await?);
+    let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, args.port))
+        .await
+        .with_context(|| format!("cannot listen on port {}: choose another with --port", args.port))?;
+    let query = flags.namespace.as_ref().map(|name| format!("?ns={name}"));
+    print(&format!(
+        "Open http://{}/{}/{}\nAnyone on this computer who has the link can act as you. Press Ctrl-C to stop.\n",
+        listener.local_addr()?,
+        console.token,
+        query.unwrap_or_default()
+    ))?;
+
+    // The futures of the commands are not `Send`, which axum requires, so requests are passed to local tasks.
+    let (sender, mut requests) = mpsc::unbounded_channel::<(Request, oneshot::Sender<Response>)>();
+    let router = axum::Router::new().fallback(move |request: Request| {
+        let (reply, response) = oneshot::channel();
+        let _ = sender.send((request, reply));
+        async move {
+            response
+                .await
+                .unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+        }
+    });
+    let local = LocalSet::new();
+    local.spawn_local(async move {
+        while let Some((request, reply)) = requests.recv().await {
+            let console = Rc::clone(&console);
+            spawn_local(async move {
+                let _ = reply.send(Box::pin(console.respond(request)).await);
+            });
+        }
+    });
+    let served = local.run_until(axum::serve(listener, router).into_future()).await;
+    served.context("the console stopped")?;
+    Ok(String::new())
+}
+
+impl Console {
+    /// `flags` are appended to every command that a page shows. Fails if the cluster is unreachable or lacks Holdfast.
+    async fn new(connection: Connection, flags: Vec<String>) -> Result<Self> {
+        let policies = scoped::<SnapshotPolicy>(&connection, None);
+        let cluster_wide = match policies.list(&ListParams::default().limit(1)).await {
+            Ok(_) => true,
+            Err(error) if RequestInfo::forbidden(&error) => false,
+            // The chart can install the quota alone.
+            Err(kube::Error::Api(status)) if status.code == 404 => true,
+            Err(error) => return Err(objects::failed("list", "snapshotpolicies", None, error)),
+        };
+        let mut random = [0_u8; 32];
+        let source = rustls::crypto::aws_lc_rs::default_provider().secure_random;
+        source
+            .fill(&mut random)
+            .map_err(|_| anyhow!("cannot generate a random token"))?;
+        Ok(Self {
+            connection,
+            cluster_wide,
+            token: digest(&random)[..32].to_owned(),
+            templates: render::environment(flags)?,
+            cache: RefCell::default(),
+            actions: RefCell::default(),
+            loading: RefCell::default(),
+        })
+    }
+
+    /// The connection for commands in one namespace or, for `None`, in the default one.
+    fn within(&self, namespace: Option<&str>) -> Connection {
+        Connection {
+            client: self.connection.client.clone(),
+            namespace: namespace.unwrap_or(&self.connection.namespace).to_owned(),
+        }
+    }
+
+    /// Answers one request. Must run in a [`LocalSet`].
+    async fn respond(self: Rc<Self>, request: Request) -> Response {
+        let mut params = match http::admit(request, &self.token).await {
+            Ok(params) => params,
+            Err(reason) => return http::secure((StatusCode::FORBIDDEN, reason).into_response()),
+        };
+        if !self.cluster_wide && params.get("ns").is_none() {
+            params
+                .values
+                .insert("ns".to_owned(), self.connection.namespace.clone());
+        }
+        if params.reload {
+            self.cache.take();
+        }
+        let (status, page) = match Box::pin(self.route(&params)).await {
+            Ok(Reply::Page(page)) => (StatusCode::OK, page),
+            Ok(Reply::Other(response)) => return http::secure(*response),
+            Err(error) => {
+                let status = if failure::is_forbidden(&error) {
+                    StatusCode::FORBIDDEN
+                } else {
+                    StatusCode::BAD_REQUEST
+                };
+                let mut message = format!("{error:#}");
+                if let Ok(Some(namespace)) = params.namespace() {
+                    message = failure::with_namespace(&message, namespace);
+                }
+                (
+                    status,
+                    Page::new("error.html", json!({ "error": message, "back": params.back })),
+                )
+            }
+        };
+        let shared = json!({
+            "ns": params.namespace().unwrap_or_default(),
+            "cluster_wide": self.cluster_wide,
+            "page": params.page,
+            "query": params.values,
+            "has_actions": !self.actions.borrow().is_empty(),
+        });
+        http::secure(render::respond(&self.templates, status, page, shared))
+    }
+
+    async fn route(self: &Rc<Self>, params: &Params) -> Result<Reply> {
+        let page = match (params.method == Method::POST, params.page.as_str()) {
+            (false, "console.css") => return Ok(Reply::asset("text/css", include_str!("console.css"))),
+            (false, "icon.svg") => return Ok(Reply::asset("image/svg+xml", include_str!("icon.svg"))),
+            (false, "") => pages::overview(&*self.data(params).await?, params),
+            (false, "history") => pages::history(&*self.data(params).await?, params)?,
+            (false, "deletions") => pages::deletions(&*self.data(params).await?, params),
+            (false, "quota") => pages::quota(self, params).await?,
+            (false, "files" | "file" | "diff") => files::load(self, params).await?,
+            (false, "download") => return download::respond(self, params).await,
+            (false, "restore") => actions::restore_form(self, params).await?,
+            (false, "activity") => actions::activity(self, params).await,
+            (false, "approve") => approval::review(self, params).await?,
+            (true, "approve") => return approval::approve(self, params).await,
+            (true, _) => return actions::start(self, params).await,
+            (false, _) => return Err(anyhow!("there is no such page")),
+        };
+        Ok(Reply::Page(page))
+    }
+}

@@ -1,0 +1,591 @@
+//! Sends requests to a console whose API server is a list of objects in memory.
+
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use axum::body::{Body, to_bytes};
+use axum::http::HeaderMap;
+use holdfast_api::names;
+use holdfast_protocol::browse::{self, Backup, Change, File, send};
+use jiff::Timestamp;
+use serde_json::Value;
+use tokio::io::AsyncWriteExt as _;
+
+use super::*;
+use crate::client::browse::protocol::{Client, Versions};
+use crate::client::inventory::tests::condition;
+use crate::fixtures::{listing, of_pvc, policy, snapshot};
+use crate::terminal::submit;
+use crate::terminal::transcript::{SharedTranscript, recording};
+
+const HOST: &str = "127.0.0.1:8080";
+const HOSTILE: &str = "\"><script>alert(1)<\u{202e}'$(reboot)&x=#.html";
+
+#[derive(Default)]
+struct Api {
+    objects: Vec<Value>,
+    /// Forbids requests outside namespace `a`.
+    tenant: bool,
+    /// The paths and bodies of writes, except access reviews.
+    writes: Vec<(String, Value)>,
+    reads: usize,
+}
+
+impl Api {
+    fn answer(&mut self, method: &Method, path: &str, mut body: Value) -> (u16, Value) {
+        let refusal = |code: u16| {
+            (
+                code,
+                json!({ "kind": "Status", "status": "Failure", "code": code, "reason": if code == 404 { "NotFound" } else { "Forbidden" } }),
+            )
+        };
+        if path.ends_with("selfsubjectaccessreviews") {
+            body["status"] = json!({ "allowed": !self.tenant });
+            return (201, body);
+        }
+        if self.tenant && !path.contains("/namespaces/a/") {
+            return refusal(403);
+        }
+        if method == Method::GET {
+            self.reads += 1;
+        } else {
+            self.writes.push((path.to_owned(), body));
+        }
+        let parts = Vec::from_iter(
+            path.split('/')
+                .skip(if path.starts_with("/apis") { 4 } else { 3 }),
+        );
+        let (plural, name) = match parts[..] {
+            ["namespaces", _, plural, name] | [plural, name] => (plural, Some(name)),
+            ["namespaces", _, plural] | [plural] => (plural, None),
+            _ => return refusal(404),
+        };
+        let kind = plural.replace("ies", "ys");
+        let mut found = self.objects.iter().filter(|object| {
+            object["kind"]
+                .as_str()
+                .unwrap()
+                .eq_ignore_ascii_case(&kind[..kind.len() - 1])
+        });
+        match name {
+            None if method == Method::GET => (200, json!({ "metadata": {}, "items": Vec::from_iter(found) })),
+            None => refusal(403),
+            Some(name) => found
+                .find(|object| object["metadata"]["name"] == name)
+                .map_or(refusal(404), |one| (200, one.clone())),
+        }
+    }
+}
+
+struct Browser {
+    console: Rc<Console>,
+    api: Arc<Mutex<Api>>,
+}
+
+impl Browser {
+    /// Namespace `a` has policy `p`, an unprotected PVC, a quota, and the deletions of [`listing`].
+    async fn new(tenant: bool) -> Self {
+        let object = |kind: &str, name: &str, spec: Value| json!({ "apiVersion": "v1", "kind": kind, "metadata": { "namespace": "a", "name": name }, "spec": spec });
+        let mut repository = object(
+            "Repository",
+            "main",
+            json!({
+                "backend": { "filesystem": { "volume": { "pvc": { "name": "x" } } } },
+                "encryption": { "passwordSecretRef": { "name": "x" } },
+            }),
+        );
+        repository["apiVersion"] = json!(names::API_VERSION);
+        let mut objects = vec![
+            repository,
+            json!(policy()),
+            json!(snapshot("described", |s| s["spec"]["description"] = json!(HOSTILE))),
+            object("Namespace", "a", json!({})),
+            object(
+                "PersistentVolumeClaim",
+                "forgotten",
+                json!({ "resources": { "requests": { "storage": "1Gi" } } }),
+            ),
+            object(
+                "ResourceQuota",
+                "cap",
+                json!({ "hard": { names::QUOTA_SIZE: "1Gi", names::QUOTA_COUNT: "9" } }),
+            ),
+        ];
+        objects.push(json!(snapshot("safety", |s| {
+            s["metadata"]["annotations"][names::SAFETY_BACKUP] = json!("true");
+            s["spec"]["pin"] = json!(true);
+            s["status"]["snapshot"]["identity"]["sourcePath"] = json!("/pvc/data");
+        })));
+        let pod = json!({ "nodeName": "n", "containers": [], "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "data" } }] });
+        objects.push(object("Pod", "app-0", pod));
+        objects.extend(listing().snapshots.iter().map(|one| json!(one)));
+        objects.extend(listing().entries.iter().map(|one| json!(one)));
+        let api = Arc::new(Mutex::new(Api {
+            objects,
+            tenant,
+            ..Api::default()
+        }));
+        let shared = Arc::clone(&api);
+        let router: axum::Router = axum::Router::new().fallback(move |request: Request| {
+            let api = Arc::clone(&shared);
+            async move {
+                let (head, body) = request.into_parts();
+                let body: Value =
+                    serde_json::from_slice(&to_bytes(body, usize::MAX).await.unwrap()).unwrap_or_default();
+                let (code, answer) = api.lock().unwrap().answer(&head.method, head.uri.path(), body);
+                (StatusCode::from_u16(code).unwrap(), answer.to_string())
+            }
+        });
+        let connection = Connection {
+            client: kube::Client::new(router, "a"),
+            namespace: "a".to_owned(),
+        };
+        let console = Console::new(connection, vec!["--context=test".to_owned()])
+            .await
+            .unwrap();
+        Self {
+            console: Rc::new(console),
+            api,
+        }
+    }
+
+    async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        form: &str,
+    ) -> (u16, HeaderMap, String) {
+        let mut request = axum::http::Request::builder()
+            .method(method)
+            .uri(path.replace("TOKEN", &self.console.token));
+        for &(name, value) in headers {
+            request = request.header(name, value);
+        }
+        let response =
+            Box::pin(Rc::clone(&self.console).respond(request.body(Body::from(form.to_owned())).unwrap()));
+        read(LocalSet::new().run_until(response).await).await
+    }
+
+    async fn get(&self, page: &str) -> String {
+        let (status, _, text) = self
+            .send("GET", &format!("/TOKEN/{page}"), &[("host", HOST)], "")
+            .await;
+        assert_eq!(status, 200, "{page}: {text}");
+        text
+    }
+
+    async fn post(&self, page: &str, form: &str) -> u16 {
+        let headers = [("host", HOST), ("origin", "http://127.0.0.1:8080")];
+        self.send("POST", &format!("/TOKEN/{page}"), &headers, form)
+            .await
+            .0
+    }
+
+    fn writes(&self) -> Vec<(String, Value)> {
+        self.api.lock().unwrap().writes.clone()
+    }
+}
+
+async fn read(response: Response) -> (u16, HeaderMap, String) {
+    let (head, body) = response.into_parts();
+    let text = String::from_utf8(to_bytes(body, usize::MAX).await.unwrap().to_vec()).unwrap();
+    (head.status.as_u16(), head.headers, text.replace("&#x2f;", "/"))
+}
+
+#[tokio::test]
+async fn requests_need_the_token_a_loopback_host_and_the_same_origin() {
+    let browser = Browser::new(false).await;
+    let reads = browser.api.lock().unwrap().reads;
+    let action = "/TOKEN/backup?ns=a&source=p";
+    for (method, path, host, origin) in [
+        ("GET", "/", HOST, None),
+        ("GET", "//", HOST, None),
+        ("GET", "/TOKEN0/", HOST, None),
+        ("GET", "/TOKEN/", "evil.example:8080", None),
+        ("GET", "/TOKEN/", "localhost.evil.example", None),
+        ("GET", "/TOKEN/", HOST, Some("http://evil.example")),
+        ("POST", action, HOST, None),
+        ("POST", action, HOST, Some("null")),
+        ("POST", action, HOST, Some("http://127.0.0.1:8081")),
+        ("PUT", action, HOST, Some("http://127.0.0.1:8080")),
+    ] {
+        let headers =
+            Vec::from_iter(std::iter::once(("host", host)).chain(origin.map(|origin| ("origin", origin))));
+        let (status, _, text) = browser.send(method, path, &headers, "").await;
+        assert!(
+            status == 403 && !text.contains(&browser.console.token),
+            "{method} {path} {headers:?}: {status} {text}"
+        );
+    }
+    assert_eq!(browser.api.lock().unwrap().reads, reads);
+    for path in [action, "/TOKEN/?ns=a%2F..%2Fb"] {
+        assert_eq!(
+            browser.send("GET", path, &[("host", HOST)], "").await.0,
+            400,
+            "{path}"
+        );
+    }
+    assert!(browser.writes().is_empty());
+    let (status, headers, text) = browser
+        .send("GET", "/TOKEN/", &[("host", "localhost:9000")], "")
+        .await;
+    assert_eq!(status, 200, "{text}");
+    assert!(
+        headers["content-security-policy"]
+            .to_str()
+            .unwrap()
+            .starts_with("default-src 'none';")
+    );
+    assert_ne!(browser.console.token, Browser::new(false).await.console.token);
+}
+
+#[tokio::test]
+async fn every_page_renders_for_an_administrator_and_a_tenant() {
+    for tenant in [false, true] {
+        let browser = Browser::new(tenant).await;
+        let approval = if tenant {
+            "you lack the verb acknowledge"
+        } else {
+            "Approve the deletion"
+        };
+        for (page, expected) in [
+            ("", "kubectl holdfast protect forgotten -n a --context=test"),
+            ("", "pvc://x"),
+            ("?q=nothing", "matches the filter"),
+            ("history?ns=a&policy=p", "kubectl holdfast backup p -n a"),
+            ("history?ns=a&policy=p&pvc=data", "until at least 2026-01-08"),
+            ("history?ns=a&policy=p&pvc=data", "Undelete 4"),
+            ("restore?ns=a&source=snapshot/live", "Pod app-0 is using the PVC"),
+            ("history?ns=a", "There is no backup"),
+            (
+                "restore?ns=a&source=snapshot/live",
+                "kubectl holdfast rollback snapshot/live -n a",
+            ),
+            (
+                "restore?ns=a&source=deletedsnapshot/one-0a1b2c3d&path=a%20b/c",
+                "&#x27;--path=a b/c&#x27;",
+            ),
+            ("deletions", "would have no restore point left"),
+            ("deletions", "Undelete all 4"),
+            (
+                "approve?ns=a&source=repository/main",
+                "from the recycle bin on 2026-01-08 03:04",
+            ),
+            ("approve?ns=a&source=repository/main", approval),
+            ("quota", "of 1.0 GiB"),
+            ("quota?ns=a", "of 9"),
+            ("activity", "appear on this page"),
+            ("console.css", "prefers-color-scheme"),
+        ] {
+            let text = browser.get(page).await;
+            assert!(
+                text.contains(expected) && !text.contains("<script"),
+                "tenant {tenant}, {page}: {text}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn approval_covers_only_what_the_page_showed() {
+    let browser = Browser::new(false).await;
+    let page = "approve?ns=a&source=repository/main";
+    let shown = |text: String| {
+        format!(
+            "shown={}",
+            &text.split_once("name=\"shown\" value=\"").unwrap().1[..64]
+        )
+    };
+    let first = shown(browser.get(page).await);
+    assert_eq!(browser.post(page, &first).await, 400, "not confirmed");
+    // This deletion is older than the newest hold, so the annotation's value stays the same.
+    let unseen = of_pvc("unseen", "db", Some(("2026-01-02T01:00:00Z", "True")));
+    browser.api.lock().unwrap().objects.push(json!(unseen));
+    assert_eq!(browser.post(page, &format!("{first}&confirm=yes")).await, 400);
+    assert!(browser.writes().is_empty());
+
+    let second = shown(browser.get(page).await);
+    assert_eq!(browser.post(page, &format!("{second}&confirm=yes")).await, 303);
+    let writes = browser.writes();
+    assert!(
+        matches!(&writes[..], [(path, _)] if path.ends_with("/repositories/main")),
+        "{writes:?}"
+    );
+    assert_eq!(
+        writes[0].1["metadata"]["annotations"][names::ALLOW_MASS_DELETION],
+        "2026-01-02T02:00:00Z"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn actions_run_the_command_and_overwrite_nothing_without_confirmation() {
+    let browser = Browser::new(false).await;
+    for (page, form) in [
+        ("restore?ns=a&source=snapshot/live", ""),
+        ("restore?ns=a&source=snapshot/live", "to=forgotten"),
+        ("rollback?ns=a&source=snapshot/live", ""),
+        ("undelete?ns=a&source=--all", ""),
+        ("purge?ns=a&source=one", "confirm=yes"),
+    ] {
+        assert_eq!(browser.post(page, form).await, 400, "{page} {form}");
+    }
+    assert!(browser.writes().is_empty());
+    assert_eq!(
+        browser
+            .post(
+                "restore?ns=a&source=snapshot/live&path=-x&policy=p&pvc=data",
+                "to=copy"
+            )
+            .await,
+        303
+    );
+    let writes = browser.writes();
+    assert_eq!(writes.len(), 1, "{}", browser.get("activity").await);
+    let spec = &writes[0].1["spec"];
+    assert_eq!(
+        json!([spec["selection"]["paths"], spec["target"]["pvc"]["name"]]),
+        json!([["-x"], "copy"])
+    );
+    let text = browser.get("activity").await;
+    for part in [
+        "kubectl holdfast restore snapshot/live --path=-x --to=copy -n a",
+        "may not create restores",
+        "Back to data",
+    ] {
+        assert!(text.contains(part), "{text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_action_undeletes_held_and_binned_backups_but_no_routine_prunes() {
+    let browser = Browser::new(false).await;
+    assert_eq!(browser.post("undelete?ns=a&all=yes", "").await, 303);
+    let writes = browser.writes();
+    let mut patched = Vec::from_iter(writes.iter().filter_map(|(path, _)| path.rsplit('/').next()));
+    patched.sort_unstable();
+    let text = browser.get("activity").await;
+    assert_eq!(
+        patched,
+        ["held", "last-0a1b2c3d", "one-0a1b2c3d", "two-0a1b2c3d"],
+        "{text}"
+    );
+    assert!(text.contains("kubectl holdfast undelete --all -n a"), "{text}");
+}
+
+#[tokio::test]
+async fn only_a_backup_limit_links_to_the_quota_page() {
+    for (reason, key, expected) in [
+        ("QuotaExceeded", names::QUOTA_COUNT, true),
+        ("ApiRequestRejected", "pods", false),
+    ] {
+        let browser = Browser::new(false).await;
+        let message = format!("exceeded quota: cap, requested: {key}=1");
+        let waiting = snapshot("waiting", |s| {
+            s["status"] =
+                json!({ "phase": "Pending", "conditions": [condition("Ready", "False", reason, &message)] });
+        });
+        browser.api.lock().unwrap().objects.push(json!(waiting));
+        let text = browser.get("history?ns=a&policy=p&pvc=data").await;
+        assert_eq!(text.contains("reached its backup quota"), expected, "{text}");
+
+        let transcript = SharedTranscript::default();
+        let wait = submit::wait(&browser.console.connection, waiting, Some(Instant::now()), false);
+        assert!(
+            recording(transcript.clone(), wait)
+                .await
+                .unwrap_err()
+                .is::<submit::TimedOut>()
+        );
+        assert_eq!(transcript.borrow().needs_quota, expected, "{message}");
+    }
+}
+
+#[tokio::test]
+async fn overview_shows_a_deleted_password_and_holds_that_are_not_deletions() {
+    let browser = Browser::new(false).await;
+    for (index, status, reason) in [(0_usize, "True", "Connected"), (1, "False", "IdentityChangeHeld")] {
+        let value = json!({ "conditions": [condition("Ready", status, reason, "m")] });
+        browser.api.lock().unwrap().objects[index]["status"] = value;
+    }
+    let text = browser.get("?ns=a").await;
+    for part in ["Secret a/x does not exist", "IdentityChangeHeld · "] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+}
+
+#[tokio::test]
+async fn restore_form_of_a_block_volume_does_not_mention_files() {
+    let browser = Browser::new(false).await;
+    let pvc = json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": { "namespace": "a", "name": "data" }, "spec": { "volumeMode": "Block" },
+    });
+    browser.api.lock().unwrap().objects.push(pvc);
+    let text = browser.get("restore?ns=a&source=snapshot/live").await;
+    assert!(
+        text.contains("overwrites the whole block volume") && !text.contains(" files"),
+        "{text}"
+    );
+}
+
+#[tokio::test]
+async fn error_links_back_only_to_a_page_of_the_console() {
+    let browser = Browser::new(false).await;
+    for (host, expected) in [
+        (HOST, "href=\"./quota?ns=a\">Go back"),
+        ("evil.example", "Go to Volumes"),
+    ] {
+        let referer = format!("http://{host}/{}/quota?ns=a", browser.console.token);
+        let headers = [("host", HOST), ("referer", referer.as_str())];
+        let (status, _, text) = browser.send("GET", "/TOKEN/missing", &headers, "").await;
+        assert!(status == 400 && text.contains(expected), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn hostile_names_and_contents_are_escaped() {
+    let file: File = serde_json::from_value(json!({
+        "path": HOSTILE, "type": "file", "size": 1, "mode": 0, "uid": 0, "gid": 0, "fingerprint": "f", "target": HOSTILE,
+    }))
+    .unwrap();
+    let backup = Backup {
+        id: "id".to_owned(),
+        started: Timestamp::UNIX_EPOCH,
+    };
+    let known = [data::Readable {
+        source: "snapshot/x".to_owned(),
+        id: "id".to_owned(),
+        started: None,
+        series: String::new(),
+    }];
+    let heading = json!({ "source": "snapshot/x", "started": backup.started, "pvc": HOSTILE, "policy": null, "path": format!("{HOSTILE}/{HOSTILE}") });
+    let params = Params {
+        method: Method::GET,
+        page: String::new(),
+        values: BTreeMap::new(),
+        reload: false,
+        back: None,
+    };
+    let versions = Versions {
+        found: vec![(backup.clone(), file.clone())],
+        unreadable: Vec::new(),
+    };
+    let changes = [Change {
+        before: Some(file.clone()),
+        after: None,
+    }];
+    let templates = render::environment(Vec::new()).unwrap();
+    for page in [
+        files::directory(heading.clone(), vec![file], 2, &params),
+        files::file(
+            heading.clone(),
+            &versions,
+            &backup,
+            &known,
+            Some(HOSTILE.into()),
+            Some((backup.started, b"old\n".to_vec())),
+            &params,
+        ),
+        files::diff(heading, &changes, [&backup, &backup], &known[0], &known, &params),
+        Page::new("waiting.html", json!({ "message": HOSTILE })),
+        Page::new(
+            "error.html",
+            json!({ "error": format!("`{HOSTILE}` {HOSTILE}"), "back": HOSTILE }),
+        ),
+    ] {
+        let shared = json!({ "ns": "a", "cluster_wide": true, "page": "", "query": { "path": HOSTILE, "q": HOSTILE }, "has_actions": true });
+        let (status, _, text) = read(render::respond(&templates, StatusCode::OK, page, shared)).await;
+        assert!(status == 200 && text.contains("&lt;script&gt;"), "{text}");
+        assert!(
+            !text.contains("<script") && !text.contains('\u{202e}') && !text.contains("&amp;lt;"),
+            "{text}"
+        );
+        assert_eq!(
+            text.contains("<title>Files"),
+            text.contains("Only 1 of 3 matches"),
+            "{text}"
+        );
+        assert_eq!(
+            text.contains("<title>Versions"),
+            text.contains("\"removed\">-old<"),
+            "{text}"
+        );
+    }
+    assert_eq!(render::shell("a'$(b)".to_owned()), r"'a'\''$(b)'");
+}
+
+#[tokio::test]
+async fn download_is_an_attachment_and_fails_if_it_is_incomplete() {
+    let file = json!({ "file": { "path": "a.html", "type": "file", "size": 3, "mode": 0, "uid": 0, "gid": 0, "fingerprint": "f" } });
+    let mut answer: Vec<u8> = Vec::new();
+    send(&mut answer, &browse::Response::Done).unwrap();
+    send(&mut answer, &file).unwrap();
+    send(&mut answer, &browse::Response::Data(3)).unwrap();
+    answer.extend(b"<p>");
+    send(&mut answer, &browse::Response::Done).unwrap();
+    for (cut, expected) in [(0, Some(b"<p>".to_vec())), (1, None)] {
+        let (ours, mut theirs) = tokio::io::duplex(1 << 16);
+        theirs.write_all(&answer[..answer.len() - cut]).await.unwrap();
+        theirs.shutdown().await.unwrap();
+        let client = Client::open(ours, "token").await.unwrap();
+        let backup = Backup {
+            id: "id".to_owned(),
+            started: Timestamp::UNIX_EPOCH,
+        };
+        let check = async {
+            let Reply::Other(response) = download::stream(client, backup, "d/\"\r\n") else {
+                panic!("a download is not a page");
+            };
+            let (head, body) = http::secure(*response).into_parts();
+            assert_eq!(head.headers["content-type"], "application/octet-stream");
+            assert_eq!(
+                head.headers["content-disposition"],
+                "attachment; filename*=UTF-8''%22%5F%0A"
+            );
+            assert_eq!(head.headers["x-content-type-options"], "nosniff");
+            assert!(
+                head.headers["content-security-policy"]
+                    .to_str()
+                    .unwrap()
+                    .contains("sandbox")
+            );
+            to_bytes(body, usize::MAX).await.ok().map(|bytes| bytes.to_vec())
+        };
+        assert_eq!(LocalSet::new().run_until(check).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn pages_stay_small_with_ten_thousand_snapshots() {
+    let browser = Browser::new(false).await;
+    let kinds = [
+        of_pvc("x", "data", None),
+        of_pvc("x", "data", Some(("2026-01-02T01:00:00Z", "True"))),
+    ]
+    .map(|one| json!(one));
+    for (number, mut object) in (0..10_000_i64).zip(kinds.into_iter().cycle()) {
+        object["metadata"]["name"] = json!(format!("s-{number}"));
+        object["metadata"]["uid"] = json!(format!("uid-{number}"));
+        let started = Timestamp::from_second(1_700_000_000 + number * 3_600).unwrap();
+        object["status"]["timing"] = json!({ "startTime": started, "durationSeconds": number % 60 });
+        browser.api.lock().unwrap().objects.push(object);
+    }
+    for (page, expected) in [
+        ("?ns=a", "keeps 5002 of them"),
+        ("history?ns=a&policy=p&pvc=data", "Page 1 of 201"),
+        ("history?ns=a&policy=p&pvc=data&p=999", "Page 201 of 201"),
+        ("deletions?ns=a&p=2", "Page 2 of 101"),
+    ] {
+        let text = browser.get(page).await;
+        assert!(
+            text.contains(expected) && text.len() < 100_000,
+            "{page} has {} bytes: {text}",
+            text.len()
+        );
+    }
+    assert!(
+        browser.console.cache.borrow().is_some(),
+        "paging reuses the objects"
+    );
+}

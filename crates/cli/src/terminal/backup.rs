@@ -1,0 +1,264 @@
+//! Takes backups and reports their progress, for the commands `backup` and `protect`.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail, ensure};
+use holdfast_api::{Snapshot, SnapshotPolicy, conditions, names};
+use holdfast_core::reasons::Reason;
+use indicatif::ProgressDrawTarget;
+use jiff::Timestamp;
+use kube::ResourceExt as _;
+use serde_json::{Value, json};
+
+use crate::client::connect::{Connection, scoped};
+use crate::client::inventory::conditions_of;
+use crate::client::kinds::Kind;
+use crate::client::runs::{self, Run as _};
+use crate::client::text::printable;
+use crate::client::{objects, retention, snapshots};
+use crate::terminal::output::cell;
+use crate::terminal::submit::{self, Flags};
+use crate::terminal::transcript;
+
+/// Seconds to wait for the operator to prune the Snapshots that a backup displaces.
+const PRUNE_WAIT: u32 = 10;
+
+/// Waiting ends after this many consecutive checks find an error. Errors that the operator retries get one retry.
+const BLOCKED_CHECKS: u32 = 5;
+const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The optional fields of the new Snapshots.
+#[derive(Debug, Default)]
+pub struct BackupOptions<'a> {
+    pub pin: bool,
+    pub description: Option<&'a str>,
+}
+
+/// Creates a Snapshot for each policy, and waits for them and for those that the operator adds for further sources and
+/// repositories. Returns the report, which also names the earlier Snapshots that retention pruned in their favor.
+///
+/// # Errors
+/// Fails before creating anything if a policy is suspended. Fails later if a backup is rejected, fails, stays blocked
+/// or exceeds `--timeout`. An error cancels no backup.
+pub async fn back_up(
+    connection: &Connection,
+    policies: &[SnapshotPolicy],
+    options: &BackupOptions<'_>,
+    flags: &Flags,
+) -> Result<String> {
+    let manifests = policies
+        .iter()
+        .map(|policy| manifest(policy, options, flags))
+        .collect::<Result<Vec<_>>>()?;
+    if flags.dry_run.is_some() {
+        return flags.preview::<Snapshot>(connection, &manifests).await;
+    }
+    // Only for the report, so a failed list does not stop the backup.
+    let earlier: Vec<Snapshot> = if flags.wait {
+        let here = Some(connection.namespace.as_str());
+        let is_local = policies
+            .iter()
+            .all(|policy| policy.metadata.namespace.as_deref() == here);
+        objects::list(connection, here.filter(|_| is_local), None)
+            .await
+            .unwrap_or_default()
+    } else {
+        Vec::new()
+    };
+    let mut created: Vec<Snapshot> = Vec::new();
+    for manifest in &manifests {
+        created.push(runs::create(connection, manifest, false).await?);
+    }
+    if !flags.wait {
+        return flags.report(&created);
+    }
+    let deadline = flags.deadline();
+    let mut finished = Vec::new();
+    for snapshot in created {
+        let namespace = snapshot.namespace();
+        let siblings = format!(
+            "{}={}",
+            names::REQUESTED_BY_LABEL,
+            snapshot.uid().unwrap_or_default()
+        );
+        finished.push(wait(connection, snapshot, deadline).await?);
+        // The operator adds a Snapshot for each further source and repository of the policy.
+        for sibling in objects::list(connection, namespace.as_deref(), Some(&siblings)).await? {
+            finished.push(wait(connection, sibling, deadline).await?);
+        }
+    }
+    let mut text = flags.report(&finished)?;
+    let candidates = policies
+        .iter()
+        .flat_map(|policy| displaced(policy, &earlier, &finished, Timestamp::now()));
+    for snapshot in pruned(connection, candidates.collect()).await {
+        let name = snapshot.name_any();
+        let namespace = snapshot.namespace().unwrap_or_default();
+        let line = format!(
+            "Retention pruned snapshot/{name} of {}, which this backup displaces. While it is in the recycle bin, you \
+             can get it back:\n    kubectl holdfast undelete snapshot/{name} -n {namespace}\n",
+            cell(snapshots::started(snapshot).map(|time| format!("{time:.0}")))
+        );
+        if flags.output.is_structured() {
+            eprint!("{line}");
+        } else {
+            text.push_str(&line);
+        }
+    }
+    Ok(text)
+}
+
+/// Waits for the backup to finish. Returns an error if the backup stays blocked by a problem that a user must fix.
+async fn wait(connection: &Connection, snapshot: Snapshot, deadline: Option<Instant>) -> Result<Snapshot> {
+    let title = runs::title(&snapshot);
+    let name = snapshot.name_any();
+    let namespace = snapshot.namespace();
+    let api = scoped::<Snapshot>(connection, namespace.as_deref());
+    let blocked = async {
+        let mut checks = 0;
+        loop {
+            tokio::time::sleep(BLOCKED_INTERVAL).await;
+            let (cause, progress) = match api.get(&name).await {
+                Ok(current) => (blocker(connection, &current).await, runs::message(&current)),
+                Err(_) => (None, String::new()),
+            };
+            checks = if cause.is_some() { checks + 1 } else { 0 };
+            if let Some(cause) = cause.filter(|_| checks >= BLOCKED_CHECKS) {
+                // A progress bar is erased, but the progress lines that replace it without a terminal remain.
+                // The console shows the error above the progress lines.
+                let is_printed = ProgressDrawTarget::stderr().is_hidden() && !transcript::is_recording();
+                let printed = is_printed.then_some(progress.as_str());
+                return blocked_message(&title, &printable(&cause), printed);
+            }
+        }
+    };
+    tokio::select! {
+        finished = submit::wait(connection, snapshot, deadline, true) => finished,
+        message = blocked => bail!("{message}"),
+    }
+}
+
+/// The error of a blocked backup. It does not repeat a cause that was `printed` as the last progress line.
+fn blocked_message(title: &str, cause: &str, printed: Option<&str>) -> String {
+    let next = "The backup starts by itself once that is fixed.";
+    if printed == Some(cause) {
+        format!("{title} cannot run for the reason above. {next}")
+    } else {
+        format!("{title} cannot run: {cause}\n{next}")
+    }
+}
+
+/// The error that keeps a backup from running: its own, or that of its repository.
+async fn blocker(connection: &Connection, snapshot: &Snapshot) -> Option<String> {
+    let ready = conditions::get(snapshot.conditions(), conditions::READY)?;
+    if ready.reason != Reason::RepositoryNotReady {
+        return runs::obstacle(snapshot.conditions()).map(|own| own.message.clone());
+    }
+    let namespace = snapshot.metadata.namespace.as_deref();
+    let policies = scoped::<SnapshotPolicy>(connection, namespace);
+    let policy = policies.get(snapshots::policy(snapshot)?).await.ok()?;
+    let wanted = snapshot.spec.repository.as_ref().map(|reference| &reference.name);
+    let reference = policy
+        .spec
+        .repository_refs()
+        .find(|own| wanted.is_none_or(|name| *name == own.name))?;
+    let api = Kind::named(reference.kind.as_str())
+        .ok()?
+        .api(connection, namespace);
+    let Ok(repository) = api.get(&reference.name).await else {
+        // Tenants may not read a ClusterRepository.
+        return Some(ready.message.clone());
+    };
+    let list = conditions_of(&repository);
+    runs::obstacle(&list)
+        .map(|cause| format!("repository {} is not ready: {}", reference.name, cause.message))
+}
+
+/// The policy's `earlier` Snapshots that its retention rules no longer keep once the `new` ones exist.
+fn displaced<'a>(
+    policy: &SnapshotPolicy,
+    earlier: &'a [Snapshot],
+    new: &[Snapshot],
+    now: Timestamp,
+) -> Vec<&'a Snapshot> {
+    let outcomes = retention::preview(policy, earlier.iter().chain(new), now);
+    let pruned = outcomes.iter().filter(|outcome| outcome.kept_by.is_empty());
+    let names = BTreeSet::from_iter(pruned.map(|outcome| outcome.snapshot.as_str()));
+    earlier
+        .iter()
+        .filter(|s| s.namespace() == policy.namespace() && names.contains(s.name_any().as_str()))
+        .collect()
+}
+
+/// Returns the candidates that the operator deletes. It may keep one, for example because the source shrank.
+async fn pruned<'a>(connection: &Connection, mut candidates: Vec<&'a Snapshot>) -> Vec<&'a Snapshot> {
+    let mut pruned = Vec::new();
+    for _ in 0..PRUNE_WAIT {
+        for snapshot in std::mem::take(&mut candidates) {
+            let api = scoped::<Snapshot>(connection, snapshot.metadata.namespace.as_deref());
+            let found = api.get_opt(&snapshot.name_any()).await;
+            if found.is_ok_and(|found| found.is_none_or(|found| found.metadata.deletion_timestamp.is_some()))
+            {
+                pruned.push(snapshot);
+            } else {
+                candidates.push(snapshot);
+            }
+        }
+        if candidates.is_empty() {
+            break;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    pruned
+}
+
+fn manifest(policy: &SnapshotPolicy, options: &BackupOptions<'_>, flags: &Flags) -> Result<Value> {
+    let name = policy.name_any();
+    let namespace = policy.namespace().unwrap_or_default();
+    ensure!(
+        !policy.spec.suspend,
+        "SnapshotPolicy {name} is suspended: run `kubectl holdfast resume {name} -n {namespace}` first"
+    );
+    let mut spec = json!({ "policyRef": { "name": name } });
+    if options.pin {
+        spec["pin"] = json!(true);
+    }
+    if let Some(description) = &options.description {
+        spec["description"] = json!(description);
+    }
+    Ok(flags.manifest("Snapshot", &namespace, &name, spec))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{now, policy, snapshot};
+
+    #[test]
+    fn cause_of_a_blocked_backup_is_printed_once() {
+        for (printed, expected) in [(Some("No room."), false), (Some("Waiting."), true), (None, true)] {
+            let message = blocked_message("snapshot/x", "No room.", printed);
+            assert_eq!(message.contains("No room."), expected, "{message}");
+        }
+    }
+
+    #[test]
+    fn second_backup_of_a_day_displaces_the_first_unless_keep_latest_is_set() {
+        let at = |name, end: &str| snapshot(name, |s| s["status"]["timing"]["endTime"] = json!(end));
+        let earlier = [
+            at("yesterday", "2026-01-01T01:00:00Z"),
+            at("first", "2026-01-02T01:00:00Z"),
+        ];
+        let new = [at("second", "2026-01-02T02:00:00Z")];
+        let mut policy = policy();
+        for (rules, expected) in [
+            (json!({ "keepDaily": 14 }), vec!["first"]),
+            (json!({ "keepDaily": 14, "keepLatest": 3 }), vec![]),
+        ] {
+            policy.spec.retention = serde_json::from_value(rules).unwrap();
+            let found = displaced(&policy, &earlier, &new, now());
+            assert_eq!(Vec::from_iter(found.iter().map(|s| s.name_any())), expected);
+        }
+    }
+}

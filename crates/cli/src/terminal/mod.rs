@@ -1,0 +1,10 @@
+//! The output, prompts and progress displays that several commands share.
+
+pub mod backup;
+pub mod findings;
+pub mod output;
+pub mod prompt;
+pub mod review;
+pub mod style;
+pub mod submit;
+pub mod transcript;

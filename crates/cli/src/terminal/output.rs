@@ -1,0 +1,132 @@
+//! The output formats of `-o`, and kubectl-style tables.
+
+use std::io::{ErrorKind, Write as _};
+
+use anyhow::{Context as _, Result};
+use comfy_table::{Table, presets};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::client::text::printable;
+use crate::terminal::transcript;
+
+/// Output format. `wide` adds columns where a command has more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Output {
+    Table,
+    Wide,
+    Json,
+    Yaml,
+}
+
+impl Output {
+    /// Whether the format is JSON or YAML.
+    pub fn is_structured(self) -> bool {
+        matches!(self, Self::Json | Self::Yaml)
+    }
+
+    /// Formats `value` as YAML if that was requested, and otherwise as JSON.
+    pub fn serialize(self, value: &impl Serialize) -> Result<String> {
+        if self == Self::Yaml {
+            return serde_saphyr::to_string(value).context("cannot format the output as YAML");
+        }
+        let text = serde_json::to_string_pretty(value).context("cannot format the output as JSON")?;
+        Ok(format!("{text}\n"))
+    }
+}
+
+/// Wraps objects in a Kubernetes List.
+pub fn list(items: &[impl Serialize]) -> Value {
+    json!({ "apiVersion": "v1", "kind": "List", "items": items })
+}
+
+/// Formats a table. Each column has a heading and says whether it is shown.
+pub fn table<const N: usize>(
+    columns: [(&str, bool); N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> String {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    for row in std::iter::once(columns.map(|(heading, _)| heading.to_owned())).chain(rows) {
+        let shown = row.iter().zip(columns).filter(|(_, (_, shown))| *shown);
+        table.add_row(shown.map(|(cell, _)| printable(cell)).collect::<Vec<_>>());
+    }
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 3));
+    }
+    format!("{}\n", table.trim_fmt())
+}
+
+/// A table cell for a value that may be unknown.
+pub fn cell(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// Breaks prose between words at the width of the terminal. Output to a pipe or file is unchanged.
+pub fn wrap(text: &str) -> String {
+    match Table::new().width().filter(|width| *width >= 40) {
+        Some(width) => Vec::from_iter(text.split('\n').map(|line| wrap_line(line, width.into()))).join("\n"),
+        None => text.to_owned(),
+    }
+}
+
+/// Keeps the indentation. Table rows and commands stay on one line, so that they can be read and copied.
+fn wrap_line(line: &str, width: usize) -> String {
+    let words = line.trim_start();
+    let indent = &line[..line.len() - words.len()];
+    if words.contains("  ") || words.starts_with("$ ") {
+        return line.to_owned();
+    }
+    let mut lines = Vec::<String>::new();
+    let mut rest = words;
+    while !rest.is_empty() {
+        let (word, after) = match rest.split_once(' ') {
+            Some((word, after)) if !word.ends_with("kubectl") => (word, after),
+            Some(_) | None => (rest, ""),
+        };
+        match lines.last_mut() {
+            Some(last) if last.chars().count() + word.chars().count() < width => {
+                *last = format!("{last} {word}")
+            }
+            Some(_) | None => lines.push(format!("{indent}{word}")),
+        }
+        rest = after;
+    }
+    lines.join("\n")
+}
+
+/// Writes to standard output and to the current transcript.
+pub fn print(text: &str) -> Result<()> {
+    transcript::record(text.trim_end().to_owned());
+    match std::io::stdout().write_all(text.as_bytes()) {
+        // A closed pipe, as with `head`, is not an error.
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
+        other => other.context("cannot write to stdout"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prose_breaks_between_words_but_commands_and_tables_do_not() {
+        assert_eq!(wrap_line("  one two three four", 12), "  one two\n  three four");
+        assert_eq!(
+            wrap_line("Run: kubectl get kopiasnap -A", 12),
+            "Run:\nkubectl get kopiasnap -A"
+        );
+        for line in ["NAME   SIZE   STATUS", "  $ helm upgrade holdfast", ""] {
+            assert_eq!(wrap_line(line, 12), line);
+        }
+    }
+
+    #[test]
+    fn table_hides_columns_and_escape_sequences() {
+        let row = ["one", "two", "x\x1b[2J\ny"].map(str::to_owned);
+        assert_eq!(
+            table([("A", true), ("B", false), ("C", true)], [row]),
+            "A     C\none   x [2J y\n"
+        );
+    }
+}

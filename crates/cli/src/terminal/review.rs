@@ -1,0 +1,115 @@
+//! Formats the review that precedes a permanent deletion.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_api::Snapshot;
+use jiff::Timestamp;
+use serde::Serialize;
+
+use crate::client::deletions::Deletion;
+use crate::client::snapshots::is_restore_point;
+use crate::terminal::output::{cell, table, wrap};
+use crate::terminal::style::{Style, bytes};
+
+/// What a deletion takes from each PVC.
+#[derive(Debug, Serialize)]
+pub struct Loss {
+    /// The cells of the table of [`render`].
+    pub rows: Vec<[String; 8]>,
+    /// Set if a PVC loses all of its Snapshots.
+    pub warning: Option<String>,
+}
+
+/// Finds for each PVC which snapshots will be deleted, and which of `snapshots` remain in the same repository.
+pub fn loss(deleted: &[Deletion], snapshots: &[Snapshot]) -> Loss {
+    let source = |one: &Deletion| {
+        (
+            one.snapshot_namespace.clone(),
+            one.pvc.clone(),
+            one.repository.clone(),
+        )
+    };
+    let uids: BTreeSet<&str> = deleted.iter().map(|one| one.uid.as_str()).collect();
+    let mut remaining: BTreeMap<_, Vec<Deletion>> = BTreeMap::new();
+    for one in snapshots
+        .iter()
+        .filter(|s| is_restore_point(s))
+        .map(Deletion::of_snapshot)
+    {
+        if !uids.contains(one.uid.as_str()) {
+            remaining.entry(source(&one)).or_default().push(one);
+        }
+    }
+    let mut groups: BTreeMap<_, Vec<&Deletion>> = BTreeMap::new();
+    for one in deleted {
+        groups.entry((source(one), &one.policy)).or_default().push(one);
+    }
+    let rows = groups.iter().map(|((source, policy), group)| {
+        let left = remaining.get(source).map_or(&[][..], Vec::as_slice);
+        [
+            source.0.clone(),
+            cell(policy.as_ref()),
+            cell(source.1.as_ref()),
+            group.len().to_string(),
+            dates(group.iter().copied()),
+            size(group),
+            left.len().to_string(),
+            dates(left.iter()),
+        ]
+    });
+    let sources: BTreeSet<_> = groups.keys().map(|(source, _)| source).collect();
+    let emptied = sources
+        .iter()
+        .filter(|source| !remaining.contains_key(**source))
+        .count();
+    Loss {
+        rows: rows.collect(),
+        warning: (emptied > 0)
+            .then(|| format!(
+                "No Snapshot remains for {emptied} of {} PVCs. This does not count other backups in the recycle bin, \
+                 or retained backups that the next repository scan will find.",
+                sources.len()
+            )),
+    }
+}
+
+/// Formats the [`loss`] as a table.
+pub fn render(deleted: &[Deletion], snapshots: &[Snapshot], style: Style) -> String {
+    let Loss { rows, warning } = loss(deleted, snapshots);
+    let headings = [
+        "NAMESPACE",
+        "POLICY",
+        "PVC",
+        "DELETED",
+        "TAKEN",
+        "LOGICAL SIZE",
+        "REMAINING",
+        "REMAINING TAKEN",
+    ];
+    let mut text = table(headings.map(|heading| (heading, true)), rows);
+    if let Some(warning) = warning {
+        text.push_str(&format!("{}\n", style.bad(&wrap(&warning))));
+    }
+    text + "Backups share stored data, so a deletion usually frees less than the logical size.\n"
+}
+
+pub fn size(group: &[&Deletion]) -> String {
+    bytes(
+        group
+            .iter()
+            .fold(0, |sum: i64, one| sum.saturating_add(one.size_bytes)),
+    )
+}
+
+/// The time of one backup, or the first and last of several, in UTC.
+pub fn dates<'a>(group: impl Iterator<Item = &'a Deletion>) -> String {
+    let times: BTreeSet<String> = group.filter_map(|one| one.started_at).map(minute).collect();
+    match (times.first(), times.last()) {
+        (Some(first), Some(last)) if first != last => format!("{first} to {last}"),
+        (first, _) => cell(first),
+    }
+}
+
+pub fn minute(time: Timestamp) -> String {
+    time.strftime("%Y-%m-%d %H:%MZ").to_string()
+}

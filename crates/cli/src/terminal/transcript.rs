@@ -1,0 +1,71 @@
+//! Records what a command tells its user, so that the web console can show it.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+/// Maximum lines of a transcript. The oldest are dropped.
+const MAX_LINES: usize = 100;
+
+/// What one command has reported so far.
+#[derive(Debug, Clone, Default)]
+pub struct Transcript {
+    /// The messages, oldest first.
+    pub lines: Vec<String>,
+    /// The messages that stay relevant after the command has ended.
+    pub warnings: Vec<String>,
+    /// Whether a backup limit blocked the object that the command last waited for.
+    pub needs_quota: bool,
+    /// The Snapshot that undoes a rollback.
+    pub undo_snapshot: Option<String>,
+}
+
+/// A transcript that the console reads while the command writes it.
+pub type SharedTranscript = Rc<RefCell<Transcript>>;
+
+tokio::task_local! {
+    static CURRENT: SharedTranscript;
+}
+
+/// Runs a command and records its messages. The command cannot ask for confirmation.
+pub async fn recording<T>(transcript: SharedTranscript, command: impl Future<Output = T>) -> T {
+    CURRENT.scope(transcript, command).await
+}
+
+/// Whether the caller runs inside [`recording`].
+pub fn is_recording() -> bool {
+    CURRENT.try_with(|_| ()).is_ok()
+}
+
+/// Changes the current transcript, if there is one.
+pub fn update(change: impl FnOnce(&mut Transcript)) {
+    let _ = CURRENT.try_with(|transcript| change(&mut transcript.borrow_mut()));
+}
+
+/// Prints a warning to standard error, and records it.
+pub fn warn(message: &str) {
+    let line = format!("warning: {message}");
+    eprintln!("{line}");
+    update(|transcript| transcript.warnings.push(line));
+}
+
+/// Adds a line to the current transcript, if there is one and the line is new.
+pub fn record(line: String) {
+    update(|Transcript { lines, .. }| {
+        if !line.is_empty() && lines.last() != Some(&line) {
+            lines.push(line);
+        }
+        if lines.len() > MAX_LINES {
+            lines.remove(0);
+        }
+    });
+}
+
+/// Like `eprintln!`, and also records the line.
+macro_rules! tell {
+    ($($argument:tt)*) => {{
+        let line = format!($($argument)*);
+        eprintln!("{line}");
+        $crate::terminal::transcript::record(line);
+    }};
+}
+pub(crate) use tell;
