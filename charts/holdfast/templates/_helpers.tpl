@@ -7,13 +7,18 @@ app.kubernetes.io/name: holdfast
 app.kubernetes.io/component: operator
 {{- end }}
 
+{{- /* Makes a version a valid label value. Flux appends `+DIGEST` to the version of a chart from an OCI registry. */}}
+{{- define "holdfast.versionLabel" -}}
+{{ . | replace "+" "_" | trunc 63 | trimAll "-_." | quote }}
+{{- end }}
+
 {{- define "holdfast.labels" -}}
 app.kubernetes.io/name: holdfast
 app.kubernetes.io/instance: {{ .Release.Name }}
-app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | include "holdfast.versionLabel" }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 app.kubernetes.io/part-of: holdfast
-helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | include "holdfast.versionLabel" }}
 {{- end }}
 
 {{- /* Checks that values.schema.json does not express. */}}
