@@ -1,20 +1,20 @@
 //! Connects to the cluster with the user's kubeconfig and turns API errors into actionable messages.
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context as _, Result, anyhow};
 use holdfast_api::decode::Decoded;
 use holdfast_core::deletion::RepositoryKey;
 use k8s_openapi::api::authorization::v1::{
     ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec,
 };
 use kube::api::{ListParams, PostParams};
-use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::core::{NamespaceResourceScope, ObjectList, Request};
-use kube::{Api, Client, Config, Resource};
+use kube::{Api, Client, Resource};
 use serde::de::DeserializeOwned;
 use std::error::Error as _;
 use std::path::PathBuf;
 
 use crate::client::failure::{Code, failure};
+use crate::client::{MANAGER, kubeconfig, proxy};
 
 /// Connection flags.
 #[derive(Debug, clap::Args)]
@@ -100,27 +100,11 @@ impl Args {
     }
 
     /// Reads the kubeconfig; nothing is sent yet.
-    pub async fn connect(&self) -> Result<Connection> {
-        let options = KubeConfigOptions {
-            context: self.context.clone(),
-            ..KubeConfigOptions::default()
-        };
-        let mut config = match &self.kubeconfig {
-            Some(path) => {
-                let kubeconfig = Kubeconfig::read_from(path)
-                    .with_context(|| format!("cannot read kubeconfig {}", path.display()))?;
-                Config::from_custom_kubeconfig(kubeconfig, &options).await
-            }
-            // Like kubectl, fall back to the pod's ServiceAccount.
-            None if self.context.is_none()
-                && Kubeconfig::read().is_err()
-                && let Ok(config) = Config::incluster() =>
-            {
-                Ok(config)
-            }
-            None => Config::from_kubeconfig(&options).await,
-        }
-        .context("cannot load the cluster configuration: check --kubeconfig and --context")?;
+    pub fn connect(&self) -> Result<Connection> {
+        let mut config = kubeconfig::load(self.kubeconfig.as_deref(), self.context.as_deref())?;
+        // The API server derives the field manager from this header if a write names none.
+        let agent = format!("{MANAGER}/{}", env!("CARGO_PKG_VERSION"));
+        config.headers.push((http::header::USER_AGENT, agent.parse()?));
         if let Some(user) = &self.impersonate {
             config.auth_info.impersonate = Some(user.clone());
         }
@@ -133,7 +117,7 @@ impl Args {
             .clone()
             .unwrap_or_else(|| config.default_namespace.clone());
         let client =
-            Client::try_from(config).context("cannot create a Kubernetes client from the kubeconfig")?;
+            proxy::client(config).context("cannot create a Kubernetes client from the kubeconfig")?;
         Ok(Connection { client, namespace })
     }
 }
@@ -308,7 +292,7 @@ impl<'a> RequestInfo<'a> {
             }
             (error, _) => anyhow!(
                 "cannot {verb} {plural}: {}; check that the API server is reachable and that \
-                 --kubeconfig and --context are correct",
+                 --kubeconfig, --context and the proxy settings (HTTPS_PROXY, NO_PROXY) are correct",
                 root_cause(error)
             ),
         }

@@ -8,9 +8,11 @@ pub mod diagnosis;
 pub mod failure;
 pub mod inventory;
 pub mod kinds;
+mod kubeconfig;
 pub mod objects;
 pub mod operator;
 pub mod pods;
+mod proxy;
 pub mod retention;
 pub mod runs;
 pub mod snapshots;
@@ -21,8 +23,8 @@ pub mod workload;
 
 use std::sync::OnceLock;
 
-/// Field manager for the plugin's writes.
-pub const MANAGER: &str = "kubectl-holdfast";
+/// Field manager for the plugin's writes. Flux removes the fields of managers whose names start with `kubectl`.
+pub const MANAGER: &str = "holdfast-cli";
 
 static WARNING_HANDLER: OnceLock<fn(&str)> = OnceLock::new();
 

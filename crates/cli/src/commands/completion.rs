@@ -115,7 +115,7 @@ async fn names(root: Command, before: &[String], id: &str, partial: &str) -> Res
         .no_binary_name(true)
         .ignore_errors(true)
         .try_get_matches_from(line)?;
-    let connection = connect::Args::from_arg_matches(&matches)?.connect().await?;
+    let connection = connect::Args::from_arg_matches(&matches)?.connect()?;
     let namespace = Some(connection.namespace.as_str());
     if id == "namespace" {
         let all = connect::list(&Api::<Namespace>::all(connection.client.clone())).await?;

@@ -67,7 +67,7 @@ pub async fn run(connection: &connect::Args, args: &Args, style: Style) -> Resul
 }
 
 async fn check_cluster(connection: &connect::Args, args: &Args) -> Result<(Vec<Finding>, Vec<String>)> {
-    let connection = connection.connect().await?;
+    let connection = connection.connect()?;
     let mut inventory = Inventory::read(&connection, &args.scope).await?;
     inventory.read_passwords(&connection).await;
     let namespace = Some(args.operator_namespace.as_str());
@@ -97,6 +97,11 @@ async fn check_cluster(connection: &connect::Args, args: &Args) -> Result<(Vec<F
         "Checked the backup objects {}.",
         args.scope.describe(&connection)
     ));
+    if !findings.is_empty() {
+        let note =
+            "If Flux or Argo CD manages an object, make lasting changes to its spec and annotations in Git.";
+        inventory.notes.push(note.to_owned());
+    }
     Ok((findings, inventory.notes))
 }
 

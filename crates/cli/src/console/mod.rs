@@ -72,7 +72,7 @@ struct Console {
 
 /// Runs `ui` until the process is interrupted.
 pub async fn run(flags: &connect::Args, args: &Args) -> Result<String> {
-    let console = Rc::new(Console::new(flags.connect().await?, flags.flags()).await?);
+    let console = Rc::new(Console::new(flags.connect()?, flags.flags()).await?);
     let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, args.port))
         .await
         .with_context(|| format!("cannot listen on port {}: choose another with --port", args.port))?;

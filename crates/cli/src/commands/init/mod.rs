@@ -21,9 +21,9 @@ use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 
 use crate::client::connect::{Connection, scoped};
-use crate::client::objects;
 use crate::client::runs::{self, Run};
 use crate::client::text::printable;
+use crate::client::{MANAGER, objects};
 use crate::terminal::submit::{self, Flags};
 
 const DEFAULT_NAME: &str = "backups";
@@ -359,7 +359,7 @@ async fn patch_secret(connection: &Connection, name: &str, patch: Value) -> Resu
     let namespace = Some(connection.namespace.as_str());
     let api = scoped::<Secret>(connection, namespace);
     let patched = api
-        .patch(name, &PatchParams::default(), &Patch::Merge(patch))
+        .patch(name, &PatchParams::apply(MANAGER), &Patch::Merge(patch))
         .await;
     patched
         .map(drop)
@@ -382,7 +382,11 @@ async fn retry(
         current.spec.backend = wanted.backend.clone();
         current.spec.create.get_or_insert_default().enabled = wanted.create.is_some();
         let api = scoped::<Repository>(connection, namespace);
-        let replaced = api.replace(&name, &PostParams::default(), &current).await;
+        let params = PostParams {
+            dry_run: false,
+            field_manager: Some(MANAGER.to_owned()),
+        };
+        let replaced = api.replace(&name, &params, &current).await;
         current = replaced.map_err(|error| objects::failed("update", "repositories", namespace, error))?;
     }
     // Any change of a Secret ends the operator's backoff.

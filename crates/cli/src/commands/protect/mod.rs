@@ -430,7 +430,7 @@ impl NamespaceState {
             notes.push_str("\nFiles that change during a backup can be inconsistent. A database needs a snapshot or a dump.");
         }
         let allow_root = format!(
-            "kubectl annotate namespace {namespace} {}=true",
+            "kubectl annotate namespace {namespace} {}=true  # with GitOps, set it in Git",
             names::PRIVILEGED_MOVERS
         );
         ensure!(
