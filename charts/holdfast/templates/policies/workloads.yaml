@@ -99,7 +99,8 @@ spec:
       message: the namespace does not allow privileged movers
       messageExpression: >-
         request.userInfo.username + ' may not create ' + variables.workload
-        + ': the namespace does not allow privileged movers. An administrator can run: kubectl annotate namespace '
+        + ': the namespace does not allow privileged movers. An administrator can annotate it '
+        + '(in Git, if GitOps manages it): kubectl annotate namespace '
         + request.namespace + ' kopiur.home-operations.com/privileged-movers=true'
 {{ include "holdfast.binding" (list . "holdfast-workloads") }}
 {{- end }}

@@ -30,7 +30,8 @@ pub async fn report(ctx: &Context, view: &RepositoryView, listing: &[ListedSnaps
     if !ids.is_empty() && known != Some(&ids) {
         let note = format!(
             "Other clusters have snapshots in this repository: {}. These snapshots can be restored but are never \
-             pruned. If a cluster is permanently gone, add its ID to the annotation {}.",
+             pruned. If a cluster is permanently gone, add its ID to the annotation {} (in Git, if GitOps manages \
+             the repository).",
             ids.join(", "),
             names::REPLACES_CLUSTERS
         );

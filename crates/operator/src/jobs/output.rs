@@ -234,7 +234,7 @@ async fn rejection_cause(
         format!(
             "{cause}. spec.mover.privilegedMode and NFS repositories need a less strict Pod Security \
              level. Run `kubectl label namespace {} --overwrite \
-             pod-security.kubernetes.io/enforce=baseline`, or change the spec",
+             pod-security.kubernetes.io/enforce=baseline` (with GitOps, set the label in Git), or change the spec",
             job.key().namespace
         )
     }))

@@ -35,8 +35,8 @@ pub async fn check(ctx: &Context, kind: &str, key: &ObjectKey, reason: Reason) -
     }
     let message = format!(
         "{kind} {key} requests a Job that runs as root or with other elevated privileges (spec.mover.privilegedMode \
-         or a security context), which the namespace does not allow. Remove the setting, or have an administrator run: \
-     kubectl annotate namespace {namespace} {annotation}=true"
+         or a security context), which the namespace does not allow. Remove the setting, or have an administrator \
+         annotate the namespace (in Git, if GitOps manages it): kubectl annotate namespace {namespace} {annotation}=true"
     );
     Err(blocked(reason, message))
 }

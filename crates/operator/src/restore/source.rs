@@ -102,8 +102,8 @@ pub async fn missing_consent(ctx: &Context, restore: &Restore) -> Result<Option<
             .filter(|name| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-'));
         let list = Vec::from_iter(others.chain([to.as_str()])).join(",");
         format!(
-            "Namespace {from} does not allow restores into namespace {to}. Have an administrator run: \
-             kubectl annotate namespace {from} {annotation}={list} --overwrite"
+            "Namespace {from} does not allow restores into namespace {to}. Have an administrator annotate it (in Git, \
+             if GitOps manages it): kubectl annotate namespace {from} {annotation}={list} --overwrite"
         )
     }))
 }
