@@ -1,6 +1,8 @@
 //! Recognizes common storage failures in the error text of kopia, rustic and their HTTP clients.
 
-use crate::ErrorClass::{self, CredentialsRefused, InvalidPassword, NotInitialized, Unreachable};
+use crate::ErrorClass::{
+    self, CredentialsRefused, InvalidPassword, NotInitialized, RepositoryFull, Unreachable,
+};
 use crate::backend::auth;
 
 /// The fix for a server that neither accepts nor refuses connections.
@@ -119,7 +121,45 @@ const KNOWN: &[(ErrorClass, &[&str], &str, &str)] = &[
     ),
     (
         Unreachable,
-        &["no space left on device"],
+        &[
+            "request entity too large",
+            "payload too large",
+            "content too large",
+        ],
+        "the server or a proxy in front of it rejects large uploads (HTTP 413)",
+        "Remove the proxy's limit on the size of request bodies, such as nginx's client_max_body_size",
+    ),
+    (
+        Unreachable,
+        &["bad gateway", "gateway time-out", "gateway timeout"],
+        "a proxy gets no valid response from the server (HTTP 502 or 504)",
+        "Check that the server behind the proxy is running, and check the proxy's timeouts",
+    ),
+    (
+        Unreachable,
+        &["service unavailable", "service temporarily unavailable"],
+        "the server or a proxy in front of it is unavailable (HTTP 503)",
+        "Check that the server is running and not overloaded",
+    ),
+    (
+        Unreachable,
+        &["proxy authentication required"],
+        "the HTTP proxy rejects the Job's credentials (HTTP 407)",
+        "Correct the credentials in the proxy's URL, or add the server to NO_PROXY",
+    ),
+    (
+        RepositoryFull,
+        &[
+            "insufficient storage",
+            "minimum free drive threshold",
+            "bucket quota exceeded",
+        ],
+        "the storage server is full, or the bucket has reached its quota",
+        "Add space on the server, or raise the quota",
+    ),
+    (
+        RepositoryFull,
+        &["no space left on device", "disk quota exceeded"],
         "no space is left on the volume",
         "Enlarge the repository's volume or, if that has space, the Job's cache",
     ),
@@ -139,6 +179,29 @@ pub(crate) fn of(class: ErrorClass, text: &str) -> Option<(&'static str, &'stati
         .iter()
         .find(|(own, signs, _, _)| *own == class && signs.iter().any(|sign| text.contains(sign)))
         .map(|&(_, _, cause, fix)| (cause, fix))
+}
+
+/// Replaces each HTML document, such as a proxy's error page, with its title or else its first text. Clients truncate
+/// long documents.
+pub(crate) fn without_html(text: &str) -> String {
+    const END: &str = "</html>";
+    // Has the same offsets as `text`.
+    let lowercase = text.to_ascii_lowercase();
+    let find = |sign: &str, from: usize| Some(from + lowercase[from..].find(sign)?);
+    let mut result = String::new();
+    let mut done = 0;
+    while let Some(html) = find("<html", done) {
+        let start = done + lowercase[done..html].rfind("<!doctype").unwrap_or(html - done);
+        let end = find(END, html).map_or(text.len(), |at| at + END.len());
+        let title = html + lowercase[html..end].find("<title").unwrap_or(0);
+        let mut texts = text[title..end]
+            .split('<')
+            .filter_map(|tag| Some(tag.split_once('>')?.1.trim()));
+        let summary = texts.find(|text| !text.is_empty()).unwrap_or("an HTML page");
+        result.extend([&text[done..start], summary]);
+        done = end;
+    }
+    result + &text[done..]
 }
 
 #[cfg(test)]

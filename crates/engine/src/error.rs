@@ -1,6 +1,7 @@
 //! The error type of the backup engines: a class for callers to branch on, and a message that says what
 //! failed, why, and what to do.
 
+use crate::diagnosis;
 use std::fmt;
 use std::path::Path;
 
@@ -22,6 +23,8 @@ pub enum ErrorClass {
     CredentialsRefused,
     /// The repository cannot be read or written.
     Unreachable,
+    /// The repository's storage has no space left.
+    RepositoryFull,
     /// Part of the backup source cannot be read.
     SourceUnreadable,
     /// The restore target cannot be written or has a conflicting entry. Retrying does not help.
@@ -32,27 +35,68 @@ pub enum ErrorClass {
     Failed,
 }
 
-/// A failed engine operation.
+impl ErrorClass {
+    fn describe(self) -> &'static str {
+        match self {
+            Self::InvalidPassword => "the password is wrong",
+            Self::NotInitialized => "the storage contains no repository",
+            Self::Replaced => "the storage contains a different repository",
+            Self::CredentialsRefused => "the storage denied access",
+            Self::Unreachable => "the storage cannot be read or written",
+            Self::RepositoryFull => "the storage is full",
+            Self::SourceUnreadable => "a part of the source volume cannot be read",
+            Self::TargetUnwritable => "the target volume cannot be written",
+            Self::Damaged => "stored data is corrupt or missing",
+            Self::Failed => "the backup engine reported an error",
+        }
+    }
+}
+
+/// A failed engine operation. `Display` may quote the engine, which may quote anything that it has read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{message}")]
+#[error("{context}: {why}. {advice}")]
 pub struct EngineError {
     class: ErrorClass,
-    message: String,
+    context: String,
+    why: String,
+    advice: String,
     /// Replaces the message if the cause is a known one.
     plain: Option<String>,
 }
 
 impl EngineError {
-    /// Builds the message `<context>: <why>. <advice>`.
+    /// Builds the message `<context>: <why>. <advice>`. Only `why` may contain the text of an engine or a server.
+    /// [`ErrorClass::Unreachable`] becomes [`ErrorClass::RepositoryFull`] if that text says so.
     #[must_use]
     pub fn new(class: ErrorClass, context: impl fmt::Display, why: impl fmt::Display, advice: &str) -> Self {
-        let why = why.to_string();
+        let why = diagnosis::without_html(&why.to_string());
         let why = why.trim().trim_end_matches('.');
+        let is_full =
+            class == ErrorClass::Unreachable && diagnosis::of(ErrorClass::RepositoryFull, why).is_some();
+        let class = if is_full {
+            ErrorClass::RepositoryFull
+        } else {
+            class
+        };
         Self {
             class,
-            message: format!("{context}: {why}. {advice}"),
-            plain: crate::diagnosis::of(class, why).map(|(cause, fix)| format!("{context}: {cause}. {fix}")),
+            context: context.to_string(),
+            why: why.to_owned(),
+            advice: advice.to_owned(),
+            plain: diagnosis::of(class, why).map(|(cause, fix)| format!("{context}: {cause}. {fix}")),
         }
+    }
+
+    /// Like [`Self::new`], for a `why` that every user may read: Holdfast's own words, and the user's own paths.
+    pub(crate) fn explained(
+        class: ErrorClass,
+        context: impl fmt::Display,
+        why: impl fmt::Display,
+        advice: &str,
+    ) -> Self {
+        let mut error = Self::new(class, context, why, advice);
+        error.plain = Some(error.to_string());
+        error
     }
 
     pub(crate) fn unreadable(root: &Path, cause: &std::io::Error) -> Self {
@@ -84,7 +128,18 @@ impl EngineError {
         self.plain.as_deref()
     }
 
-    /// The kind of failure.
+    /// The message with a description of the class in place of [`Self::why`].
+    #[must_use]
+    pub fn classified(&self) -> String {
+        format!("{}: {}. {}", self.context, self.class.describe(), self.advice)
+    }
+
+    /// The cause as the engine reported it, without context or advice.
+    #[must_use]
+    pub fn why(&self) -> &str {
+        &self.why
+    }
+
     #[must_use]
     pub fn class(&self) -> ErrorClass {
         self.class

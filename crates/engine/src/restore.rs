@@ -50,7 +50,7 @@ impl RestoreOptions {
         } else {
             "the snapshot holds a single file, several paths or an ambiguous relative path"
         };
-        Err(EngineError::new(
+        Err(EngineError::explained(
             ErrorClass::Failed,
             "cannot apply spec.options.enableFileDeletion safely",
             why,

@@ -21,7 +21,7 @@ pub(crate) trait Selectable {
 pub(crate) struct Selection(Vec<PathBuf>);
 
 fn rejected(path: &Path, why: &str) -> EngineError {
-    EngineError::new(
+    EngineError::explained(
         ErrorClass::Failed,
         "cannot restore spec.selection.paths",
         format!("{path:?} {why}"),

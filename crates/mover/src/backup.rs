@@ -4,7 +4,7 @@
 //! instead of taken again. Each committed snapshot is logged as a JSON line, `{"taken": …}`. Older snapshots
 //! of the same sources that disappear during the run are reported too.
 
-use crate::run::{Failed, failure, failure_of, log};
+use crate::run::{Failed, failure, log};
 use holdfast_engine::{BackupRequest, Listing, Repository, SYSTEM_DIRECTORIES, SnapshotInfo, TAG_OMITTED};
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser, OWNERS_LIMIT};
 use holdfast_protocol::outcome::{FailureClass, MISSING_LIMIT, OperationResult, TakenSnapshot};
@@ -116,7 +116,7 @@ pub(crate) fn run(
     match done {
         Ok(()) => Ok(result),
         Err(error) => Err(Failed {
-            failure: crate::unreadable::explain(failure_of(&error), items),
+            failure: crate::unreadable::explain(&error, items),
             result: Box::new(result),
         }),
     }

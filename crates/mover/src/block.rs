@@ -3,7 +3,7 @@
 //! Every check precedes the first write. A target counts as empty only if all of its bytes are zero.
 
 use crate::restore::{incomplete, rejected};
-use crate::run::{Failed, log};
+use crate::run::{Failed, failure_of, log};
 use holdfast_core::units;
 use holdfast_engine::block::{ACCESS_ADVICE, Device, IMAGE, Image, is_device};
 use holdfast_engine::{ProgressCounter, Repository, Restored, SnapshotInfo};
@@ -80,14 +80,12 @@ pub(crate) fn restore(
         }),
         Err(error) if !meter.has_started_writing() => Err(error.into()),
         // Another attempt would find the target not empty.
-        Err(error) if existing == Existing::Reject => Err(incomplete(format!(
-            "{error}. {PARTLY_WRITTEN}: create a new Restore with spec.options.overwriteFiles"
-        ))),
-        Err(error) => {
-            let mut failed = Failed::from(error);
-            failed.failure.message.push_str(&format!(". {PARTLY_WRITTEN}"));
-            Err(failed)
-        }
+        Err(error) if existing == Existing::Reject => Err(incomplete(failure_of(&error).map(|why| {
+            format!("{why}. {PARTLY_WRITTEN}: create a new Restore with spec.options.overwriteFiles")
+        }))),
+        Err(error) => Err(failure_of(&error)
+            .map(|why| format!("{why}. {PARTLY_WRITTEN}"))
+            .into()),
     }
 }
 

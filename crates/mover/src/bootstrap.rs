@@ -32,7 +32,13 @@ pub(crate) fn run(
         expiring: log_error(expiring(repository, &spec.cluster, &listing)).ok(),
         index_blobs: log_error(repository.index_blobs()).ok().flatten(),
         protected_until: result.clone().ok().flatten(),
-        parameters_refused: result.err().map(|error| shortened(&error.to_string())),
+        parameters_refused: result.err().map(|error| {
+            shortened(&if spec.central {
+                error.classified()
+            } else {
+                error.to_string()
+            })
+        }),
     })
 }
 

@@ -77,16 +77,14 @@ pub(crate) fn run(
         failure_of,
     );
     Err(Failed {
-        failure: failure(
-            why.class,
+        failure: why.map(|why| {
             format!(
-                "{} of {} snapshots could not be deleted; first, snapshot {}: {}",
+                "{} of {} snapshots could not be deleted; first, snapshot {}: {why}",
                 unsuccessful().count(),
                 members.len(),
                 first.snapshot_id,
-                why.message
-            ),
-        ),
+            )
+        }),
         result: Box::new(result),
     })
 }

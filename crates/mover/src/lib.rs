@@ -123,6 +123,7 @@ fn work() -> ExitCode {
             message: "the Job's process panicked and its result is unknown. Please report this bug with the \
                  pod's log"
                 .to_owned(),
+            details: None,
         }),
         result: OperationResult::None,
     });

@@ -8,13 +8,26 @@ use holdfast_core::periodic::maintenance::lease::{Found, Lease, Takeover, lease}
 use holdfast_core::units;
 use holdfast_engine::{Effort, Maintainer, Repository};
 use holdfast_protocol::outcome::OperationResult;
-use holdfast_protocol::work::Ownership;
+use holdfast_protocol::work::{Abandoned, Ownership};
 
+/// `clusters` are the IDs under which this cluster took snapshots.
 pub fn run(
     repository: &mut dyn Repository,
+    clusters: &[&str],
     effort: Effort,
     ownership: &Ownership,
+    abandoned: Option<&Abandoned>,
 ) -> Result<OperationResult, Failed> {
+    // Precedes the check of the owner, because no other client knows that this cluster's backups have ended.
+    if effort == Effort::Full
+        && let Some(abandoned) = abandoned
+        && let Some(kopia) = repository.as_kopia()
+    {
+        let count = kopia.delete_incomplete(clusters, abandoned)?;
+        log(&format!(
+            "deleted {count} incomplete snapshots of interrupted backups"
+        ));
+    }
     let recorded = repository.maintainer()?;
     let is_successor = recorded
         .as_ref()

@@ -10,14 +10,14 @@ use crate::browse::tree;
 use crate::marker::Marker;
 use crate::post::ResultsClient;
 use crate::resolve::all_readable;
-use crate::run::{Failed, failure, log};
+use crate::run::{Failed, failure, failure_of, log};
 use crate::settings::Settings;
 use holdfast_core::units;
 use holdfast_engine::{
     Attribute, Listing, Mismatch, ProgressCounter, Repository, RestoreOptions, Restored, SYSTEM_DIRECTORIES,
     Skipped, SnapshotInfo,
 };
-use holdfast_protocol::outcome::{FailureClass, OperationResult};
+use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
 use holdfast_protocol::restore::{
     EXAMPLES_LIMIT, Existing, Progress, Rejection, RestoreItem, RestoreResult, Unrestored, example,
 };
@@ -101,9 +101,9 @@ pub(crate) fn run(
             if can_resume {
                 return Err(error.into());
             }
-            return Err(incomplete(format!(
-                "{error}. The target may be partly overwritten, so the restore is not retried"
-            )));
+            return Err(incomplete(failure_of(&error).map(|why| {
+                format!("{why}. The target may be partly overwritten, so the restore is not retried")
+            })));
         }
     };
     // A skipped file keeps the contents that an earlier attempt left.
@@ -216,16 +216,26 @@ fn report_skipped(files: u64, skipped: &[Skipped]) -> Failed {
         .take(EXAMPLES_LIMIT)
         .map(|entry| &entry.path)
         .collect();
-    incomplete(format!(
+    let message = format!(
         "the restore is incomplete: {files} files were restored, and spec.options.ignoreErrors skipped {} \
-         files or directories. The pod's log lists each with its error. First: {examples:?}",
+         files or directories. The pod's log lists each with its error",
         skipped.len()
-    ))
+    );
+    incomplete(Failure {
+        class: FailureClass::OperationFailed,
+        // The paths are parsed from kopia's error messages.
+        details: Some(format!("{message}. First: {examples:?}")),
+        message,
+    })
 }
 
-pub(crate) fn incomplete(message: String) -> Failed {
+/// A failure that must not be retried, whatever its cause.
+pub(crate) fn incomplete(cause: Failure) -> Failed {
     Failed {
-        failure: failure(FailureClass::OperationFailed, message),
+        failure: Failure {
+            class: FailureClass::OperationFailed,
+            ..cause
+        },
         result: Box::new(OperationResult::Restore(RestoreResult::Incomplete)),
     }
 }

@@ -14,7 +14,7 @@ use holdfast_engine::{Engine, EngineError, ErrorClass, Location, Password, Repos
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
 use holdfast_protocol::restore::RestoreResult;
 use holdfast_protocol::result_codes::{self, ResultCode};
-use holdfast_protocol::work::{EngineKind, MoverJobSpec, Operation, RepositoryAccess};
+use holdfast_protocol::work::{EngineKind, MoverJobSpec, Operation};
 
 use std::io::Write;
 use std::path::Path;
@@ -40,6 +40,7 @@ impl From<EngineError> for Failed {
     }
 }
 
+/// The message never quotes the engine. [`disclose`] adds the engine's words for the users who may read them.
 pub(crate) fn failure_of(error: &EngineError) -> Failure {
     let class = match error.class() {
         ErrorClass::InvalidPassword => FailureClass::InvalidPassword,
@@ -47,24 +48,39 @@ pub(crate) fn failure_of(error: &EngineError) -> Failure {
         ErrorClass::Replaced => FailureClass::RepositoryReplaced,
         ErrorClass::CredentialsRefused => FailureClass::CredentialsRefused,
         ErrorClass::Unreachable => FailureClass::BackendUnreachable,
+        ErrorClass::RepositoryFull => FailureClass::RepositoryFull,
         ErrorClass::SourceUnreadable => FailureClass::SourceUnreadable,
         ErrorClass::TargetUnwritable | ErrorClass::Damaged | ErrorClass::Failed => {
             FailureClass::OperationFailed
         }
     };
+    log(&format!("details: {error}"));
     match error.plain() {
-        Some(plain) => {
-            log(&format!("details: {error}"));
-            failure(class, plain)
-        }
-        None => failure(class, error.to_string()),
+        Some(plain) => failure(class, plain),
+        None => Failure {
+            class,
+            message: error.classified(),
+            details: Some(error.to_string()),
+        },
     }
+}
+
+/// Makes the details the message, unless tenants of central movers read it.
+fn disclose(mut failed: Failed, spec: &MoverJobSpec) -> Failed {
+    let Failure { message, details, .. } = &mut failed.failure;
+    if let Some(details) = details.take_if(|_| !spec.central) {
+        *message = details;
+    } else if details.is_some() {
+        message.push_str(". An administrator can find the details in the operator's log");
+    }
+    failed
 }
 
 pub(crate) fn failure(class: FailureClass, message: impl Into<String>) -> Failure {
     Failure {
         class,
         message: message.into(),
+        details: None,
     }
 }
 
@@ -96,10 +112,13 @@ pub(crate) fn confirmed(outcome: &Outcome) -> bool {
     (outcome.error.is_none() && batch) || is_final
 }
 
-/// Runs the mounted job spec.
+/// Reads the mounted job spec, opens the repository, checks its unique id and runs the operation. Every failure becomes
+/// a part of the outcome, along with any partial result.
 pub(crate) fn perform(settings: &Settings) -> Outcome {
     let mut unique_id = None;
-    let done = try_perform(settings, &mut unique_id);
+    let done = read_spec(&settings.work).map_err(Failed::from).and_then(|spec| {
+        try_perform(&spec, settings, &mut unique_id).map_err(|failed| disclose(failed, &spec))
+    });
     outcome(done, unique_id)
 }
 
@@ -116,14 +135,13 @@ pub(crate) fn outcome(done: Result<OperationResult, Failed>, unique_id: Option<S
     }
 }
 
-fn try_perform(settings: &Settings, unique_id: &mut Option<String>) -> Result<OperationResult, Failed> {
-    let mut spec = read_spec(&settings.work)?;
-    if matches!(spec.operation, Operation::Verify { .. } | Operation::Replicate(_)) {
-        // An intact copy in a persistent cache would hide damage in the repository.
-        spec.repository.cache = None;
-    }
+fn try_perform(
+    spec: &MoverJobSpec,
+    settings: &Settings,
+    unique_id: &mut Option<String>,
+) -> Result<OperationResult, Failed> {
     let password = read_password(&settings.secrets, &spec.repository.password_key)?;
-    let engine = engine(&spec.repository, settings);
+    let engine = engine(spec, settings);
     let access = &spec.repository;
     let volume = Path::new(holdfast_protocol::REPOSITORY_DIR);
     let at = location::resolve(&access.backend, access.engine, volume, &settings.backend)?;
@@ -140,12 +158,12 @@ fn try_perform(settings: &Settings, unique_id: &mut Option<String>) -> Result<Op
     let mut run = || -> Result<OperationResult, Failed> {
         let (mut repository, created) = match engine.open(&at, &password) {
             Ok(repository) => (repository, false),
-            Err(error) if error.class() == ErrorClass::NotInitialized && may_create(&spec) => {
+            Err(error) if error.class() == ErrorClass::NotInitialized && may_create(spec) => {
                 (engine.initialize(&at, &password)?, true)
             }
             Err(error) => return Err(error.into()),
         };
-        dispatch(repository.as_mut(), &spec, created, settings, unique_id)
+        dispatch(repository.as_mut(), spec, created, settings, unique_id)
     };
     if let Operation::Backup { items } = &spec.operation
         && let [item] = items.as_slice()
@@ -155,18 +173,23 @@ fn try_perform(settings: &Settings, unique_id: &mut Option<String>) -> Result<Op
     run()
 }
 
-fn engine(repository: &RepositoryAccess, settings: &Settings) -> Box<dyn Engine> {
+fn engine(spec: &MoverJobSpec, settings: &Settings) -> Box<dyn Engine> {
+    let repository = &spec.repository;
+    // An intact copy in a persistent cache would hide damage in the repository.
+    let checks_data = matches!(spec.operation, Operation::Verify { .. } | Operation::Replicate(_));
+    let cache = repository.cache.filter(|_| !checks_data);
     // Without an fsGroup, only root may be able to write to a new cache PVC. kopia then uses /tmp.
     let directory = Some(&settings.cache).filter(|path| access::is_writable(path));
     match repository.engine {
         EngineKind::Kopia => Box::new(Kopia {
             binary: None,
             cache: Some(Cache {
-                directory: repository.cache.and(directory.cloned()),
-                sizes: repository.cache.unwrap_or_default(),
+                directory: cache.and(directory.cloned()),
+                sizes: cache.unwrap_or_default(),
             }),
             format: repository.kopia.clone().unwrap_or_default(),
             throttle: repository.throttle.unwrap_or_default(),
+            central: spec.central,
         }),
         EngineKind::Restic => Box::new(Restic),
     }
@@ -181,7 +204,10 @@ pub(crate) fn run_with_repository(
     let mut unique_id = None;
     let done = MoverJobSpec::parse(spec)
         .map_err(|error| Failed::from(failure(FailureClass::InvalidWork, error.to_string())))
-        .and_then(|spec| dispatch(repository, &spec, false, settings, &mut unique_id));
+        .and_then(|spec| {
+            dispatch(repository, &spec, false, settings, &mut unique_id)
+                .map_err(|failed| disclose(failed, &spec))
+        });
     outcome(done, unique_id)
 }
 
@@ -237,7 +263,11 @@ fn dispatch(
             let results = spec.results.as_ref();
             restore::run(repository, item, spec.repository.engine, results, settings)
         }
-        Operation::Maintain { effort, ownership } => maintain::run(repository, *effort, ownership),
+        Operation::Maintain {
+            effort,
+            ownership,
+            abandoned,
+        } => maintain::run(repository, &clusters, *effort, ownership, abandoned.as_ref()),
     }
 }
 

@@ -2,8 +2,9 @@
 
 use crate::access;
 use crate::backup::owners;
-use crate::run::log;
-use holdfast_protocol::outcome::{Failure, FailureClass};
+use crate::run::{failure, failure_of};
+use holdfast_engine::{EngineError, ErrorClass};
+use holdfast_protocol::outcome::Failure;
 use holdfast_protocol::work::BackupItem;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -21,25 +22,23 @@ struct Denied {
 }
 
 /// Replaces the engine's message if it is about permissions in the source. The log keeps the original.
-pub(crate) fn explain(mut failure: Failure, items: &[BackupItem]) -> Failure {
-    if failure.class != FailureClass::SourceUnreadable
-        || !failure.message.to_lowercase().contains("permission denied")
-    {
-        return failure;
-    }
-    let Some(root) = items.first().map(|item| Path::new(&item.read_from)) else {
-        return failure;
+pub(crate) fn explain(error: &EngineError, items: &[BackupItem]) -> Failure {
+    let reported = failure_of(error);
+    let is_denied = error.class() == ErrorClass::SourceUnreadable
+        && error.why().to_lowercase().contains("permission denied");
+    let Some(item) = items.first().filter(|_| is_denied) else {
+        return reported;
     };
-    let denied = find_denied(root, &failure.message);
-    if !denied.is_empty() {
-        log(&format!("details: {}", failure.message));
-        let user = rustix::process::geteuid().as_raw();
-        let owns_files = owners(root)
-            .iter()
-            .any(|owner| owner.uid.is_some_and(|uid| uid.unsigned_abs() == user));
-        failure.message = message(&denied, user, owns_files);
+    let root = Path::new(&item.read_from);
+    let denied = find_denied(root, error.why());
+    if denied.is_empty() {
+        return reported;
     }
-    failure
+    let user = rustix::process::geteuid().as_raw();
+    let owns_files = owners(root)
+        .iter()
+        .any(|owner| owner.uid.is_some_and(|uid| uid.unsigned_abs() == user));
+    failure(reported.class, message(&denied, user, owns_files))
 }
 
 /// The unreadable entries that the engine's `report` mentions. Other unreadable entries may be excluded from the backup.

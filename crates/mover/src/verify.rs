@@ -3,7 +3,7 @@
 
 use crate::run::{Failed, failure, log};
 use holdfast_engine::{Damage, ErrorClass, Existing, ProgressCounter, Repository, RestoreOptions};
-use holdfast_protocol::outcome::{DAMAGED_LIMIT, FailureClass, OperationResult, Verification};
+use holdfast_protocol::outcome::{DAMAGED_LIMIT, Failure, FailureClass, OperationResult, Verification};
 use holdfast_protocol::work::{Source, VerifyTuning};
 use std::cmp::Reverse;
 use std::path::Path;
@@ -81,14 +81,15 @@ fn report(mut result: Verification, damage: &[Damage]) -> Failed {
         .take(DAMAGED_LIMIT)
         .map(|found| found.id.clone())
         .collect();
-    let message = format!(
-        "{} of {} snapshots are damaged. In the newest: {}",
-        result.damaged,
-        result.snapshots,
-        damage.first().map_or("", |found| found.reason.as_str())
-    );
+    let message = format!("{} of {} snapshots are damaged", result.damaged, result.snapshots);
     Failed {
-        failure: failure(FailureClass::OperationFailed, message),
+        failure: Failure {
+            class: FailureClass::OperationFailed,
+            details: damage
+                .first()
+                .map(|newest| format!("{message}. In the newest: {}", newest.reason)),
+            message,
+        },
         result: Box::new(OperationResult::Verified(result)),
     }
 }

@@ -49,8 +49,17 @@ pub const REPOSITORY_DIR: &str = "/repository";
 /// Mount path of the optional cache volume.
 pub const CACHE_DIR: &str = "/cache";
 
-/// Where source volumes are mounted read-only in a backup mover; one directory per PVC name.
+/// The directory under which a backup mover has its source volume, read-only.
 pub const SOURCE_DIR: &str = "/data";
+
+/// Mount path of the source volume in the backup movers of the cluster with this ID.
+///
+/// kopia's checkpoints have no tags. They do record the name of this directory, which therefore identifies the cluster
+/// that wrote them.
+#[must_use]
+pub fn source_dir(cluster: &str) -> String {
+    format!("{SOURCE_DIR}/holdfast-{cluster}")
+}
 
 /// Mount path of the restore target. The parent must be writable, because kopia tries to remove a placeholder
 /// file next to the target.

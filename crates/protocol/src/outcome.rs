@@ -33,6 +33,22 @@ pub struct Failure {
     pub class: FailureClass,
     /// A message with the failure, its cause and the next step. Contains no secrets.
     pub message: String,
+    /// The same message with the engine's own words, if `message` omits them and has no exact cause. Only a central
+    /// mover reports this. It is for the operator's log, and must never reach a status or an event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<String>,
+}
+
+impl Failure {
+    /// Applies `reword` to the message and to the details.
+    #[must_use]
+    pub fn map(self, reword: impl Fn(String) -> String) -> Self {
+        Self {
+            class: self.class,
+            message: reword(self.message),
+            details: self.details.map(reword),
+        }
+    }
 }
 
 /// Kinds of failure. Repository-level failures do not count against individual deletions.
@@ -48,6 +64,8 @@ pub enum FailureClass {
     CredentialsRefused,
     /// The backend cannot be read or written (missing directory, permissions, I/O).
     BackendUnreachable,
+    /// The repository's storage has no space left.
+    RepositoryFull,
     /// The source of a backup cannot be read.
     SourceUnreadable,
     /// The job spec is invalid.
@@ -259,16 +277,15 @@ impl Outcome {
                 return text;
             }
             let over = text.len() - crate::MESSAGE_LIMIT;
-            let Some(failure) = shortened.error.as_mut().filter(|f| !f.message.is_empty()) else {
+            let failure = shortened.error.iter_mut();
+            let mut parts = failure.flat_map(|f| f.details.iter_mut().chain([&mut f.message]));
+            let Some(part) = parts.find(|part| !part.is_empty()) else {
                 return text;
             };
-            let mut keep = failure.message.len().saturating_sub(over + 3);
-            while !failure.message.is_char_boundary(keep) {
-                keep -= 1;
-            }
-            failure.message.truncate(keep);
+            let keep = part.floor_char_boundary(part.len().saturating_sub(over + '…'.len_utf8()));
+            part.truncate(keep);
             if keep > 0 {
-                failure.message.push('…');
+                part.push('…');
             }
         }
     }
@@ -321,6 +338,7 @@ mod tests {
             error: Some(Failure {
                 class: FailureClass::OperationFailed,
                 message: message.to_owned(),
+                details: Some(message.to_owned()),
             }),
             result: OperationResult::Batch {
                 missing: vec!["f".repeat(crate::work::KEPT_ID_LENGTH); MISSING_LIMIT],

@@ -7,7 +7,7 @@ use crate::restore::{RestoreItem, SnapshotQuery};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The spec of one mover Job, serialized into the annotation [`crate::JOB_SPEC_ANNOTATION`].
@@ -21,6 +21,10 @@ pub struct MoverJobSpec {
     /// IDs of former clusters whose snapshots this cluster may delete and pin.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced_clusters: Vec<String>,
+    /// Whether the repository uses central movers. Its tenants then control the source and read the result, but must
+    /// not obtain the keys (`docs/design/central-movers.md`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub central: bool,
     /// How to reach the repository.
     pub repository: RepositoryAccess,
     /// The operation to run after connecting.
@@ -226,7 +230,20 @@ pub enum Operation {
         effort: Effort,
         /// The owner to run as.
         ownership: Ownership,
+        /// The incomplete snapshots that full maintenance deletes first. If absent, it deletes none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        abandoned: Option<Abandoned>,
     },
+}
+
+/// Selects the incomplete snapshots of this cluster that no backup writes or resumes from. Only Kopia has any.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Abandoned {
+    /// An incomplete snapshot that was saved at this time or later is kept.
+    pub saved_before: Timestamp,
+    /// The [`Source::digest`] of each source that has an unfinished backup Job. Its incomplete snapshots are kept.
+    pub active_sources: BTreeSet<String>,
 }
 
 /// The kind of maintenance to run.
@@ -316,6 +333,14 @@ pub struct Source {
     pub hostname: String,
     /// Default: `/pvc/<PVC name>`.
     pub path: String,
+}
+
+impl Source {
+    /// A hash of [`KEPT_ID_LENGTH`] characters, so that tenants' long paths cannot fill a job spec.
+    #[must_use]
+    pub fn digest(&self) -> String {
+        short_id(&crate::browse::digest(self.to_string().as_bytes())).to_owned()
+    }
 }
 
 /// kopia's notation, `user@host:path`.

@@ -132,6 +132,7 @@ reasons! {
         RepositoryReplaced: Error, Edit(Repository, "point spec.backend at the original repository"),
             "The storage location now contains a different repository, which was not modified. Restore the original, or create a new object for the new repository.";
         BackendUnreachable: Error, CHECK_BACKEND, "The storage does not respond, lacks the bucket, fails the TLS handshake, is not writable or cannot be mounted. The message says which. Work resumes once a health probe succeeds.";
+        RepositoryFull: Error, CHECK_BACKEND, "The repository's volume or bucket, or the Job's cache, has no space left. Enlarge it: deletions and maintenance also need some free space. A backup fails after four consecutive attempts.";
         BootstrapDeadlineExceeded: Error, CHECK_BACKEND, "The first connection timed out. The operator retries with a longer deadline.";
         ProbeDeadlineExceeded: Error, CHECK_BACKEND, "A health probe timed out. The operator retries with a longer deadline.";
         BootstrapJobFailed: Error, CHECK_BACKEND, "The Job that connects to the repository was rejected or failed. The operator retries.";

@@ -40,6 +40,8 @@ pub(crate) struct KopiaStorage {
     pub(crate) environment: Vec<(&'static str, String)>,
     /// Environment variables whose values are redacted from kopia's output.
     pub(crate) secrets: Vec<(&'static str, Password)>,
+    /// The files and directories with credentials that kopia reads whenever it starts.
+    pub(crate) files: Vec<PathBuf>,
 }
 
 impl Location {

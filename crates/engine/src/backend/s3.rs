@@ -99,6 +99,7 @@ impl Bucket {
                 arguments,
                 environment: identity::environment(),
                 secrets: Vec::new(),
+                files: identity::token_directories(),
             });
         };
         let mut secrets = vec![(SECRET_KEY, keys.secret.clone())];
@@ -108,6 +109,7 @@ impl Bucket {
             // The access key ID is not secret and may be a common word.
             environment: vec![(KEY_ID, keys.id.clone())],
             secrets,
+            files: Vec::new(),
         })
     }
 

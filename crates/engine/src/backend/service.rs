@@ -128,6 +128,7 @@ impl Service {
             arguments,
             environment: self.environment.clone(),
             secrets: self.secrets.clone(),
+            files: self.files.iter().map(|(flag, _)| home.join(flag)).collect(),
         })
     }
 }

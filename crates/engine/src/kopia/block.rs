@@ -4,7 +4,7 @@
 //! kopia has been killed.
 
 use super::command::Output;
-use super::{Connection, create_arguments};
+use super::{BackupInput, Connection, create_arguments};
 use crate::block::{self, CHUNK, Device, IMAGE};
 use crate::{BackupRequest, EngineError, ErrorClass, Repository as _, SnapshotInfo};
 use std::io::{self, PipeWriter, Read as _, Write as _};
@@ -39,7 +39,8 @@ impl Connection {
         device: Device,
     ) -> Result<Output, EngineError> {
         // With `--stdin-file`, the path only names the snapshot's root directory.
-        let mut arguments = create_arguments(request, Path::new(&request.source.path), None);
+        let root = holdfast_protocol::source_dir(&request.cluster);
+        let mut arguments = create_arguments(request, Path::new(&root), None);
         arguments.push(format!("--stdin-file={IMAGE}").into());
         let (input, pipe) =
             io::pipe().map_err(|cause| EngineError::new(ErrorClass::Failed, context, cause, "Try again"))?;
@@ -47,7 +48,7 @@ impl Connection {
         thread::scope(|scope| {
             let feeder = scope
                 .spawn(move || feed(device, pipe).inspect_err(|_| cancel.store(true, Ordering::Relaxed)));
-            let result = self.run_backup(context, arguments, Some((&input, cancel)));
+            let result = self.run_backup(context, arguments, BackupInput::Stream(&input, cancel));
             // Ends the feeder if kopia has exited early.
             drop(input);
             match feeder.join() {

@@ -7,9 +7,9 @@
 
 use super::command::Output;
 use crate::error::{DAMAGED_ADVICE, TARGET_ADVICE};
-use crate::{EngineError, ErrorClass, backend::auth};
+use crate::{EngineError, ErrorClass, backend::auth, diagnosis};
 
-/// Maximum number of characters of kopia's output quoted in an error.
+/// Maximum number of bytes of kopia's output quoted in an error.
 const SUMMARY_LIMIT: usize = 600;
 
 const HOST_KEY_ADVICE: &str = "Confirm the server's identity, then put all of its host keys, as `ssh-keyscan -p PORT \
@@ -27,8 +27,9 @@ pub(super) enum Phase {
     Restoring,
 }
 
-/// Messages that indicate a storage backend error.
-const STORAGE: [&str; 17] = [
+/// Messages that indicate a storage backend error, besides those in [`diagnosis`].
+const STORAGE: &[&str] = &[
+    "unable to complete PutBlob(",
     "cannot access storage path",
     "can't connect to storage",
     "cannot open storage",
@@ -37,19 +38,17 @@ const STORAGE: [&str; 17] = [
     "error reading directory",
     "error listing blobs",
     "unable to write content",
-    "permission denied",
     "input/output error",
     "not a directory",
-    "connection refused",
-    "no such host",
-    "i/o timeout",
-    "network is unreachable",
-    "certificate signed by unknown authority",
     "does not exist or access is denied",
 ];
 
 /// Messages that indicate a write error.
-const WRITING: [&str; 2] = ["read-only file system", "no space left on device"];
+const WRITING: [&str; 3] = [
+    "read-only file system",
+    "no space left on device",
+    "disk quota exceeded",
+];
 
 /// Messages that indicate an unreadable backup source.
 const SOURCE: [&str; 2] = ["unable to get local filesystem entry", "unsupported source"];
@@ -110,27 +109,42 @@ pub(super) fn class(phase: Phase, stderr: &str) -> ErrorClass {
     if auth::is_auth_error(stderr) {
         return ErrorClass::CredentialsRefused;
     }
-    if unwritable || STORAGE.into_iter().any(has) {
+    if diagnosis::of(ErrorClass::RepositoryFull, stderr).is_some() {
+        return ErrorClass::RepositoryFull;
+    }
+    if unwritable
+        || diagnosis::of(ErrorClass::Unreachable, stderr).is_some()
+        || STORAGE.iter().copied().any(has)
+    {
         return ErrorClass::Unreachable;
     }
     ErrorClass::Failed
 }
 
-/// kopia's final error message without per-file lines, truncated to [`SUMMARY_LIMIT`] characters.
+/// kopia's final error message without per-file lines, shortened to [`SUMMARY_LIMIT`] bytes.
 pub(super) fn summary(stderr: &str) -> String {
+    let stderr = diagnosis::without_html(stderr);
     let lines: Vec<&str> = stderr
         .lines()
         .map(str::trim)
         .filter(|line| !line.is_empty() && !is_file_error(line) && !line.starts_with("Snapshotting "))
         .filter(|line| !line.starts_with("-----"))
         .collect();
-    // The message may span lines: "encountered 2 errors:", or the response of Azure or GCS below the error.
+    // A stack trace follows the cause of a crash.
+    if let Some(crash) = lines
+        .iter()
+        .find(|line| line.starts_with("panic: ") || line.starts_with("fatal error: "))
+    {
+        return shortened(&format!("kopia crashed with {crash}"));
+    }
+    // The message may span lines: "encountered 2 errors:", or a server's response below the error.
     let response = lines
         .iter()
         .rposition(|line| line.starts_with("RESPONSE ") || line.starts_with("Response: "));
     let begin = response
         .map(|at| at.saturating_sub(1))
         .or_else(|| lines.iter().rposition(|line| line.ends_with(':')))
+        .or_else(|| lines.iter().rposition(|line| is_error_chain(line)))
         .unwrap_or(lines.len().saturating_sub(1));
     let is_body = |line: &str| line.trim_start_matches('\u{feff}').starts_with("<?xml");
     let message = lines
@@ -148,20 +162,27 @@ pub(super) fn summary(stderr: &str) -> String {
     if text.is_empty() {
         return "kopia gave no reason".to_owned();
     }
-    match text.char_indices().nth(SUMMARY_LIMIT) {
-        None => text,
-        Some((end, _)) => format!("{}…", &text[..end]),
+    shortened(&text)
+}
+
+/// Whether the line has the form of a Go error, `what failed: its cause`.
+fn is_error_chain(line: &str) -> bool {
+    line.starts_with(|c: char| c.is_ascii_lowercase()) && line.contains(": ")
+}
+
+/// Omits the middle of a long message, because the end names the cause.
+fn shortened(text: &str) -> String {
+    if text.len() <= SUMMARY_LIMIT {
+        return text.to_owned();
     }
+    let start = &text[..text.floor_char_boundary(SUMMARY_LIMIT / 2)];
+    let end = &text[text.ceil_char_boundary(text.len() - SUMMARY_LIMIT / 2)..];
+    format!("{start}…{end}")
 }
 
 /// Whether the line quotes a source file name, which is untrusted input.
 pub(super) fn is_file_error(line: &str) -> bool {
-    line.starts_with("Error when processing ") || is_ignored_error(line)
-}
-
-/// Whether the line names an unreadable entry that the policy allowed kopia to skip.
-pub(super) fn is_ignored_error(line: &str) -> bool {
-    line.starts_with("Ignored error when processing ")
+    line.starts_with("Error when processing ") || line.starts_with("Ignored error when processing ")
 }
 
 pub(super) fn failed(context: &str, phase: Phase, result: &Output) -> EngineError {
@@ -189,7 +210,7 @@ pub(super) fn advice(class: ErrorClass) -> &'static str {
             "Put the original repository back, or create a new Repository object for this one"
         }
         ErrorClass::CredentialsRefused => auth::ADVICE,
-        ErrorClass::Unreachable => {
+        ErrorClass::Unreachable | ErrorClass::RepositoryFull => {
             "Check that the storage is mounted or reachable, writable for the Job's user and not full"
         }
         ErrorClass::SourceUnreadable => {
@@ -248,10 +269,13 @@ mod tests {
                          system";
         let named = full.replace("/t/x", "/t/Access Denied");
         assert_eq!(class(Phase::Restoring, &named), ErrorClass::TargetUnwritable);
-        for stderr in [full, read_only] {
+        for (stderr, of_storage) in [
+            (full, ErrorClass::RepositoryFull),
+            (read_only, ErrorClass::Unreachable),
+        ] {
             assert_eq!(class(Phase::Restoring, stderr), ErrorClass::TargetUnwritable);
-            assert_eq!(class(Phase::Working, stderr), ErrorClass::Unreachable);
-            assert_eq!(class(Phase::BackingUp, stderr), ErrorClass::Unreachable);
+            assert_eq!(class(Phase::Working, stderr), of_storage);
+            assert_eq!(class(Phase::BackingUp, stderr), of_storage);
         }
         let denied = "error restoring: restore error: copy file: open /t/x: permission denied";
         assert_eq!(class(Phase::Restoring, denied), ErrorClass::TargetUnwritable);
@@ -275,6 +299,32 @@ mod tests {
         assert_eq!(error.class(), ErrorClass::Failed);
         assert!(error.to_string().contains("Found 1 fatal error(s)"), "{error}");
         assert!(!error.to_string().contains("password"), "{error}");
+    }
+
+    #[test]
+    fn summary_keeps_the_cause_however_the_output_ends() {
+        let long = format!("flush error: {}the cause", "error writing: ".repeat(100));
+        assert!(summary(&long).ends_with("the cause"));
+        for (stderr, expected) in [
+            (
+                "put: <!DOCTYPE html>\n<HTML>\n<title>Blocked</title>\n<p>cut off...",
+                "put: Blocked",
+            ),
+            (
+                "put: <html><body><h1>503 Busy</h1>\nLater.\n</body></html>\n",
+                "put: 503 Busy",
+            ),
+            (
+                "put: Blocked by rule 7.\nRequest ID: 1\n",
+                "put: Blocked by rule 7. Request ID: 1",
+            ),
+            (
+                "fatal error: out of memory\n\ngoroutine 1 [running]:\nmain.main()\n",
+                "kopia crashed with fatal error: out of memory",
+            ),
+        ] {
+            assert_eq!(summary(stderr), expected);
+        }
     }
 
     #[test]

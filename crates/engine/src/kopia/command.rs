@@ -3,11 +3,12 @@
 //! - The password and the backend's credentials are passed in the environment, never as arguments. kopia also writes the
 //!   credentials to its config file, in a private temporary directory that is removed with the session.
 //! - Only proxy, CA and path variables are inherited. Update checks, keyrings and notifications are off.
+//! - Each line of stderr is redacted and logged at once, so the Job's log has it however the Job ends.
 //! - Captured stderr is bounded. The child is killed on timeout or drop, and with the container, where the
 //!   caller is PID 1.
 
 use super::classify::{self, Phase};
-use super::progress;
+use super::{progress, sandbox};
 use crate::backend::KopiaStorage;
 use crate::{EngineError, ErrorClass, Location, Password};
 use holdfast_protocol::work::Throttle;
@@ -16,8 +17,9 @@ use std::env;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
@@ -149,6 +151,8 @@ pub(super) struct Call<'a> {
     pub(super) stderr_limit: usize,
     /// Enables progress output and receives the bytes done.
     pub(super) on_progress: Option<&'a (dyn Fn(u64) + Sync)>,
+    /// Runs kopia in the [`sandbox`], with these directories readable. Incompatible with `stdin`.
+    pub(super) confined_to: Option<Vec<&'a Path>>,
     filter: Option<LineFilter<'a>>,
 }
 
@@ -167,6 +171,7 @@ impl<'a> Call<'a> {
             stdin: None,
             stderr_limit: STDERR_LIMIT,
             on_progress: None,
+            confined_to: None,
             filter: None,
         }
     }
@@ -289,7 +294,6 @@ impl Session {
                     .iter()
                     .map(|(name, value)| (name, value.expose())),
             )
-            .env("KOPIA_CONFIG_PATH", home.join(call.access.config()))
             .env("KOPIA_LOG_DIR", home.join("logs"))
             .env("KOPIA_CHECK_FOR_UPDATES", "false")
             .env("KOPIA_PERSIST_CREDENTIALS_ON_CONNECT", "false")
@@ -306,6 +310,35 @@ impl Session {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         command
+    }
+
+    fn spawn(&self, call: &Call<'_>) -> Result<KillOnDrop, EngineError> {
+        let run_error = |cause| self.run_error(call, &cause);
+        let config = match call.timeout {
+            Some(_) => self.home.path().join(call.access.config()),
+            None => self.throttled_config(call.context, call.access)?,
+        };
+        let mut command = self.command(call);
+        command.args(&call.arguments);
+        if let Some(stdin) = call.stdin {
+            command.stdin(stdin.try_clone().map_err(run_error)?);
+        }
+        let child = match &call.confined_to {
+            None => command.env("KOPIA_CONFIG_PATH", config).spawn(),
+            Some(directories) => {
+                let own = self.storage.files.iter().chain([&self.binary, &self.cache]);
+                let readable = own.map(PathBuf::as_path).chain(directories.iter().copied());
+                sandbox::spawn(command, &config, readable)
+            }
+        };
+        child.map(KillOnDrop).map_err(run_error)
+    }
+
+    fn run_error(&self, call: &Call<'_>, cause: &io::Error) -> EngineError {
+        let advice = "Set the Helm value image.mover to this Holdfast release's image, or set \
+            KOPIA_BIN to the kopia binary";
+        let why = format!("cannot run {} ({cause})", self.binary.display());
+        EngineError::new(ErrorClass::Failed, call.context, why, advice)
     }
 
     /// Runs a command on an open repository, and classifies a non-zero exit code as an error.
@@ -325,28 +358,12 @@ impl Session {
     /// Runs a command to completion. A non-zero exit code is not an error here.
     ///
     /// # Errors
-    /// [`ErrorClass::Failed`] if kopia cannot be started. [`ErrorClass::Unreachable`] on timeout; the command
-    /// may have taken effect.
+    /// [`ErrorClass::Failed`] if kopia cannot be started or is killed. [`ErrorClass::Unreachable`] on timeout. The
+    /// command may have taken effect.
     pub(super) fn run(&self, call: &Call<'_>) -> Result<Output, EngineError> {
-        let run_error = |cause: io::Error| {
-            let advice = "Set the Helm value image.mover to this Holdfast release's image, or set \
-                KOPIA_BIN to the kopia binary";
-            let why = format!("cannot run {} ({cause})", self.binary.display());
-            EngineError::new(ErrorClass::Failed, call.context, why, advice)
-        };
+        let run_error = |cause| self.run_error(call, &cause);
         let started = Instant::now();
-        let mut command = self.command(call);
-        if call.timeout.is_none() {
-            command.env(
-                "KOPIA_CONFIG_PATH",
-                self.throttled_config(call.context, call.access)?,
-            );
-        }
-        if let Some(stdin) = call.stdin {
-            command.stdin(stdin.try_clone().map_err(run_error)?);
-        }
-        let child = command.args(&call.arguments).spawn().map_err(run_error)?;
-        let mut child = KillOnDrop(child);
+        let mut child = self.spawn(call)?;
         let out = child.0.stdout.take();
         let stderr = child.0.stderr.take();
         let (done, finished) = channel::<()>();
@@ -361,7 +378,9 @@ impl Session {
                 read
             });
             let stderr = scope.spawn(move || {
-                let read = read_tail(stderr, call.stderr_limit, call.on_progress);
+                let read = read_tail(stderr, call.stderr_limit, call.on_progress, |lines| {
+                    self.log(lines)
+                });
                 let _ = also_done.send(());
                 read
             });
@@ -389,13 +408,14 @@ impl Session {
             .map_err(run_error)?;
         if !in_time {
             let seconds = started.elapsed().as_secs();
-            return Err(EngineError::new(
+            return Err(EngineError::explained(
                 ErrorClass::Unreachable,
                 call.context,
                 format!("kopia timed out after {seconds} s"),
                 "Check the storage backend and the network path to it",
             ));
         }
+        check_not_killed(call.context, status)?;
         Ok(Output {
             success: status.success(),
             // The JSON report of a failed backup or verification quotes errors too.
@@ -415,27 +435,19 @@ impl Session {
         call: &Call<'_>,
         consume: impl FnOnce(std::process::ChildStdout) -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
-        let run_error =
-            |cause: io::Error| EngineError::new(ErrorClass::Failed, call.context, cause, "Try again");
-        let mut command = self.command(call);
-        if call.timeout.is_none() {
-            command.env(
-                "KOPIA_CONFIG_PATH",
-                self.throttled_config(call.context, call.access)?,
-            );
-        }
-        let mut child = KillOnDrop(command.args(&call.arguments).spawn().map_err(run_error)?);
+        let mut child = self.spawn(call)?;
         let out = child.0.stdout.take();
         let stderr = child.0.stderr.take();
         let (consumed, stderr) = thread::scope(|scope| {
-            let stderr = scope.spawn(move || read_tail(stderr, STDERR_LIMIT, None));
+            let stderr = scope.spawn(move || read_tail(stderr, STDERR_LIMIT, None, |lines| self.log(lines)));
             (out.map_or(Ok(()), consume), stderr.join())
         });
-        let status = child.0.wait().map_err(run_error)?;
+        let status = child.0.wait().map_err(|cause| self.run_error(call, &cause))?;
         // If `consume` stops early, SIGPIPE ends kopia.
         if status.success() || (consumed.is_err() && status.code().is_none()) {
             return consumed;
         }
+        check_not_killed(call.context, status)?;
         let (stderr, truncated) = stderr.ok().and_then(Result::ok).unwrap_or_default();
         let output = Output {
             success: false,
@@ -446,16 +458,26 @@ impl Session {
         Err(classify::failed(call.context, Phase::Working, &output))
     }
 
+    /// Copies complete lines of kopia's stderr to the Job's log.
+    fn log(&self, lines: &[u8]) {
+        let text = self.redact(&progress::strip(&String::from_utf8_lossy(lines)));
+        for line in text.lines().filter(|line| !line.trim().is_empty()) {
+            eprintln!("kopia: {line}");
+        }
+    }
+
     /// Removes the secrets from text that is shown to users. Apply it to text from stdout only after parsing, because a
     /// password can equal a JSON key. Skips very short secrets: replacing them would garble the error message.
     pub(super) fn redact(&self, text: &str) -> String {
         self.storage
             .secrets
             .iter()
-            .map(|(_, value)| value.expose())
+            .flat_map(|(_, value)| value.expose().lines())
+            .map(str::trim)
             .filter(|value| value.len() >= 4)
+            .flat_map(quoted_forms)
             .fold(redact_signatures(text), |text, value| {
-                text.replace(value, "(secret)")
+                text.replace(&value, "(secret)")
             })
     }
 
@@ -463,6 +485,32 @@ impl Session {
     pub(super) fn home(&self) -> &Path {
         self.home.path()
     }
+}
+
+/// The ways in which kopia prints a string, longest first: as in its JSON or as it is, each quoted up to twice.
+fn quoted_forms(text: &str) -> Vec<String> {
+    let quote = |text: &str| {
+        text.replace('\\', r"\\")
+            .replace('"', r#"\""#)
+            .replace('\t', r"\t")
+    };
+    let json = ['<', '>', '&'].into_iter().fold(quote(text), |text, c| {
+        text.replace(c, &format!("\\u{:04x}", u32::from(c)))
+    });
+    let forms = [json, text.to_owned()].map(|form| [quote(&quote(&form)), quote(&form), form]);
+    let mut forms = forms.concat();
+    forms.dedup();
+    forms
+}
+
+/// A killed process prints no cause, and its last output would mislead.
+fn check_not_killed(context: &str, status: ExitStatus) -> Result<(), EngineError> {
+    let Some(signal) = status.signal() else {
+        return Ok(());
+    };
+    let why = format!("kopia was killed by signal {signal}");
+    let advice = "Signal 9 usually means that the Job ran out of memory: raise the memory limit of its pod";
+    Err(EngineError::explained(ErrorClass::Failed, context, why, advice))
 }
 
 fn copy_config(
@@ -525,11 +573,12 @@ fn read_lines(from: Option<impl Read>, filter: &dyn Fn(&[u8]) -> bool) -> io::Re
     Ok(kept)
 }
 
-/// Reads to EOF, reporting progress. Returns the last `limit` bytes and whether more were dropped.
+/// Reads to EOF, reporting progress and complete lines. Returns the last `limit` bytes and whether more were dropped.
 fn read_tail(
     from: Option<impl Read>,
     limit: usize,
     on_progress: Option<&(dyn Fn(u64) + Sync)>,
+    on_lines: impl Fn(&[u8]),
 ) -> io::Result<(Vec<u8>, bool)> {
     let mut kept = Vec::new();
     let mut truncated = false;
@@ -537,6 +586,7 @@ fn read_tail(
         return Ok((kept, truncated));
     };
     let mut buffer = [0; 8192];
+    let mut pending = Vec::new();
     loop {
         let length = match from.read(&mut buffer) {
             Ok(0) => break,
@@ -549,12 +599,19 @@ fn read_tail(
         {
             on_progress(bytes);
         }
+        pending.extend_from_slice(&buffer[..length]);
+        // A secret that is split between two calls would not be redacted.
+        if let Some(end) = pending.iter().rposition(|byte| matches!(byte, b'\n' | b'\r')) {
+            on_lines(pending.drain(..=end).as_slice());
+        }
+        pending.truncate(STDERR_LIMIT);
         kept.extend_from_slice(&buffer[..length]);
         if kept.len() > 2 * limit {
             kept.drain(..kept.len() - limit);
             truncated = true;
         }
     }
+    on_lines(&pending);
     if kept.len() > limit {
         kept.drain(..kept.len() - limit);
         truncated = true;

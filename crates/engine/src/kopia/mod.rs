@@ -17,6 +17,7 @@ mod foreign_objects;
 mod format;
 #[cfg(test)]
 mod fuzz_tests;
+mod incomplete;
 mod layout;
 mod maintenance;
 mod measure;
@@ -30,7 +31,9 @@ mod progress;
 mod reader;
 mod replica;
 mod restore;
+mod sandbox;
 mod server;
+mod source_check;
 mod source_scan;
 #[cfg(test)]
 mod transcript_tests;
@@ -52,6 +55,7 @@ use layout::Contents;
 pub use layout::FORMAT;
 use output::{Manifest, Row, Status};
 pub use replica::{Blobs, Replica};
+use source_check::SourceCheck;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
@@ -60,6 +64,14 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
 const IDS_PER_CALL: usize = 200;
+
+const LIST: [&str; 5] = [
+    "snapshot",
+    "list",
+    "--json",
+    "--no-retention",
+    "--log-level=error",
+];
 
 /// Flags of every connection: no caching of mutable state, and the same `user@host` in every Job because
 /// kopia ties maintenance ownership to it.
@@ -82,6 +94,15 @@ pub struct Kopia {
     pub format: KopiaFormat,
     /// Limits the bandwidth of the commands that move data.
     pub throttle: Throttle,
+    /// Whether backups read the volumes of tenants who must not obtain the repository's keys or each other's data.
+    pub central: bool,
+}
+
+/// What `snapshot create` reads.
+enum BackupInput<'a> {
+    Directory(&'a Path),
+    /// kopia's standard input, and a flag that kills kopia.
+    Stream(&'a PipeReader, &'a AtomicBool),
 }
 
 /// An open kopia repository.
@@ -301,14 +322,7 @@ impl Connection {
 
     /// Runs `snapshot list` with additional arguments.
     fn list_snapshots(&self, context: &str, extra: &[&str]) -> Result<Listing, EngineError> {
-        let fixed = [
-            "snapshot",
-            "list",
-            "--json",
-            "--no-retention",
-            "--log-level=error",
-        ];
-        let mut call = Call::new(context, Access::ReadOnly, fixed.iter().chain(extra));
+        let mut call = Call::new(context, Access::ReadOnly, LIST.iter().chain(extra));
         call.stderr_limit = command::FULL_STDERR_LIMIT;
         let result = self.session.run_checked(&call)?;
         if result.truncated {
@@ -364,13 +378,19 @@ impl Connection {
             .map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
         let tag = holdfast_protocol::metadata::BackupMetadata::from_tags(&request.tags);
         let is_safety = tag.is_some_and(|tag| tag.safety);
+        let check = SourceCheck {
+            root: &read_from,
+            ignore_files: &files.ignore_dot_files,
+            central: self.settings.central,
+        };
+        check.run()?;
         let omitted = source_scan::omissions(&read_from, files, &request.options, is_safety)?;
         let arguments = create_arguments(request, &read_from, omitted);
-        let result = self.run_backup(&context, arguments, None)?;
+        let result = self.run_backup(&context, arguments, BackupInput::Directory(&read_from))?;
         self.created_snapshot(&context, request, &result)
     }
 
-    /// Checks the output of `snapshot create`.
+    /// Checks the output of `snapshot create`. A partial snapshot is deleted, because no Snapshot would own its data.
     fn created_snapshot(
         &self,
         context: &str,
@@ -379,29 +399,22 @@ impl Connection {
     ) -> Result<SnapshotInfo, EngineError> {
         let manifest = output::parse::<Manifest>(context, &result.stdout);
         if let Ok(manifest) = &manifest
-            && let Some(read_errors) = manifest.read_errors()
+            && (!manifest.complete() || manifest.read_errors().is_some())
         {
-            let id = manifest.id.clone();
-            if manifest.complete() {
-                // kopia saved the partial snapshot as complete.
-                self.delete(&[id])?;
-            }
-            return Err(source_unreadable(context, self.session.redact(&read_errors)));
+            self.delete_manifests(
+                "cannot delete the partial snapshot of a failed backup",
+                std::slice::from_ref(&manifest.id),
+            )?;
+            return Err(match manifest.read_errors() {
+                Some(read_errors) => source_unreadable(context, self.session.redact(&read_errors)),
+                None => classify::failed(context, Phase::BackingUp, result),
+            });
         }
         if !result.success {
             return Err(classify::failed(context, Phase::BackingUp, result));
         }
-        for line in result
-            .stderr
-            .lines()
-            .filter(|line| classify::is_ignored_error(line))
-        {
-            eprintln!("{line}");
-        }
-        let manifest = manifest?;
-        let complete = manifest.complete();
-        let created = manifest.info();
-        if !complete || !output::is_manifest_id(&created.id) || created.source != request.source {
+        let created = manifest?.info();
+        if !output::is_manifest_id(&created.id) || created.source != request.source {
             let why = format!(
                 "kopia returned a snapshot that does not match the request ({})",
                 created.id
@@ -413,18 +426,40 @@ impl Connection {
         Ok(created)
     }
 
-    /// `input` is kopia's standard input, and a flag that kills kopia.
+    /// Deletes snapshots that are known to exist.
+    fn delete_manifests(&self, context: &str, ids: &[String]) -> Result<(), EngineError> {
+        check_manifest_ids(context, ids)?;
+        for chunk in ids.chunks(IDS_PER_CALL) {
+            self.writable(context)?;
+            let arguments = ["snapshot", "delete", "--delete"]
+                .into_iter()
+                .chain(chunk.iter().map(String::as_str));
+            self.session
+                .run_checked(&Call::new(context, Access::ReadWrite, arguments))?;
+        }
+        Ok(())
+    }
+
     fn run_backup(
         &self,
         context: &str,
         arguments: Vec<OsString>,
-        input: Option<(&PipeReader, &AtomicBool)>,
+        input: BackupInput<'_>,
     ) -> Result<command::Output, EngineError> {
         let counter = self.backup_progress.clone().unwrap_or_default();
         let earlier = counter.done();
         let on_progress = |done: u64| counter.add(done.saturating_sub(counter.done() - earlier));
         let mut call = Call::new(context, Access::ReadWrite, arguments).without_timeout();
-        (call.stdin, call.cancel) = input.unzip();
+        match input {
+            BackupInput::Directory(source) => {
+                let directories = self.at.directory().into_iter().chain([source]);
+                call.confined_to = self.settings.central.then(|| directories.collect());
+            }
+            BackupInput::Stream(stdin, cancel) => {
+                call.stdin = Some(stdin);
+                call.cancel = Some(cancel);
+            }
+        }
         if self.backup_progress.is_some() {
             // Progress updates must not push error messages out of the buffer.
             call.stderr_limit = command::FULL_STDERR_LIMIT;
@@ -432,6 +467,20 @@ impl Connection {
         }
         self.session.run(&call)
     }
+}
+
+/// kopia treats any other string as an object id and deletes every snapshot with that root.
+fn check_manifest_ids(context: &str, ids: &[String]) -> Result<(), EngineError> {
+    let Some(id) = ids.iter().find(|id| !output::is_manifest_id(id)) else {
+        return Ok(());
+    };
+    let why = format!("`{id}` is not a full snapshot id");
+    Err(EngineError::new(
+        ErrorClass::Failed,
+        context,
+        why,
+        "Use the 32-digit id",
+    ))
 }
 
 fn source_unreadable(context: &str, why: String) -> EngineError {
@@ -544,6 +593,9 @@ impl Repository for Connection {
         let mut files = policy::Files::default();
         for (number, request) in requests.iter().enumerate() {
             validate(request)?;
+            if self.settings.central {
+                policy::check_independent(&self.session, &request.source)?;
+            }
             let is_device = crate::block::is_device(&request.read_from);
             // Requests for the same source may have different options.
             if applied != Some((&request.source, &request.options, is_device)) {
@@ -574,30 +626,14 @@ impl Repository for Connection {
 
     fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot delete snapshots";
-        // kopia treats any other string as an object id and deletes every snapshot with that root.
-        if let Some(id) = ids.iter().find(|id| !output::is_manifest_id(id)) {
-            let why = format!("`{id}` is not a full snapshot id");
-            let advice = "Use the 32-digit id";
-            return Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice));
-        }
+        check_manifest_ids(CONTEXT, ids)?;
         if ids.is_empty() {
             return Ok(());
         }
         // A single absent id makes kopia delete none of the ids.
         let listing = self.list()?;
         let present: BTreeSet<&String> = ids.iter().filter(|id| listing.contains(id)).collect();
-        if present.is_empty() {
-            return Ok(());
-        }
-        self.writable(CONTEXT)?;
-        let present: Vec<&String> = present.into_iter().collect();
-        for chunk in present.chunks(IDS_PER_CALL) {
-            let fixed = ["snapshot", "delete", "--delete"].into_iter().map(OsString::from);
-            let arguments = fixed.chain(chunk.iter().map(|id| OsString::from(id.as_str())));
-            self.session
-                .run_checked(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
-        }
-        Ok(())
+        self.delete_manifests(CONTEXT, &Vec::from_iter(present.into_iter().cloned()))
     }
 
     fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {

@@ -1,7 +1,7 @@
 //! Parses the JSON output of the kopia CLI.
 //!
 //! A listed snapshot that cannot be parsed counts as present. Incomplete snapshots (checkpoints, interrupted
-//! runs) are ignored; kopia removes them itself.
+//! runs) are ignored; see [`super::incomplete`].
 
 use crate::{EngineError, ErrorClass, Listing, PIN, Sizes, SnapshotInfo, Source, TAG_CLUSTER, TAG_SNAPSHOT};
 use jiff::Timestamp;
@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 /// Prefix of a user's tag in a manifest's labels.
 const TAG_LABEL: &str = "tag:";
@@ -61,6 +62,8 @@ struct ManifestSource {
 
 #[derive(Debug, Clone, Deserialize)]
 struct RootEntry {
+    #[serde(default)]
+    name: PathBuf,
     obj: Option<String>,
     #[serde(default)]
     size: u64,
@@ -123,6 +126,13 @@ const DIRECTORY_ENTRY_BYTES: u64 = 28;
 impl Manifest {
     pub(super) fn complete(&self) -> bool {
         self.incomplete.is_empty()
+    }
+
+    /// Whether a mover of this cluster wrote the manifest. Unlike the tag, this also identifies checkpoints.
+    pub(super) fn is_from(&self, cluster: &str) -> bool {
+        let directory = holdfast_protocol::source_dir(cluster);
+        let root = self.root_entry.as_ref();
+        root.is_some_and(|root| root.name.file_name() == Path::new(&directory).file_name())
     }
 
     /// The logical size of the snapshot's files.

@@ -274,6 +274,47 @@ pub(super) fn expiring(session: &Session, sources: &[Source]) -> Result<Vec<Sour
     }
 }
 
+/// Fails if a path above or below `source` has a policy for the same `user@host`. kopia would apply parts of each
+/// policy to the other's backups. Call this before [`apply`], so that the source that came first keeps working.
+pub(super) fn check_independent(session: &Session, source: &Source) -> Result<(), EngineError> {
+    const CONTEXT: &str = "cannot set the kopia policy of the source";
+    #[derive(Deserialize)]
+    struct Row {
+        labels: Labels,
+    }
+    #[derive(Deserialize)]
+    struct Labels {
+        path: String,
+    }
+    let user = format!("--filter=username:{}", source.username);
+    let host = format!("--filter=hostname:{}", source.hostname);
+    let arguments = [
+        "manifest",
+        "list",
+        "--json",
+        "--filter=policyType:path",
+        &user,
+        &host,
+    ];
+    let listed = session.run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments))?;
+    let rows: Vec<Row> = output::parse(CONTEXT, &listed.stdout)?;
+    let mut paths = rows.into_iter().map(|row| row.labels.path);
+    let Some(path) = paths.find(|path| is_below(path, &source.path) || is_below(&source.path, path)) else {
+        return Ok(());
+    };
+    let why =
+        format!("{source} overlaps the path {path} of the same identity, and kopia would mix their settings");
+    let advice = "No snapshot was saved. Choose another sourcePathOverride or spec.identity.username";
+    Err(EngineError::explained(ErrorClass::Failed, CONTEXT, why, advice))
+}
+
+fn is_below(path: &str, parent: &str) -> bool {
+    // kopia accepts both on every platform.
+    const SEPARATORS: [char; 2] = ['/', '\\'];
+    let rest = path.strip_prefix(parent.trim_end_matches(SEPARATORS));
+    path != parent && rest.is_some_and(|rest| rest.starts_with(SEPARATORS))
+}
+
 /// The effective policies of a source and of its `user@host`.
 pub(super) struct Current {
     own: EffectivePolicy,

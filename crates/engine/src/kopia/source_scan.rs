@@ -2,6 +2,8 @@
 //!
 //! A name that kopia would change fails the backup, because files could overwrite each other on restore.
 //! Other omissions are summarized for the Snapshot's status. Read errors are left for kopia to report.
+//!
+//! The scan predicts which entries kopia includes, so security must not depend on it: see [`super::source_check`].
 
 use super::policy::Files;
 use crate::{BackupOptions, EngineError, ErrorClass, SYSTEM_DIRECTORIES, request};
@@ -11,11 +13,9 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
 use std::io::Read;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// kopia reads an entry with this suffix as a reference to repository data.
-const PLACEHOLDER_SUFFIX: &str = ".kopia-entry";
 /// From the Cache Directory Tagging Specification.
 const CACHE_SIGNATURE: [u8; 43] = *b"Signature: 8a477f597d28d172789f06886806bc55";
 /// Keeps the summary small enough for a termination message.
@@ -25,8 +25,7 @@ const NAMES_LIMIT: usize = 5;
 /// Summarizes the omissions under the effective `policy` that `options` did not request, if there are any.
 ///
 /// # Errors
-/// [`ErrorClass::SourceUnreadable`] if an included entry has a name that kopia cannot store, any entry is a placeholder,
-/// or an ignore file links to a path outside `root`.
+/// [`ErrorClass::SourceUnreadable`] if an included entry has a name that kopia cannot store.
 /// [`ErrorClass::Failed`] if the backup must contain every file (`needs_all_files`), but kopia's policy would
 /// exclude one.
 pub(super) fn omissions(
@@ -53,7 +52,6 @@ pub(super) fn omissions(
     let mut level = vec![Directory {
         path: root.to_owned(),
         rules: Vec::new(),
-        is_ignored: false,
     }];
     while !level.is_empty() {
         let scanned: Vec<Findings> = level
@@ -65,19 +63,11 @@ pub(super) fn omissions(
         }
         level = std::mem::take(&mut found.subdirectories);
     }
-    if let Some(path) = found.outside_links.first() {
-        return Err(EngineError::new(
-            ErrorClass::SourceUnreadable,
-            "an ignore file is a symlink that does not lead to a file in the volume",
-            path.clone(),
-            "No snapshot was saved. Replace the symlink with a regular file, or delete it",
-        ));
-    }
     if !found.invalid.is_empty() {
         return Err(invalid_names(&found.invalid));
     }
     if let Some(path) = found.excluded.as_ref().filter(|_| needs_all_files) {
-        return Err(EngineError::new(
+        return Err(EngineError::explained(
             ErrorClass::Failed,
             "a safety backup must hold every file that the rollback can delete",
             format!("a .kopiaignore file or the repository's own kopia policy excludes {path}"),
@@ -96,19 +86,6 @@ struct Directory {
     path: PathBuf,
     /// The ignore rules of its ancestors, outermost first.
     rules: Vec<Arc<Gitignore>>,
-    /// Whether the ignore rules exclude this directory. The scan still checks it for `.kopia-entry` and ignore files,
-    /// because kopia may interpret a rule differently.
-    is_ignored: bool,
-}
-
-impl Directory {
-    fn ignored(path: PathBuf) -> Self {
-        Self {
-            path,
-            rules: Vec::new(),
-            is_ignored: true,
-        }
-    }
 }
 
 #[derive(Default)]
@@ -119,8 +96,6 @@ struct Findings {
     excluded: Option<String>,
     /// The paths whose names kopia cannot store.
     invalid: Vec<String>,
-    /// The ignore files that link out of the volume. kopia would follow them, possibly to the mover's credentials.
-    outside_links: Vec<String>,
     /// The directories to scan next.
     subdirectories: Vec<Directory>,
 }
@@ -139,7 +114,6 @@ impl Findings {
         }
         self.excluded = self.excluded.take().or(other.excluded);
         self.invalid.extend(other.invalid);
-        self.outside_links.extend(other.outside_links);
         self.subdirectories.extend(other.subdirectories);
     }
 }
@@ -157,23 +131,9 @@ impl Scan<'_> {
         let path = directory.path.as_path();
         let mut found = Findings::default();
         for file in self.policy.ignore_dot_files.iter().map(|name| path.join(name)) {
-            if file.is_symlink() && !is_within(root, &file) {
-                found.outside_links.push(display(root, &file));
-                return found;
-            }
-            if file.is_file() && !directory.is_ignored {
+            if file.is_file() {
                 found.note("matches of ignore files", root, &file);
             }
-        }
-        if directory.is_ignored {
-            for entry in fs::read_dir(path).into_iter().flatten().flatten() {
-                if is_placeholder(&entry) {
-                    found.invalid.push(display(root, &entry.path()));
-                } else if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                    found.subdirectories.push(Directory::ignored(entry.path()));
-                }
-            }
-            return found;
         }
         self.attributes(path, &mut found);
         if self.policy.ignore_cache_dirs != Some(false) && is_cache(path) {
@@ -190,10 +150,6 @@ impl Scan<'_> {
         for entry in fs::read_dir(path).into_iter().flatten().flatten() {
             let path = entry.path();
             let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
-            if is_placeholder(&entry) {
-                found.invalid.push(display(root, &path));
-                continue;
-            }
             let mut matches = directory
                 .rules
                 .iter()
@@ -206,9 +162,6 @@ impl Scan<'_> {
                 if !SYSTEM_DIRECTORIES.iter().any(|name| path == root.join(name)) {
                     found.excluded.get_or_insert_with(|| display(root, &path));
                 }
-                if is_dir && !self.is_never_read(&path) {
-                    found.subdirectories.push(Directory::ignored(path));
-                }
                 continue;
             }
             if entry.file_name().to_str().is_none() {
@@ -216,31 +169,12 @@ impl Scan<'_> {
             }
             if is_dir {
                 let rules = directory.rules.clone();
-                found.subdirectories.push(Directory {
-                    path,
-                    rules,
-                    is_ignored: false,
-                });
+                found.subdirectories.push(Directory { path, rules });
             } else if let Ok(metadata) = entry.metadata() {
                 self.file(&path, &metadata, &mut found);
             }
         }
         found
-    }
-
-    /// Whether a literal rule excludes this system directory, and no rule can include it again. Such a directory can
-    /// hold many copies of the volume.
-    fn is_never_read(&self, directory: &Path) -> bool {
-        let rules = &self.policy.ignore;
-        let is_listed =
-            |name: &&str| directory == self.root.join(name).as_path() && rules.contains(&format!("/{name}"));
-        let may_negate = |name: &String| {
-            let file = self.root.join(name);
-            file.is_file() && fs::read(&file).ok().is_none_or(|text| text.contains(&b'!'))
-        };
-        SYSTEM_DIRECTORIES.iter().any(is_listed)
-            && !rules.iter().any(|rule| rule.contains('!'))
-            && !self.policy.ignore_dot_files.iter().any(may_negate)
     }
 
     /// Inspects any entry other than a directory.
@@ -266,21 +200,12 @@ impl Scan<'_> {
     }
 }
 
-fn is_placeholder(entry: &fs::DirEntry) -> bool {
-    let name = entry.file_name();
-    name.as_encoded_bytes().ends_with(PLACEHOLDER_SUFFIX.as_bytes())
-}
-
 fn invalid_names(paths: &[String]) -> EngineError {
-    EngineError::new(
+    EngineError::explained(
         ErrorClass::SourceUnreadable,
-        format!(
-            "kopia cannot store {} names that are not UTF-8 or end in {PLACEHOLDER_SUFFIX}",
-            paths.len()
-        ),
+        format!("kopia cannot store {} names that are not UTF-8", paths.len()),
         paths[..paths.len().min(NAMES_LIMIT)].join(", "),
-        "No snapshot was saved. Rename the files or use a Restic repository. Names that are not UTF-8 can also be \
-         excluded with spec.files.ignoreRules",
+        "No snapshot was saved. Rename the files, exclude them with spec.files.ignoreRules, or use a Restic repository",
     )
 }
 
@@ -303,28 +228,6 @@ fn rules(directory: &Path, given: &[String], file_names: &[String]) -> Gitignore
     rules.build().unwrap_or_else(|_| Gitignore::empty())
 }
 
-/// Whether the link leads to an entry of the volume without leaving it or passing another link. A path through `/proc`
-/// could resolve differently for kopia.
-fn is_within(root: &Path, link: &Path) -> bool {
-    let (Ok(target), Some(parent)) = (fs::read_link(link), link.parent()) else {
-        return false;
-    };
-    let joined = parent.join(target);
-    let Ok(relative) = joined.strip_prefix(root) else {
-        return false;
-    };
-    let mut path = root.to_owned();
-    relative.components().all(|part| match part {
-        Component::Normal(name) => {
-            path.push(name);
-            path.symlink_metadata().is_ok_and(|found| !found.is_symlink())
-        }
-        Component::ParentDir => path.as_path() != root && path.pop(),
-        Component::CurDir => true,
-        Component::RootDir | Component::Prefix(_) => false,
-    })
-}
-
 fn is_cache(directory: &Path) -> bool {
     let tag = directory.join("CACHEDIR.TAG");
     let mut start = [0; CACHE_SIGNATURE.len()];
@@ -336,68 +239,12 @@ fn is_cache(directory: &Path) -> bool {
 }
 
 /// The end of the path relative to `root`, with non-ASCII bytes escaped.
-fn display(root: &Path, path: &Path) -> String {
+pub(super) fn display(root: &Path, path: &Path) -> String {
     let relative = path.strip_prefix(root).unwrap_or(path).as_os_str();
     let text = relative.as_encoded_bytes().escape_ascii().to_string();
     match text.len().saturating_sub(PATH_LIMIT) {
         _ if text.is_empty() => "the root directory".to_owned(),
         0 => text,
         excess => format!("…{}", &text[excess..]),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    /// Scans a volume whose root has the ignore file `rules`, and in which `link` points to `target`.
-    fn is_rejected(rules: &str, link: &str, target: &str) -> bool {
-        let volume = tempfile::tempdir().unwrap();
-        let root = volume.path();
-        let link = volume.path().join(link);
-        fs::create_dir_all(link.parent().unwrap()).unwrap();
-        fs::write(root.join(".kopiaignore"), rules).unwrap();
-        std::os::unix::fs::symlink("/proc/self/root", root.join("outside")).unwrap();
-        std::os::unix::fs::symlink(target.replace("ROOT", root.to_str().unwrap()), &link).unwrap();
-        let policy = Files {
-            ignore: vec!["/.zfs".to_owned()],
-            ignore_dot_files: vec![".kopiaignore".to_owned()],
-            ..Files::default()
-        };
-        omissions(root, &policy, &BackupOptions::default(), false).is_err()
-    }
-
-    #[test]
-    fn placeholder_is_rejected_although_a_rule_excludes_it() {
-        for (rules, path, expected) in [
-            ("d\n![^x]", "d/e/f.kopia-entry", true),
-            ("f*\n![^x]", "f.kopia-entry", true),
-            ("d", "d/e/f", false),
-        ] {
-            assert_eq!(is_rejected(rules, path, "target"), expected, "{rules:?}, {path}");
-        }
-    }
-
-    /// kopia quotes a line of an ignore file that it cannot parse, so a link could reveal the password.
-    #[test]
-    fn ignore_file_cannot_link_out_of_the_volume() {
-        for (rules, link, target, expected) in [
-            ("", "d/.kopiaignore", "../.kopiaignore", false),
-            ("", "d/.kopiaignore", "ROOT/.kopiaignore", false),
-            ("", "d/.kopiaignore", "../..", true),
-            ("", "d/.kopiaignore", "/proc/self/rootROOT/.kopiaignore", true),
-            ("", "d/.kopiaignore", "../outsideROOT/.kopiaignore", true),
-            // Only kopia includes the directory again.
-            ("d\n![^d]", "d/e/.kopiaignore", "/proc/self/environ", true),
-            ("![^.]zfs", ".zfs/.kopiaignore", "/proc/self/environ", true),
-            ("d", ".zfs/.kopiaignore", "/proc/self/environ", false),
-        ] {
-            assert_eq!(
-                is_rejected(rules, link, target),
-                expected,
-                "{rules:?}, {link} -> {target}"
-            );
-        }
     }
 }

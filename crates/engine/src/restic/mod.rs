@@ -218,7 +218,9 @@ impl Connection {
             .opened
             .get_file(&<ConfigFile as RepoFile>::Id::default())
             .map_err(|e| match convert::classify(&e) {
-                ErrorClass::CredentialsRefused | ErrorClass::Unreachable => failed(context, &e),
+                ErrorClass::CredentialsRefused | ErrorClass::Unreachable | ErrorClass::RepositoryFull => {
+                    failed(context, &e)
+                }
                 ErrorClass::InvalidPassword
                 | ErrorClass::NotInitialized
                 | ErrorClass::Replaced

@@ -354,7 +354,7 @@ fn kopia_stdin_snapshot_restores_as_one_file() {
 
 fn non_utf8_names_are_preserved_or_fail_backup(mut setup: Setup) {
     let source = setup.fixture.source();
-    let names = [&b"caf\xe9.txt"[..], b"caf\xe8.txt", b"cafe.kopia-entry"];
+    let names = [&b"caf\xe9.txt"[..], b"caf\xe8.txt"];
     for name in names {
         setup.write(OsStr::from_bytes(name), name);
     }
@@ -372,6 +372,7 @@ fn non_utf8_names_are_preserved_or_fail_backup(mut setup: Setup) {
             );
             expected.remove(Path::new(OsStr::from_bytes(name)));
         }
+        setup.write("cafe.kopia-entry", "");
         // kopia would still read the placeholder, which can refer to another tenant's data.
         options.ignore = Some(vec!["*.txt".to_owned(), "*.kopia-entry".to_owned()]);
         let error = setup.back_up(options.clone()).unwrap_err();

@@ -35,16 +35,22 @@ fn accept(handle: impl Fn(TcpStream) -> io::Result<()> + Copy + Send + 'static) 
     address
 }
 
+/// Reads an HTTP request up to its body. Returns that text and the length of the body.
+fn read_head(reader: &mut impl BufRead) -> io::Result<(String, u64)> {
+    let mut head = String::new();
+    while reader.read_line(&mut head)? > 2 {}
+    let length = head
+        .to_lowercase()
+        .lines()
+        .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    Ok((head, length.unwrap_or(0)))
+}
+
 /// Reads one HTTP request, including its body.
 fn read_request(client: &TcpStream) -> io::Result<String> {
     let mut reader = BufReader::new(client);
-    let mut request = String::new();
-    while reader.read_line(&mut request)? > 2 {}
-    let length = request
-        .to_lowercase()
-        .lines()
-        .find_map(|line| line.strip_prefix("content-length: ")?.parse::<u64>().ok());
-    reader.take(length.unwrap_or(0)).read_to_string(&mut request)?;
+    let (mut request, length) = read_head(&mut reader)?;
+    reader.take(length).read_to_string(&mut request)?;
     Ok(request)
 }
 
@@ -85,4 +91,24 @@ pub fn impersonate(host: &str, inner: SocketAddr) -> (String, String) {
         Ok(())
     });
     (format!("http://{proxy}"), generated.cert.pem())
+}
+
+/// Starts a reverse proxy that rejects request bodies over 1 MiB, as nginx does by default.
+pub fn limit_bodies(inner: SocketAddr) -> SocketAddr {
+    const STATUS: &str = "413 Request Entity Too Large";
+    accept(move |mut client| {
+        let mut reader = BufReader::new(&client);
+        let (head, length) = read_head(&mut reader)?;
+        let mut body = reader.take(length);
+        if length > 1 << 20 {
+            io::copy(&mut body, &mut io::sink())?;
+            let page =
+                format!("<html>\r\n<head><title>{STATUS}</title></head>\r\n<body>\r\n</body>\r\n</html>\r\n");
+            return write!(client, "HTTP/1.1 {STATUS}\r\nConnection: close\r\n\r\n{page}");
+        }
+        let mut server = TcpStream::connect(inner)?;
+        write!(server, "{}\r\nConnection: close\r\n\r\n", head.trim_end())?;
+        io::copy(&mut body, &mut server)?;
+        io::copy(&mut server, &mut client).map(drop)
+    })
 }

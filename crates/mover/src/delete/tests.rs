@@ -159,7 +159,10 @@ fn members(count: usize) -> Vec<BatchMember> {
 fn run_batch(fake: &Fake, count: usize) -> (Option<Vec<ResultCode>>, Option<String>) {
     let (result, message) = match run(fake, &["cluster"], &members(count), &[], &[]) {
         Ok(result) => (result, None),
-        Err(failed) => (*failed.result, Some(failed.failure.message)),
+        Err(failed) => (
+            *failed.result,
+            failed.failure.details.or(Some(failed.failure.message)),
+        ),
     };
     let result_codes = match result {
         OperationResult::Batch {

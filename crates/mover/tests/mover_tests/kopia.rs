@@ -20,7 +20,7 @@ fn fixture() -> Fixture {
 }
 
 /// Runs the kopia CLI as an independent client.
-fn kopia(fixture: &Fixture, arguments: &[&str]) -> String {
+pub fn kopia(fixture: &Fixture, arguments: &[&str]) -> String {
     let output = Command::new(binary())
         .env("KOPIA_PASSWORD", PASSWORD)
         .env("KOPIA_CONFIG_PATH", fixture.path("person.config"))
@@ -36,7 +36,7 @@ fn kopia(fixture: &Fixture, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn connect(fixture: &Fixture) {
+pub fn connect(fixture: &Fixture) {
     let path = fixture.path("repository");
     kopia(
         fixture,
@@ -44,14 +44,20 @@ fn connect(fixture: &Fixture) {
             "repository",
             "connect",
             "filesystem",
+            "--max-list-cache-duration=0s",
             "--path",
             path.to_str().unwrap(),
         ],
     );
 }
 
+/// All snapshot manifests, complete or not. Needs [`connect`].
+pub fn manifests(fixture: &Fixture) -> Vec<serde_json::Value> {
+    serde_json::from_str(&kopia(fixture, &["snapshot", "list", "--all", "--json"])).unwrap()
+}
+
 /// Writes a wrapper script that runs `first` before the real kopia.
-fn program(fixture: &Fixture, first: &str) -> PathBuf {
+pub fn program(fixture: &Fixture, first: &str) -> PathBuf {
     let program = fixture.path("kopia");
     let real = binary();
     let script = format!("#!/bin/sh\n{first}\nexec '{real}' \"$@\"\n");

@@ -4,6 +4,8 @@
 mod batch_of_200;
 mod block;
 mod browse;
+mod central;
+mod failed_backups;
 mod kopia;
 mod listing;
 mod object_lock;

@@ -22,12 +22,14 @@ pub struct Fixture {
     pub engine: EngineKind,
     /// UID that the mover switches to.
     pub user: Option<u32>,
+    pub central: bool,
 }
 
 /// Exit code and output of a mover run.
 pub struct Run {
     pub code: Option<i32>,
     pub stdout: String,
+    pub stderr: String,
     pub message: String,
     pub outcome: Option<Outcome>,
 }
@@ -41,6 +43,11 @@ impl Run {
 
     pub fn class(&self) -> Option<FailureClass> {
         self.outcome().error.as_ref().map(|e| e.class)
+    }
+
+    /// The message that users see in a status.
+    pub fn cause(&self) -> &str {
+        self.outcome().error.as_ref().map_or("", |e| &e.message)
     }
 
     pub fn result_codes(&self) -> &str {
@@ -76,6 +83,7 @@ impl Fixture {
             unique_id: None,
             engine: EngineKind::Restic,
             user: None,
+            central: false,
         }
     }
 
@@ -109,6 +117,7 @@ impl Fixture {
             version: holdfast_protocol::VERSION,
             cluster: CLUSTER.to_owned(),
             replaced_clusters: Vec::new(),
+            central: self.central,
             repository: RepositoryAccess {
                 engine: self.engine,
                 backend: self.backend("repository"),
@@ -197,6 +206,13 @@ impl Fixture {
         self.run_spec(&self.spec(operation))
     }
 
+    /// Runs the mover with a kopia that first runs the shell commands `first`.
+    pub fn run_wrapped(&self, first: &str, operation: Operation) -> Run {
+        let mut command = self.command(&self.spec(operation));
+        command.env("KOPIA_BIN", crate::kopia::program(self, first));
+        self.finish(command)
+    }
+
     pub fn run_spec(&self, spec: &MoverJobSpec) -> Run {
         self.finish(self.command(spec))
     }
@@ -218,6 +234,7 @@ impl Fixture {
         Run {
             code: output.status.code(),
             stdout,
+            stderr,
             message,
             outcome,
         }

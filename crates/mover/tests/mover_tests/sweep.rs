@@ -163,6 +163,7 @@ impl Stored {
             Operation::Maintain {
                 effort: Effort::Full,
                 ownership,
+                abandoned: None,
             },
         ] {
             succeeded(&fixture.run(operation));

@@ -78,7 +78,11 @@ fn inaccessible_lost_and_found_is_tolerated(fixture: &Fixture, taken: &TakenSnap
     };
     let effort = Effort::Full;
     for operation in [
-        Operation::Maintain { effort, ownership },
+        Operation::Maintain {
+            effort,
+            ownership,
+            abandoned: None,
+        },
         replacing(fixture, taken, false),
     ] {
         let run = fixture.run_as(1000, operation);

@@ -297,7 +297,7 @@ async fn start(
     metadata.volume = inputs.source.volume(ctx, &view.key().namespace).await?;
     let items = vec![BackupItem {
         uid: view.uid().to_owned(),
-        read_from: inputs.source.mount_path(),
+        read_from: holdfast_protocol::source_dir(&ctx.cluster),
         source,
         tags: spec.tags.clone().into_iter().chain([metadata.tag()]).collect(),
         description: spec.description.clone(),

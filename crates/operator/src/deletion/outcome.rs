@@ -101,6 +101,7 @@ fn is_repository_failure(class: FailureClass) -> bool {
         | FailureClass::CredentialsRefused
         | FailureClass::RepositoryNotInitialized
         | FailureClass::RepositoryReplaced
+        | FailureClass::RepositoryFull
         | FailureClass::BackendUnreachable => true,
         FailureClass::SourceUnreadable
         | FailureClass::InvalidWork

@@ -11,6 +11,7 @@ fn read(unique_id: &str, result_codes: Option<&str>, class: Option<FailureClass>
             error: class.map(|class| Failure {
                 class,
                 message: "disk full".to_owned(),
+                details: None,
             }),
             result: result_codes.map_or(OperationResult::None, |result_codes| OperationResult::Batch {
                 missing: Vec::new(),

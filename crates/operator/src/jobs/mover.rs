@@ -134,6 +134,7 @@ impl Mover {
                 version: holdfast_protocol::VERSION,
                 cluster: String::new(),
                 replaced_clusters: repository.replaced_clusters(),
+                central: repository.central,
                 repository: backend::access(repository),
                 operation,
                 results: None,

@@ -89,6 +89,7 @@ pub fn failure_reason(class: FailureClass) -> Reason {
         FailureClass::RepositoryNotInitialized => Reason::RepositoryNotInitialized,
         FailureClass::RepositoryReplaced => Reason::RepositoryReplaced,
         FailureClass::BackendUnreachable => Reason::BackendUnreachable,
+        FailureClass::RepositoryFull => Reason::RepositoryFull,
         FailureClass::SourceUnreadable => Reason::SourceUnreadable,
         FailureClass::InvalidWork | FailureClass::Unknown => Reason::VersionMismatch,
         FailureClass::OperationFailed => Reason::OperationFailed,
@@ -175,7 +176,18 @@ pub async fn diagnose(ctx: &Context, job: Arc<JobView>, pods: Vec<Pod>) -> Resul
         observed.output = Output::Missing(cause);
     }
     super::stuck::detect(&mut observed, &pods, ctx.clock.now());
+    if observed.is_finished() {
+        log_details(&observed.job, &observed.output);
+    }
     Ok(observed)
+}
+
+/// Keeps what a central mover withholds from tenants, because its own log is deleted within a minute.
+fn log_details(job: &JobView, output: &Output) {
+    let failure = output.outcome().ok().and_then(|outcome| outcome.error.as_ref());
+    if let Some(details) = failure.and_then(|failure| failure.details.as_deref()) {
+        tracing::warn!(job = %job.key(), details, "a Job failed");
+    }
 }
 
 /// Why the Job's first or next pod does not start. The result of a failed attempt must not hide this.
@@ -243,7 +255,9 @@ async fn rejection_cause(
 /// Returns the newest readable result of a Job's pods, read uncached. Without one, a crash takes precedence over
 /// the state of the newest pod.
 pub async fn read(client: &Client, job: &JobView) -> Result<Output, kube::Error> {
-    Ok(newest_output(pods(client, job).await?))
+    let output = newest_output(pods(client, job).await?);
+    log_details(job, &output);
+    Ok(output)
 }
 
 fn newest_output(mut pods: Vec<Pod>) -> Output {

@@ -13,8 +13,8 @@ use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
 use holdfast_api::restore::{Restore, RestorePhase};
 use holdfast_api::snapshot::Staged;
 use holdfast_core::reasons::Reason;
-use holdfast_protocol::SOURCE_DIR;
 use holdfast_protocol::metadata::SourceVolume;
+use holdfast_protocol::source_dir;
 use holdfast_runtime::read;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -63,12 +63,6 @@ impl Source {
     pub fn pvc(&self) -> &str {
         let (Self::Direct(pvc) | Self::Copy(CsiCopy { pvc, .. })) = self;
         pvc
-    }
-
-    /// The directory where the mover finds the data.
-    #[must_use]
-    pub fn mount_path(&self) -> String {
-        format!("{SOURCE_DIR}/{}", self.pvc())
     }
 
     /// Checks that the Snapshot's source exists and is not waiting for a restore, without changing anything.
@@ -150,7 +144,7 @@ impl Source {
                 staging::name(&mover.owner)
             }
         };
-        mover.sources.push((pvc, self.mount_path()));
+        mover.sources.push((pvc, source_dir(&ctx.cluster)));
         Ok(())
     }
 

@@ -29,6 +29,7 @@ pub fn phase(reason: RepositoryReason, connected_before: bool) -> RepositoryPhas
             RepositoryPhase::Initializing
         }
         RepositoryReason::BackendUnreachable
+        | RepositoryReason::RepositoryFull
         | RepositoryReason::BootstrapDeadlineExceeded
         | RepositoryReason::ProbeDeadlineExceeded
         | RepositoryReason::BootstrapJobFailed
@@ -39,6 +40,7 @@ pub fn phase(reason: RepositoryReason, connected_before: bool) -> RepositoryPhas
         }
         RepositoryReason::Connecting
         | RepositoryReason::BackendUnreachable
+        | RepositoryReason::RepositoryFull
         | RepositoryReason::BootstrapDeadlineExceeded
         | RepositoryReason::ProbeDeadlineExceeded
         | RepositoryReason::BootstrapJobFailed
@@ -329,6 +331,7 @@ pub fn reason_of(class: FailureClass) -> RepositoryReason {
         FailureClass::RepositoryNotInitialized => RepositoryReason::RepositoryNotInitialized,
         FailureClass::RepositoryReplaced => RepositoryReason::RepositoryReplaced,
         FailureClass::BackendUnreachable => RepositoryReason::BackendUnreachable,
+        FailureClass::RepositoryFull => RepositoryReason::RepositoryFull,
         FailureClass::SourceUnreadable
         | FailureClass::InvalidWork
         | FailureClass::OperationFailed
@@ -344,6 +347,7 @@ pub(super) fn failed_reason(view: &RepositoryView) -> RepositoryReason {
         RepositoryReason::RepositoryNotInitialized,
         RepositoryReason::RepositoryReplaced,
         RepositoryReason::BackendUnreachable,
+        RepositoryReason::RepositoryFull,
         RepositoryReason::BootstrapDeadlineExceeded,
         RepositoryReason::ProbeDeadlineExceeded,
     ];

@@ -65,7 +65,7 @@ pub fn report_failure(
     usable: bool,
 ) {
     let outcome = match reason {
-        RepositoryReason::BackendUnreachable => ProbeOutcome::Unreachable,
+        RepositoryReason::BackendUnreachable | RepositoryReason::RepositoryFull => ProbeOutcome::Unreachable,
         RepositoryReason::BootstrapDeadlineExceeded | RepositoryReason::ProbeDeadlineExceeded => {
             ProbeOutcome::Slow
         }

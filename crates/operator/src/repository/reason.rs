@@ -14,6 +14,7 @@ holdfast_core::causes! {
         RepositoryNotInitialized => RepositoryNotInitialized,
         RepositoryReplaced => RepositoryReplaced,
         BackendUnreachable => BackendUnreachable,
+        RepositoryFull => RepositoryFull,
         BootstrapDeadlineExceeded => BootstrapDeadlineExceeded,
         ProbeDeadlineExceeded => ProbeDeadlineExceeded,
         BootstrapJobFailed => BootstrapJobFailed,
@@ -43,11 +44,12 @@ impl RepositoryReason {
         super::decide::phase(self, false) == holdfast_api::repository::RepositoryPhase::Failed
     }
 
-    /// Whether the reason is a failure to reach the repository, as opposed to a definite response.
+    /// Whether the reason is a failure of the storage, as opposed to a wrong configuration.
     #[must_use]
     pub fn is_unreachable(self) -> bool {
         match self {
             Self::BackendUnreachable
+            | Self::RepositoryFull
             | Self::BootstrapDeadlineExceeded
             | Self::ProbeDeadlineExceeded
             | Self::BootstrapJobFailed => true,

@@ -85,6 +85,7 @@ fn outcome(unique_id: Option<&str>, error: Option<FailureClass>) -> Output {
             error: error.map(|class| Failure {
                 class,
                 message: "why".into(),
+                details: None,
             }),
             result,
         }),

@@ -107,6 +107,7 @@ fn ended(result: OperationResult, error: Option<FailureClass>) -> MoverJob {
         error: error.map(|class| Failure {
             class,
             message: "why".into(),
+            details: None,
         }),
         result,
     };

@@ -202,6 +202,7 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
         version: holdfast_protocol::VERSION,
         cluster: lab.cluster.clone(),
         replaced_clusters: Vec::new(),
+        central: false,
         repository: RepositoryAccess {
             engine: match repository["spec"]["engine"].as_str() {
                 Some("Restic") => EngineKind::Restic,

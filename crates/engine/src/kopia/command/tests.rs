@@ -131,3 +131,24 @@ fn session_files_are_removed_on_drop() {
     drop(session);
     assert!(!home.exists());
 }
+
+#[test]
+fn quoted_secret_is_redacted() {
+    let at = Location::Directory("/repository".into());
+    let session = Session::new("kopia".into(), &Password::new(r#"a["b&c\d "#), &at, None).unwrap();
+    for printed in [
+        r#"a["b&c\d"#,
+        r#"a[\"b&c\\d"#,
+        r#"a[\\\"b&c\\\\d"#,
+        concat!(r#"a[\"b\"#, r"u0026c\\d"),
+    ] {
+        assert_eq!(session.redact(printed), "(secret)");
+    }
+}
+
+#[test]
+fn killed_command_reports_the_signal() {
+    let (_dir, session) = fake_session("echo 'Snapshotting' >&2; kill -9 $$");
+    let error = session.run(&call(&[])).unwrap_err();
+    assert!(error.plain().unwrap().contains("killed by signal 9"), "{error}");
+}

@@ -3,6 +3,7 @@
 //! The test server stores a bucket as a directory, so tests can tamper with objects through the filesystem.
 
 mod prefetch;
+mod proxy;
 mod seaweed;
 mod workload_identity;
 

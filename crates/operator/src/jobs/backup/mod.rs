@@ -3,7 +3,10 @@
 //! The deletion controller uses this too, for a Snapshot that is deleted during its backup. A Job without a
 //! readable result fails the Snapshot.
 
+mod unrecorded;
 mod vanished;
+
+pub use unrecorded::{abandoned, request_scan};
 
 use super::projection::{Consumer, ProjectedSecret};
 use super::{MoverJob, Output, Owner, Source, UNEXPECTED_RESULT, job_name};
@@ -29,7 +32,11 @@ use std::time::Duration;
 const STOP_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Failure classes that are caused by the repository and therefore retried.
-const RETRYABLE: [Reason; 2] = [Reason::BackendUnreachable, Reason::CredentialsRefused];
+const RETRYABLE: [Reason; 3] = [
+    Reason::RepositoryFull,
+    Reason::BackendUnreachable,
+    Reason::CredentialsRefused,
+];
 
 /// Why a backup failed.
 #[derive(Debug)]
@@ -175,8 +182,9 @@ pub async fn record(
         output
     };
     vanished::report(ctx, view, output, now).await?;
-    if output.outcome().is_err() {
-        Box::pin(super::central::scan_for_lost_result(ctx, job)).await;
+    let mut outcome = parse_result(view.uid(), output);
+    if outcome.is_err() {
+        Box::pin(request_scan(ctx, job)).await;
     }
     // Clean up first, because the Job is not reconciled again. A failure must not cost the result.
     let released = Box::pin(super::central::source::release(ctx, job)).await;
@@ -185,7 +193,6 @@ pub async fn record(
         Err(Error::NotLeader) => return Err(Error::NotLeader),
         Err(error) => tracing::warn!(snapshot = %view.key(), %error, "backup cleanup failed"),
     }
-    let mut outcome = parse_result(view.uid(), output);
     let retry = interrupted(view, job, &outcome, output, now);
     let stored = outcome.as_ref().ok().cloned();
     if let Some(pod) = view.restarted_pod()
@@ -431,7 +438,9 @@ fn parse_result(uid: &str, output: &Output) -> Result<TakenSnapshot, Failure> {
         }
         Err(cause) => (
             Reason::JobResultMissing,
-            format!("The backup Job failed: {cause}. Any data it uploaded remains in the repository."),
+            format!(
+                "The backup Job failed: {cause}. If it saved a snapshot, the next catalog scan finds it."
+            ),
         ),
     };
     Err(Failure { reason, message })

@@ -93,7 +93,7 @@ async fn collect_job(ctx: &Context, job: &JobView) -> Result<(), Error> {
         return Ok(());
     }
     if job.spec.ttl_seconds_after_finished.is_none() {
-        Box::pin(super::scan_for_lost_result(ctx, job)).await;
+        Box::pin(jobs::backup::request_scan(ctx, job)).await;
     }
     tracing::info!(job = %job.key(), owner = %key, "deleting a central Job whose owner is gone");
     // In the foreground, the Job holds the repository lock and the tenant's slot until its pod has stopped.

@@ -9,10 +9,8 @@ pub mod source;
 
 use super::operation::Access;
 use super::{Blocked, Mover, Owner, StartError, blocked};
-use crate::cache::keys::QueueKey;
 use crate::cache::views::{JobState, JobView, RepositoryView};
 use crate::context::{Context, Error};
-use crate::repository_state::{scan, status};
 use holdfast_api::backend::Location;
 use holdfast_api::names;
 use holdfast_api::snapshot::JobStatus;
@@ -79,27 +77,6 @@ pub fn is_central(ctx: &Context, job: &JobView) -> bool {
 /// Whether a tenant's Job predates the repository's switch to central movers. The tenant can falsify its result.
 pub(super) fn is_untrusted(ctx: &Context, repository: Option<&RepositoryView>, job: &JobView) -> bool {
     repository.is_some_and(|repository| repository.central) && !is_central(ctx, job)
-}
-
-/// Requests a scan for a central backup Job whose result is lost. A tenant can cause that after the Job has saved its
-/// snapshot, which only a scan then charges to its quota. A failure is logged, because a scan also runs daily under a quota.
-pub(super) async fn scan_for_lost_result(ctx: &Context, job: &JobView) {
-    let Some(id) = job
-        .annotation(names::BACKUP_REPOSITORY_ID)
-        .filter(|_| is_central(ctx, job))
-    else {
-        return;
-    };
-    let now = ctx.clock.now();
-    let repositories = ctx.cache.repositories_of(&QueueKey::Physical(id.to_owned()));
-    for repository in repositories {
-        if repository.central
-            && let Err(error) =
-                status::update_latest(ctx, &repository, |status| scan::schedule(ctx, status, now)).await
-        {
-            tracing::warn!(repository = %repository.key, %error, "cannot request a scan");
-        }
-    }
 }
 
 /// Blocks every pod that would open a central repository outside the operator's namespace.

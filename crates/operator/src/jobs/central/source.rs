@@ -98,7 +98,9 @@ pub(in crate::jobs) async fn prepare(
     let seconds = mover.startup_seconds.unwrap_or(DEFAULT_STARTUP_SECONDS);
     mover.startup_seconds = Some(seconds.saturating_add(extra).min(MAX_STARTUP_SECONDS));
     mover.fs_group_changes_sources = !copy.read_only;
-    mover.sources.push((name, source.mount_path()));
+    mover
+        .sources
+        .push((name, holdfast_protocol::source_dir(&ctx.cluster)));
     Ok(())
 }
 

@@ -137,7 +137,11 @@ fn mover(ctx: &Context, maintenance: &Maintenance, repository: &RepositoryView, 
         predecessors: predecessors(aliases, repository),
         take_over: takeover_policy == TakeoverPolicy::Force,
     };
-    let operation = Operation::Maintain { effort, ownership };
+    let operation = Operation::Maintain {
+        effort,
+        ownership,
+        abandoned: jobs::backup::abandoned(ctx, repository),
+    };
     let mut mover = Mover::new(ctx, repository, Owner::of(maintenance), name, operation);
     mover.configure(settings.as_ref(), failure_policy.as_ref(), deadline);
     mover.cache_owner = Some(Owner::of(maintenance));

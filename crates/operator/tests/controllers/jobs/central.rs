@@ -7,12 +7,14 @@ use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use crate::jobs::pod_fields::{merge, policy_path, restore_path};
 use axum::http::{Method, StatusCode};
 use holdfast_api::names;
-use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
 use holdfast_operator::controllers::reconcile_snapshot;
+use holdfast_operator::jobs::backup::abandoned;
 use holdfast_operator::jobs::central::gc;
 use holdfast_operator::restore;
 use holdfast_protocol::outcome::{OperationResult, Outcome};
 use holdfast_protocol::restore::RestoreResult;
+use holdfast_protocol::work::{MoverJobSpec, Operation};
 use holdfast_runtime::leader::Leadership;
 use holdfast_runtime::write::Writer;
 use serde_json::{Value, json};
@@ -472,6 +474,54 @@ async fn job_in_the_tenants_namespace_counts_for_nothing() {
         assert_eq!(snapshot["status"]["phase"], "Running", "{snapshot}");
         assert!(fixture.server.get(&path).is_some(), "no central Job: {snapshot}");
     }
+}
+
+#[tokio::test]
+async fn failed_backup_requests_a_scan_and_shows_no_details() {
+    for class in ["OperationFailed", "RepositoryFull"] {
+        let fixture = backup(json!({}));
+        let (path, job) = start(&fixture, names::OP_BACKUP).await;
+        let spec =
+            &job["spec"]["template"]["metadata"]["annotations"][holdfast_protocol::JOB_SPEC_ANNOTATION];
+        assert!(MoverJobSpec::parse(text(spec)).unwrap().central);
+        let error = json!({ "class": class, "message": "the cause", "details": "PRIVATE" });
+        fixture.end(
+            &path,
+            &json!({ "version": 1, "error": error, "result": "none" }).to_string(),
+            false,
+        );
+        assert!(reconcile(&fixture).await);
+        let visible = json!([
+            fixture.server.get(&snapshot_path("a")),
+            fixture.events_with_reason(class)
+        ])
+        .to_string();
+        assert!(
+            visible.contains(class) && visible.contains("the cause"),
+            "{visible}"
+        );
+        assert!(!visible.contains("PRIVATE"), "{visible}");
+        assert!(fixture.server.get(SHARED).unwrap()["status"]["catalog"]["scanDue"].is_object());
+    }
+}
+
+#[tokio::test]
+async fn checkpoints_of_a_source_are_kept_until_its_job_ends() {
+    let fixture = backup(json!({}));
+    let (path, job) = start(&fixture, names::OP_BACKUP).await;
+    let spec = &job["spec"]["template"]["metadata"]["annotations"][holdfast_protocol::JOB_SPEC_ANNOTATION];
+    let Operation::Backup { items } = MoverJobSpec::parse(text(spec)).unwrap().operation else {
+        panic!("{spec}");
+    };
+    let ctx = &fixture.ctx;
+    let key = RepositoryKey::ClusterRepository {
+        name: "shared".to_owned(),
+    };
+    let repository = ctx.cache.repository(&key).unwrap();
+    let active = || Vec::from_iter(abandoned(ctx, &repository).unwrap().active_sources);
+    assert_eq!(active(), [items[0].source.digest()]);
+    fixture.end(&path, "", false);
+    assert!(active().is_empty());
 }
 
 #[tokio::test]

@@ -111,7 +111,11 @@ async fn mover_is_unprivileged_and_has_no_api_access() -> Result<()> {
     let mounts = container["volumeMounts"].as_array().context("mounts")?;
     let source = mounts
         .iter()
-        .find(|m| m["mountPath"] == "/data/data")
+        .find(|m| {
+            m["mountPath"]
+                .as_str()
+                .is_some_and(|path| path.starts_with("/data/holdfast-"))
+        })
         .context("the source's mount")?;
     assert_eq!(source["readOnly"], true);
     let kubernetes = mounts

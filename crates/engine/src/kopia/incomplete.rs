@@ -1,0 +1,41 @@
+//! Deletes the incomplete snapshots that interrupted backups leave behind.
+//!
+//! kopia saves a checkpoint every 45 minutes, and deletes it only during a later backup of the same source. Until then,
+//! the checkpoint keeps data that no Snapshot owns and no quota counts.
+
+use super::command::{Access, Call};
+use super::output::{self, Manifest};
+use super::{Connection, LIST};
+use crate::EngineError;
+use holdfast_protocol::work::Abandoned;
+use serde_json::Value;
+
+const CONTEXT: &str = "cannot delete incomplete snapshots";
+
+impl Connection {
+    /// Deletes the unpinned incomplete snapshots that movers of `clusters` wrote and that `abandoned` selects. Returns
+    /// their number. If a concurrent writer undoes a deletion, the next call repeats it.
+    ///
+    /// # Errors
+    /// If the repository cannot be listed or written, or was replaced. Any subset may have been deleted.
+    pub fn delete_incomplete(&self, clusters: &[&str], abandoned: &Abandoned) -> Result<usize, EngineError> {
+        let call = Call::new(
+            CONTEXT,
+            Access::ReadOnly,
+            LIST.into_iter().chain(["--all", "--incomplete"]),
+        );
+        let rows: Vec<Value> = output::parse(CONTEXT, &self.session.run_checked(&call)?.stdout)?;
+        let ids: Vec<String> = rows
+            .into_iter()
+            .filter_map(|row| serde_json::from_value::<Manifest>(row).ok())
+            .filter(|manifest| !manifest.complete() && clusters.iter().any(|id| manifest.is_from(id)))
+            .map(Manifest::info)
+            .filter(|info| !info.pinned && info.end.is_some_and(|end| end < abandoned.saved_before))
+            .filter(|info| !abandoned.active_sources.contains(&info.source.digest()))
+            .map(|info| info.id)
+            .collect();
+        self.verify_identity(CONTEXT)?;
+        self.delete_manifests(CONTEXT, &ids)?;
+        Ok(ids.len())
+    }
+}

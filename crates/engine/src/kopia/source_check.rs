@@ -1,0 +1,181 @@
+//! Rejects a source that could make kopia read or write anything outside of it.
+//!
+//! The check ignores all exclusions, so it does not depend on which entries kopia reads. A central mover's source is a
+//! private copy, which cannot change afterwards.
+
+use super::source_scan::display;
+use crate::{EngineError, ErrorClass, SYSTEM_DIRECTORIES};
+use rayon::prelude::*;
+use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
+
+/// kopia reads an entry with this suffix as a reference to any object in the repository.
+const PLACEHOLDER_SUFFIX: &str = ".kopia-entry";
+
+pub(super) struct SourceCheck<'a> {
+    pub(super) root: &'a Path,
+    /// The names of the files that kopia reads ignore rules from, following symlinks.
+    pub(super) ignore_files: &'a [String],
+    /// Whether the volume's owner must not obtain the repository's keys. Otherwise the check tolerates a live volume's
+    /// read errors, and skips the system directories, which can hold many copies of the volume.
+    pub(super) central: bool,
+}
+
+impl SourceCheck<'_> {
+    /// # Errors
+    /// [`ErrorClass::SourceUnreadable`] for a placeholder, or an ignore file that links out of the volume. With
+    /// `central`, also for a name that is not UTF-8, or an entry that only kopia might be able to read.
+    pub(super) fn run(&self) -> Result<(), EngineError> {
+        // One level at a time, because recursion could overflow the stack.
+        let mut level = vec![self.root.to_owned()];
+        while !level.is_empty() {
+            let below: Result<Vec<_>, _> = level.par_iter().map(|path| self.directory(path)).collect();
+            level = below?.into_iter().flatten().collect();
+        }
+        Ok(())
+    }
+
+    /// Checks a directory's entries, and returns its subdirectories.
+    fn directory(&self, directory: &Path) -> Result<Vec<PathBuf>, EngineError> {
+        // kopia opens these by name, even in a directory that it may not list.
+        for file in self.ignore_files.iter().map(|name| directory.join(name)) {
+            let found = self.accessible(&file, file.symlink_metadata())?;
+            if found.is_some_and(|found| found.is_symlink()) && !is_within(self.root, &file) {
+                let problem = "is a symlink that does not lead to a file in the volume";
+                return Err(self.rejected(&file, problem, "Replace it with a regular file, or delete it"));
+            }
+        }
+        let mut subdirectories = Vec::new();
+        for entry in self
+            .accessible(directory, fs::read_dir(directory))?
+            .into_iter()
+            .flatten()
+        {
+            let Some(entry) = self.accessible(directory, entry)? else {
+                break;
+            };
+            let path = entry.path();
+            let name = entry.file_name();
+            let rename = "Rename it, or use a Restic repository";
+            if name.as_encoded_bytes().ends_with(PLACEHOLDER_SUFFIX.as_bytes()) {
+                return Err(self.rejected(&path, "has a suffix that kopia reserves", rename));
+            }
+            // kopia can store two such names as one, and would then restore a file through a symlink.
+            if self.central && name.to_str().is_none() {
+                return Err(self.rejected(&path, "has a name that is not UTF-8", rename));
+            }
+            let is_system = directory == self.root && SYSTEM_DIRECTORIES.iter().any(|system| name == *system);
+            let kind = self.accessible(&path, entry.file_type())?;
+            if kind.is_some_and(|kind| kind.is_dir()) && (self.central || !is_system) {
+                subdirectories.push(path);
+            }
+        }
+        Ok(subdirectories)
+    }
+
+    /// `None` after an error that is left to kopia, which runs as the same user.
+    fn accessible<T>(&self, path: &Path, result: io::Result<T>) -> Result<Option<T>, EngineError> {
+        let lasting = [io::ErrorKind::NotFound, io::ErrorKind::PermissionDenied];
+        match result {
+            Err(cause) if self.central && !lasting.contains(&cause.kind()) => {
+                let problem = format!("cannot be inspected: {cause}");
+                Err(self.rejected(path, &problem, "Check that path in the volume"))
+            }
+            result => Ok(result.ok()),
+        }
+    }
+
+    fn rejected(&self, path: &Path, problem: &str, remedy: &str) -> EngineError {
+        EngineError::explained(
+            ErrorClass::SourceUnreadable,
+            "kopia cannot back up the volume safely",
+            format!("{} {problem}", display(self.root, path)),
+            &format!("No snapshot was saved. {remedy}"),
+        )
+    }
+}
+
+/// Whether the link leads to an entry of the volume without leaving it or passing another link. A path through `/proc`
+/// could resolve differently for kopia.
+fn is_within(root: &Path, link: &Path) -> bool {
+    let (Ok(target), Some(parent)) = (fs::read_link(link), link.parent()) else {
+        return false;
+    };
+    let joined = parent.join(target);
+    let Ok(relative) = joined.strip_prefix(root) else {
+        return false;
+    };
+    let mut path = root.to_owned();
+    relative.components().all(|part| match part {
+        Component::Normal(name) => {
+            path.push(name);
+            path.symlink_metadata().is_ok_and(|found| !found.is_symlink())
+        }
+        Component::ParentDir => path.as_path() != root && path.pop(),
+        Component::CurDir => true,
+        Component::RootDir | Component::Prefix(_) => false,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use std::ffi::OsStr;
+    use std::os::unix::ffi::OsStrExt as _;
+    use std::os::unix::fs::symlink;
+
+    /// Checks a volume that excludes everything, and in which `link` points to `target`.
+    fn is_rejected(central: bool, link: &[u8], target: &str) -> bool {
+        let volume = tempfile::tempdir().unwrap();
+        let root = volume.path();
+        let link = root.join(OsStr::from_bytes(link));
+        fs::create_dir_all(link.parent().unwrap()).unwrap();
+        fs::write(root.join(".kopiaignore"), "*").unwrap();
+        fs::write(
+            root.join("CACHEDIR.TAG"),
+            "Signature: 8a477f597d28d172789f06886806bc55",
+        )
+        .unwrap();
+        symlink("/proc/self/root", root.join("outside")).unwrap();
+        symlink(target.replace("ROOT", root.to_str().unwrap()), &link).unwrap();
+        let ignore_files = &[".kopiaignore".to_owned()];
+        SourceCheck {
+            root,
+            ignore_files,
+            central,
+        }
+        .run()
+        .is_err()
+    }
+
+    #[test]
+    fn central_check_has_no_exemptions() {
+        for (path, central, local) in [
+            (&b"d/e/f"[..], false, false),
+            (b"d/e/f.kopia-entry", true, true),
+            (b"d.kopia-entry/f", true, true),
+            (b"d/e/.kopiaignore", true, true),
+            (b".zfs/.kopiaignore", true, false),
+            (b"lost+found/f.kopia-entry", true, false),
+            (b"d/\xff", true, false),
+        ] {
+            let rejected = [true, false].map(|central| is_rejected(central, path, "/proc/self/environ"));
+            assert_eq!(rejected, [central, local], "{}", path.escape_ascii());
+        }
+    }
+
+    /// kopia quotes a line of an ignore file that it cannot parse, so a link could reveal the password.
+    #[test]
+    fn ignore_file_cannot_link_out_of_the_volume() {
+        for (target, expected) in [
+            ("../.kopiaignore", false),
+            ("ROOT/.kopiaignore", false),
+            ("../..", true),
+            ("/proc/self/rootROOT/.kopiaignore", true),
+            ("../outsideROOT/.kopiaignore", true),
+        ] {
+            assert_eq!(is_rejected(true, b"d/.kopiaignore", target), expected, "{target}");
+        }
+    }
+}

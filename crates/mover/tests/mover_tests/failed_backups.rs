@@ -1,0 +1,186 @@
+//! What a failed backup reports, and what it leaves in the repository.
+
+use crate::kopia::{connect, kopia, manifests};
+use crate::support::{CLUSTER, Fixture, source};
+use crate::volumes::SmallVolume;
+use holdfast_protocol::outcome::FailureClass;
+use holdfast_protocol::source_dir;
+use holdfast_protocol::work::{Abandoned, Effort, EngineKind, Operation, Ownership, Source};
+use jiff::Timestamp;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+const SIZE: u64 = 5_000_000;
+
+fn write_random(path: &Path) {
+    let mut random = File::open("/dev/urandom").unwrap().take(SIZE);
+    io::copy(&mut random, &mut File::create(path).unwrap()).unwrap();
+}
+
+/// Creates two directories, and returns them in the order in which kopia reads them.
+fn in_reading_order(root: &Path) -> [PathBuf; 2] {
+    let mut directories = ["one", "two"].map(|name| root.join(name));
+    for path in &directories {
+        fs::create_dir(path).unwrap();
+    }
+    directories.sort_by_key(|path| {
+        fs::read_dir(root)
+            .unwrap()
+            .position(|entry| entry.unwrap().path() == *path)
+    });
+    directories
+}
+
+fn stored_bytes(fixture: &Fixture) -> u64 {
+    let blobs: Vec<serde_json::Value> =
+        serde_json::from_str(&kopia(fixture, &["blob", "list", "--json"])).unwrap();
+    blobs.iter().map(|blob| blob["length"].as_u64().unwrap()).sum()
+}
+
+/// Frees at once what maintenance frees after kopia's safety margins.
+fn collect_garbage(fixture: &Fixture) {
+    kopia(
+        fixture,
+        &["maintenance", "run", "--full", "--force", "--safety=none"],
+    );
+}
+
+#[test]
+#[ignore = "needs kopia, root"]
+fn data_before_an_unreadable_file_is_freed() {
+    let (mut fixture, _) = Fixture::with_two_users(EngineKind::Kopia).unwrap();
+    fixture.central = true;
+    let [large, unreadable] = in_reading_order(&fixture.path("source"));
+    fixture.directory(unreadable.to_str().unwrap(), 0o700);
+    for uid in ["first", "second"] {
+        write_random(&large.join("file"));
+        let mut item = fixture.item(uid);
+        item.options.parallel_reads = Some(1);
+        let run = fixture.run_as(1000, Operation::Backup { items: vec![item] });
+        assert!(run.cause().contains("who may not read"), "{}", run.message);
+    }
+    connect(&fixture);
+    assert_eq!(manifests(&fixture).len(), 1);
+    assert!(stored_bytes(&fixture) > 2 * SIZE);
+    collect_garbage(&fixture);
+    assert!(stored_bytes(&fixture) < SIZE / 10);
+}
+
+/// Backs up new data from the directory `mount` as `path`, and kills kopia once a checkpoint has all of that data.
+fn interrupt_backup(fixture: &Fixture, mount: &str, path: &str) {
+    let root = fixture.path(&format!(".{path}{mount}"));
+    fs::create_dir_all(&root).unwrap();
+    let [large, endless] = in_reading_order(&root);
+    write_random(&large.join("file"));
+    File::create(endless.join("file"))
+        .unwrap()
+        .set_len(1 << 40)
+        .unwrap();
+    let script = format!(
+        r#"case "$*" in *--checkpoint-interval*) ;; *'snapshot create'*)
+            "$0" "$@" --checkpoint-interval=1s &
+            for _ in $(seq 60); do
+                sleep 1
+                "$0" snapshot list --json policy@namespace:{path} | grep -qE '"size":[0-9]{{7,}},"files":[1-9],"symlinks":0,"dirs":3' && break
+            done
+            kill -9 $! $$
+        esac"#
+    );
+    let mut item = fixture.item(path);
+    item.read_from = root.display().to_string();
+    item.source.path = path.to_owned();
+    item.options.parallel_reads = Some(1);
+    item.options.compressor = Some("s2-default".to_owned());
+    let run = fixture.run_wrapped(&script, Operation::Backup { items: vec![item] });
+    assert!(run.cause().contains("killed"), "{}", run.message);
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn maintenance_deletes_only_checkpoints_of_this_clusters_ended_backups() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    let own = source_dir(CLUSTER);
+    let mut complete = fixture.item("complete");
+    complete.read_from = fixture.path(&format!(".{own}")).display().to_string();
+    fs::create_dir_all(&complete.read_from).unwrap();
+    assert_eq!(
+        fixture
+            .run(Operation::Backup {
+                items: vec![complete]
+            })
+            .code,
+        Some(0)
+    );
+    interrupt_backup(&fixture, &own, "/ended");
+    interrupt_backup(&fixture, &own, "/running");
+    interrupt_backup(&fixture, &source_dir("other"), "/other-cluster");
+    interrupt_backup(&fixture, "/home", "/other-client");
+    let saved_before = Timestamp::now();
+    interrupt_backup(&fixture, &own, "/recent");
+    connect(&fixture);
+    collect_garbage(&fixture);
+    assert_eq!(stored_bytes(&fixture) / SIZE, 5);
+
+    let running = Source {
+        path: "/running".to_owned(),
+        ..source()
+    };
+    let run = fixture.run(Operation::Maintain {
+        effort: Effort::Full,
+        ownership: Ownership {
+            owner: "this@cluster".to_owned(),
+            take_over: false,
+            predecessors: Vec::new(),
+        },
+        abandoned: Some(Abandoned {
+            saved_before,
+            active_sources: [running.digest()].into(),
+        }),
+    });
+    assert_eq!(run.code, Some(0), "{}", run.message);
+    let mut left = Vec::from_iter(
+        manifests(&fixture)
+            .iter()
+            .map(|row| row["source"]["path"].clone()),
+    );
+    left.dedup();
+    assert_eq!(
+        left,
+        [
+            "/other-client",
+            "/other-cluster",
+            "/pvc/data",
+            "/recent",
+            "/running"
+        ]
+    );
+    collect_garbage(&fixture);
+    assert_eq!(stored_bytes(&fixture) / SIZE, 4);
+}
+
+fn full_volume_is_reported(engine: EngineKind) {
+    let mut fixture = Fixture::empty();
+    fixture.engine = engine;
+    let _volume = SmallVolume::at(fixture.path("repository")).unwrap();
+    let created = fixture.run(Operation::Bootstrap { create: true });
+    fixture.unique_id.clone_from(&created.outcome().unique_id);
+    write_random(&fixture.path("source/large"));
+    let run = fixture.run(Operation::Backup {
+        items: vec![fixture.item("uid")],
+    });
+    assert_eq!(run.class(), Some(FailureClass::RepositoryFull), "{}", run.message);
+    assert!(run.cause().contains("Enlarge"), "{}", run.message);
+}
+
+#[test]
+#[ignore = "slow, needs kopia, root"]
+fn full_kopia_repository_is_reported() {
+    full_volume_is_reported(EngineKind::Kopia);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn full_restic_repository_is_reported() {
+    full_volume_is_reported(EngineKind::Restic);
+}
