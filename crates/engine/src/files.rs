@@ -16,9 +16,7 @@ pub type Visitor<'a> = &'a mut dyn FnMut(&Path, FileInfo) -> bool;
 pub enum FileKind {
     /// A regular file with its size in bytes.
     File(u64),
-    /// A directory.
     Directory,
-    /// A symbolic link.
     Symlink,
     /// A device, socket or pipe.
     Special,
@@ -27,7 +25,6 @@ pub enum FileKind {
 /// The recorded metadata of a directory entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileInfo {
-    /// The type.
     pub kind: FileKind,
     /// UID, GID and POSIX mode.
     pub access: (u32, u32, u32),
@@ -40,7 +37,6 @@ pub struct FileInfo {
 pub struct Entry {
     /// The name as recorded. It is untrusted, and may be `..` or contain `/`.
     pub name: OsString,
-    /// The recorded metadata.
     pub info: FileInfo,
     /// Bytes of a file's contents or of a link's target; otherwise 0.
     pub size: u64,

@@ -62,7 +62,6 @@ impl Password {
         Self(text.into())
     }
 
-    /// Returns the plain text.
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
@@ -117,9 +116,7 @@ pub struct Sizes {
 pub struct SnapshotInfo {
     /// Full snapshot id.
     pub id: String,
-    /// Identity of the source.
     pub source: Source,
-    /// Start of the backup.
     pub start: Timestamp,
     /// End of the backup, if recorded.
     pub end: Option<Timestamp>,
@@ -135,7 +132,6 @@ pub struct SnapshotInfo {
     pub root: Option<String>,
     /// All other tags; one without `=` has an empty value.
     pub tags: BTreeMap<String, String>,
-    /// Sizes, if recorded.
     pub sizes: Option<Sizes>,
 }
 
@@ -213,7 +209,7 @@ pub trait Repository: Send {
     /// Identity of the physical repository, stable for its life.
     fn unique_id(&self) -> &str;
 
-    /// Lists all snapshots without caching, and verifies the repository's unique id.
+    /// Lists all snapshots without caching, and checks the repository's unique id.
     ///
     /// # Errors
     /// [`ErrorClass::Unreachable`] if any part cannot be listed, [`ErrorClass::Replaced`] if the unique id
@@ -247,12 +243,12 @@ pub trait Repository: Send {
     /// Makes later backups add the source bytes that they have processed, changed or not, to `counter`.
     fn track_backups(&mut self, _counter: ProgressCounter) {}
 
-    /// Deletes snapshots, ignoring absent and duplicate ids. Verify with [`Repository::list`]: success is not
+    /// Deletes snapshots, ignoring absent and duplicate ids. Confirm with [`Repository::list`]: success is not
     /// proof, and after an error any subset may be gone.
     fn delete(&self, ids: &[String]) -> Result<(), EngineError>;
 
     /// Adds or removes Holdfast's pin, leaving other pins alone. A change gives the snapshot a new id, and
-    /// after a crash both ids may exist. Verify with [`Repository::list`].
+    /// after a crash both ids may exist. Confirm with [`Repository::list`].
     ///
     /// # Errors
     /// [`ErrorClass::Failed`] if the snapshot does not exist.

@@ -181,7 +181,6 @@ pub enum Attribute {
     Owner(u32, u32),
     /// Permission bits.
     Mode(u32),
-    /// Modification time.
     Time,
     /// Extended attribute of this name.
     Xattr(String),

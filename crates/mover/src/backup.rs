@@ -19,6 +19,13 @@ use std::path::Path;
 const OWNER_SAMPLE: usize = 1000;
 
 /// Takes the snapshots that do not exist yet, in item order.
+///
+/// Lists the repository to find the snapshots of an earlier attempt, backs up the other items, and lists it again to
+/// detect snapshots that disappeared meanwhile.
+///
+/// # Errors
+/// Before any write, if two items have the same UID, the listing fails or a source is half restored. Otherwise at the
+/// first failed item, with the earlier snapshots as the partial result.
 pub(crate) fn run(
     repository: &mut dyn Repository,
     cluster: &str,

@@ -1,11 +1,11 @@
-//! The delete operation: deletes a batch of snapshots and verifies that they are gone
+//! The delete operation: deletes a batch of snapshots and checks that they are gone
 //! (`docs/design/deletion.md#results`).
 //!
 //! Normally this is one engine call. After an error the batch is bisected until each id is deleted or has
 //! failed alone. Results come only from a listing made after the last deletion; if that fails, nothing is
 //! confirmed.
 
-use crate::plan::{self, Plan};
+use crate::plan::{self, BatchPlan};
 use crate::run::{Failed, failure, failure_of, log};
 use holdfast_engine::{EngineError, ErrorClass, Repository};
 use holdfast_protocol::outcome::{FailureClass, MISSING_LIMIT, OperationResult};
@@ -19,6 +19,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 const MAX_RELISTS: usize = 16;
 
 /// Deletes the snapshots and returns one result code per deletion.
+///
+/// # Errors
+/// Without result codes if a listing fails. With them if a deletion failed, or a snapshot that justifies a prune is
+/// missing.
 pub(crate) fn run(
     repository: &dyn Repository,
     clusters: &[&str],
@@ -90,7 +94,7 @@ pub(crate) fn run(
 }
 
 /// Explains why prunes were skipped.
-fn missing(plan: &Plan) -> String {
+fn missing(plan: &BatchPlan) -> String {
     let unjustified = plan
         .actions
         .iter()
@@ -108,7 +112,7 @@ fn missing(plan: &Plan) -> String {
 /// Deletes the planned ids and returns those that failed on their own.
 fn delete_bisecting(
     repository: &dyn Repository,
-    plan: &Plan,
+    plan: &BatchPlan,
 ) -> Result<BTreeMap<String, EngineError>, Failed> {
     let mut failed = BTreeMap::new();
     let mut relists = 0;

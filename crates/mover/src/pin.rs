@@ -12,7 +12,6 @@ use holdfast_protocol::result_codes::ResultCode;
 use holdfast_protocol::work::{BatchMember, PinItem};
 use std::collections::BTreeSet;
 
-/// Pins or unpins.
 pub(crate) fn run(
     repository: &dyn Repository,
     clusters: &[&str],

@@ -27,7 +27,7 @@ pub(crate) enum Action {
 
 /// The plan of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Plan {
+pub(crate) struct BatchPlan {
     /// One action per requested deletion, in order.
     pub(crate) actions: Vec<Action>,
     /// Distinct ids to delete, in request order.
@@ -45,7 +45,7 @@ pub(crate) fn plan(
     others: &[String],
     listing: &Listing,
     clusters: &[&str],
-) -> Plan {
+) -> BatchPlan {
     let groups: Vec<Group<'_>> = kept.iter().map(|ids| Group::new(ids, listing)).collect();
     let member_ids = members.iter().map(|m| m.snapshot_id.as_str());
     let recorded: BTreeSet<&str> = member_ids.chain(others.iter().map(String::as_str)).collect();
@@ -92,7 +92,7 @@ pub(crate) fn plan(
             }
         }
     }
-    Plan {
+    BatchPlan {
         actions,
         ids: to_delete,
         rewritten,
@@ -215,7 +215,7 @@ fn justified(member: &BatchMember, groups: &[Group<'_>]) -> Action {
 
 pub(crate) fn action(member: &BatchMember, listing: &Listing, clusters: &[&str]) -> Action {
     let Some(found) = listing.find(&member.snapshot_id) else {
-        // An unreadable snapshot cannot be verified, so it is kept.
+        // An unreadable snapshot cannot be identified, so it is kept.
         let unreadable = listing.contains(&member.snapshot_id);
         return if unreadable {
             Action::Keep(ResultCode::Failed)
@@ -247,7 +247,7 @@ fn matches_recorded(member: &BatchMember, found: &SnapshotInfo) -> bool {
 /// Derives each deletion's result code from the plan, the failed ids and the second listing.
 pub(crate) fn result_codes(
     members: &[BatchMember],
-    plan: &Plan,
+    plan: &BatchPlan,
     failed: &BTreeSet<String>,
     readback: &Listing,
 ) -> Vec<ResultCode> {

@@ -35,6 +35,13 @@ const KOPIA_FORMAT: &str = "kopia.repository";
 /// Entries that every Restic repository has.
 const RESTIC_PARTS: [&str; 3] = ["config", "keys", "snapshots"];
 
+/// Finds the snapshot, checks the target, and restores. A [`Marker`] is in the target from the first write until the
+/// restore is complete.
+///
+/// # Errors
+/// With [`RestoreResult::Rejected`] or [`RestoreResult::NoAccess`] if nothing was written, with
+/// [`RestoreResult::Incomplete`] if a retry could destroy data, and with [`RestoreResult::Restored`] if only metadata
+/// is missing. A failure without a result can be retried.
 pub(crate) fn run(
     repository: &dyn Repository,
     item: &RestoreItem,

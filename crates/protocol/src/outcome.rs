@@ -170,7 +170,7 @@ pub enum OperationResult {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         owner: Option<String>,
     },
-    /// The requested pin state was verified in the repository.
+    /// The requested pin state was confirmed in the repository.
     #[serde(rename_all = "camelCase")]
     Pinned {
         /// UID of the Snapshot object.

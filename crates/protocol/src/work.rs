@@ -158,7 +158,7 @@ pub enum Operation {
         /// The sources to back up. A Snapshot's backup Job has exactly one.
         items: Vec<BackupItem>,
     },
-    /// Delete snapshots and verify that they are gone (`docs/design/deletion.md#results`).
+    /// Delete snapshots and confirm that they are gone (`docs/design/deletion.md#results`).
     DeleteBatch {
         /// The deletions, in the order of the result codes.
         members: Vec<BatchMember>,
@@ -170,7 +170,7 @@ pub enum Operation {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         others: Vec<String>,
     },
-    /// Add or remove Holdfast's pin in the repository and verify the change.
+    /// Add or remove Holdfast's pin in the repository and confirm the change.
     Pin {
         /// The snapshot and its desired pin state.
         item: PinItem,
@@ -435,7 +435,10 @@ pub enum SpecError {
 }
 
 impl MoverJobSpec {
-    /// Decodes a job spec. The version is checked first, so a newer spec is not reported as malformed.
+    /// Decodes a job spec.
+    ///
+    /// # Errors
+    /// [`SpecError::Version`] for another version, whatever its shape. Otherwise [`SpecError::Malformed`].
     pub fn parse(text: &str) -> Result<Self, SpecError> {
         #[derive(Deserialize)]
         struct Head {

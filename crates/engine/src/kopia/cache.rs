@@ -37,7 +37,6 @@ fn index_bytes(directory: &Path) -> io::Result<u64> {
 pub struct Cache {
     /// `None` uses a temporary directory that is removed with the connection.
     pub directory: Option<PathBuf>,
-    /// Size limits.
     pub sizes: CacheSizes,
 }
 

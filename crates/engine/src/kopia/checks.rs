@@ -8,7 +8,7 @@ use crate::{EngineError, ErrorClass, Listing, Repository, SnapshotInfo, Source};
 
 /// Results that one step of a backup passes to the next step, which consumes them.
 #[derive(Default)]
-pub(super) struct Observed {
+pub(super) struct BackupReads {
     /// The snapshots after the latest successful step.
     pub(super) listing: Option<Listing>,
     /// The policy of the source that is backed up first.
@@ -27,7 +27,7 @@ impl Connection {
         let listing = listing?;
         // After an error, the backup reads the policy again and reports the cause.
         let current = current.and_then(Result::ok);
-        self.observed = Observed {
+        self.backup_reads = BackupReads {
             listing: Some(listing.clone()),
             policy: current.map(|current| (source.clone(), current)),
         };

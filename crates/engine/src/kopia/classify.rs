@@ -17,7 +17,7 @@ const HOST_KEY_ADVICE: &str = "Confirm the server's identity, then put all of it
 
 /// The phase in which a command failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum CommandPhase {
     /// Connecting or creating.
     Connecting,
     /// Any other command on an open repository.
@@ -72,10 +72,10 @@ pub(super) const DAMAGE: [&str; 6] = [
     ": invalid blob offset or length",
 ];
 
-pub(super) fn class(phase: Phase, stderr: &str) -> ErrorClass {
+pub(super) fn class(phase: CommandPhase, stderr: &str) -> ErrorClass {
     let has = |pattern: &str| stderr.contains(pattern);
     // Checked first, because a restored file's name could match the patterns below.
-    if phase == Phase::Restoring {
+    if phase == CommandPhase::Restoring {
         // kopia retries the id of a deleted snapshot as the id of a single file.
         if has("error copying: copy file: ") && has("object not found") {
             return ErrorClass::Failed;
@@ -89,8 +89,10 @@ pub(super) fn class(phase: Phase, stderr: &str) -> ErrorClass {
         }
     }
     let replaced = match phase {
-        Phase::Connecting => None,
-        Phase::Working | Phase::BackingUp | Phase::Restoring => Some(ErrorClass::Replaced),
+        CommandPhase::Connecting => None,
+        CommandPhase::Working | CommandPhase::BackingUp | CommandPhase::Restoring => {
+            Some(ErrorClass::Replaced)
+        }
     };
     if has("invalid repository password") {
         return replaced.unwrap_or(ErrorClass::InvalidPassword);
@@ -98,11 +100,13 @@ pub(super) fn class(phase: Phase, stderr: &str) -> ErrorClass {
     if has("repository not initialized in the provided storage") {
         // The format blob of an open repository is gone: the storage was unmounted or emptied.
         return match phase {
-            Phase::Connecting => ErrorClass::NotInitialized,
-            Phase::Working | Phase::BackingUp | Phase::Restoring => ErrorClass::Unreachable,
+            CommandPhase::Connecting => ErrorClass::NotInitialized,
+            CommandPhase::Working | CommandPhase::BackingUp | CommandPhase::Restoring => {
+                ErrorClass::Unreachable
+            }
         };
     }
-    if phase == Phase::BackingUp && SOURCE.into_iter().any(has) {
+    if phase == CommandPhase::BackingUp && SOURCE.into_iter().any(has) {
         return ErrorClass::SourceUnreadable;
     }
     let unwritable = WRITING.into_iter().any(has);
@@ -185,7 +189,7 @@ pub(super) fn is_file_error(line: &str) -> bool {
     line.starts_with("Error when processing ") || line.starts_with("Ignored error when processing ")
 }
 
-pub(super) fn failed(context: &str, phase: Phase, result: &Output) -> EngineError {
+pub(super) fn failed(context: &str, phase: CommandPhase, result: &Output) -> EngineError {
     let stderr: String = result
         .stderr
         .lines()
@@ -236,9 +240,9 @@ mod tests {
             (password, ErrorClass::InvalidPassword, ErrorClass::Replaced),
             (uninitialized, ErrorClass::NotInitialized, ErrorClass::Unreachable),
         ] {
-            assert_eq!(class(Phase::Connecting, stderr), connecting);
-            assert_eq!(class(Phase::Working, stderr), working);
-            assert_eq!(class(Phase::BackingUp, stderr), working);
+            assert_eq!(class(CommandPhase::Connecting, stderr), connecting);
+            assert_eq!(class(CommandPhase::Working, stderr), working);
+            assert_eq!(class(CommandPhase::BackingUp, stderr), working);
         }
     }
 
@@ -251,10 +255,10 @@ mod tests {
             "object not found",
         ] {
             for phase in [
-                Phase::Connecting,
-                Phase::Working,
-                Phase::BackingUp,
-                Phase::Restoring,
+                CommandPhase::Connecting,
+                CommandPhase::Working,
+                CommandPhase::BackingUp,
+                CommandPhase::Restoring,
             ] {
                 assert_eq!(class(phase, stderr), ErrorClass::Failed, "{stderr}");
             }
@@ -268,21 +272,33 @@ mod tests {
         let read_only = "error restoring: restore error: finish directory: unlinkat //t.kopia-entry: read-only file \
                          system";
         let named = full.replace("/t/x", "/t/Access Denied");
-        assert_eq!(class(Phase::Restoring, &named), ErrorClass::TargetUnwritable);
+        assert_eq!(
+            class(CommandPhase::Restoring, &named),
+            ErrorClass::TargetUnwritable
+        );
         for (stderr, of_storage) in [
             (full, ErrorClass::RepositoryFull),
             (read_only, ErrorClass::Unreachable),
         ] {
-            assert_eq!(class(Phase::Restoring, stderr), ErrorClass::TargetUnwritable);
-            assert_eq!(class(Phase::Working, stderr), of_storage);
-            assert_eq!(class(Phase::BackingUp, stderr), of_storage);
+            assert_eq!(
+                class(CommandPhase::Restoring, stderr),
+                ErrorClass::TargetUnwritable
+            );
+            assert_eq!(class(CommandPhase::Working, stderr), of_storage);
+            assert_eq!(class(CommandPhase::BackingUp, stderr), of_storage);
         }
         let denied = "error restoring: restore error: copy file: open /t/x: permission denied";
-        assert_eq!(class(Phase::Restoring, denied), ErrorClass::TargetUnwritable);
+        assert_eq!(
+            class(CommandPhase::Restoring, denied),
+            ErrorClass::TargetUnwritable
+        );
         let pack = denied.replace("open /t/x", "unexpected content error: open /repository/p");
-        assert_eq!(class(Phase::Restoring, &pack), ErrorClass::Unreachable);
+        assert_eq!(class(CommandPhase::Restoring, &pack), ErrorClass::Unreachable);
         let unreachable = "error restoring: unable to get snapshot: error listing blobs: no such device";
-        assert_eq!(class(Phase::Restoring, unreachable), ErrorClass::Unreachable);
+        assert_eq!(
+            class(CommandPhase::Restoring, unreachable),
+            ErrorClass::Unreachable
+        );
     }
 
     #[test]
@@ -295,7 +311,7 @@ mod tests {
             stderr: stderr.to_owned(),
             truncated: false,
         };
-        let error = failed("the backup failed", Phase::BackingUp, &result);
+        let error = failed("the backup failed", CommandPhase::BackingUp, &result);
         assert_eq!(error.class(), ErrorClass::Failed);
         assert!(error.to_string().contains("Found 1 fatal error(s)"), "{error}");
         assert!(!error.to_string().contains("password"), "{error}");

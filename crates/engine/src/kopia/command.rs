@@ -7,7 +7,7 @@
 //! - Captured stderr is bounded. The child is killed on timeout or drop, and with the container, where the
 //!   caller is PID 1.
 
-use super::classify::{self, Phase};
+use super::classify::{self, CommandPhase};
 use super::{progress, sandbox};
 use crate::backend::KopiaStorage;
 use crate::{EngineError, ErrorClass, Location, Password};
@@ -54,7 +54,6 @@ const INHERITED: [&str; 9] = [
     "no_proxy",
 ];
 
-/// Locates the kopia binary.
 pub(super) fn find() -> Result<PathBuf, EngineError> {
     let missing = |why: String| {
         EngineError::new(
@@ -343,11 +342,11 @@ impl Session {
 
     /// Runs a command on an open repository, and classifies a non-zero exit code as an error.
     pub(super) fn run_checked(&self, call: &Call<'_>) -> Result<Output, EngineError> {
-        self.run_in(Phase::Working, call)
+        self.run_in(CommandPhase::Working, call)
     }
 
     /// Like [`Session::run_checked`], in any phase.
-    pub(super) fn run_in(&self, phase: Phase, call: &Call<'_>) -> Result<Output, EngineError> {
+    pub(super) fn run_in(&self, phase: CommandPhase, call: &Call<'_>) -> Result<Output, EngineError> {
         let result = self.run(call)?;
         if !result.success {
             return Err(classify::failed(call.context, phase, &result));
@@ -455,7 +454,7 @@ impl Session {
             stderr: self.redact(&String::from_utf8_lossy(&stderr)),
             truncated,
         };
-        Err(classify::failed(call.context, Phase::Working, &output))
+        Err(classify::failed(call.context, CommandPhase::Working, &output))
     }
 
     /// Copies complete lines of kopia's stderr to the Job's log.

@@ -1,7 +1,7 @@
 //! Format options of a new Kopia repository, and the parameters that can be changed later.
 
 use super::Connection;
-use super::classify::Phase;
+use super::classify::CommandPhase;
 use super::command::{Access, Call};
 use crate::{EngineError, ErrorClass};
 use holdfast_protocol::work::KopiaFormat;
@@ -33,7 +33,7 @@ const LOCKED_PREFIXES: [&str; 6] = ["p", "q", "x", "n", "kopia.repository", "kop
 impl Connection {
     /// The `repository set-parameters` flags for the configured parameters that differ from the repository's.
     fn parameter_changes(&self, context: &str) -> Result<Vec<String>, EngineError> {
-        let status = self.full_status(context, Phase::Working)?;
+        let status = self.full_status(context, CommandPhase::Working)?;
         let mut flags = Vec::new();
         let epoch = Duration::from_nanos(status.content_format.epoch_parameters.min_epoch_duration);
         if let Some(wanted) = self
@@ -109,7 +109,7 @@ impl Connection {
             return Ok(());
         }
         self.writable(CONTEXT)?;
-        self.verify_identity(CONTEXT)?;
+        self.check_unique_id(CONTEXT)?;
         let arguments = ["repository", "set-parameters"]
             .into_iter()
             .chain(changes.iter().map(String::as_str));

@@ -1,7 +1,7 @@
 //! Feeds mutated kopia output to the parsers. File names and manifests in that output are untrusted.
 #![allow(clippy::unwrap_used)]
 
-use super::classify::{self, Phase};
+use super::classify::{self, CommandPhase};
 use super::{foreign_objects, maintenance, metadata_diff, output, progress, restore};
 use crate::ErrorClass;
 use proptest::prelude::*;
@@ -39,7 +39,7 @@ proptest! {
         progress::bytes_done(&stderr);
         restore::skipped_entries(&progress::strip(&stderr), "/absent".as_ref());
         prop_assert!(classify::summary(&stderr).chars().count() <= 601);
-        for phase in [Phase::Working, Phase::BackingUp, Phase::Restoring] {
+        for phase in [CommandPhase::Working, CommandPhase::BackingUp, CommandPhase::Restoring] {
             prop_assert_ne!(classify::class(phase, &stderr), ErrorClass::NotInitialized);
         }
     }

@@ -34,7 +34,7 @@ impl Connection {
             .filter(|info| !abandoned.active_sources.contains(&info.source.digest()))
             .map(|info| info.id)
             .collect();
-        self.verify_identity(CONTEXT)?;
+        self.check_unique_id(CONTEXT)?;
         self.delete_manifests(CONTEXT, &ids)?;
         Ok(ids.len())
     }

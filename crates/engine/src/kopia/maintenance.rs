@@ -119,7 +119,7 @@ impl Connection {
             return Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice));
         }
         self.writable(CONTEXT)?;
-        self.verify_identity(CONTEXT)?;
+        self.check_unique_id(CONTEXT)?;
         let owner = format!("--owner={name}");
         self.session.run_checked(&Call::new(
             CONTEXT,
@@ -142,7 +142,7 @@ impl Connection {
     ) -> Result<Reclaimed, EngineError> {
         const CONTEXT: &str = "cannot run maintenance";
         self.writable(CONTEXT)?;
-        self.verify_identity(CONTEXT)?;
+        self.check_unique_id(CONTEXT)?;
         let wanted = maintainer.unwrap_or(CLIENT_NAME);
         let info = self.info(CONTEXT)?;
         if info.owner != wanted {

@@ -5,10 +5,10 @@
 
 use super::Connection;
 use super::command::{Access, Call};
-use crate::files::{FileInfo, FileKind};
+use crate::files::{FileInfo, FileKind, failed};
 use crate::restore::{posix_mode, whole_seconds};
 use crate::selection::Selectable;
-use crate::{Attribute, Existing, Mismatch, RestoreOptions};
+use crate::{Attribute, EngineError, Existing, Mismatch, RestoreOptions};
 use jiff::Timestamp;
 use serde::Deserialize;
 use std::collections::VecDeque;
@@ -154,14 +154,14 @@ fn next_batch(pending: &mut VecDeque<PendingDirectory>) -> Vec<PendingDirectory>
 
 impl Connection {
     /// Metadata under `to` that differs from the snapshot; `None` if unknown.
-    pub(super) fn verify_metadata(
+    pub(super) fn metadata_mismatches(
         &self,
         root: Option<&str>,
         to: &Path,
         options: &RestoreOptions,
     ) -> Option<Vec<Mismatch>> {
         self.compare_metadata(root, to, options)
-            .inspect_err(|why| eprintln!("cannot verify restored owners, modes and times: {why}"))
+            .inspect_err(|error| eprintln!("cannot check restored owners, modes and times: {}", error.why()))
             .ok()
     }
 
@@ -170,14 +170,16 @@ impl Connection {
         root: Option<&str>,
         to: &Path,
         options: &RestoreOptions,
-    ) -> Result<Vec<Mismatch>, String> {
+    ) -> Result<Vec<Mismatch>, EngineError> {
         if options.existing == Existing::Keep {
-            return Err("existing files were skipped, so they may differ from the snapshot".to_owned());
+            return Err(failed(
+                "existing files were skipped, so they may differ from the snapshot",
+            ));
         }
         let mut mismatches = Vec::new();
         self.walk(root, |path, entry| {
             let found = fs::symlink_metadata(to.join(path))
-                .map_err(|cause| format!("{}: {cause}", path.display()))?;
+                .map_err(|cause| failed(&format!("{}: {cause}", path.display())))?;
             let differences = entry.differences(&found, options).into_iter();
             mismatches.extend(differences.map(|attribute| Mismatch {
                 path: path.display().to_string(),
@@ -192,8 +194,8 @@ impl Connection {
     pub(super) fn walk(
         &self,
         root: Option<&str>,
-        visit: impl FnMut(&Path, &Entry) -> Result<bool, String>,
-    ) -> Result<(), String> {
+        visit: impl FnMut(&Path, &Entry) -> Result<bool, EngineError>,
+    ) -> Result<(), EngineError> {
         self.walk_within(root, Some((MAX_CALLS, TIMEOUT)), visit)
     }
 
@@ -202,12 +204,14 @@ impl Connection {
         &self,
         root: Option<&str>,
         limits: Option<(usize, Duration)>,
-        mut visit: impl FnMut(&Path, &Entry) -> Result<bool, String>,
-    ) -> Result<(), String> {
+        mut visit: impl FnMut(&Path, &Entry) -> Result<bool, EngineError>,
+    ) -> Result<(), EngineError> {
         let started = Instant::now();
         let mut pending = VecDeque::from([PendingDirectory {
             path: PathBuf::new(),
-            id: root.ok_or("the snapshot has no root directory")?.to_owned(),
+            id: root
+                .ok_or_else(|| failed("the snapshot has no root directory"))?
+                .to_owned(),
             files: 0,
         }]);
         for _ in 0..limits.map_or(usize::MAX, |(calls, _)| calls) {
@@ -230,12 +234,16 @@ impl Connection {
                 return Ok(());
             }
         }
-        Err(format!(
+        Err(failed(&format!(
             "reading the snapshot's directories needs more than {MAX_CALLS} kopia invocations"
-        ))
+        )))
     }
 
-    fn records(&self, directories: &[PendingDirectory], timeout: Duration) -> Result<Vec<Directory>, String> {
+    fn records(
+        &self,
+        directories: &[PendingDirectory],
+        timeout: Duration,
+    ) -> Result<Vec<Directory>, EngineError> {
         const CONTEXT: &str = "cannot read the snapshot's directories";
         let command: &[&str] = match directories {
             [_] => &["show"],
@@ -244,22 +252,19 @@ impl Connection {
         let ids = directories.iter().map(|directory| directory.id.as_str());
         let mut call = Call::new(CONTEXT, Access::ReadOnly, command.iter().copied().chain(ids));
         call.timeout = Some(timeout);
-        let displayed = self
-            .session
-            .run_checked(&call)
-            .map_err(|error| error.to_string())?;
+        let displayed = self.session.run_checked(&call)?;
         let records = serde_json::Deserializer::from_slice(&displayed.stdout).into_iter();
         let records: Vec<Directory> = records
             .collect::<Result<_, _>>()
-            .map_err(|cause| format!("{CONTEXT}: {cause}"))?;
+            .map_err(|cause| failed(&cause.to_string()))?;
         if records.len() == directories.len() {
             return Ok(records);
         }
-        Err(format!(
+        Err(failed(&format!(
             "requested {} directories but kopia returned {}",
             directories.len(),
             records.len()
-        ))
+        )))
     }
 }
 

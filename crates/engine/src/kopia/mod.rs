@@ -6,7 +6,7 @@
 //! - Exit code 0 is not proof: a new snapshot is reported only after a second kopia process has listed it.
 //!
 //! kopia can lose a deletion when another client writes concurrently. The caller must keep writers out
-//! and verify deletions with a later listing.
+//! and confirm deletions with a later listing.
 
 mod block;
 mod cache;
@@ -46,7 +46,7 @@ use crate::{
     TAG_CLUSTER, TAG_OMITTED, TAG_SNAPSHOT, request,
 };
 pub use cache::Cache;
-use classify::Phase;
+use classify::CommandPhase;
 pub use command::BINARY_VARIABLE;
 use command::{Access, Call, Session};
 use holdfast_protocol::work::{KopiaFormat, Throttle, VerifyTuning};
@@ -113,7 +113,7 @@ pub struct Connection {
     unique_id: String,
     backup_progress: Option<ProgressCounter>,
     tuning: VerifyTuning,
-    observed: checks::Observed,
+    backup_reads: checks::BackupReads,
 }
 
 impl Engine for Kopia {
@@ -124,7 +124,7 @@ impl Engine for Kopia {
         }
         let mut connection = Connection::new(self, at, password)?;
         connection.probe(CONTEXT)?;
-        connection.open(CONTEXT, Access::ReadOnly, Phase::Connecting)?;
+        connection.open(CONTEXT, Access::ReadOnly, CommandPhase::Connecting)?;
         connection.unique_id = connection.read_unique_id(CONTEXT)?;
         Ok(Box::new(connection))
     }
@@ -151,10 +151,10 @@ impl Engine for Kopia {
             return Err(if at.directory().is_none() && result.stderr.contains(NOT_EMPTY) {
                 prefix_not_empty(CONTEXT, at)
             } else {
-                classify::failed(CONTEXT, Phase::Connecting, &result)
+                classify::failed(CONTEXT, CommandPhase::Connecting, &result)
             });
         }
-        connection.open(CONTEXT, Access::ReadOnly, Phase::Connecting)?;
+        connection.open(CONTEXT, Access::ReadOnly, CommandPhase::Connecting)?;
         connection.unique_id = connection.read_unique_id(CONTEXT)?;
         Ok(Box::new(connection))
     }
@@ -217,7 +217,7 @@ impl Connection {
             unique_id: String::new(),
             backup_progress: None,
             tuning: VerifyTuning::default(),
-            observed: checks::Observed::default(),
+            backup_reads: checks::BackupReads::default(),
         })
     }
 
@@ -240,7 +240,7 @@ impl Connection {
     }
 
     /// Connects for reading.
-    fn open(&self, context: &str, access: Access, phase: Phase) -> Result<(), EngineError> {
+    fn open(&self, context: &str, access: Access, phase: CommandPhase) -> Result<(), EngineError> {
         let mut arguments = self.storage("connect", access);
         arguments.push("--readonly".into());
         self.session
@@ -273,10 +273,10 @@ impl Connection {
     }
 
     fn read_unique_id(&self, context: &str) -> Result<String, EngineError> {
-        unique_id::read(&self.at).map_or_else(|| self.status(context, Phase::Connecting), Ok)
+        unique_id::read(&self.at).map_or_else(|| self.status(context, CommandPhase::Connecting), Ok)
     }
 
-    fn status(&self, context: &str, phase: Phase) -> Result<String, EngineError> {
+    fn status(&self, context: &str, phase: CommandPhase) -> Result<String, EngineError> {
         let id = self.full_status(context, phase)?.unique_id;
         // A past state gets its own id. Otherwise its listing would be applied to the live repository's Snapshots.
         Ok(match self.at.point_in_time() {
@@ -285,7 +285,7 @@ impl Connection {
         })
     }
 
-    fn full_status(&self, context: &str, phase: Phase) -> Result<Status, EngineError> {
+    fn full_status(&self, context: &str, phase: CommandPhase) -> Result<Status, EngineError> {
         let call = Call::new(context, Access::ReadOnly, ["repository", "status", "--json"]);
         let result = self.session.run_in(phase, &call)?;
         let status: Status = output::parse(context, &result.stdout)?;
@@ -299,16 +299,16 @@ impl Connection {
     }
 
     /// Re-reads the unique id to detect a replaced repository.
-    fn verify_identity(&self, context: &str) -> Result<(), EngineError> {
+    fn check_unique_id(&self, context: &str) -> Result<(), EngineError> {
         if unique_id::read(&self.at).is_some_and(|now| now == self.unique_id) {
             return Ok(());
         }
-        self.verify_status(context)
+        self.check_status(context)
     }
 
-    /// Like [`Self::verify_identity`], and proves that kopia can open the repository.
-    fn verify_status(&self, context: &str) -> Result<(), EngineError> {
-        let now = self.status(context, Phase::Working)?;
+    /// Like [`Self::check_unique_id`], and proves that kopia can open the repository.
+    fn check_status(&self, context: &str) -> Result<(), EngineError> {
+        let now = self.status(context, CommandPhase::Working)?;
         if now == self.unique_id {
             return Ok(());
         }
@@ -345,7 +345,7 @@ impl Connection {
 
     /// A repository that lost its indexes looks empty, so an empty listing is accepted only if other
     /// manifests are visible or no packs exist.
-    fn verify_empty(&self, context: &str) -> Result<(), EngineError> {
+    fn check_empty(&self, context: &str) -> Result<(), EngineError> {
         if !self.ids(context, "manifest")?.is_empty() {
             return Ok(());
         }
@@ -407,11 +407,11 @@ impl Connection {
             )?;
             return Err(match manifest.read_errors() {
                 Some(read_errors) => source_unreadable(context, self.session.redact(&read_errors)),
-                None => classify::failed(context, Phase::BackingUp, result),
+                None => classify::failed(context, CommandPhase::BackingUp, result),
             });
         }
         if !result.success {
-            return Err(classify::failed(context, Phase::BackingUp, result));
+            return Err(classify::failed(context, CommandPhase::BackingUp, result));
         }
         let created = manifest?.info();
         if !output::is_manifest_id(&created.id) || created.source != request.source {
@@ -555,10 +555,10 @@ impl Repository for Connection {
         self.require_repository()?;
         let listing = self.list_snapshots(CONTEXT, &["--all"])?;
         if listing.snapshots.is_empty() && listing.unreadable.is_empty() {
-            self.verify_empty(CONTEXT)?;
+            self.check_empty(CONTEXT)?;
         }
         // Checked last, to prove that the listing came from the expected repository.
-        self.verify_identity(CONTEXT)?;
+        self.check_unique_id(CONTEXT)?;
         Ok(listing)
     }
 
@@ -567,8 +567,8 @@ impl Repository for Connection {
     }
 
     fn list_after_backup(&mut self) -> Result<Listing, EngineError> {
-        match self.observed.listing.take() {
-            Some(listing) => self.verify_identity("cannot list snapshots").map(|()| listing),
+        match self.backup_reads.listing.take() {
+            Some(listing) => self.check_unique_id("cannot list snapshots").map(|()| listing),
             None => self.list(),
         }
     }
@@ -579,16 +579,16 @@ impl Repository for Connection {
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
         const CONTEXT: &str = "the backup failed";
-        let checks::Observed {
+        let checks::BackupReads {
             mut listing,
             policy: mut first_policy,
-        } = std::mem::take(&mut self.observed);
+        } = std::mem::take(&mut self.backup_reads);
         if requests.is_empty() {
             return Ok(());
         }
         self.require_repository()?;
         self.writable(CONTEXT)?;
-        self.verify_identity(CONTEXT)?;
+        self.check_unique_id(CONTEXT)?;
         let mut applied = None;
         let mut files = policy::Files::default();
         for (number, request) in requests.iter().enumerate() {
@@ -620,7 +620,7 @@ impl Repository for Connection {
             listing = Some(after);
             taken(number, &done);
         }
-        self.observed.listing = listing;
+        self.backup_reads.listing = listing;
         Ok(())
     }
 
@@ -674,7 +674,7 @@ impl Repository for Connection {
     ) -> Result<(), EngineError> {
         let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
         self.walk(root, |path, entry| Ok(visit(path, entry.info())))
-            .map_err(|why| crate::files::failed(&why))
+            .map_err(|error| crate::files::failed(error.why()))
     }
 
     fn reader(&self) -> Result<Box<dyn crate::files::Reader + '_>, EngineError> {

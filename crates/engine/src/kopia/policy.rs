@@ -1,7 +1,7 @@
 //! Sets the kopia policy of a source before each backup.
 //!
 //! By default kopia expires old snapshots whenever it creates a new one. This module disables that, applies
-//! the backup options ([`BackupOptions`]) and verifies the result. It changes only the policy of the source, so global
+//! the backup options ([`BackupOptions`]) and checks the result. It changes only the policy of the source, so global
 //! ignore and compression rules still apply.
 //!
 //! In kopia the most specific policy wins. A non-empty ignore list replaces inherited lists, while

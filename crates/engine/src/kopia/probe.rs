@@ -4,7 +4,7 @@
 //! forever, and writes a file into an empty SFTP or WebDAV directory that makes a later repository slow to list.
 //! `repository create` first lists the storage, and cannot continue without a password.
 
-use super::classify::{self, Phase};
+use super::classify::{self, CommandPhase};
 use super::command::{Access, Call};
 use super::{Connection, NOT_EMPTY};
 use crate::diagnosis::NO_ANSWER_ADVICE;
@@ -38,7 +38,7 @@ impl Connection {
         if result.stdout.starts_with(PROMPT) {
             return Ok(Some(true));
         }
-        let error = classify::failed(context, Phase::Connecting, &result);
+        let error = classify::failed(context, CommandPhase::Connecting, &result);
         if error.class() != ErrorClass::Unreachable {
             return Err(error);
         }

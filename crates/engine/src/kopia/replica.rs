@@ -4,7 +4,7 @@
 //! delete while it is still copying. This module inspects the location first, never overwrites a blob, and deletes
 //! only the blobs that the caller names.
 
-use super::classify::Phase;
+use super::classify::CommandPhase;
 use super::command::{Access, Call};
 use super::foreign_objects::is_kopia_blob;
 use super::{Connection, IDS_PER_CALL, Kopia, check_directory, layout, output};
@@ -127,8 +127,8 @@ impl<'a> Replica<'a> {
             if let Some(root) = copy.at.directory() {
                 check_directory(CONTEXT, root)?;
             }
-            copy.open(CONTEXT, Access::ReadOnly, Phase::Connecting)?;
-            copy.verify_identity(CONTEXT)
+            copy.open(CONTEXT, Access::ReadOnly, CommandPhase::Connecting)?;
+            copy.check_unique_id(CONTEXT)
         };
         match connect() {
             Ok(()) => Ok(true),
@@ -147,7 +147,7 @@ impl<'a> Replica<'a> {
             return Ok(Some(Listing::default()));
         }
         match self.repository.list_snapshots(CONTEXT, &["--all"]) {
-            Err(error) if error.to_string().contains("BLOB not found") => Ok(None),
+            Err(error) if error.why().contains("BLOB not found") => Ok(None),
             listing => listing.map(Some),
         }
     }
@@ -171,7 +171,8 @@ impl<'a> Replica<'a> {
             .session
             .run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments).without_timeout())?;
         if self.existing.is_empty() {
-            self.repository.open(CONTEXT, Access::ReadOnly, Phase::Working)?;
+            self.repository
+                .open(CONTEXT, Access::ReadOnly, CommandPhase::Working)?;
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 //!
 //! Only an id from a fresh listing is restored, because kopia treats any other string as an object id.
 
-use super::classify::{DAMAGE, Phase};
+use super::classify::{CommandPhase, DAMAGE};
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
 use super::{Connection, cache, output};
 use crate::error::DAMAGED_ADVICE;
@@ -176,7 +176,7 @@ fn parents<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> HashSet<&'a Path> {
 
 /// The data that one `snapshot restore` command reads.
 #[derive(Clone, Copy)]
-struct Source<'a> {
+struct RestoreSource<'a> {
     /// A snapshot id with an optional path.
     name: &'a str,
     files: u64,
@@ -215,7 +215,7 @@ impl Connection {
         let mut access = Access::ReadOnly;
         if self.prefetcher(files, bytes).is_none() && cache::should_bypass(&self.session.cache, sizes) {
             access = Access::Uncached;
-            self.open(CONTEXT, access, Phase::Working)?;
+            self.open(CONTEXT, access, CommandPhase::Working)?;
         }
         self.start_writing(root, &to, true, options, progress)?;
         if root.is_none() {
@@ -223,7 +223,7 @@ impl Connection {
             fs::create_dir_all(&to).map_err(|cause| EngineError::target(&to, cause))?;
             to.extend(Path::new(&snapshot.source.path).file_name());
         }
-        let source = Source {
+        let source = RestoreSource {
             name: id,
             files,
             bytes,
@@ -300,15 +300,16 @@ impl Connection {
         root: Option<&str>,
         mut visit: impl FnMut(&Path, FileKind) -> Result<bool, EngineError>,
     ) -> Result<(), EngineError> {
-        let mut rejected = None;
+        let mut is_rejected = false;
         let walked = self.walk_within(root, None, |path, entry| {
-            visit(path, entry.info().kind).map_err(|error| rejected.insert(error).to_string())
+            visit(path, entry.info().kind).inspect_err(|_| is_rejected = true)
         });
-        match (rejected, walked) {
-            (Some(error), _) => Err(error),
-            (None, Ok(())) => Ok(()),
-            (None, Err(why)) => {
+        match walked {
+            Ok(()) => Ok(()),
+            Err(error) if is_rejected => Err(error),
+            Err(error) => {
                 self.check_reachable()?;
+                let why = error.why();
                 Err(if DAMAGE.iter().any(|pattern| why.contains(pattern)) {
                     EngineError::new(ErrorClass::Damaged, CONTEXT, why, DAMAGED_ADVICE)
                 } else {
@@ -325,9 +326,9 @@ impl Connection {
             entries.push(!entry.is_directory() && entry.access() == (0, 0, 0o777));
             Ok(false)
         });
-        if let Err(why) = walked {
+        if let Err(error) = walked {
             self.check_reachable()?;
-            return Err(EngineError::not_restored(why));
+            return Err(EngineError::not_restored(error.why()));
         }
         Ok(entries == [true])
     }
@@ -349,9 +350,9 @@ impl Connection {
             }
             Ok(is_needed)
         });
-        if let Err(why) = walked {
+        if let Err(error) = walked {
             self.check_reachable()?;
-            return Err(EngineError::not_restored(why));
+            return Err(EngineError::not_restored(error.why()));
         }
         for (path, entry) in found.iter().filter(|(path, _)| selection.contains(path)) {
             if entry.is_directory() && to.join(path).is_dir() {
@@ -361,7 +362,7 @@ impl Connection {
         selection.restore(&found, to, options, progress, |path, entry| {
             let name = format!("{id}/{}", path.display());
             let target = to.join(path);
-            let source = Source {
+            let source = RestoreSource {
                 name: &name,
                 files: entry.files(),
                 bytes: entry.bytes(),
@@ -389,7 +390,7 @@ impl Connection {
     /// Restores `source`. `root` is its object id if it is a directory.
     fn restore_entry(
         &self,
-        source: Source<'_>,
+        source: RestoreSource<'_>,
         root: Option<&str>,
         to: &Path,
         options: &RestoreOptions,
@@ -401,7 +402,7 @@ impl Connection {
         let stderr = self.run_restore(source, to, options, progress)?;
         let skipped = skipped_entries(&stderr, to);
         let mismatches = if skipped.is_empty() {
-            root.and_then(|_| self.verify_metadata(root, to, options))
+            root.and_then(|_| self.metadata_mismatches(root, to, options))
         } else {
             // An outage must not be reported as lost files.
             self.check_reachable()?;
@@ -419,12 +420,12 @@ impl Connection {
     /// Runs kopia and returns its stderr.
     fn run_restore(
         &self,
-        source: Source<'_>,
+        source: RestoreSource<'_>,
         to: &Path,
         options: &RestoreOptions,
         progress: &ProgressCounter,
     ) -> Result<String, EngineError> {
-        let Source {
+        let RestoreSource {
             name,
             files,
             bytes,
@@ -450,7 +451,7 @@ impl Connection {
             let mut call = Call::new(CONTEXT, access, arguments).without_timeout();
             call.stderr_limit = FULL_STDERR_LIMIT;
             self.session
-                .run_in(Phase::Restoring, &call.with_progress(&on_progress))
+                .run_in(CommandPhase::Restoring, &call.with_progress(&on_progress))
         };
         let result = match self.prefetcher(files, bytes) {
             Some(prefetcher) => prefetcher.run_during(restore),
@@ -470,7 +471,7 @@ impl Connection {
 
     pub(super) fn check_reachable(&self) -> Result<(), EngineError> {
         self.require_repository()?;
-        self.verify_status("cannot read the repository")
+        self.check_status("cannot read the repository")
     }
 
     /// Makes read-only entries writable if they are in the snapshot, from which kopia then restores their modes.

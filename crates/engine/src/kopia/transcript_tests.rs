@@ -2,7 +2,7 @@
 //! recorded failure must have an expected class here.
 #![allow(clippy::unwrap_used)]
 
-use super::classify::{self, Phase};
+use super::classify::{self, CommandPhase};
 use super::command::Output;
 use super::output::{self, Manifest, Status};
 use crate::{ErrorClass, Listing};
@@ -43,7 +43,7 @@ fn listing(case: &str) -> Listing {
 
 #[test]
 fn classifies_every_recorded_failure() {
-    use Phase::{BackingUp, Connecting, Working};
+    use CommandPhase::{BackingUp, Connecting, Working};
     let expected = [
         (
             "connect to an empty location",
@@ -95,8 +95,8 @@ fn classifies_recorded_auth_errors() {
     assert_eq!(rejections.len(), 8);
     for rejection in rejections {
         let phase = match rejection.argv[0].as_str() {
-            "repository" => Phase::Connecting,
-            _ => Phase::Working,
+            "repository" => CommandPhase::Connecting,
+            _ => CommandPhase::Working,
         };
         let error = classify::failed("it failed", phase, &rejection.result());
         assert_eq!(
@@ -139,7 +139,7 @@ fn classifies_and_summarizes_recorded_backend_errors() {
             stderr: super::command::redact_signatures(&stderr),
             truncated: false,
         };
-        let error = classify::failed("it failed", Phase::Connecting, &result);
+        let error = classify::failed("it failed", CommandPhase::Connecting, &result);
         assert_eq!(format!("{:?}", error.class()), class, "{case}: {error}");
         let message = error.to_string();
         assert!(message.contains(&says), "{case}: {message}");

@@ -6,7 +6,7 @@
 //!
 //! `snapshot verify` does not compare the length of a pack with the index, so `content verify` runs first.
 
-use super::classify::{self, DAMAGE, Phase};
+use super::classify::{self, CommandPhase, DAMAGE};
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
 use super::{Connection, IDS_PER_CALL, output};
 use crate::{Damage, EngineError, ErrorClass, SnapshotInfo};
@@ -113,7 +113,7 @@ impl Connection {
         call.stderr_limit = FULL_STDERR_LIMIT;
         let result = self.session.run(&call)?;
         if !result.success && !result.stderr.contains("missing pack blobs") {
-            return Err(classify::failed(CONTEXT, Phase::Working, &result));
+            return Err(classify::failed(CONTEXT, CommandPhase::Working, &result));
         }
         let mut found = Corrupt::new();
         for line in result.stderr.lines() {
@@ -182,7 +182,7 @@ impl Connection {
             error.contains("backed by missing blob") || DAMAGE.iter().any(|pattern| error.contains(*pattern))
         });
         if errors.is_empty() && !result.success {
-            return Err(classify::failed(CONTEXT, Phase::Working, &result));
+            return Err(classify::failed(CONTEXT, CommandPhase::Working, &result));
         }
         Ok(errors.iter().map(|error| self.session.redact(error)).collect())
     }

@@ -41,11 +41,11 @@ fn listing(ids: &[&str]) -> Listing {
 }
 
 /// Plans without other recorded ids. See `rewritten_ids` for ids that change.
-fn plan(members: &[BatchMember], kept: &[Vec<String>], listing: &Listing, cluster: &[&str]) -> Plan {
+fn plan(members: &[BatchMember], kept: &[Vec<String>], listing: &Listing, cluster: &[&str]) -> BatchPlan {
     super::plan(members, kept, &[], listing, cluster)
 }
 
-fn ids(plan: &Plan) -> Vec<&str> {
+fn ids(plan: &BatchPlan) -> Vec<&str> {
     plan.ids.iter().map(String::as_str).collect()
 }
 

@@ -29,7 +29,7 @@ fn stored(snapshots: Vec<SnapshotInfo>) -> Listing {
     }
 }
 
-fn plan_rewritten(members: &[BatchMember], listing: &Listing) -> Plan {
+fn plan_rewritten(members: &[BatchMember], listing: &Listing) -> BatchPlan {
     super::super::plan(members, &[], &[], listing, CLUSTER)
 }
 
