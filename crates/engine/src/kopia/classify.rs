@@ -174,13 +174,13 @@ fn is_error_chain(line: &str) -> bool {
     line.starts_with(|c: char| c.is_ascii_lowercase()) && line.contains(": ")
 }
 
-/// Omits the middle of a long message, because the end names the cause.
+/// Omits the middle of a long message, because the end often names the cause.
 fn shortened(text: &str) -> String {
     if text.len() <= SUMMARY_LIMIT {
         return text.to_owned();
     }
-    let start = &text[..text.floor_char_boundary(SUMMARY_LIMIT / 2)];
-    let end = &text[text.ceil_char_boundary(text.len() - SUMMARY_LIMIT / 2)..];
+    let start = &text[..text.floor_char_boundary(SUMMARY_LIMIT * 3 / 4)];
+    let end = &text[text.ceil_char_boundary(text.len() - SUMMARY_LIMIT / 4)..];
     format!("{start}…{end}")
 }
 

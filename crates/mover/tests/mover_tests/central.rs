@@ -81,7 +81,7 @@ fn policy_above_or_below_a_source_cannot_change_its_backups() {
 #[test]
 #[ignore = "needs kopia, root"]
 fn process_that_reads_the_source_cannot_open_the_keys() {
-    let (mut fixture, _) = Fixture::with_two_users(EngineKind::Kopia).unwrap();
+    let (mut fixture, _) = Fixture::with_two_users(EngineKind::Kopia);
     fixture.user = Some(1000);
     let script = format!(
         r#"case "$*" in *'snapshot create'*)

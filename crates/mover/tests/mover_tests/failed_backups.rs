@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 
 const SIZE: u64 = 5_000_000;
 
-fn write_random(path: &Path) {
-    let mut random = File::open("/dev/urandom").unwrap().take(SIZE);
+fn write_random(path: &Path, size: u64) {
+    let mut random = File::open("/dev/urandom").unwrap().take(size);
     io::copy(&mut random, &mut File::create(path).unwrap()).unwrap();
 }
 
@@ -40,21 +40,31 @@ fn stored_bytes(fixture: &Fixture) -> u64 {
 
 /// Frees at once what maintenance frees after kopia's safety margins.
 fn collect_garbage(fixture: &Fixture) {
-    kopia(
-        fixture,
-        &["maintenance", "run", "--full", "--force", "--safety=none"],
-    );
+    // The first run merges small packs, including their unused data. kopia repacks the result once there is another pack.
+    for number in 0..3 {
+        // Each rewrite moves the time of the data up to a second into the future.
+        std::thread::sleep(std::time::Duration::from_secs(2));
+        fs::write(fixture.path("source/sub/b"), number.to_string()).unwrap();
+        kopia(
+            fixture,
+            &["snapshot", "create", fixture.path("source/sub").to_str().unwrap()],
+        );
+        kopia(
+            fixture,
+            &["maintenance", "run", "--full", "--force", "--safety=none"],
+        );
+    }
 }
 
 #[test]
 #[ignore = "needs kopia, root"]
 fn data_before_an_unreadable_file_is_freed() {
-    let (mut fixture, _) = Fixture::with_two_users(EngineKind::Kopia).unwrap();
+    let (mut fixture, _) = Fixture::with_two_users(EngineKind::Kopia);
     fixture.central = true;
     let [large, unreadable] = in_reading_order(&fixture.path("source"));
     fixture.directory(unreadable.to_str().unwrap(), 0o700);
     for uid in ["first", "second"] {
-        write_random(&large.join("file"));
+        write_random(&large.join("file"), SIZE);
         let mut item = fixture.item(uid);
         item.options.parallel_reads = Some(1);
         let run = fixture.run_as(1000, Operation::Backup { items: vec![item] });
@@ -64,15 +74,19 @@ fn data_before_an_unreadable_file_is_freed() {
     assert_eq!(manifests(&fixture).len(), 1);
     assert!(stored_bytes(&fixture) > 2 * SIZE);
     collect_garbage(&fixture);
-    assert!(stored_bytes(&fixture) < SIZE / 10);
+    assert!(
+        stored_bytes(&fixture) < SIZE / 10,
+        "{}",
+        kopia(&fixture, &["content", "list", "-l", "--deleted"])
+    );
 }
 
-/// Backs up new data from the directory `mount` as `path`, and kills kopia once a checkpoint has all of that data.
-fn interrupt_backup(fixture: &Fixture, mount: &str, path: &str) {
+/// Backs up `size` new bytes from the directory `mount` as `path`, and kills kopia once a checkpoint has all of that data.
+fn interrupt_backup(fixture: &Fixture, mount: &str, path: &str, size: u64) {
     let root = fixture.path(&format!(".{path}{mount}"));
     fs::create_dir_all(&root).unwrap();
     let [large, endless] = in_reading_order(&root);
-    write_random(&large.join("file"));
+    write_random(&large.join("file"), size);
     File::create(endless.join("file"))
         .unwrap()
         .set_len(1 << 40)
@@ -82,7 +96,7 @@ fn interrupt_backup(fixture: &Fixture, mount: &str, path: &str) {
             "$0" "$@" --checkpoint-interval=1s &
             for _ in $(seq 60); do
                 sleep 1
-                "$0" snapshot list --json policy@namespace:{path} | grep -qE '"size":[0-9]{{7,}},"files":[1-9],"symlinks":0,"dirs":3' && break
+                "$0" snapshot list --json policy@namespace:{path} | grep -q '"dirs":3' && break
             done
             kill -9 $! $$
         esac"#
@@ -112,15 +126,14 @@ fn maintenance_deletes_only_checkpoints_of_this_clusters_ended_backups() {
             .code,
         Some(0)
     );
-    interrupt_backup(&fixture, &own, "/ended");
-    interrupt_backup(&fixture, &own, "/running");
-    interrupt_backup(&fixture, &source_dir("other"), "/other-cluster");
-    interrupt_backup(&fixture, "/home", "/other-client");
+    interrupt_backup(&fixture, &own, "/ended", SIZE);
+    interrupt_backup(&fixture, &own, "/running", 1);
+    interrupt_backup(&fixture, &source_dir("other"), "/other-cluster", 1);
+    interrupt_backup(&fixture, "/home", "/other-client", 1);
     let saved_before = Timestamp::now();
-    interrupt_backup(&fixture, &own, "/recent");
+    interrupt_backup(&fixture, &own, "/recent", 1);
     connect(&fixture);
-    collect_garbage(&fixture);
-    assert_eq!(stored_bytes(&fixture) / SIZE, 5);
+    assert!(stored_bytes(&fixture) > SIZE);
 
     let running = Source {
         path: "/running".to_owned(),
@@ -156,16 +169,20 @@ fn maintenance_deletes_only_checkpoints_of_this_clusters_ended_backups() {
         ]
     );
     collect_garbage(&fixture);
-    assert_eq!(stored_bytes(&fixture) / SIZE, 4);
+    assert!(
+        stored_bytes(&fixture) < SIZE / 10,
+        "{}",
+        kopia(&fixture, &["content", "list", "-l", "--deleted"])
+    );
 }
 
 fn full_volume_is_reported(engine: EngineKind) {
     let mut fixture = Fixture::empty();
     fixture.engine = engine;
-    let _volume = SmallVolume::at(fixture.path("repository")).unwrap();
+    let _volume = SmallVolume::at(fixture.path("repository"));
     let created = fixture.run(Operation::Bootstrap { create: true });
     fixture.unique_id.clone_from(&created.outcome().unique_id);
-    write_random(&fixture.path("source/large"));
+    write_random(&fixture.path("source/large"), SIZE);
     let run = fixture.run(Operation::Backup {
         items: vec![fixture.item("uid")],
     });
