@@ -9,7 +9,7 @@ use crate::context::{Context, Error};
 use holdfast_api::mover::{CacheMode, MoverCache};
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
-use holdfast_protocol::work::CacheSizes;
+use holdfast_protocol::work::{CacheSizes, Operation};
 use holdfast_quota_core::amount;
 use holdfast_runtime::read::find;
 use holdfast_runtime::write::WriteError;
@@ -117,13 +117,18 @@ fn pvc_spec(cache: &MoverCache) -> PersistentVolumeClaimSpec {
 fn pvc_name(mover: &Mover) -> Option<String> {
     let cache = mover.cache().filter(|c| c.mode == Some(CacheMode::Persistent))?;
     let owner = mover.cache_owner.as_ref()?;
+    let source_path = if let Operation::Backup { items } = &mover.document.operation {
+        items.first().map(|item| &item.source.path)
+    } else {
+        None
+    };
     let inputs = json!([
         owner.uid,
         mover.repository.unique_id(),
         mover.settings.user(),
         mover.privileged,
         // The sources of a policy are backed up concurrently, possibly on different nodes.
-        mover.sources.first().map(|(_, mount_path)| mount_path),
+        source_path,
         pvc_spec(cache),
     ]);
     let hash = short_hash(&inputs.to_string());
