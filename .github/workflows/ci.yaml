@@ -39,7 +39,7 @@ jobs:
           docker run --rm --init --privileged --cgroupns=host --workdir /holdfast \
             --volume "$PWD:/holdfast" --volume /var/lib/holdfast --volume /dev:/dev \
             --volume "$(go env GOROOT):/usr/local/go:ro" --volume "$MAMBA_EXE:/usr/local/bin/micromamba:ro" \
-            --volume "$RUNNER_TEMP/kopia:/usr/local/bin/kopia:ro" --env KOPIA_BIN=/usr/local/bin/kopia \
+            --volume "$RUNNER_TEMP/kopia:/usr/local/bin/kopia:ro" \
             --env GOFLAGS=-buildvcs=false toolchain \
             sh -c 'ln -s /usr/local/go/bin/go /usr/local/bin/ && rustup component add clippy rustfmt && .ci/run'
       - uses: actions/upload-artifact@v4

@@ -29,7 +29,7 @@ const VARIANTS: &[&[&str]] = &[
         "quota.touchPlans=false",
     ],
     &["quota.platformCRDs.install=true"],
-    &["crds.keep=false"],
+    &["enabled=true", "crds.keep=false"],
     &["crds.enabled=false", "admissionPolicies.enabled=false"],
     &["features.centralMovers.enabled=true"],
     &["features.credentialProjection.enabled=true"],
