@@ -50,7 +50,7 @@ impl RestoreOptions {
         } else {
             "the snapshot holds a single file, several paths or an ambiguous relative path"
         };
-        Err(EngineError::new(
+        Err(EngineError::explained(
             ErrorClass::Failed,
             "cannot apply spec.options.enableFileDeletion safely",
             why,
@@ -181,7 +181,6 @@ pub enum Attribute {
     Owner(u32, u32),
     /// Permission bits.
     Mode(u32),
-    /// Modification time.
     Time,
     /// Extended attribute of this name.
     Xattr(String),

@@ -4,7 +4,7 @@
 //! instead of taken again. Each committed snapshot is logged as a JSON line, `{"taken": …}`. Older snapshots
 //! of the same sources that disappear during the run are reported too.
 
-use crate::run::{Failed, failure, failure_of, log};
+use crate::run::{Failed, failure, log};
 use holdfast_engine::{BackupRequest, Listing, Repository, SYSTEM_DIRECTORIES, SnapshotInfo, TAG_OMITTED};
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser, OWNERS_LIMIT};
 use holdfast_protocol::outcome::{FailureClass, MISSING_LIMIT, OperationResult, TakenSnapshot};
@@ -19,6 +19,13 @@ use std::path::Path;
 const OWNER_SAMPLE: usize = 1000;
 
 /// Takes the snapshots that do not exist yet, in item order.
+///
+/// Lists the repository to find the snapshots of an earlier attempt, backs up the other items, and lists it again to
+/// detect snapshots that disappeared meanwhile.
+///
+/// # Errors
+/// Before any write, if two items have the same UID, the listing fails or a source is half restored. Otherwise at the
+/// first failed item, with the earlier snapshots as the partial result.
 pub(crate) fn run(
     repository: &mut dyn Repository,
     cluster: &str,
@@ -116,7 +123,7 @@ pub(crate) fn run(
     match done {
         Ok(()) => Ok(result),
         Err(error) => Err(Failed {
-            failure: crate::unreadable::explain(failure_of(&error), items),
+            failure: crate::unreadable::explain(&error, items),
             result: Box::new(result),
         }),
     }
