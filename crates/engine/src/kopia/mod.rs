@@ -6,7 +6,7 @@
 //! - Exit code 0 is not proof: a new snapshot is reported only after a second kopia process has listed it.
 //!
 //! kopia can lose a deletion when another client writes concurrently. The caller must keep writers out
-//! and verify deletions with a later listing.
+//! and confirm deletions with a later listing.
 
 mod block;
 mod cache;
@@ -17,6 +17,7 @@ mod foreign_objects;
 mod format;
 #[cfg(test)]
 mod fuzz_tests;
+mod incomplete;
 mod layout;
 mod maintenance;
 mod measure;
@@ -30,7 +31,9 @@ mod progress;
 mod reader;
 mod replica;
 mod restore;
+mod sandbox;
 mod server;
+mod source_check;
 mod source_scan;
 #[cfg(test)]
 mod transcript_tests;
@@ -43,7 +46,7 @@ use crate::{
     TAG_CLUSTER, TAG_OMITTED, TAG_SNAPSHOT, request,
 };
 pub use cache::Cache;
-use classify::Phase;
+use classify::CommandPhase;
 pub use command::BINARY_VARIABLE;
 use command::{Access, Call, Session};
 use holdfast_protocol::work::{KopiaFormat, Throttle, VerifyTuning};
@@ -52,6 +55,7 @@ use layout::Contents;
 pub use layout::FORMAT;
 use output::{Manifest, Row, Status};
 pub use replica::{Blobs, Replica};
+use source_check::SourceCheck;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
@@ -60,6 +64,14 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
 const IDS_PER_CALL: usize = 200;
+
+const LIST: [&str; 5] = [
+    "snapshot",
+    "list",
+    "--json",
+    "--no-retention",
+    "--log-level=error",
+];
 
 /// Flags of every connection: no caching of mutable state, and the same `user@host` in every Job because
 /// kopia ties maintenance ownership to it.
@@ -82,6 +94,15 @@ pub struct Kopia {
     pub format: KopiaFormat,
     /// Limits the bandwidth of the commands that move data.
     pub throttle: Throttle,
+    /// Whether backups read the volumes of tenants who must not obtain the repository's keys or each other's data.
+    pub central: bool,
+}
+
+/// What `snapshot create` reads.
+enum BackupInput<'a> {
+    Directory(&'a Path),
+    /// kopia's standard input, and a flag that kills kopia.
+    Stream(&'a PipeReader, &'a AtomicBool),
 }
 
 /// An open kopia repository.
@@ -92,7 +113,7 @@ pub struct Connection {
     unique_id: String,
     backup_progress: Option<ProgressCounter>,
     tuning: VerifyTuning,
-    observed: checks::Observed,
+    backup_reads: checks::BackupReads,
 }
 
 impl Engine for Kopia {
@@ -103,7 +124,7 @@ impl Engine for Kopia {
         }
         let mut connection = Connection::new(self, at, password)?;
         connection.probe(CONTEXT)?;
-        connection.open(CONTEXT, Access::ReadOnly, Phase::Connecting)?;
+        connection.open(CONTEXT, Access::ReadOnly, CommandPhase::Connecting)?;
         connection.unique_id = connection.read_unique_id(CONTEXT)?;
         Ok(Box::new(connection))
     }
@@ -130,10 +151,10 @@ impl Engine for Kopia {
             return Err(if at.directory().is_none() && result.stderr.contains(NOT_EMPTY) {
                 prefix_not_empty(CONTEXT, at)
             } else {
-                classify::failed(CONTEXT, Phase::Connecting, &result)
+                classify::failed(CONTEXT, CommandPhase::Connecting, &result)
             });
         }
-        connection.open(CONTEXT, Access::ReadOnly, Phase::Connecting)?;
+        connection.open(CONTEXT, Access::ReadOnly, CommandPhase::Connecting)?;
         connection.unique_id = connection.read_unique_id(CONTEXT)?;
         Ok(Box::new(connection))
     }
@@ -196,7 +217,7 @@ impl Connection {
             unique_id: String::new(),
             backup_progress: None,
             tuning: VerifyTuning::default(),
-            observed: checks::Observed::default(),
+            backup_reads: checks::BackupReads::default(),
         })
     }
 
@@ -219,7 +240,7 @@ impl Connection {
     }
 
     /// Connects for reading.
-    fn open(&self, context: &str, access: Access, phase: Phase) -> Result<(), EngineError> {
+    fn open(&self, context: &str, access: Access, phase: CommandPhase) -> Result<(), EngineError> {
         let mut arguments = self.storage("connect", access);
         arguments.push("--readonly".into());
         self.session
@@ -252,10 +273,10 @@ impl Connection {
     }
 
     fn read_unique_id(&self, context: &str) -> Result<String, EngineError> {
-        unique_id::read(&self.at).map_or_else(|| self.status(context, Phase::Connecting), Ok)
+        unique_id::read(&self.at).map_or_else(|| self.status(context, CommandPhase::Connecting), Ok)
     }
 
-    fn status(&self, context: &str, phase: Phase) -> Result<String, EngineError> {
+    fn status(&self, context: &str, phase: CommandPhase) -> Result<String, EngineError> {
         let id = self.full_status(context, phase)?.unique_id;
         // A past state gets its own id. Otherwise its listing would be applied to the live repository's Snapshots.
         Ok(match self.at.point_in_time() {
@@ -264,7 +285,7 @@ impl Connection {
         })
     }
 
-    fn full_status(&self, context: &str, phase: Phase) -> Result<Status, EngineError> {
+    fn full_status(&self, context: &str, phase: CommandPhase) -> Result<Status, EngineError> {
         let call = Call::new(context, Access::ReadOnly, ["repository", "status", "--json"]);
         let result = self.session.run_in(phase, &call)?;
         let status: Status = output::parse(context, &result.stdout)?;
@@ -278,16 +299,16 @@ impl Connection {
     }
 
     /// Re-reads the unique id to detect a replaced repository.
-    fn verify_identity(&self, context: &str) -> Result<(), EngineError> {
+    fn check_unique_id(&self, context: &str) -> Result<(), EngineError> {
         if unique_id::read(&self.at).is_some_and(|now| now == self.unique_id) {
             return Ok(());
         }
-        self.verify_status(context)
+        self.check_status(context)
     }
 
-    /// Like [`Self::verify_identity`], and proves that kopia can open the repository.
-    fn verify_status(&self, context: &str) -> Result<(), EngineError> {
-        let now = self.status(context, Phase::Working)?;
+    /// Like [`Self::check_unique_id`], and proves that kopia can open the repository.
+    fn check_status(&self, context: &str) -> Result<(), EngineError> {
+        let now = self.status(context, CommandPhase::Working)?;
         if now == self.unique_id {
             return Ok(());
         }
@@ -301,14 +322,7 @@ impl Connection {
 
     /// Runs `snapshot list` with additional arguments.
     fn list_snapshots(&self, context: &str, extra: &[&str]) -> Result<Listing, EngineError> {
-        let fixed = [
-            "snapshot",
-            "list",
-            "--json",
-            "--no-retention",
-            "--log-level=error",
-        ];
-        let mut call = Call::new(context, Access::ReadOnly, fixed.iter().chain(extra));
+        let mut call = Call::new(context, Access::ReadOnly, LIST.iter().chain(extra));
         call.stderr_limit = command::FULL_STDERR_LIMIT;
         let result = self.session.run_checked(&call)?;
         if result.truncated {
@@ -331,7 +345,7 @@ impl Connection {
 
     /// A repository that lost its indexes looks empty, so an empty listing is accepted only if other
     /// manifests are visible or no packs exist.
-    fn verify_empty(&self, context: &str) -> Result<(), EngineError> {
+    fn check_empty(&self, context: &str) -> Result<(), EngineError> {
         if !self.ids(context, "manifest")?.is_empty() {
             return Ok(());
         }
@@ -364,13 +378,19 @@ impl Connection {
             .map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
         let tag = holdfast_protocol::metadata::BackupMetadata::from_tags(&request.tags);
         let is_safety = tag.is_some_and(|tag| tag.safety);
+        let check = SourceCheck {
+            root: &read_from,
+            ignore_files: &files.ignore_dot_files,
+            central: self.settings.central,
+        };
+        check.run()?;
         let omitted = source_scan::omissions(&read_from, files, &request.options, is_safety)?;
         let arguments = create_arguments(request, &read_from, omitted);
-        let result = self.run_backup(&context, arguments, None)?;
+        let result = self.run_backup(&context, arguments, BackupInput::Directory(&read_from))?;
         self.created_snapshot(&context, request, &result)
     }
 
-    /// Checks the output of `snapshot create`.
+    /// Checks the output of `snapshot create`. A partial snapshot is deleted, because no Snapshot would own its data.
     fn created_snapshot(
         &self,
         context: &str,
@@ -379,29 +399,22 @@ impl Connection {
     ) -> Result<SnapshotInfo, EngineError> {
         let manifest = output::parse::<Manifest>(context, &result.stdout);
         if let Ok(manifest) = &manifest
-            && let Some(read_errors) = manifest.read_errors()
+            && (!manifest.complete() || manifest.read_errors().is_some())
         {
-            let id = manifest.id.clone();
-            if manifest.complete() {
-                // kopia saved the partial snapshot as complete.
-                self.delete(&[id])?;
-            }
-            return Err(source_unreadable(context, self.session.redact(&read_errors)));
+            self.delete_manifests(
+                "cannot delete the partial snapshot of a failed backup",
+                std::slice::from_ref(&manifest.id),
+            )?;
+            return Err(match manifest.read_errors() {
+                Some(read_errors) => source_unreadable(context, self.session.redact(&read_errors)),
+                None => classify::failed(context, CommandPhase::BackingUp, result),
+            });
         }
         if !result.success {
-            return Err(classify::failed(context, Phase::BackingUp, result));
+            return Err(classify::failed(context, CommandPhase::BackingUp, result));
         }
-        for line in result
-            .stderr
-            .lines()
-            .filter(|line| classify::is_ignored_error(line))
-        {
-            eprintln!("{line}");
-        }
-        let manifest = manifest?;
-        let complete = manifest.complete();
-        let created = manifest.info();
-        if !complete || !output::is_manifest_id(&created.id) || created.source != request.source {
+        let created = manifest?.info();
+        if !output::is_manifest_id(&created.id) || created.source != request.source {
             let why = format!(
                 "kopia returned a snapshot that does not match the request ({})",
                 created.id
@@ -413,18 +426,40 @@ impl Connection {
         Ok(created)
     }
 
-    /// `input` is kopia's standard input, and a flag that kills kopia.
+    /// Deletes snapshots that are known to exist.
+    fn delete_manifests(&self, context: &str, ids: &[String]) -> Result<(), EngineError> {
+        check_manifest_ids(context, ids)?;
+        for chunk in ids.chunks(IDS_PER_CALL) {
+            self.writable(context)?;
+            let arguments = ["snapshot", "delete", "--delete"]
+                .into_iter()
+                .chain(chunk.iter().map(String::as_str));
+            self.session
+                .run_checked(&Call::new(context, Access::ReadWrite, arguments))?;
+        }
+        Ok(())
+    }
+
     fn run_backup(
         &self,
         context: &str,
         arguments: Vec<OsString>,
-        input: Option<(&PipeReader, &AtomicBool)>,
+        input: BackupInput<'_>,
     ) -> Result<command::Output, EngineError> {
         let counter = self.backup_progress.clone().unwrap_or_default();
         let earlier = counter.done();
         let on_progress = |done: u64| counter.add(done.saturating_sub(counter.done() - earlier));
         let mut call = Call::new(context, Access::ReadWrite, arguments).without_timeout();
-        (call.stdin, call.cancel) = input.unzip();
+        match input {
+            BackupInput::Directory(source) => {
+                let directories = self.at.directory().into_iter().chain([source]);
+                call.confined_to = self.settings.central.then(|| directories.collect());
+            }
+            BackupInput::Stream(stdin, cancel) => {
+                call.stdin = Some(stdin);
+                call.cancel = Some(cancel);
+            }
+        }
         if self.backup_progress.is_some() {
             // Progress updates must not push error messages out of the buffer.
             call.stderr_limit = command::FULL_STDERR_LIMIT;
@@ -432,6 +467,20 @@ impl Connection {
         }
         self.session.run(&call)
     }
+}
+
+/// kopia treats any other string as an object id and deletes every snapshot with that root.
+fn check_manifest_ids(context: &str, ids: &[String]) -> Result<(), EngineError> {
+    let Some(id) = ids.iter().find(|id| !output::is_manifest_id(id)) else {
+        return Ok(());
+    };
+    let why = format!("`{id}` is not a full snapshot id");
+    Err(EngineError::new(
+        ErrorClass::Failed,
+        context,
+        why,
+        "Use the 32-digit id",
+    ))
 }
 
 fn source_unreadable(context: &str, why: String) -> EngineError {
@@ -506,10 +555,10 @@ impl Repository for Connection {
         self.require_repository()?;
         let listing = self.list_snapshots(CONTEXT, &["--all"])?;
         if listing.snapshots.is_empty() && listing.unreadable.is_empty() {
-            self.verify_empty(CONTEXT)?;
+            self.check_empty(CONTEXT)?;
         }
         // Checked last, to prove that the listing came from the expected repository.
-        self.verify_identity(CONTEXT)?;
+        self.check_unique_id(CONTEXT)?;
         Ok(listing)
     }
 
@@ -518,8 +567,8 @@ impl Repository for Connection {
     }
 
     fn list_after_backup(&mut self) -> Result<Listing, EngineError> {
-        match self.observed.listing.take() {
-            Some(listing) => self.verify_identity("cannot list snapshots").map(|()| listing),
+        match self.backup_reads.listing.take() {
+            Some(listing) => self.check_unique_id("cannot list snapshots").map(|()| listing),
             None => self.list(),
         }
     }
@@ -530,20 +579,23 @@ impl Repository for Connection {
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
         const CONTEXT: &str = "the backup failed";
-        let checks::Observed {
+        let checks::BackupReads {
             mut listing,
             policy: mut first_policy,
-        } = std::mem::take(&mut self.observed);
+        } = std::mem::take(&mut self.backup_reads);
         if requests.is_empty() {
             return Ok(());
         }
         self.require_repository()?;
         self.writable(CONTEXT)?;
-        self.verify_identity(CONTEXT)?;
+        self.check_unique_id(CONTEXT)?;
         let mut applied = None;
         let mut files = policy::Files::default();
         for (number, request) in requests.iter().enumerate() {
             validate(request)?;
+            if self.settings.central {
+                policy::check_independent(&self.session, &request.source)?;
+            }
             let is_device = crate::block::is_device(&request.read_from);
             // Requests for the same source may have different options.
             if applied != Some((&request.source, &request.options, is_device)) {
@@ -568,36 +620,20 @@ impl Repository for Connection {
             listing = Some(after);
             taken(number, &done);
         }
-        self.observed.listing = listing;
+        self.backup_reads.listing = listing;
         Ok(())
     }
 
     fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot delete snapshots";
-        // kopia treats any other string as an object id and deletes every snapshot with that root.
-        if let Some(id) = ids.iter().find(|id| !output::is_manifest_id(id)) {
-            let why = format!("`{id}` is not a full snapshot id");
-            let advice = "Use the 32-digit id";
-            return Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice));
-        }
+        check_manifest_ids(CONTEXT, ids)?;
         if ids.is_empty() {
             return Ok(());
         }
         // A single absent id makes kopia delete none of the ids.
         let listing = self.list()?;
         let present: BTreeSet<&String> = ids.iter().filter(|id| listing.contains(id)).collect();
-        if present.is_empty() {
-            return Ok(());
-        }
-        self.writable(CONTEXT)?;
-        let present: Vec<&String> = present.into_iter().collect();
-        for chunk in present.chunks(IDS_PER_CALL) {
-            let fixed = ["snapshot", "delete", "--delete"].into_iter().map(OsString::from);
-            let arguments = fixed.chain(chunk.iter().map(|id| OsString::from(id.as_str())));
-            self.session
-                .run_checked(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
-        }
-        Ok(())
+        self.delete_manifests(CONTEXT, &Vec::from_iter(present.into_iter().cloned()))
     }
 
     fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {
@@ -638,7 +674,7 @@ impl Repository for Connection {
     ) -> Result<(), EngineError> {
         let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
         self.walk(root, |path, entry| Ok(visit(path, entry.info())))
-            .map_err(|why| crate::files::failed(&why))
+            .map_err(|error| crate::files::failed(error.why()))
     }
 
     fn reader(&self) -> Result<Box<dyn crate::files::Reader + '_>, EngineError> {

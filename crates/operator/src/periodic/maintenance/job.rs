@@ -2,7 +2,7 @@
 
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
-use crate::jobs::{Mover, Owner};
+use crate::jobs::{self, Mover, Owner};
 use holdfast_api::maintenance::{MaintenanceSpec, TakeoverPolicy};
 use holdfast_api::{Maintenance, names};
 use holdfast_core::periodic::maintenance::Effort;
@@ -44,7 +44,11 @@ pub fn mover(
         predecessors: predecessors(aliases, repository),
         take_over: takeover_policy == TakeoverPolicy::Force,
     };
-    let operation = Operation::Maintain { effort, ownership };
+    let operation = Operation::Maintain {
+        effort,
+        ownership,
+        abandoned: jobs::backup::abandoned(ctx, repository),
+    };
     let mut mover = Mover::new(ctx, repository, Owner::of(maintenance), name, operation);
     mover.configure(settings.as_ref(), failure_policy.as_ref(), deadline);
     mover.cache_owner = Some(Owner::of(maintenance));
