@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use holdfast_api::maintenance::{Maintenance, MaintenanceStatus};
-use holdfast_api::{Repository, conditions, names};
+use holdfast_api::{conditions, names};
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario, describe_condition};
 use holdfast_e2e::{Lab, Poll, TIMEOUT, until};
 use kube::api::{Api, DeleteParams, Patch, PatchParams};

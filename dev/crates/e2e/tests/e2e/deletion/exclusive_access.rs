@@ -12,7 +12,6 @@ use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::movers::{MoverRun, Movers};
 use holdfast_e2e::scenario::{DATA_PVC, POLICY, Scenario, suffix};
 use holdfast_e2e::{Poll, TIMEOUT, objects, pods, until};
-use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, ListParams};
