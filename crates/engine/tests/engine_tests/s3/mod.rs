@@ -4,6 +4,7 @@
 
 mod prefetch;
 mod proxy;
+mod restic_locks;
 mod seaweed;
 mod workload_identity;
 
@@ -358,6 +359,29 @@ fn private_ca_is_trusted_only_when_configured(engine: &dyn Engine) {
         let again = engine.open(&Location::S3(location), &password()).unwrap();
         assert_eq!(again.list().unwrap().snapshots.len(), 1);
     });
+}
+
+#[test]
+fn restic_discovers_the_region_and_explains_a_wrong_one() {
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let server = crate::network::http(|request| {
+        if request.contains("/home/s3/aws4_request") {
+            return (200, "<ListBucketResult/>".to_owned());
+        }
+        let error = "<Error><Code>AuthorizationHeaderMalformed</Code><Region>home</Region></Error>";
+        (400, error.to_owned())
+    });
+    let open = |region: Option<&str>| {
+        let mut at = bucket(server, "repository", "");
+        at.access.region = region.map(str::to_owned);
+        Restic.open(&Location::S3(at), &password()).err().unwrap()
+    };
+    assert_eq!(open(None).class(), ErrorClass::NotInitialized);
+    let wrong = open(Some("away"));
+    assert!(
+        wrong.plain().is_some_and(|text| text.contains("s3.region")),
+        "{wrong}"
+    );
 }
 
 #[test]
