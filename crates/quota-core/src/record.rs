@@ -90,7 +90,7 @@ string_enum! {
         /// Released: the driver confirmed the deletion.
         PurgeConfirmed => "PurgeConfirmed",
         /// Released: a delete Job or a scan confirmed that a snapshot is absent.
-        DeletionVerified => "DeletionVerified",
+        SnapshotDeleted => "SnapshotDeleted",
         /// Released: the data was missing from two consecutive complete listings.
         NoLongerListed => "NoLongerListed",
         /// WrittenOff: an administrator cancelled the charge.
@@ -161,7 +161,7 @@ impl Reason {
              again"
             }
             Self::PurgeConfirmed => "the backup driver confirmed that the data is deleted",
-            Self::DeletionVerified => "the data was verified to be absent from storage",
+            Self::SnapshotDeleted => "the snapshot is no longer in its repository",
             Self::NoLongerListed => {
                 "the data was missing from two consecutive bucket listings and no longer counts against \
              the quota"

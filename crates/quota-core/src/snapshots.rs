@@ -329,7 +329,7 @@ pub fn deleted(ledger: &Ledger, confirmed: &BTreeSet<Location>, now: Timestamp) 
         .collect();
     let freed = records
         .iter()
-        .map(|record| released(record, Reason::DeletionVerified, now));
+        .map(|record| released(record, Reason::SnapshotDeleted, now));
     writes(ledger, freed.chain(shares::hand_over(ledger, &records)))
 }
 
@@ -428,7 +428,7 @@ pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change>
                 records.push(reappeared);
             }
             None if is_releasable(record) && age(record.times.last_backup_at) > Some(MIN_AGE) => {
-                records.push(released(record, Reason::DeletionVerified, now));
+                records.push(released(record, Reason::SnapshotDeleted, now));
             }
             Some(_) | None => {}
         }

@@ -203,10 +203,10 @@ async fn apply_listing(ctx: &QuotaContext, mut listing: Listing) -> Result<(), E
             .take_if(|namespace| ctx.is_limited(namespace) != Some(true));
     }
     for _ in 0..MAX_ATTEMPTS {
-        let steps = ctx
+        let writes = ctx
             .ledger
             .decide(|ledger| snapshots::listed(ledger, &listing, ctx.clock.now()));
-        match persist(ctx, steps).await {
+        match persist(ctx, writes).await {
             Err(Error::Conflict) => tokio::time::sleep(DEBOUNCE).await,
             result => return result,
         }

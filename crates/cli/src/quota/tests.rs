@@ -327,7 +327,7 @@ fn deleting_backups_is_suggested_only_if_driver_deletes_data() {
         Some(Remedy::DeleteBytes)
     );
     for (state, reason) in [
-        ("Released", "DeletionVerified"),
+        ("Released", "SnapshotDeleted"),
         ("WrittenOff", "WrittenOff"),
         ("InFlight", "Admitted"),
     ] {

@@ -168,7 +168,7 @@ fn status_lists_newest_100_backups_and_counts_all() {
 #[test]
 fn artifact_without_status_is_charged_or_in_flight() {
     let state = |subject: Subject, backups: bool| {
-        let mut before = full(subject, State::Released, Reason::DeletionVerified);
+        let mut before = full(subject, State::Released, Reason::SnapshotDeleted);
         if !backups {
             before.backups.clear();
         }
@@ -194,7 +194,7 @@ fn unknown_status_values_stay_charged() {
     let object = artifact(&full(
         Subject::Artifact(keyed()),
         State::Released,
-        Reason::DeletionVerified,
+        Reason::SnapshotDeleted,
     ));
     for (field, unknown) in [("state", "Compressed"), ("reason", "BecauseOfTheMoon")] {
         let mut value = serde_json::to_value(&object).unwrap();

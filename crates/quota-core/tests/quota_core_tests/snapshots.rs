@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The reasons that only Snapshots produce.
 pub const REASONS: [Reason; 4] = [
-    Reason::DeletionVerified,
+    Reason::SnapshotDeleted,
     Reason::ReferencedBySnapshot,
     Reason::SnapshotRetained,
     Reason::ChargedToOtherArtifact,
@@ -290,29 +290,35 @@ impl World {
             .any(|r| r.location() == Some(at) && r.state == State::WrittenOff)
     }
 
-    fn step(&mut self, step: Step, n: usize, bytes: i64) {
+    fn step(&mut self, step: HistoryStep, n: usize, bytes: i64) {
         let owned = pick(self.owned(), n);
         let any = pick(self.repository.clone(), n);
         self.now += 1;
         match (step, owned, any) {
-            (Step::Start, owned, _) => _ = self.start(owned.filter(|_| bytes % 2 == 0).map(|(_, at)| at)),
-            (Step::Finish, ..) => self.finish(n, [Some(bytes), Some(bytes), Some(0), None][n % 4], bytes),
-            (Step::Delete, Some((uid, at)), _) => {
+            (HistoryStep::Start, owned, _) => {
+                _ = self.start(owned.filter(|_| bytes % 2 == 0).map(|(_, at)| at))
+            }
+            (HistoryStep::Finish, ..) => {
+                self.finish(n, [Some(bytes), Some(bytes), Some(0), None][n % 4], bytes)
+            }
+            (HistoryStep::Delete, Some((uid, at)), _) => {
                 self.objects.retain(|o| o.uid != uid);
                 self.repository.remove(&at);
                 self.confirmed.insert(at);
             }
-            (Step::Retain, Some((uid, _)), _) => self.objects.retain(|o| o.uid != uid),
-            (Step::Pin, Some((uid, old)), _) => {
+            (HistoryStep::Retain, Some((uid, _)), _) => self.objects.retain(|o| o.uid != uid),
+            (HistoryStep::Pin, Some((uid, old)), _) => {
                 let at = location("r", &self.unique());
                 let bytes = self.repository.remove(&old).unwrap();
                 self.repository.insert(at.clone(), bytes);
                 self.set_stage(&uid, Stage::Owns(stored(at, bytes)));
             }
-            (Step::Discover, _, Some((at, bytes))) => _ = self.create(Stage::Discovered(stored(at, bytes))),
-            (Step::Adopt, _, Some((at, bytes))) => _ = self.create(Stage::Owns(stored(at, bytes))),
-            (Step::DeleteExternally, _, Some((at, _))) => _ = self.repository.remove(&at),
-            (Step::WriteOff, ..) => {
+            (HistoryStep::Discover, _, Some((at, bytes))) => {
+                _ = self.create(Stage::Discovered(stored(at, bytes)))
+            }
+            (HistoryStep::Adopt, _, Some((at, bytes))) => _ = self.create(Stage::Owns(stored(at, bytes))),
+            (HistoryStep::DeleteExternally, _, Some((at, _))) => _ = self.repository.remove(&at),
+            (HistoryStep::WriteOff, ..) => {
                 let name = pick(self.ledger.records(), n).map_or("", |r| r.name.as_str());
                 if let WriteOff::Done(change) =
                     transitions::write_off(&self.ledger, name, "admin", t(self.now))
@@ -320,12 +326,12 @@ impl World {
                     self.persist(vec![change]);
                 }
             }
-            (Step::Scan, ..) => match self.scan.take() {
+            (HistoryStep::Scan, ..) => match self.scan.take() {
                 Some(listing) => self.persist(snapshots::listed(&self.ledger, &listing, t(self.now))),
                 None => self.scan = Some(self.listing()),
             },
-            (Step::Sync, ..) => self.sync(),
-            (Step::Crash, ..) => self.crash_after = Some(n % 3),
+            (HistoryStep::Sync, ..) => self.sync(),
+            (HistoryStep::Crash, ..) => self.crash_after = Some(n % 3),
             (_, _, _) => self.now += bytes,
         }
     }
@@ -352,7 +358,7 @@ impl World {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Step {
+enum HistoryStep {
     Start,
     Finish,
     Delete,
@@ -370,7 +376,7 @@ enum Step {
 
 #[test]
 fn charges_follow_the_repository_in_random_histories() {
-    use Step::*;
+    use HistoryStep::*;
     let mut steps = [Start, Finish, Sync].repeat(3);
     steps.extend([
         Delete,
@@ -498,7 +504,7 @@ fn only_a_later_listing_of_the_same_storage_frees_quota() {
 fn reappeared_snapshot_is_charged_again() {
     let mut world = World::with_snapshots(1);
     let stale = world.listing();
-    world.step(Step::Delete, 0, 0);
+    world.step(HistoryStep::Delete, 0, 0);
     world.sync();
     assert_eq!(snapshots::listed(&world.ledger, &stale, t(9_000)), []);
     world.persist(snapshots::listed(

@@ -137,7 +137,7 @@ fn all_transitions_match_design_and_lower_usage_only_with_evidence() {
         (State::Retained, Reason::RetainedByDriver),
         (State::Retained, Reason::PurgeFailed),
         (State::Retained, Reason::PurgeUnconfirmed),
-        (State::Released, Reason::DeletionVerified),
+        (State::Released, Reason::SnapshotDeleted),
         (State::Released, Reason::NoLongerListed),
         (State::WrittenOff, Reason::WrittenOff),
         (State::Unknown, Reason::WrittenByNewerVersion),

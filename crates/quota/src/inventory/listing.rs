@@ -24,7 +24,7 @@ pub struct Listing {
 
 /// Whether more pages remain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum PageOutcome {
     /// Another page follows.
     More,
     /// The last page was read.
@@ -46,7 +46,7 @@ impl Listing {
 
     /// Reads one page. A failed request or invalid response returns [`Reason::OperationFailed`] and leaves
     /// the listing unchanged.
-    pub async fn step(&mut self, pages: &impl Pages) -> Result<Step, ListingError> {
+    pub async fn read_page(&mut self, pages: &impl Pages) -> Result<PageOutcome, ListingError> {
         let failed = |message: String| ListingError::new(Reason::OperationFailed, message);
         let page = pages
             .page(&self.prefix, self.token.clone())
@@ -74,9 +74,9 @@ impl Listing {
         }
         self.token = page.next;
         Ok(if self.token.is_some() {
-            Step::More
+            PageOutcome::More
         } else {
-            Step::End
+            PageOutcome::End
         })
     }
 
@@ -86,7 +86,7 @@ impl Listing {
         self.accumulator.progress()
     }
 
-    /// Completes the listing. Call only after [`Step::End`].
+    /// Completes the listing. Call only after [`PageOutcome::End`].
     #[must_use]
     pub fn finish(self, completed_at: Timestamp) -> CompletedListing {
         self.accumulator.finish(completed_at)

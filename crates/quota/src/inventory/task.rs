@@ -4,7 +4,7 @@
 //! changes usage. An interrupted listing resumes after the last full page, unless the spec has changed.
 
 use super::bucket::Bucket;
-use super::listing::{Listing, Step};
+use super::listing::{Listing, PageOutcome};
 use super::reason::ListingError;
 use super::{Stores, secrets, status};
 use crate::QuotaContext;
@@ -320,9 +320,9 @@ async fn list(
         if end.is_cancelled() || !is_ready(ctx) {
             return Ok(None);
         }
-        match listing.step(&bucket).await {
-            Ok(Step::End) => return Ok(Some(listing.finish(ctx.clock.now()))),
-            Ok(Step::More) => {}
+        match listing.read_page(&bucket).await {
+            Ok(PageOutcome::End) => return Ok(Some(listing.finish(ctx.clock.now()))),
+            Ok(PageOutcome::More) => {}
             Err(failure) => {
                 *interrupted = Some(Interrupted { generation, listing });
                 return Err(failure);
@@ -408,8 +408,8 @@ async fn persist_with_retry(
 ) -> Result<(), Error> {
     for round in 1..=MAX_ATTEMPTS {
         let now = ctx.clock.now();
-        let steps = ctx.ledger.decide(|ledger| decide(ledger, now));
-        match write_all(ctx, steps).await {
+        let writes = ctx.ledger.decide(|ledger| decide(ledger, now));
+        match write_all(ctx, writes).await {
             Err(Error::Conflict) => tokio::time::sleep(Duration::from_millis(100) * round).await,
             done => return done,
         }
@@ -419,9 +419,9 @@ async fn persist_with_retry(
 
 /// Persists independent changes concurrently. An error is returned only after all were attempted, so
 /// that one tenant's Artifact cannot hold up the others.
-async fn write_all(ctx: &QuotaContext, steps: Vec<crate::ledger::cache::Step>) -> Result<(), Error> {
-    let mut done = futures::stream::iter(steps)
-        .map(|step| persist(ctx, vec![step]))
+async fn write_all(ctx: &QuotaContext, writes: Vec<crate::ledger::cache::LedgerWrite>) -> Result<(), Error> {
+    let mut done = futures::stream::iter(writes)
+        .map(|write| persist(ctx, vec![write]))
         .buffer_unordered(WRITE_CONCURRENCY);
     let mut outcome = Ok(());
     while let Some(result) = done.next().await {

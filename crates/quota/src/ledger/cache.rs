@@ -42,7 +42,7 @@ impl Version {
 
 /// A ledger change with the state it was computed from.
 #[derive(Debug, Clone)]
-pub struct Step {
+pub struct LedgerWrite {
     /// The change to persist.
     pub change: Change,
     /// The object's version at decision time; `None` if it did not exist.
@@ -97,11 +97,11 @@ impl LedgerCache {
     }
 
     /// Computes changes and captures the versions they depend on, under one lock.
-    pub fn decide(&self, decide: impl FnOnce(&Ledger) -> Vec<Change>) -> Vec<Step> {
+    pub fn decide(&self, decide: impl FnOnce(&Ledger) -> Vec<Change>) -> Vec<LedgerWrite> {
         let inner = self.lock();
         decide(&inner.ledger)
             .into_iter()
-            .map(|change| inner.step(change))
+            .map(|change| inner.prepare(change))
             .collect()
     }
 
@@ -128,14 +128,14 @@ impl LedgerCache {
     }
 
     /// The writes for up to `limit` unwritten records, in name order and starting after the name `after`.
-    pub fn unwritten_steps(&self, after: &str, limit: usize) -> Vec<Step> {
+    pub fn unwritten_batch(&self, after: &str, limit: usize) -> Vec<LedgerWrite> {
         let inner = self.lock();
         let names = inner
             .unwritten
             .range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
         let records = names.filter_map(|name| inner.ledger.get(name)).take(limit);
         records
-            .map(|record| inner.step(Change::Write(Box::new(record.clone()))))
+            .map(|record| inner.prepare(Change::Write(Box::new(record.clone()))))
             .collect()
     }
 
@@ -262,9 +262,9 @@ impl LedgerCache {
 }
 
 impl Inner {
-    fn step(&self, change: Change) -> Step {
+    fn prepare(&self, change: Change) -> LedgerWrite {
         let name = change.name();
-        Step {
+        LedgerWrite {
             version: self.versions.get(name).cloned(),
             before: self
                 .ledger

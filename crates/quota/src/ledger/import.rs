@@ -48,10 +48,10 @@ fn may_write(ctx: &QuotaContext) -> bool {
 async fn write_all(ctx: &QuotaContext, end: &CancellationToken) {
     let mut after = String::new();
     while may_write(ctx) && !end.is_cancelled() {
-        let steps = ctx.ledger.unwritten_steps(&after, ctx.settings.concurrency);
-        let Some(last) = steps.last() else { return };
+        let writes = ctx.ledger.unwritten_batch(&after, ctx.settings.concurrency);
+        let Some(last) = writes.last() else { return };
         after = last.change.name().to_owned();
-        let results = join_all(steps.into_iter().map(|step| persist(ctx, vec![step]))).await;
+        let results = join_all(writes.into_iter().map(|write| persist(ctx, vec![write]))).await;
         let failure = results
             .into_iter()
             .filter_map(Result::err)

@@ -3,7 +3,7 @@
 //! A succeeded job stays pending until its Backup is recorded or an uncached read finds none. Until then, its
 //! admission reservation may be the only thing that counts it.
 
-use super::cache::Step;
+use super::cache::LedgerWrite;
 use super::{SYNC_REQUEUE, write};
 use crate::QuotaContext;
 use crate::cache::Kind;
@@ -66,10 +66,10 @@ pub(super) async fn job(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
         return deleted_job(ctx, uid, now).await;
     };
     let fact = run_fact(ctx, &view, ResultLookup::NotChecked);
-    let steps = ctx.ledger.decide(|ledger| runs::run_seen(ledger, &fact, now));
+    let writes = ctx.ledger.decide(|ledger| runs::run_seen(ledger, &fact, now));
     let awaits_backup = is_in_flight(ctx, uid) || is_untracked(ctx, &view, now);
-    if !steps.is_empty() || fact.phase != Phase::Succeeded || !awaits_backup {
-        persist_run(ctx, steps).await?;
+    if !writes.is_empty() || fact.phase != Phase::Succeeded || !awaits_backup {
+        persist_run(ctx, writes).await?;
         return Ok(Next::Settled);
     }
     // The job succeeded but its Backup is not recorded; the watch may be lagging.
@@ -83,21 +83,21 @@ pub(super) async fn job(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
         ResultLookup::Absent
     };
     let fact = run_fact(ctx, &view, lookup);
-    let steps = ctx.ledger.decide(|ledger| runs::run_seen(ledger, &fact, now));
-    write::persist(ctx, steps).await?;
+    let writes = ctx.ledger.decide(|ledger| runs::run_seen(ledger, &fact, now));
+    write::persist(ctx, writes).await?;
     Ok(Next::Settled)
 }
 
 /// Persists the changes of a run that did not succeed. A run for which Cozystack created no driver object wrote nothing,
 /// so it is not charged. `status.startedAt` cannot show this, because it is set before the application is looked up.
-pub(super) async fn persist_run(ctx: &QuotaContext, mut steps: Vec<Step>) -> Result<(), Error> {
-    if let Some(Change::Write(record)) = steps.first().map(|step| &step.change)
+pub(super) async fn persist_run(ctx: &QuotaContext, mut writes: Vec<LedgerWrite>) -> Result<(), Error> {
+    if let Some(Change::Write(record)) = writes.first().map(|write| &write.change)
         && record.state == State::Retained
         && has_no_driver_object(ctx, record).await?
     {
-        steps.remove(0);
+        writes.remove(0);
     }
-    write::persist(ctx, steps).await
+    write::persist(ctx, writes).await
 }
 
 /// Checks with an uncached read. `false` also means unknown.
@@ -149,7 +149,7 @@ async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Ne
             }
         })
     };
-    let steps = match (state, &run) {
+    let writes = match (state, &run) {
         (RunState::Completed, Some((namespace, job))) => {
             // The Backup watch may lag behind the watches of BackupJobs and driver objects.
             if is_unrecorded(ctx, namespace, job)
@@ -165,7 +165,7 @@ async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Ne
             change.into_iter().collect()
         }),
     };
-    write::persist(ctx, steps).await?;
+    write::persist(ctx, writes).await?;
     ctx.cache.forget_start_time(uid);
     Ok(Next::Settled)
 }

@@ -112,7 +112,7 @@ fn backup_fact(ctx: &QuotaContext, view: &BackupView) -> BackupFact {
 
 async fn backup(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
     let now = ctx.clock.now();
-    let steps = match ctx.cache.backup(uid) {
+    let writes = match ctx.cache.backup(uid) {
         Some(view) => {
             let fact = backup_fact(ctx, &view);
             if fact.has_negative_size() {
@@ -130,8 +130,11 @@ async fn backup(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
             .ledger
             .decide(|ledger| transitions::backup_deleted(ledger, uid, now)),
     };
-    let changed: Vec<String> = steps.iter().map(|step| step.change.name().to_owned()).collect();
-    write::persist(ctx, steps).await?;
+    let changed: Vec<String> = writes
+        .iter()
+        .map(|write| write.change.name().to_owned())
+        .collect();
+    write::persist(ctx, writes).await?;
     // The driver may have reported a deletion result before the Backup's delete event arrived.
     changed
         .into_iter()
@@ -155,15 +158,15 @@ async fn record(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
             ctx.items.add(Item::Backup(uid.as_str().into()));
         }
     }
-    let steps = ctx.ledger.decide(|ledger| {
+    let writes = ctx.ledger.decide(|ledger| {
         ledger
             .get(name)
             .map_or_else(Vec::new, |record| due_changes(ctx, ledger, record, now))
     });
     if record.state == State::InFlight {
-        jobs::persist_run(ctx, steps).await?;
+        jobs::persist_run(ctx, writes).await?;
     } else {
-        write::persist(ctx, steps).await?;
+        write::persist(ctx, writes).await?;
     }
     Ok(Next::Settled)
 }
@@ -205,10 +208,10 @@ async fn namespace(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
     let Some(view) = ctx.cache.namespace(name) else {
         return Ok(Next::Settled);
     };
-    let steps = ctx
+    let writes = ctx
         .ledger
         .decide(|ledger| transitions::namespace_seen(ledger, name, &view.uid));
-    write::persist(ctx, steps).await?;
+    write::persist(ctx, writes).await?;
     Ok(Next::Settled)
 }
 

@@ -6,7 +6,7 @@
 
 use super::is_transition;
 use crate::QuotaContext;
-use crate::ledger::cache::{Step, Version};
+use crate::ledger::cache::{LedgerWrite, Version};
 use holdfast_api::diff;
 use holdfast_api::ledger::ArtifactStatus;
 use holdfast_api::{Artifact, names};
@@ -17,22 +17,22 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::{Api, PropagationPolicy};
 
 /// Persists changes in order, stopping at the first error without rolling back.
-pub async fn persist(ctx: &QuotaContext, steps: Vec<Step>) -> Result<(), Error> {
-    for step in steps {
-        let version = match &step.change {
-            Change::Write(record) => write(ctx, record, &step).await?,
+pub async fn persist(ctx: &QuotaContext, writes: Vec<LedgerWrite>) -> Result<(), Error> {
+    for write in writes {
+        let version = match &write.change {
+            Change::Write(record) => write(ctx, record, &write).await?,
             Change::Remove { name, reason } => {
-                remove(ctx, name, step.version.as_ref()).await?;
-                report_removal(ctx, &step, *reason).await;
+                remove(ctx, name, write.version.as_ref()).await?;
+                report_removal(ctx, &write, *reason).await;
                 None
             }
         };
-        if let Change::Write(record) = &step.change
-            && is_transition(step.before.as_ref(), &step.change)
+        if let Change::Write(record) = &write.change
+            && is_transition(write.before.as_ref(), &write.change)
         {
             ctx.metrics.quota.transition(record);
         }
-        for namespace in ctx.ledger.wrote(&step.change, version) {
+        for namespace in ctx.ledger.wrote(&write.change, version) {
             ctx.queue_publish(namespace);
         }
     }
@@ -41,9 +41,9 @@ pub async fn persist(ctx: &QuotaContext, steps: Vec<Step>) -> Result<(), Error> 
 
 /// Reports a removed record. A job that never started gets a Warning event, because its controller may be
 /// missing.
-async fn report_removal(ctx: &QuotaContext, step: &Step, reason: RemoveReason) {
+async fn report_removal(ctx: &QuotaContext, write: &LedgerWrite, reason: RemoveReason) {
     ctx.metrics.quota.removed(reason);
-    let before = step.before.as_ref();
+    let before = write.before.as_ref();
     let namespace = before.map(Record::namespace).unwrap_or_default();
     let job = before.and_then(|run| run.job.as_ref());
     let name = job.map(|job| job.name.as_str());
@@ -81,13 +81,13 @@ fn api(ctx: &QuotaContext) -> Api<Artifact> {
 }
 
 /// Writes a record and returns its new version, or `None` if nothing changed.
-async fn write(ctx: &QuotaContext, record: &Record, step: &Step) -> Result<Option<Version>, Error> {
-    match &step.version {
+async fn write(ctx: &QuotaContext, record: &Record, write: &LedgerWrite) -> Result<Option<Version>, Error> {
+    match &write.version {
         None => create(ctx, record).await.map(Some),
         Some(version) => {
             // The cached record of an object without a status holds defaults, so diff against an empty
             // status.
-            let before = step.before.as_ref().filter(|_| version.has_status);
+            let before = write.before.as_ref().filter(|_| version.has_status);
             let before = before.map(convert::status).unwrap_or_default();
             change(ctx, &record.name, version, &before, &convert::status(record)).await
         }

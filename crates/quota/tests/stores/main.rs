@@ -5,7 +5,7 @@ mod scripted;
 
 use holdfast_api::ledger::{BackupStore, BackupStoreSpec};
 use holdfast_quota::inventory::bucket::{Bucket, Credentials, Page, Pages};
-use holdfast_quota::inventory::listing::{Listing, Step};
+use holdfast_quota::inventory::listing::{Listing, PageOutcome};
 use holdfast_quota::inventory::reason::ListingError;
 use holdfast_quota_core::References;
 use holdfast_quota_core::inventory::{HeldReason, Outcome, evaluate, pending_release};
@@ -154,7 +154,7 @@ fn begin(server: &Server, ledger: &Ledger, second: i64) -> Listing {
 async fn listing(server: &Server, ledger: &mut Ledger, second: i64) -> (Outcome, BTreeMap<String, i64>) {
     let bucket = server.bucket();
     let mut walk = begin(server, ledger, second);
-    while walk.step(&bucket).await.expect("a page") == Step::More {}
+    while walk.read_page(&bucket).await.expect("a page") == PageOutcome::More {}
     let complete = walk.finish(at(second + 1));
     let outcome = evaluate(ledger, &complete, at(second + 2));
     for change in &outcome.changes {
@@ -289,16 +289,16 @@ async fn interrupted_listing_resumes_after_last_page() {
         good: AtomicUsize::new(1),
     };
     let mut walk = begin(&server, &before, 100);
-    assert_eq!(walk.step(&failing).await, Ok(Step::More));
+    assert_eq!(walk.read_page(&failing).await, Ok(PageOutcome::More));
     let halfway = walk.progress();
     assert_eq!(halfway.objects, 1_000);
-    let error = walk.step(&failing).await.expect_err("the page fails");
+    let error = walk.read_page(&failing).await.expect_err("the page fails");
     assert_eq!(error.reason, holdfast_core::reasons::Reason::OperationFailed);
     assert!(error.message.contains("connection reset"), "{error}");
     assert_eq!(walk.progress(), halfway, "a failed page is not counted");
     assert_eq!(walk.last_key.as_deref(), Some("tenant-a/00999"));
     // Resuming counts no object twice.
-    assert_eq!(walk.step(&bucket).await, Ok(Step::End));
+    assert_eq!(walk.read_page(&bucket).await, Ok(PageOutcome::End));
     let complete = walk.finish(at(101));
     assert_eq!((complete.all.objects, complete.all.bytes), (1_501, 1_509));
     assert_eq!(complete.found.len(), 2);
@@ -310,7 +310,7 @@ async fn wrong_credentials_are_an_error_not_an_empty_bucket() {
     server.put("tenant-a/one.db", 10);
     let mut walk = begin(&server, &Ledger::default(), 100);
     let error = walk
-        .step(&server.bucket_with_secret("hunter2"))
+        .read_page(&server.bucket_with_secret("hunter2"))
         .await
         .expect_err("wrong credentials");
     assert_eq!(error.reason, holdfast_core::reasons::Reason::OperationFailed);
@@ -367,7 +367,10 @@ async fn missing_bucket_is_an_error() {
     let server = Server::start().await;
     std::fs::remove_dir_all(server.directory.join(BUCKET)).expect("removed");
     let mut walk = begin(&server, &Ledger::default(), 100);
-    let error = walk.step(&server.bucket()).await.expect_err("nothing to list");
+    let error = walk
+        .read_page(&server.bucket())
+        .await
+        .expect_err("nothing to list");
     assert_eq!(error.reason, holdfast_core::reasons::Reason::OperationFailed);
 }
 
@@ -432,7 +435,7 @@ async fn two_hundred_thousand_keys_are_listed_in_bounded_memory() {
     let mut first = 0;
     let mut peak = 0;
     loop {
-        let step = walk.step(&pages).await.expect("a page");
+        let step = walk.read_page(&pages).await.expect("a page");
         steps += 1;
         let requests = server.with(|script| script.pages);
         assert_eq!(
@@ -443,7 +446,7 @@ async fn two_hundred_thousand_keys_are_listed_in_bounded_memory() {
         if steps == 1 {
             first = peak;
         }
-        if step == Step::End {
+        if step == PageOutcome::End {
             break;
         }
     }
@@ -485,16 +488,19 @@ async fn invalid_responses_fail_the_listing() {
     };
     let mut looping = walk();
     let same = page("tenant-a/x", Some("t"));
-    assert_eq!(looping.step(&same).await, Ok(Step::More));
-    let error: ListingError = looping.step(&same).await.expect_err("a repeated token");
+    assert_eq!(looping.read_page(&same).await, Ok(PageOutcome::More));
+    let error: ListingError = looping.read_page(&same).await.expect_err("a repeated token");
     assert!(error.message.contains("repeated a continuation token"), "{error}");
     let error = walk()
-        .step(&page("tenant-b/x", None))
+        .read_page(&page("tenant-b/x", None))
         .await
         .expect_err("elsewhere");
     assert!(error.message.contains("spec.prefix"), "{error}");
     // The prefix's own directory marker is valid.
-    assert_eq!(walk().step(&page("tenant-a", None)).await, Ok(Step::End));
+    assert_eq!(
+        walk().read_page(&page("tenant-a", None)).await,
+        Ok(PageOutcome::End)
+    );
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Executes the steps of the quota simulation, and checks on each admission that no limit is exceeded.
 
 use super::simulation::{DRIVERS, HARD_COUNT, HARD_SIZE, NAMESPACES, Run, Simulation, charged, key, scope};
-use super::steps::Step;
+use super::steps::HistoryStep;
 use crate::support::{DELETED, DIMENSIONS, NOT_DELETED, app, capabilities, report, strategy, t};
 use holdfast_quota_core::admission::{
     Decision, LedgerState, NameExists, Operation, Quota, Request, decide, in_flight,
@@ -187,22 +187,22 @@ impl Simulation {
         self.write(due);
     }
 
-    pub fn step(&mut self, step: Step) {
+    pub fn step(&mut self, step: HistoryStep) {
         self.now += 1;
         self.deliver_events(self.now);
         match step {
-            Step::Create {
+            HistoryStep::Create {
                 namespace,
                 kind,
                 app,
                 dry_run,
             } => self.create(namespace, kind, app, dry_run),
-            Step::SeeJob(n) => {
+            HistoryStep::SeeJob(n) => {
                 if let Some(uid) = self.nth_run(n) {
                     self.see_job(&uid);
                 }
             }
-            Step::Begin(n) => {
+            HistoryStep::Begin(n) => {
                 let now = t(self.now);
                 if let Some(uid) = self.nth_open(n) {
                     let run = self.runs.get_mut(&uid).unwrap();
@@ -213,7 +213,7 @@ impl Simulation {
                     }
                 }
             }
-            Step::Finish {
+            HistoryStep::Finish {
                 job,
                 key,
                 size,
@@ -223,7 +223,7 @@ impl Simulation {
                     self.finish(&uid, key, size, delivered);
                 }
             }
-            Step::Fail(n) => {
+            HistoryStep::Fail(n) => {
                 if let Some(uid) = self.nth_open(n) {
                     let run = self.runs.get_mut(&uid).unwrap();
                     if run.job && !run.finished {
@@ -232,7 +232,7 @@ impl Simulation {
                     }
                 }
             }
-            Step::DeleteJob { job, delivered } => {
+            HistoryStep::DeleteJob { job, delivered } => {
                 if let Some(uid) = self.nth_open(job) {
                     let run = self.runs.get_mut(&uid).unwrap();
                     if run.job {
@@ -247,13 +247,13 @@ impl Simulation {
                     }
                 }
             }
-            Step::ReportSize { backup, size } => {
+            HistoryStep::ReportSize { backup, size } => {
                 if let Some(uid) = self.nth_backup(backup) {
                     self.backups.get_mut(&uid).unwrap().size_bytes = Some(size);
                     self.see_backup(&uid);
                 }
             }
-            Step::Move { backup, key: to } => {
+            HistoryStep::Move { backup, key: to } => {
                 if let Some(uid) = self.nth_backup(backup) {
                     let fact = self.backups.get_mut(&uid).unwrap();
                     fact.uri = Some(format!(
@@ -263,7 +263,7 @@ impl Simulation {
                     self.see_backup(&uid);
                 }
             }
-            Step::DeleteBackup { backup, delivered } => {
+            HistoryStep::DeleteBackup { backup, delivered } => {
                 if let Some(uid) = self.nth_backup(backup) {
                     self.backups.remove(&uid);
                     if delivered {
@@ -271,7 +271,7 @@ impl Simulation {
                     }
                 }
             }
-            Step::Evidence(n) => {
+            HistoryStep::Evidence(n) => {
                 let pending: Vec<&String> = self
                     .written
                     .iter()
@@ -286,13 +286,13 @@ impl Simulation {
                     self.evidence(&name);
                 }
             }
-            Step::Prune(n) => {
+            HistoryStep::Prune(n) => {
                 if let Some(key) = self.store.keys().nth(n % self.store.len().max(1)).cloned() {
                     self.store.remove(&key);
                 }
             }
-            Step::List { whole } => self.list(whole),
-            Step::Approve => {
+            HistoryStep::List { whole } => self.list(whole),
+            HistoryStep::Approve => {
                 // The administrator approves only if the data is really deleted.
                 if let Some(held) = pending_release(&self.ledger, &scope()) {
                     let is_stored = |name: &String| {
@@ -308,16 +308,16 @@ impl Simulation {
                     }
                 }
             }
-            Step::WriteOff(n) => {
+            HistoryStep::WriteOff(n) => {
                 if let Some(name) = self.nth_record(n)
                     && let WriteOff::Done(change) = write_off(&self.ledger, &name, "jane", t(self.now))
                 {
                     self.write(vec![change]);
                 }
             }
-            Step::Crash(after) => self.crashes_after = Some(after),
-            Step::Wait(seconds) => self.wait(seconds),
-            Step::RecreateNamespace(n) => {
+            HistoryStep::Crash(after) => self.crashes_after = Some(after),
+            HistoryStep::Wait(seconds) => self.wait(seconds),
+            HistoryStep::RecreateNamespace(n) => {
                 self.namespace_uid[n] += 1;
                 let uid = format!("n{}", self.namespace_uid[n]);
                 self.write(namespace_seen(&self.ledger, NAMESPACES[n], &uid));

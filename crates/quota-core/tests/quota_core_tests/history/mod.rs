@@ -14,7 +14,7 @@ use holdfast_quota_core::transitions::BackupFact;
 use proptest::prelude::*;
 use simulation::Simulation;
 use std::collections::BTreeSet;
-use steps::{Step, step};
+use steps::{HistoryStep, step};
 
 /// Coverage counters, which guard against vacuous runs.
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ struct Coverage {
     reasons: BTreeSet<Reason>,
 }
 
-fn run_history(steps: Vec<Step>, coverage: &mut Coverage) {
+fn run_history(steps: Vec<HistoryStep>, coverage: &mut Coverage) {
     let mut simulation = Simulation::default();
     for step in steps {
         simulation.step(step);

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 #[derive(Debug, Clone)]
-pub enum Step {
+pub enum HistoryStep {
     /// A user creates a BackupJob.
     Create {
         namespace: usize,
@@ -51,7 +51,7 @@ pub enum Step {
 }
 
 /// Decodes a step from two numbers. A union of strategies is much slower, because it seeds an RNG per step.
-pub fn step() -> impl Strategy<Value = Step> {
+pub fn step() -> impl Strategy<Value = HistoryStep> {
     (0_u8..58, any::<u32>()).prop_map(|(choice, details)| {
         let mut rest = details as usize;
         let mut take = move |below: usize| {
@@ -60,48 +60,48 @@ pub fn step() -> impl Strategy<Value = Step> {
             taken
         };
         match choice {
-            0..=8 => Step::Create {
+            0..=8 => HistoryStep::Create {
                 namespace: take(2),
                 kind: take(6),
                 app: take(2),
                 dry_run: take(10) == 9,
             },
-            9..=12 => Step::SeeJob(take(12)),
-            13..=15 => Step::Begin(take(12)),
-            16..=21 => Step::Finish {
+            9..=12 => HistoryStep::SeeJob(take(12)),
+            13..=15 => HistoryStep::Begin(take(12)),
+            16..=21 => HistoryStep::Finish {
                 job: take(12),
                 key: take(4),
                 size: take(105) as i64 - 5,
                 delivered: take(2) == 1,
             },
-            22 => Step::Fail(take(12)),
-            23..=24 => Step::DeleteJob {
+            22 => HistoryStep::Fail(take(12)),
+            23..=24 => HistoryStep::DeleteJob {
                 job: take(12),
                 delivered: take(2) == 1,
             },
-            25..=26 => Step::ReportSize {
+            25..=26 => HistoryStep::ReportSize {
                 backup: take(12),
                 size: take(105) as i64 - 5,
             },
-            27 => Step::Move {
+            27 => HistoryStep::Move {
                 backup: take(12),
                 key: take(4),
             },
-            28..=31 => Step::DeleteBackup {
+            28..=31 => HistoryStep::DeleteBackup {
                 backup: take(12),
                 delivered: take(2) == 1,
             },
-            32..=34 => Step::Evidence(take(12)),
-            35..=36 => Step::Prune(take(12)),
-            37..=46 => Step::List { whole: take(10) != 9 },
-            47 => Step::Approve,
-            48..=49 => Step::WriteOff(take(12)),
-            50 => Step::Crash(take(4)),
-            51..=54 => Step::Wait(match take(4) {
+            32..=34 => HistoryStep::Evidence(take(12)),
+            35..=36 => HistoryStep::Prune(take(12)),
+            37..=46 => HistoryStep::List { whole: take(10) != 9 },
+            47 => HistoryStep::Approve,
+            48..=49 => HistoryStep::WriteOff(take(12)),
+            50 => HistoryStep::Crash(take(4)),
+            51..=54 => HistoryStep::Wait(match take(4) {
                 3 => 1000 + take(199_000) as i64,
                 _ => 1 + take(89) as i64,
             }),
-            _ => Step::RecreateNamespace(take(2)),
+            _ => HistoryStep::RecreateNamespace(take(2)),
         }
     })
 }

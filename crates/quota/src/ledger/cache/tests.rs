@@ -32,15 +32,15 @@ fn object(record: &Record, uid: &str, version: u64) -> Artifact {
     object
 }
 
-fn seen(ledger: &LedgerCache, uid: &str, size: i64) -> Step {
+fn seen(ledger: &LedgerCache, uid: &str, size: i64) -> LedgerWrite {
     let fact = fact(uid, size);
-    let mut steps = ledger.decide(|ledger| transitions::backup_seen(ledger, &fact, Timestamp::UNIX_EPOCH));
-    assert_eq!(steps.len(), 1, "{steps:?}");
-    steps.remove(0)
+    let mut writes = ledger.decide(|ledger| transitions::backup_seen(ledger, &fact, Timestamp::UNIX_EPOCH));
+    assert_eq!(writes.len(), 1, "{writes:?}");
+    writes.remove(0)
 }
 
-fn record(step: &Step) -> Record {
-    match &step.change {
+fn record(write: &LedgerWrite) -> Record {
+    match &write.change {
         Change::Write(record) => (**record).clone(),
         Change::Remove { .. } => panic!("not a write"),
     }
@@ -48,10 +48,10 @@ fn record(step: &Step) -> Record {
 
 /// Writes one record and returns its name.
 fn written(ledger: &LedgerCache, uid: &str, version: u64) -> String {
-    let step = seen(ledger, uid, 7);
-    let object = object(&record(&step), "object", version);
-    ledger.wrote(&step.change, Some(Version::of(&object)));
-    record(&step).name
+    let write = seen(ledger, uid, 7);
+    let object = object(&record(&write), "object", version);
+    ledger.wrote(&write.change, Some(Version::of(&object)));
+    record(&write).name
 }
 
 fn used(ledger: &LedgerCache) -> i64 {
@@ -165,8 +165,8 @@ fn relist_marks_unlisted_records_as_lost() {
 #[test]
 fn artifact_without_status_gets_full_status() {
     let ledger = LedgerCache::default();
-    let step = seen(&ledger, "b", 7);
-    let mut bare = object(&record(&step), "object", 10);
+    let write = seen(&ledger, "b", 7);
+    let mut bare = object(&record(&write), "object", 10);
     bare.status = None;
     ledger.seen(&bare);
     let again = seen(&ledger, "b", 7);
