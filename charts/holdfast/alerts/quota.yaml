@@ -118,18 +118,36 @@
         that does not match the bucket's keys.
       runbook_url: docs/runbooks/bytes-unaccounted.md
   - alert: BackupsMissingFromStore
-    expr: max by (store) (cozystack_backup_store_waiting_records) > 0
+    expr: max by (store) (cozystack_backup_store_bytes) < 0.5 * max by (store) (max_over_time(cozystack_backup_store_bytes[1d]))
     for: 10m
     labels:
       severity: warning
     annotations:
-      summary: '{{ $value }} backups are missing from BackupStore {{ $labels.store }}'
-      description: Unusually many backups are missing from the bucket listing (QuotaReleaseHeld). They stay charged
-        until an administrator approves freeing their quota.
+      summary: BackupStore {{ $labels.store }} lost more than half of its data within a day
+      description: The bucket listing shows much less data than before. Check that the data was deleted on purpose.
       runbook_url: docs/runbooks/backups-missing.md
+  - alert: BackupUsageDropped
+    expr: max by (namespace) (cozystack_backup_quota_used_bytes) < 0.5 * max by (namespace) (max_over_time(cozystack_backup_quota_used_bytes[1d]))
+      and on () sum(increase(cozystack_backup_store_listings_total{reason="Succeeded"}[1d])) > 0
+    for: 10m
+    labels:
+      severity: info
+    annotations:
+      summary: The backup usage of namespace {{ $labels.namespace }} fell by more than half within a day
+      description: Bucket listings free the quota of missing backups. Check that the data was deleted on purpose.
+      runbook_url: docs/runbooks/backups-missing.md
+  - alert: BackupDataShared
+    expr: max by (namespace) (cozystack_backup_quota_shared_artifacts) > 0
+    for: 10m
+    labels:
+      severity: warning
+    annotations:
+      summary: Backups of namespace {{ $labels.namespace }} use the same storage location as another namespace
+      description: Both namespaces are charged for the data, and their backups can overwrite each other.
+      runbook_url: docs/runbooks/backup-data-shared.md
   - alert: BackupStoreListingFailing
-    expr: sum by (store) (increase(cozystack_backup_store_listings_total{reason!~"Succeeded|QuotaReleaseHeld"}[2d]))
-      > 0 unless sum by (store) (increase(cozystack_backup_store_listings_total{reason=~"Succeeded|QuotaReleaseHeld"}[2d]))
+    expr: sum by (store) (increase(cozystack_backup_store_listings_total{reason!="Succeeded"}[2d]))
+      > 0 unless sum by (store) (increase(cozystack_backup_store_listings_total{reason="Succeeded"}[2d]))
       > 0
     for: 6h
     labels:

@@ -10,7 +10,10 @@ rules:
   # policies/ledger.yaml checks the verb write-off; the write itself needs patch.
   - apiGroups: [ledger.backups.cozystack.io]
     resources: [artifacts, backupstores]
-    verbs: [get, list, watch, write-off]
+    verbs: [get, list, watch]
+  - apiGroups: [ledger.backups.cozystack.io]
+    resources: [artifacts]
+    verbs: [write-off]
   - apiGroups: [ledger.backups.cozystack.io]
     resources: [artifacts/status, backupstores]
     verbs: [get, patch]

@@ -24,8 +24,6 @@ pub enum Approval {
     DestinationDeletion,
     /// Completing a Restore without data. The value is `true`, because a Restore selects its snapshot once.
     EmptyRestore,
-    /// Freeing the quota of many backups that are missing from a BackupStore. The value is a hash of them.
-    QuotaRelease,
 }
 
 impl Approval {
@@ -38,7 +36,6 @@ impl Approval {
             Self::IdentityChange => names::ALLOW_IDENTITY_CHANGE,
             Self::DestinationDeletion => names::ALLOW_DESTINATION_DELETION,
             Self::EmptyRestore => names::ALLOW_EMPTY_RESTORE,
-            Self::QuotaRelease => names::APPROVE_RELEASE,
         }
     }
 
@@ -57,7 +54,6 @@ impl Approval {
             }
             Self::DestinationDeletion => "permanently removes those snapshots from the destination",
             Self::EmptyRestore => "completes the Restore with an empty volume",
-            Self::QuotaRelease => "stops counting the missing data against quota",
         }
     }
 
@@ -91,8 +87,8 @@ pub struct Pending {
 }
 
 impl Pending {
-    /// Reads the approval that an object of any kind waits for from its `status`. Held deletions and quota are not
-    /// included, because a user reviews them together with the Snapshots or Artifacts that they affect.
+    /// Reads the approval that an object of any kind waits for from its `status`. Held deletions are not
+    /// included, because a user reviews them together with the Snapshots that they affect.
     #[must_use]
     pub fn of(status: &Value, now: Timestamp) -> Option<Self> {
         let conditions = Vec::<Condition>::deserialize(&status["conditions"]).ok()?;

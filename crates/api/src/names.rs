@@ -273,8 +273,6 @@ pub const QUOTA_COUNT: &str = "backups.cozystack.io/count";
 pub const CAPABILITIES: &str = "ledger.backups.cozystack.io/capabilities";
 /// Annotation on a ResourceQuota: breakdown of the published usage, JSON.
 pub const BREAKDOWN: &str = "ledger.backups.cozystack.io/breakdown";
-/// Annotation on a BackupStore: the token with which an administrator approves freeing quota.
-pub const APPROVE_RELEASE: &str = "ledger.backups.cozystack.io/approve-release";
 /// Annotation on a BackupStore: requests a bucket listing that starts after this time (RFC 3339).
 pub const LIST_REQUESTED_AT: &str = "ledger.backups.cozystack.io/list-requested-at";
 /// Annotation on a Plan: set when quota becomes available for a rejected backup, to trigger a reconcile.
@@ -291,5 +289,5 @@ pub const QUOTA_WEBHOOK_CONFIGURATION: &str = "holdfast-quota";
 pub const ARTIFACT_NAMESPACE_LABEL: &str = "ledger.backups.cozystack.io/namespace";
 /// Field manager of the usage published in ResourceQuotas.
 pub const QUOTA_MANAGER: &str = "holdfast-quota";
-/// RBAC verb required to write off an Artifact or approve a BackupStore's pending release.
+/// RBAC verb required to write off an Artifact.
 pub const WRITE_OFF_VERB: &str = "write-off";

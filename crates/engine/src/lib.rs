@@ -27,7 +27,7 @@ pub use holdfast_protocol::work::{BackupOptions, Effort, Source};
 pub use restore::{Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored, Skipped};
 
 use jiff::Timestamp;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -340,28 +340,19 @@ pub trait Repository: Send {
         Ok(None)
     }
 
-    /// Divides the stored bytes of each source, after deduplication and compression, among its snapshots, by id. A snapshot
-    /// gets the data that no newer snapshot of its source has, so other sources never affect the result. Reads only
-    /// metadata. Omits the sources that are damaged, have changed since `snapshots` was listed, or exceed `timeout`.
-    fn measure(&self, _snapshots: &[SnapshotInfo], _timeout: std::time::Duration) -> BTreeMap<String, u64> {
+    /// Divides the stored bytes of each group, after deduplication and compression, among its snapshots, by id. A snapshot
+    /// gets the data that no earlier member of its group has, so other groups never affect the result. Reads only
+    /// metadata. Omits the groups that are damaged or exceed `timeout`.
+    fn measure(
+        &self,
+        _groups: &[Vec<&SnapshotInfo>],
+        _timeout: std::time::Duration,
+    ) -> BTreeMap<String, u64> {
         BTreeMap::new()
     }
 
     /// Bytes that the repository occupies in storage.
     fn stored_bytes(&self) -> Result<u64, EngineError>;
-}
-
-/// The snapshots of each source, newest first. The sources are in random order, so that measurements that run out of
-/// time do not always omit the same ones.
-fn by_source(snapshots: &[SnapshotInfo]) -> HashMap<&Source, Vec<&SnapshotInfo>> {
-    let mut sources: HashMap<_, Vec<_>> = HashMap::new();
-    for snapshot in snapshots {
-        sources.entry(&snapshot.source).or_default().push(snapshot);
-    }
-    for all in sources.values_mut() {
-        all.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.start));
-    }
-    sources
 }
 
 /// Sizes the global thread pool to the cgroup's CPU limit and stops panics in it from aborting the process.

@@ -10,15 +10,32 @@ use holdfast_engine::{Repository, SnapshotInfo};
 use holdfast_protocol::chunks::{self, ListedSnapshot};
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
-use holdfast_protocol::work::ResultsEndpoint;
+use holdfast_protocol::work::{MeasureBy, ResultsEndpoint};
+use std::collections::HashMap;
 use std::time::Duration;
 
 /// A third of the Job's deadline, so that a slow measurement does not fail the scan.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(500);
 
+/// The snapshots of each group, newest first. The groups are in random order, so that measurements that run out of
+/// time do not always omit the same ones.
+fn groups(snapshots: &[SnapshotInfo], by: MeasureBy) -> Vec<Vec<&SnapshotInfo>> {
+    let mut newest_first = Vec::from_iter(snapshots);
+    newest_first.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.start));
+    let mut groups: HashMap<_, Vec<_>> = HashMap::new();
+    for snapshot in newest_first {
+        let source = (by == MeasureBy::Source).then_some(&snapshot.source);
+        groups
+            .entry((&snapshot.source.hostname, source))
+            .or_default()
+            .push(snapshot);
+    }
+    groups.into_values().collect()
+}
+
 pub(crate) fn run(
     repository: &dyn Repository,
-    measure: bool,
+    measure: Option<MeasureBy>,
     endpoint: Option<&ResultsEndpoint>,
     settings: &Settings,
 ) -> Result<OperationResult, Failed> {
@@ -36,7 +53,7 @@ pub(crate) fn run(
         ))
         .into());
     }
-    let stored = measure.then(|| repository.measure(&listing.snapshots, MEASURE_TIMEOUT));
+    let stored = measure.map(|by| repository.measure(&groups(&listing.snapshots, by), MEASURE_TIMEOUT));
     if let Some(stored) = &stored {
         log(&format!(
             "measured the stored bytes of {} of {} snapshots",

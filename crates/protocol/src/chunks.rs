@@ -28,7 +28,7 @@ pub struct ListedSnapshot {
     pub start_time: Timestamp,
     /// Logical size in bytes, when the repository records it.
     pub size_bytes: Option<u64>,
-    /// Stored bytes that no newer snapshot of the source has, if they were measured.
+    /// Stored bytes that no newer snapshot of the same [`crate::work::MeasureBy`] group has, if they were measured.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stored_bytes: Option<u64>,
     /// Tag `holdfast-cluster`.

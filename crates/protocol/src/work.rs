@@ -140,6 +140,16 @@ pub enum EngineKind {
     Restic,
 }
 
+/// The snapshots whose common data is counted once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum MeasureBy {
+    /// Snapshots with the same hostname, which names their namespace.
+    Hostname,
+    /// Snapshots of the same source. For repositories in which namespaces can share a hostname.
+    Source,
+}
+
 /// The single operation that a Job performs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -174,8 +184,8 @@ pub enum Operation {
     /// List every snapshot and post it in chunks (`docs/design/backups.md#mover-protocol`).
     List {
         /// Also measure the stored bytes of each snapshot, which reads all of their directories.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        measure: bool,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        measure: Option<MeasureBy>,
     },
     /// Find the snapshot to restore. Read-only.
     Resolve {

@@ -10,7 +10,7 @@
 //! caller must decide and reserve under one lock, and check whether the name exists before returning a
 //! rejection.
 
-use super::amount::{self, bytes, count_text};
+use super::amount::{self, count_text, rounded_bytes};
 use super::ledger::{Estimate, Ledger};
 use super::record::Application;
 use super::reservations::Reservations;
@@ -195,7 +195,7 @@ string_enum! {
         NoLimit => "NoLimit",
         /// The job fits within all limits.
         WithinLimit => "WithinLimit",
-        /// A limit is reached, but the application is due a run that lets its driver prune.
+        /// A limit is reached, but a run is due that lets old data be pruned or expire.
         AllowedForPruning => "AllowedForPruning",
     }
 }
@@ -261,7 +261,11 @@ impl Decision {
     }
 }
 
-/// Decides whether to admit a request.
+/// Decides whether to admit a request under one namespace's quotas.
+///
+/// The first matching rule applies: the name exists, no quota limits backups, the job has started, usage is unknown, a
+/// limit is invalid or reached, the application has a run of unknown size. The request's own entry in `in_flight` is
+/// ignored, so a repeated request gets the same answer.
 #[must_use]
 pub fn decide(
     dimensions: Dimensions<'_>,
@@ -458,12 +462,15 @@ fn exceeded_message(
         Dimension::Count => count_text(count),
         Dimension::Size if expected > 0 => format!(
             "{} (+{} estimated for {running} running)",
-            bytes(size),
-            bytes(expected)
+            rounded_bytes(size),
+            rounded_bytes(expected)
         ),
-        Dimension::Size => bytes(size),
+        Dimension::Size => rounded_bytes(size),
     });
-    let limits = list(&|_, limit| limit.to_owned());
+    let limits = list(&|dimension, limit| match (dimension, amount::limit(limit)) {
+        (Dimension::Size, Ok(bytes)) => rounded_bytes(bytes),
+        (Dimension::Count, _) | (_, Err(_)) => limit.to_owned(),
+    });
     format!(
         "exceeded quota: {}, requested: {requested}, used: {used}, limited: {limits}",
         quota.name

@@ -29,6 +29,7 @@ pub enum AmountError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Nanos(i128);
 
+const SUFFIXES: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
 const NANO: i128 = 1_000_000_000;
 
 impl Nanos {
@@ -153,7 +154,6 @@ pub fn clamp(amount: i64) -> i64 {
 /// Formats bytes as a canonical quantity: `48Mi`, `1025`.
 #[must_use]
 pub fn bytes(amount: i64) -> String {
-    const SUFFIXES: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
     let mut value = amount;
     let mut suffix = 0;
     while value != 0 && value % 1024 == 0 && suffix + 1 < SUFFIXES.len() {
@@ -161,6 +161,19 @@ pub fn bytes(amount: i64) -> String {
         suffix += 1;
     }
     format!("{value}{}", SUFFIXES[suffix])
+}
+
+/// Formats bytes for a message, as a quantity that is rounded to one decimal: `10Mi`, `12.5Gi`, `700`.
+#[must_use]
+pub fn rounded_bytes(amount: i64) -> String {
+    let power = amount.max(1).ilog(1024);
+    let unit = 1024_i128.pow(power);
+    let tenths = (i128::from(amount) * 10 + unit / 2) / unit;
+    let suffix = SUFFIXES[power as usize];
+    match tenths % 10 {
+        0 => format!("{}{suffix}", tenths / 10),
+        decimal => format!("{}.{decimal}{suffix}", tenths / 10),
+    }
 }
 
 /// Formats a count as plain digits.

@@ -75,6 +75,8 @@ impl Published {
             "consumers": self.consumers.iter().map(consumer).collect::<Vec<_>>(),
             "attributed": all.attributed(),
             "retained": all.retained(),
+            "binned": all.binned(),
+            "binnedCount": all.binned_count(),
             "pendingPurge": all.pending_purge(),
             "unreported": all.unreported(),
             "unaccounted": self.unaccounted.map(|bytes| bytes.max(0)),

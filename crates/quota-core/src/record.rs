@@ -63,6 +63,8 @@ string_enum! {
         ReferencedBySnapshot => "ReferencedBySnapshot",
         /// Retained: the snapshot is still in its repository, but no Snapshot object owns it.
         SnapshotRetained => "SnapshotRetained",
+        /// Retained: the snapshot is in the recycle bin.
+        SnapshotBinned => "SnapshotBinned",
         /// Retained: the snapshot is in the recycle bin after a routine prune, and uses no count.
         SnapshotPruned => "SnapshotPruned",
         /// Released: another record charges the same snapshot.
@@ -113,8 +115,10 @@ impl Reason {
                 "retention pruned the snapshot, and its size counts until it expires from the recycle bin"
             }
             Self::SnapshotRetained => {
-                "the snapshot is retained or in the recycle bin, and counts against the quota until its data \
-                 is deleted"
+                "no Snapshot owns the data, and it counts against the quota until it is deleted"
+            }
+            Self::SnapshotBinned => {
+                "the snapshot is in the recycle bin, and counts against the quota until it expires"
             }
             Self::ChargedToOtherArtifact => {
                 "another quota record (Artifact) counts this snapshot against the quota, usually because \
@@ -440,13 +444,19 @@ impl Record {
             .is_some_and(|strategy| (strategy.group.as_str(), strategy.kind.as_str()) == PREFIX_STRATEGY)
     }
 
-    /// Whether the record is exempt from the count limit: a directory, or the measured leftovers of a failed run.
+    /// Whether the record is exempt from the count limit: a routine prune, a directory, or the measured leftovers of a failed run.
     #[must_use]
     pub fn is_size_only(&self) -> bool {
         if self.reason == Reason::SnapshotPruned {
             return true;
         }
         self.is_prefix() || (self.reason == Reason::FailedRun && self.size.source == SizeSource::Measured)
+    }
+
+    /// Whether the record charges a snapshot in the recycle bin.
+    #[must_use]
+    pub fn is_binned(&self) -> bool {
+        matches!(self.reason, Reason::SnapshotBinned | Reason::SnapshotPruned)
     }
 
     /// Whether the record charges one of Holdfast's own snapshots. Its `backups` are then Snapshot objects.

@@ -1,7 +1,7 @@
 //! Tracks running BackupJobs in the quota ledger, so that they count against limits before their Backup
 //! exists.
 //!
-//! - A started run keeps counting after its BackupJob is deleted, because the driver may still be writing.
+//! - A started run keeps counting after its BackupJob is deleted, until the driver's work has ended or is gone.
 //! - A job that no controller starts stops counting after 24 hours.
 //! - A run and its Backup are never both counted.
 //! - A run that may have written data is charged even without a Backup.
@@ -19,6 +19,9 @@ use jiff::{SignedDuration, Timestamp};
 
 /// The deadline of a run whose driver has none.
 pub const DEFAULT_DEADLINE: SignedDuration = SignedDuration::from_hours(24);
+
+/// How long after a BackupJob's deletion Cozystack may still create the driver's object.
+const DELETION_GRACE: SignedDuration = SignedDuration::from_secs(10);
 
 /// Phase of a BackupJob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -358,13 +361,25 @@ pub fn missing_jobs(ledger: &Ledger, exists: impl Fn(&str) -> bool) -> Vec<Strin
         .collect()
 }
 
-/// Ends a run that is past its deadline. A run deleted midway may have succeeded unobserved, so it is
-/// charged.
+/// Whether the run's BackupJob was deleted so long ago that a missing driver object proves the end of the run.
+#[must_use]
+pub fn is_abandoned(run: &Record, now: Timestamp) -> bool {
+    run.reason == Reason::JobDeleted
+        && run
+            .times
+            .deleted_at
+            .is_some_and(|at| now.duration_since(at) >= DELETION_GRACE)
+}
+
+/// Ends a run that is past its deadline.
 #[must_use]
 pub fn overdue(ledger: &Ledger, run: &Record, now: Timestamp) -> Vec<Change> {
-    let Some(reason) = deadline_passed(run, now) else {
-        return Vec::new();
-    };
+    deadline_passed(run, now).map_or_else(Vec::new, |reason| end_unobserved(ledger, run, reason, now))
+}
+
+/// Ends a run whose outcome is unknown. A run deleted midway may have succeeded, so it is charged.
+#[must_use]
+pub fn end_unobserved(ledger: &Ledger, run: &Record, reason: RemoveReason, now: Timestamp) -> Vec<Change> {
     let unseen = run.reason == Reason::JobDeleted && run.times.started_at.is_some();
     if unseen {
         let charged = charge(ledger, run, Reason::NoBackupRecorded, now);

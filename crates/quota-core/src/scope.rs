@@ -1,6 +1,6 @@
 //! Derives from a BackupStore's spec which bucket, key prefix and backup strategies its S3 listings cover.
 
-use crate::inventory::{Layout, LayoutError, ReleaseThreshold, Scope};
+use crate::inventory::{Layout, LayoutError, Scope};
 use holdfast_api::ledger::{BackupStore, LayoutPreset};
 use std::collections::BTreeSet;
 
@@ -17,8 +17,6 @@ pub fn base_uri(bucket: &str) -> String {
 pub fn scope(store: &BackupStore) -> Result<Scope, LayoutError> {
     let layout = &store.spec.layout;
     let parsed = Layout::parse(&layout.path, layout.namespace.as_deref())?;
-    let threshold = store.spec.release_threshold.unwrap_or_default();
-    let default = ReleaseThreshold::default();
     Ok(Scope {
         store: store.metadata.name.clone().unwrap_or_default(),
         base_uri: base_uri(&store.spec.bucket),
@@ -29,10 +27,6 @@ pub fn scope(store: &BackupStore) -> Result<Scope, LayoutError> {
         },
         namespaces: BTreeSet::new(),
         all_stores: BTreeSet::new(),
-        threshold: ReleaseThreshold {
-            records: threshold.artifacts.unwrap_or(default.records),
-            percent: threshold.percent.unwrap_or(default.percent),
-        },
         strategy_kinds: layout.strategy_kinds.iter().cloned().collect(),
     })
 }
@@ -43,10 +37,10 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn preset_and_threshold_reach_the_scope() {
+    fn preset_reaches_the_scope() {
         let spec = json!({
             "bucket": "shared", "endpoint": "https://s3.example.org", "credentials": { "name": "keys" },
-            "layout": { "preset": "Cozystack" }, "releaseThreshold": { "artifacts": 3 },
+            "layout": { "preset": "Cozystack" },
         });
         let store = BackupStore::new("shared", serde_json::from_value(spec).unwrap());
         assert_eq!(store.spec.credential_keys(|_| false), ("accessKey", "secretKey"));
@@ -57,7 +51,6 @@ mod tests {
             Some("tenant-a")
         );
         assert_eq!(scope.layout.namespace_of("tenant-a/db/wal"), Some("tenant-a"));
-        assert_eq!((scope.threshold.records, scope.threshold.percent), (3, 50));
     }
 
     #[test]

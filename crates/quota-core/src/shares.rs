@@ -1,8 +1,8 @@
 //! Estimates how a new or deleted Holdfast snapshot changes the stored bytes of its source, until a scan measures them
 //! (`docs/design/quota.md#holdfast-snapshots`).
 //!
-//! Each snapshot is charged the data that no newer snapshot of its source has. Pruning the oldest snapshot then frees
-//! exactly its charge.
+//! Each snapshot is charged the data that no newer snapshot has. Pruning the oldest snapshot then frees exactly its
+//! charge. Only a scan finds the data that different sources have in common.
 
 use super::snapshots::is_releasable;
 use super::{Ledger, Location, Record, Size, SizeSource};
@@ -118,7 +118,13 @@ pub(super) fn estimate(
                 let growth = logical(&record)
                     .unwrap_or(0)
                     .saturating_sub(logical(&previous).unwrap_or(0));
-                let replaced = added.saturating_sub(growth.max(0)).clamp(0, before);
+                let mut replaced = added.saturating_sub(growth.max(0)).clamp(0, before);
+                if growth < 0
+                    && let Some(size) = logical(&record)
+                {
+                    // A source that shrank keeps at most its new size.
+                    replaced = replaced.max(before - size);
+                }
                 record.size = reported(Some((before - replaced).saturating_add(added.max(0))));
                 previous.size = reported(Some(replaced));
                 records.insert(previous_at, previous);

@@ -15,6 +15,8 @@ pub struct Usage {
     pending_purge: i128,
     written_off: i128,
     logical: i128,
+    binned: i128,
+    binned_count: i64,
     count: i64,
     in_flight: i64,
     unreported: i64,
@@ -48,9 +50,10 @@ impl Usage {
         self.attributed += bytes;
     }
 
-    /// Adds the bytes that a backup is expected to store.
-    pub(super) fn expect(&mut self, bytes: i64) {
-        self.attributed += i128::from(bytes);
+    /// Leaves bytes and backups out of the totals that admission compares with the limits.
+    pub(super) fn discount(&mut self, bytes: i64, count: i64) {
+        self.retained -= i128::from(bytes);
+        self.count -= count;
     }
 
     fn change(&mut self, record: &Record, sign: i64) {
@@ -66,6 +69,13 @@ impl Usage {
             State::Released => {}
             State::WrittenOff => self.written_off += bytes,
         }
+        if record.is_binned() {
+            self.binned += bytes;
+            self.binned_count += if record.is_size_only() { 0 } else { sign };
+        }
+        if record.state.is_charged() && record.shared_across_namespaces {
+            self.shared += sign;
+        }
         if record.state.is_charged() && !record.is_size_only() {
             let logical = record
                 .snapshot
@@ -78,7 +88,6 @@ impl Usage {
             } else {
                 0
             };
-            self.shared += if record.shared_across_namespaces { sign } else { 0 };
         }
     }
 
@@ -110,6 +119,18 @@ impl Usage {
     #[must_use]
     pub fn retained(&self) -> i64 {
         saturate(self.retained)
+    }
+
+    /// The part of the retained bytes that is in the recycle bin.
+    #[must_use]
+    pub fn binned(&self) -> i64 {
+        saturate(self.binned)
+    }
+
+    /// The part of [`Self::used_count`] that is in the recycle bin.
+    #[must_use]
+    pub fn binned_count(&self) -> i64 {
+        self.binned_count.max(0)
     }
 
     /// Bytes whose deletion was requested but is not confirmed.
@@ -157,6 +178,8 @@ impl Usage {
             pending_purge: self.pending_purge + other.pending_purge,
             written_off: self.written_off + other.written_off,
             logical: self.logical + other.logical,
+            binned: self.binned + other.binned,
+            binned_count: self.binned_count + other.binned_count,
             count: self.count + other.count,
             in_flight: self.in_flight + other.in_flight,
             unreported: self.unreported + other.unreported,

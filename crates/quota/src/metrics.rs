@@ -51,6 +51,7 @@ pub struct QuotaMetrics {
     used_bytes: PerNamespace,
     used_count: PerNamespace,
     unreported: PerNamespace,
+    shared: PerNamespace,
     in_flight: PerNamespace,
     limit_bytes: PerNamespace,
     limit_count: PerNamespace,
@@ -144,6 +145,11 @@ impl QuotaMetrics {
                 "unreported_artifacts",
                 "Stored backups of unknown size counted against the backup quota",
                 &self.unreported,
+            ),
+            (
+                "shared_artifacts",
+                "Stored backups whose data is also charged to another namespace",
+                &self.shared,
             ),
             ("in_flight", "Backups in progress", &self.in_flight),
             (
@@ -285,6 +291,7 @@ impl QuotaMetrics {
             (&self.used_bytes, all.published_size()),
             (&self.used_count, all.used_count()),
             (&self.unreported, all.unreported()),
+            (&self.shared, all.shared()),
             (&self.in_flight, all.in_flight()),
         ] {
             family.get_or_create(&labels).set(value);
@@ -311,7 +318,7 @@ impl QuotaMetrics {
         }
     }
 
-    fn per_namespace(&self) -> [&PerNamespace; 12] {
+    fn per_namespace(&self) -> [&PerNamespace; 13] {
         [
             &self.attributed,
             &self.retained,
@@ -321,6 +328,7 @@ impl QuotaMetrics {
             &self.used_bytes,
             &self.used_count,
             &self.unreported,
+            &self.shared,
             &self.in_flight,
             &self.limit_bytes,
             &self.limit_count,

@@ -36,9 +36,6 @@ pub trait SnapshotQuota: Send + Sync {
     /// Whether any namespace has a backup limit.
     fn has_limits(&self) -> bool;
 
-    /// The bytes that the namespace is charged for these snapshots.
-    fn charged(&self, namespace: &str, snapshots: &[Location]) -> i64;
-
     /// Decides whether a backup fits, and reserves quota if so.
     fn admit(&self, namespace: &str, run: Run) -> Decision;
 }

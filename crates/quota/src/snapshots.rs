@@ -256,11 +256,6 @@ impl SnapshotQuota for QuotaContext {
         !self.cache.tenants().limits.is_empty()
     }
 
-    fn charged(&self, namespace: &str, locations: &[Location]) -> i64 {
-        self.ledger
-            .read(|ledger| snapshots::charged_bytes(ledger, namespace, locations))
-    }
-
     fn admit(&self, namespace: &str, run: Run) -> Decision {
         let started = Instant::now();
         let shared = self.cache.tenants().shared_limits(namespace);

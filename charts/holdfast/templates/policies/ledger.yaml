@@ -123,7 +123,7 @@ spec:
         + 'charging for it, run: kubectl holdfast quota write-off ' + oldObject.metadata.name
 {{ include "holdfast.binding" (list . "holdfast-artifact-deletion") }}
 ---
-# Protects BackupStores. Approving a release needs the verb write-off. Changing the spec needs the verb create,
+# Protects BackupStores. Changing the spec needs the verb create,
 # because the operator sends the referenced credentials to the endpoint. Only the operator may write the status.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -146,31 +146,10 @@ spec:
   variables:
     - name: name
       expression: "has(object.metadata.name) ? object.metadata.name : ''"
-    # An empty annotation approves nothing.
-    - name: approved
-      expression: "object.metadata.?annotations[?'ledger.backups.cozystack.io/approve-release'].orValue('')"
-    - name: approvedBefore
-      expression: >-
-        oldObject == null ? ''
-        : oldObject.metadata.?annotations[?'ledger.backups.cozystack.io/approve-release'].orValue('')
-    - name: writeOff
-      expression: >-
-        authorizer.group('ledger.backups.cozystack.io').resource('backupstores')
-        .name(variables.name).check('write-off').allowed()
     - name: create
       expression: >-
         authorizer.group('ledger.backups.cozystack.io').resource('backupstores').check('create').allowed()
   validations:
-    - expression: >-
-        variables.approved == '' || variables.approved == variables.approvedBefore || variables.writeOff
-      reason: Forbidden
-      message: approving a release needs the verb write-off
-      messageExpression: >-
-        request.userInfo.username + ' may not approve a release in BackupStore ' + variables.name
-        + ': the annotation ledger.backups.cozystack.io/approve-release frees the quota of all backups missing from'
-        + ' the bucket, so it needs the verb write-off. Correct the BackupStore if it is misconfigured, or ask a '
-        + 'user with the ClusterRole holdfast-accountant. Check your access with: kubectl auth can-i write-off '
-        + 'backupstores.ledger.backups.cozystack.io/' + variables.name
     - expression: oldObject == null || object.spec == oldObject.spec || variables.create
       reason: Forbidden
       message: changing the spec of a BackupStore needs the verb create on backupstores

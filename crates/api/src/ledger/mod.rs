@@ -12,7 +12,6 @@ pub use artifact::{
     ArtifactStrategy, ArtifactTimes, Capabilities, RecordedBackup, SizeSource,
 };
 pub use store::{
-    ApprovedRelease, BackupStore, BackupStoreSpec, BackupStoreStatus, CompleteListing, LayoutPreset,
-    ListingProgress, PendingRelease, StoreCaBundle, StoreCredentials, StoreLayout, UnaccountedBytes,
-    UnaccountedOther,
+    BackupStore, BackupStoreSpec, BackupStoreStatus, CompleteListing, LayoutPreset, ListingProgress,
+    StoreCaBundle, StoreCredentials, StoreLayout, UnaccountedBytes, UnaccountedOther,
 };

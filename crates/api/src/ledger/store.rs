@@ -24,7 +24,6 @@ use serde_with::skip_serializing_none;
     printcolumn = r#"{"name":"Ready","type":"string","jsonPath":".status.conditions[?(@.type=='Ready')].status"}"#,
     printcolumn = r#"{"name":"Listed","type":"date","jsonPath":".status.lastCompleteListing.completedAt"}"#,
     printcolumn = r#"{"name":"Objects","type":"integer","jsonPath":".status.lastCompleteListing.objects"}"#,
-    printcolumn = r#"{"name":"Waiting","type":"integer","jsonPath":".status.pendingRelease.records"}"#,
     printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
 )]
 #[serde(rename_all = "camelCase")]
@@ -55,9 +54,6 @@ pub struct BackupStoreSpec {
     pub interval: String,
     /// How keys map to namespaces and artifacts.
     pub layout: StoreLayout,
-    /// The most quota that one listing frees per namespace without an administrator's approval. Missing backups
-    /// do not count while a newer backup of the same application is listed.
-    pub release_threshold: Option<StoreReleaseThreshold>,
     /// Suspends listings.
     #[serde(default)]
     pub suspend: bool,
@@ -73,18 +69,6 @@ impl BackupStoreSpec {
             (id, &self.credentials.secret_access_key_key)
         }
     }
-}
-
-/// The most quota that one listing frees per namespace without approval.
-#[skip_serializing_none]
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct StoreReleaseThreshold {
-    /// Number of Artifacts. Defaults to 10.
-    #[schemars(range(max = 1_000_000))]
-    pub artifacts: Option<u32>,
-    /// Percentage of the namespace's bytes in this store. Defaults to 50.
-    #[schemars(range(max = 100))]
-    pub percent: Option<u32>,
 }
 
 /// Built-in key patterns for a known bucket layout.
@@ -204,10 +188,6 @@ pub struct BackupStoreStatus {
     pub unaccounted_other: Option<UnaccountedOther>,
     /// Whether the bucket keeps old object versions, which are not measured. Unset if unknown.
     pub versioned: Option<bool>,
-    /// Artifacts missing from the bucket that stay charged until an administrator approves their release.
-    pub pending_release: Option<PendingRelease>,
-    /// Last release that an administrator approved.
-    pub approved_release: Option<ApprovedRelease>,
 }
 
 /// Total unaccounted storage of the namespaces not listed individually.
@@ -269,31 +249,4 @@ pub struct UnaccountedBytes {
     /// Total size in bytes.
     #[schemars(range(min = 0))]
     pub bytes: i64,
-}
-
-/// An unusually large release of quota that awaits an administrator's approval.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct PendingRelease {
-    /// Value for the `approve-release` annotation. Identifies exactly this set of Artifacts.
-    pub token: String,
-    /// Number of Artifacts.
-    pub records: u32,
-    /// Bytes charged for these Artifacts.
-    #[schemars(range(min = 0))]
-    pub bytes: i64,
-    /// Time the release started waiting.
-    pub since: Timestamp,
-    /// Machine-readable reason why approval is required.
-    pub reason: String,
-}
-
-/// A release that an administrator approved.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct ApprovedRelease {
-    /// Token that was approved.
-    pub token: String,
-    /// Time the release was applied.
-    pub at: Timestamp,
 }

@@ -200,7 +200,7 @@ reasons! {
     "Snapshot deletion" {
         MassDeletionBreaker: Error, WHY, "Pending deletions reached the repository's `spec.deletionProtection.threshold`. The hold ends when a user runs the approval command in the message, the Snapshot gets the annotation `kopiur.home-operations.com/skip-snapshot-cleanup`, its deletion policy no longer deletes data, or every affected repository object has `threshold: 0`. Raising the threshold does not end the hold.";
         SnapshotDeletionHeld: Error, WHY, "The event for a Snapshot that [`MassDeletionBreaker`](#massdeletionbreaker) holds.";
-        ThresholdExceeded: Error, DecideDeletions, "The deletions in a repository, or the backups missing from a BackupStore, reached a threshold and need approval.";
+        ThresholdExceeded: Error, DecideDeletions, "The deletions in a repository reached a threshold and need approval.";
         BelowThreshold: Normal, NoCommand, "The count is below its threshold, or the threshold is 0.";
         Acknowledged: Normal, NoCommand, "A user approved the deletion, or accepted an incomplete journal.";
         InvalidMassDeletionAck: Warning, NoCommand, "The value of the approval annotation is ignored. Use the timestamp from the `MassDeletionHeld` condition.";
@@ -263,7 +263,7 @@ reasons! {
     }
     "Quota" {
         QuotaExceeded: Error, Run(&["kubectl holdfast quota -n {namespace}  # shows how to free space"]),
-            "The namespace's backup quota is used up, so Snapshots wait and BackupJobs are rejected. Delete backups, shorten retention or raise the limit.";
+            "The namespace's backup quota is used up, so Snapshots wait and BackupJobs are rejected. Delete Snapshots, shorten retention or ask an administrator to raise the limit.";
         QuotaUnknown: Transient, ReadOperatorLogs, "The operator is still computing usage, or its watches or writes are behind. Retry, and check the operator's log if this persists.";
         LeaderChanged: Normal, NoCommand, "A new leader rejects BackupJobs for one minute, until those that the previous leader admitted are visible.";
         InvalidQuota: Warning, NoCommand, "A backup limit is not a usable quantity, has a wrong key, or is in a scoped ResourceQuota. The message names the key and the fix.";
@@ -273,8 +273,6 @@ reasons! {
         BackupJobNotStarted: Warning, NoCommand, "The BackupJob was deleted before it started, or no controller started it within a day. It no longer counts against the quota.";
         Expired: Normal, NoCommand, "An Artifact was deleted, because its backup passed the driver's deadline or its quota was released a week ago.";
         LedgerIncomplete: Warning, NoCommand, "Artifacts were lost, or the first import was interrupted. Existing Backups are counted again, but data of deleted Backups may not be.";
-        QuotaReleaseHeld: Error, Run(&["kubectl holdfast approve backupstore/{name}"]), "A bucket listing would free a large amount of quota, which needs an administrator's approval.";
-        EmptyListing: Warning, NoCommand, "The bucket listing was empty, so freeing quota needs an administrator's approval.";
         BucketVersioningEnabled: Warning, NoCommand, "The bucket keeps old object versions, which listings do not see and the quota does not count.";
     }
     "Findings of kubectl holdfast doctor" {

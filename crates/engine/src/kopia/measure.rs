@@ -1,117 +1,157 @@
-//! Measures the stored bytes of Kopia snapshots with `kopia snapshot list --storage-stats`. kopia reports only file
-//! contents, so the sizes of directories and indexes are estimated from their number.
+//! Measures the stored bytes of Kopia snapshots by walking their directories. kopia's own `--storage-stats` cannot
+//! find the data that several sources have in common.
 
 use super::command::{Access, Call};
+use super::reader::Objects;
+use super::verify::ChunkList;
 use super::{Connection, output};
-use crate::{SnapshotInfo, by_source};
+use crate::files::{Entry, Reader as _, failed};
+use crate::{EngineError, SnapshotInfo};
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
+use std::io::{BufRead as _, BufReader};
 use std::time::Instant;
 
 const CONTEXT: &str = "cannot measure snapshots";
+/// Bytes for each content in the repository's index and in its pack's own index, as measured with 5,000 small files.
+const INDEX_BYTES: u64 = 68;
+/// Bounds the chunk lists that are in memory at once.
+const LISTS_PER_CALL: usize = 500;
+
+/// Objects to read, by ID and group, with the position of the newest snapshot that has them.
+type Unread = BTreeMap<(String, u32), u32>;
+
+/// Finds the newest snapshot of each group that has an object.
+#[derive(Default)]
+struct Walk {
+    hasher: RandomState,
+    /// The snapshot's position in its group, by object and group. IDs are hashed, because there is an entry per file.
+    owners: BTreeMap<(u64, u32), u32>,
+    directories: Unread,
+    chunk_lists: Unread,
+}
+
+impl Walk {
+    /// Gives an object to a snapshot. Returns `false` if that snapshot or a newer one already has it.
+    fn claim(&mut self, object: &str, group: u32, position: u32) -> bool {
+        // Older repository formats mark a compressed object with `Z`.
+        let hash = self.hasher.hash_one(object.trim_start_matches('Z'));
+        let owner = self.owners.entry((hash, group)).or_insert(u32::MAX);
+        if *owner <= position {
+            return false;
+        }
+        *owner = position;
+        if let Some(list) = object.strip_prefix('I') {
+            self.chunk_lists.insert((list.to_owned(), group), position);
+        }
+        true
+    }
+
+    /// Claims a file or a directory. The chunks of a large directory have IDs like directories, but are not entries.
+    fn claim_entry(&mut self, object: &str, group: u32, position: u32) {
+        if self.claim(object, group, position) && output::is_directory_id(object) {
+            self.directories.insert((object.to_owned(), group), position);
+        }
+    }
+
+    /// Reads one level of all snapshots at a time, so that the number of kopia processes does not grow with them.
+    fn run(&mut self, objects: &Objects<'_>, deadline: Instant) -> Result<(), EngineError> {
+        let check_time = || {
+            (Instant::now() < deadline)
+                .then_some(())
+                .ok_or_else(|| failed("out of time"))
+        };
+        while !self.directories.is_empty() {
+            let level = Vec::from_iter(std::mem::take(&mut self.directories));
+            let entries = Vec::from_iter(level.iter().map(|((id, _), _)| Entry::root(id)));
+            check_time()?;
+            objects.directories(&Vec::from_iter(&entries), &mut |index, children| {
+                let ((_, group), position) = level[index];
+                for child in children {
+                    self.claim_entry(&child.object.to_string_lossy(), group, position);
+                }
+                check_time()
+            })?;
+        }
+        while !self.chunk_lists.is_empty() {
+            check_time()?;
+            let batch =
+                Vec::from_iter(std::iter::from_fn(|| self.chunk_lists.pop_first()).take(LISTS_PER_CALL));
+            let entries = Vec::from_iter(batch.iter().map(|((id, _), _)| Entry::root(id)));
+            let mut json = Vec::new();
+            objects.contents(&Vec::from_iter(&entries), &mut json)?;
+            let mut lists = serde_json::Deserializer::from_slice(&json).into_iter::<ChunkList>();
+            for ((id, group), position) in batch {
+                self.claim(&id, group, position);
+                let list = lists
+                    .next()
+                    .and_then(Result::ok)
+                    .ok_or_else(|| failed("a chunk list is invalid"))?;
+                for chunk in list.entries {
+                    self.claim(&chunk.object, group, position);
+                }
+            }
+        }
+        Ok(())
+    }
+}
 
 impl Connection {
     /// Implements [`crate::Repository::measure`].
-    pub(super) fn measure_sources(
+    pub(super) fn measure_groups(
         &self,
-        snapshots: &[SnapshotInfo],
+        groups: &[Vec<&SnapshotInfo>],
         deadline: Instant,
     ) -> BTreeMap<String, u64> {
-        let listed = by_source(snapshots);
         let now = Instant::now();
-        // One command is fastest, but a missing object or a timeout loses all of its results.
+        // One walk is fastest, but a missing object or a timeout loses all of its results.
         let halfway = now + deadline.saturating_duration_since(now) / 2;
-        let together = (listed.len() > 1).then(|| self.storage_stats("--all", halfway));
-        let measured = together.flatten().unwrap_or_else(|| {
-            let alone = listed.keys().filter_map(|source| {
-                let mut found = self.storage_stats(&source.to_string(), deadline)?;
-                // kopia also lists the sources of parent directories.
-                found.retain(|(snapshot, _)| snapshot.source == **source);
-                Some(found)
-            });
-            alone.flatten().collect()
-        });
-        let bytes: BTreeMap<&str, u64> = measured
-            .iter()
-            .map(|(snapshot, bytes)| (snapshot.id.as_str(), *bytes))
-            .collect();
-        let mut counts = BTreeMap::new();
-        for (snapshot, _) in &measured {
-            *counts.entry(&snapshot.source).or_insert(0_usize) += 1;
+        if groups.len() > 1
+            && let Ok(sizes) = self.measure_together(groups, halfway)
+        {
+            return sizes;
         }
-        let unchanged = listed.into_iter().filter_map(|(source, all)| {
-            let sizes: Option<Vec<(String, u64)>> = all
-                .iter()
-                .map(|snapshot| Some((snapshot.id.clone(), *bytes.get(snapshot.id.as_str())?)))
-                .collect();
-            sizes.filter(|_| counts.get(source) == Some(&all.len()))
-        });
-        unchanged.flatten().collect()
+        groups
+            .chunks(1)
+            .filter_map(|group| self.measure_together(group, deadline).ok())
+            .flatten()
+            .collect()
     }
 
-    /// Lists each source's snapshots newest first, with the bytes that no newer snapshot has.
-    fn storage_stats(&self, selection: &str, deadline: Instant) -> Option<Vec<(SnapshotInfo, u64)>> {
-        let arguments = [
-            "snapshot",
-            "list",
-            "--json",
-            "--no-retention",
-            "--log-level=error",
-            "--storage-stats",
-            "--reverse",
-        ];
-        // A username may start with a dash.
-        let separator = (selection != "--all").then_some("--");
-        let mut call = Call::new(
-            CONTEXT,
-            Access::ReadOnly,
-            arguments.into_iter().chain(separator).chain([selection]),
-        );
-        call.timeout = Some(deadline.checked_duration_since(Instant::now())?);
-        let result = self.session.run_checked(&call).ok()?;
-        shares(output::parse(CONTEXT, &result.stdout).ok()?)
+    fn measure_together(
+        &self,
+        groups: &[Vec<&SnapshotInfo>],
+        deadline: Instant,
+    ) -> Result<BTreeMap<String, u64>, EngineError> {
+        let mut walk = Walk::default();
+        for (snapshots, group) in groups.iter().zip(0..) {
+            for (snapshot, position) in snapshots.iter().zip(0..) {
+                walk.claim_entry(snapshot.root.as_deref().unwrap_or_default(), group, position);
+            }
+        }
+        walk.run(&Objects(&self.session), deadline)?;
+        let mut sizes = Vec::from_iter(groups.iter().map(|snapshots| vec![0; snapshots.len()]));
+        let call = Call::new(CONTEXT, Access::ReadOnly, ["content", "list", "--compression"]);
+        self.session.stream(&call, |output| {
+            for line in BufReader::new(output).lines() {
+                let line = line.map_err(|cause| failed(&cause.to_string()))?;
+                let (id, bytes) =
+                    packed_size(&line).ok_or_else(|| failed("the list of contents is invalid"))?;
+                let hash = walk.hasher.hash_one(id);
+                for (&(_, group), &position) in walk.owners.range((hash, 0)..=(hash, u32::MAX)) {
+                    sizes[group as usize][position as usize] += bytes + INDEX_BYTES;
+                }
+            }
+            Ok(())
+        })?;
+        let ids = groups.iter().flatten().map(|snapshot| snapshot.id.clone());
+        Ok(ids.zip(sizes.into_iter().flatten()).collect())
     }
 }
 
-/// The complete snapshots with their bytes. kopia counts data for the first manifest that has it, so the bytes of an
-/// interrupted backup's checkpoint go to the next complete snapshot of its source.
-fn shares(manifests: Vec<output::Manifest>) -> Option<Vec<(SnapshotInfo, u64)>> {
-    let mut shares = Vec::new();
-    let mut carried = BTreeMap::new();
-    for manifest in manifests {
-        let bytes = manifest.stored_bytes()?;
-        let complete = manifest.complete();
-        let snapshot = manifest.info();
-        let bytes = bytes.saturating_add(carried.remove(&snapshot.source).unwrap_or(0));
-        if complete {
-            shares.push((snapshot, bytes));
-        } else {
-            carried.insert(snapshot.source, bytes);
-        }
-    }
-    Some(shares)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn checkpoint_does_not_hide_the_data_of_its_source() {
-        let manifest = |id: &str, path: &str, incomplete: &str, bytes: u64| {
-            json!({
-                "id": id, "source": { "host": "h", "userName": "u", "path": path }, "incomplete": incomplete,
-                "startTime": "2026-01-01T00:00:00Z", "storageStats": { "newData": { "packedContentBytes": bytes } },
-            })
-        };
-        let manifests = json!([
-            manifest("interrupted", "/a", "checkpoint", 900),
-            manifest("a", "/a", "", 100),
-            manifest("only", "/b", "checkpoint", 50),
-            manifest("c", "/c", "", 7),
-        ]);
-        let found = shares(serde_json::from_value(manifests).expect("manifests")).expect("sizes");
-        let found: Vec<_> = found.iter().map(|(s, bytes)| (s.id.as_str(), *bytes)).collect();
-        assert_eq!(found, [("a", 1000), ("c", 7)]);
-    }
+/// Parses `ID length BYTES packed BYTES …`.
+fn packed_size(line: &str) -> Option<(&str, u64)> {
+    let (id, rest) = line.split_once(' ')?;
+    let (_, packed) = rest.split_once(" packed ")?;
+    Some((id, packed.split(' ').next()?.parse().ok()?))
 }

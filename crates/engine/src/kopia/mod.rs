@@ -685,10 +685,10 @@ impl Repository for Connection {
 
     fn measure(
         &self,
-        snapshots: &[SnapshotInfo],
+        groups: &[Vec<&SnapshotInfo>],
         timeout: std::time::Duration,
     ) -> std::collections::BTreeMap<String, u64> {
-        self.measure_sources(snapshots, std::time::Instant::now() + timeout)
+        self.measure_groups(groups, std::time::Instant::now() + timeout)
     }
 
     fn stored_bytes(&self) -> Result<u64, EngineError> {

@@ -73,10 +73,6 @@ struct Summary {
     #[serde(default)]
     size: u64,
     #[serde(default)]
-    files: u64,
-    #[serde(default)]
-    dirs: u64,
-    #[serde(default)]
     num_failed: u64,
     #[serde(default)]
     num_ignored_errors: u64,
@@ -109,16 +105,7 @@ struct StorageStats {
 #[serde(rename_all = "camelCase")]
 struct NewData {
     packed_content_bytes: u64,
-    #[serde(default)]
-    contents: u64,
-    #[serde(default)]
-    dir_objects: u64,
 }
-
-/// Bytes for each content in the repository's index and in its pack's own index, as measured with 5,000 small files.
-const INDEX_BYTES: u64 = 68;
-/// Bytes for each entry of a compressed directory, measured likewise.
-const DIRECTORY_ENTRY_BYTES: u64 = 28;
 
 impl Manifest {
     pub(super) fn complete(&self) -> bool {
@@ -129,19 +116,6 @@ impl Manifest {
     pub(super) fn size_bytes(&self) -> Option<u64> {
         let root = self.root_entry.as_ref()?;
         Some(root.summ.as_ref().map_or(root.size, |summary| summary.size))
-    }
-
-    /// The bytes that `--storage-stats` reports as new, plus an estimate for the directories and indexes that it omits.
-    pub(super) fn stored_bytes(&self) -> Option<u64> {
-        let new = &self.storage_stats.as_ref()?.new_data;
-        let summary = self.root_entry.as_ref().and_then(|root| root.summ.as_ref());
-        let entries = summary.map_or(0, |all| {
-            all.files.saturating_add(all.dirs).saturating_mul(new.dir_objects) / all.dirs.max(1)
-        });
-        let metadata = entries
-            .saturating_mul(DIRECTORY_ENTRY_BYTES)
-            .saturating_add(new.contents.saturating_mul(INDEX_BYTES));
-        Some(new.packed_content_bytes.saturating_add(metadata))
     }
 
     /// Describes the unreadable source entries, if any: their number and the first error.

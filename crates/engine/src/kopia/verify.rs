@@ -24,14 +24,14 @@ struct Report {
 
 /// The list of chunks of a large file.
 #[derive(Deserialize)]
-struct ChunkList {
-    entries: Vec<Chunk>,
+pub(super) struct ChunkList {
+    pub(super) entries: Vec<Chunk>,
 }
 
 #[derive(Deserialize)]
-struct Chunk {
+pub(super) struct Chunk {
     #[serde(rename = "o")]
-    object: String,
+    pub(super) object: String,
 }
 
 /// What is wrong with each damaged object, by ID.

@@ -3,7 +3,7 @@
 use super::convert::failed;
 use super::tree::Indexed;
 use super::{Connection, catch_panic, parse_id, unopened};
-use crate::{EngineError, SnapshotInfo, by_source};
+use crate::{EngineError, SnapshotInfo};
 use rustic_core::Credentials;
 use rustic_core::repofile::SnapshotFile;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,21 +17,17 @@ const ADDED_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Connection {
     /// Implements [`crate::Repository::measure`].
-    pub(super) fn measure_sources(
+    pub(super) fn measure_groups(
         &self,
-        snapshots: &[SnapshotInfo],
+        groups: &[Vec<&SnapshotInfo>],
         deadline: Instant,
     ) -> BTreeMap<String, u64> {
         let Ok(indexed) = self.full_index() else {
             return BTreeMap::new();
         };
         let measure =
-            |source: Vec<_>| catch_panic(CONTEXT, || self.measure_source(&indexed, &source, deadline)).ok();
-        by_source(snapshots)
-            .into_values()
-            .filter_map(measure)
-            .flatten()
-            .collect()
+            |group: &Vec<_>| catch_panic(CONTEXT, || self.measure_group(&indexed, group, deadline)).ok();
+        groups.iter().filter_map(measure).flatten().collect()
     }
 
     /// The stored bytes of `new` that `previous` does not have. `None` after an error or a timeout.
@@ -42,7 +38,7 @@ impl Connection {
         let indexed = self.full_index().ok()?;
         let deadline = Instant::now() + ADDED_TIMEOUT;
         let both = Vec::from_iter(previous.into_iter().chain([new]));
-        let sizes = catch_panic(CONTEXT, || self.measure_source(&indexed, &both, deadline));
+        let sizes = catch_panic(CONTEXT, || self.measure_group(&indexed, &both, deadline));
         sizes.ok()?.pop().map(|(_, bytes)| bytes)
     }
 
@@ -57,7 +53,7 @@ impl Connection {
     }
 
     /// Gives each blob to the first of `snapshots` that has it. Returns nothing once the deadline has passed.
-    fn measure_source(
+    fn measure_group(
         &self,
         indexed: &Indexed,
         snapshots: &[&SnapshotInfo],

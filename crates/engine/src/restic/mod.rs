@@ -571,8 +571,8 @@ impl Repository for Connection {
         Ok(())
     }
 
-    fn measure(&self, snapshots: &[SnapshotInfo], timeout: std::time::Duration) -> BTreeMap<String, u64> {
-        self.measure_sources(snapshots, std::time::Instant::now() + timeout)
+    fn measure(&self, groups: &[Vec<&SnapshotInfo>], timeout: std::time::Duration) -> BTreeMap<String, u64> {
+        self.measure_groups(groups, std::time::Instant::now() + timeout)
     }
 
     fn stored_bytes(&self) -> Result<u64, EngineError> {

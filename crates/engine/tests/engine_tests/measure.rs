@@ -20,10 +20,45 @@ fn small_files_are_measured_with_their_metadata(engine: &dyn Engine, count: u32)
     }
     let mut repository = engine.create(&fixture.repository(), &password()).unwrap();
     let taken = back_up(&fixture, repository.as_mut(), &["small"]);
-    let measured = repository.measure(&taken, Duration::from_secs(600))[&taken[0].id];
+    let measured = repository.measure(&[vec![&taken[0]]], Duration::from_secs(600))[&taken[0].id];
     let expected = repository.stored_bytes().unwrap();
     println!("small files: measured {measured}, stored {expected}");
     assert!(measured.abs_diff(expected) < expected / 10);
+}
+
+fn volume_under_a_new_policy_name_is_measured_once(engine: &dyn Engine) {
+    let fixture = Fixture::new();
+    let directory = fixture.source().join("deep/below");
+    fs::create_dir_all(&directory).unwrap();
+    // Larger than the largest chunk.
+    fs::write(directory.join("large"), noise(1, 9 * MIB)).unwrap();
+    let mut repository = engine.create(&fixture.repository(), &password()).unwrap();
+    back_up(&fixture, repository.as_mut(), &["old"]);
+    fs::rename(directory, fixture.source().join("moved")).unwrap();
+    let mut renamed = fixture.request("new");
+    renamed.source.username = "renamed".to_owned();
+    repository.back_up(&[renamed], &mut |_, _| {}).unwrap();
+    let all = repository.list().unwrap().snapshots;
+    let expected = repository.stored_bytes().unwrap();
+    for [first, second] in [[&all[0], &all[1]], [&all[1], &all[0]]] {
+        let measured = repository.measure(&[vec![first, second]], Duration::from_secs(600));
+        assert!(
+            measured[&first.id].abs_diff(expected) < expected / 20,
+            "{measured:?}"
+        );
+        assert!(measured[&second.id] < expected / 20, "{measured:?}");
+    }
+}
+
+#[test]
+fn restic_volume_under_a_new_policy_name_is_measured_once() {
+    volume_under_a_new_policy_name_is_measured_once(&Restic);
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn kopia_volume_under_a_new_policy_name_is_measured_once() {
+    volume_under_a_new_policy_name_is_measured_once(&Kopia::default());
 }
 
 fn source_is_measured_as_if_alone(engine: &dyn Engine) {
@@ -70,7 +105,9 @@ fn source_is_measured_as_if_alone(engine: &dyn Engine) {
             [5, usize::from(changing)]
         );
         let measure = |repository: &dyn Repository, timeout| {
-            repository.measure(&repository.list().unwrap().snapshots, timeout)
+            let all = repository.list().unwrap().snapshots;
+            let other = all.iter().filter(|snapshot| snapshot.source.hostname == "other");
+            repository.measure(&[other.collect(), kept.iter().rev().collect()], timeout)
         };
         let measured = measure(shared.as_ref(), Duration::from_secs(600));
         let older = measured[&kept[0].id];

@@ -4,7 +4,7 @@ use crate::support::{Fixture, source};
 use holdfast_protocol::WORK_LIMIT;
 use holdfast_protocol::chunks::Assembly;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
-use holdfast_protocol::work::{Operation, ResultsEndpoint};
+use holdfast_protocol::work::{MeasureBy, Operation, ResultsEndpoint};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -131,7 +131,12 @@ fn posts_complete_listing() {
     let fixture = Fixture::new();
     let taken = fixture.back_up(0..3);
     let server = Server::start(&[]);
-    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: true }, server.endpoint()));
+    let run = fixture.run_spec(&fixture.with_results(
+        Operation::List {
+            measure: Some(MeasureBy::Hostname),
+        },
+        server.endpoint(),
+    ));
     assert_eq!(run.code, Some(0), "{}", run.message);
     let mut assembly = Assembly::default();
     let request = server.requests.try_recv().unwrap();
@@ -185,7 +190,7 @@ fn posts_large_listing_in_chunks() {
     }
     assert_eq!(taken.len(), 200);
     let server = Server::start(&[]);
-    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: false }, server.endpoint()));
+    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: None }, server.endpoint()));
     assert_eq!(run.code, Some(0), "{}", run.message);
     let OperationResult::Listed {
         snapshots,
@@ -214,7 +219,7 @@ fn posts_large_listing_in_chunks() {
 fn empty_repository_posts_one_empty_chunk() {
     let fixture = Fixture::new();
     let server = Server::start(&[]);
-    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: false }, server.endpoint()));
+    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: None }, server.endpoint()));
     assert!(matches!(
         run.outcome().result,
         OperationResult::Listed {
@@ -230,7 +235,7 @@ fn empty_repository_posts_one_empty_chunk() {
 fn transient_error_is_retried_with_fresh_token() {
     let fixture = Fixture::new();
     let server = Server::start(&[503, 401]);
-    let spec = fixture.with_results(Operation::List { measure: false }, server.endpoint());
+    let spec = fixture.with_results(Operation::List { measure: None }, server.endpoint());
     let mut child = fixture.command(&spec).stdout(Stdio::null()).spawn().unwrap();
     let first = server.requests.recv_timeout(Duration::from_secs(30)).unwrap();
     fs::write(fixture.path("token"), "renewed").unwrap();
@@ -245,7 +250,7 @@ fn transient_error_is_retried_with_fresh_token() {
 fn permanent_error_is_not_retried() {
     let fixture = Fixture::new();
     let server = Server::start(&[409]);
-    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: false }, server.endpoint()));
+    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: None }, server.endpoint()));
     assert_eq!(
         (run.code, run.class()),
         (Some(1), Some(FailureClass::OperationFailed))
@@ -260,7 +265,7 @@ fn nothing_is_sent_to_untrusted_endpoint() {
     let server = Server::start(&[307]);
     let other = Server::start(&[]);
     let run = |endpoint: ResultsEndpoint| {
-        let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: false }, endpoint));
+        let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: None }, endpoint));
         assert_eq!(
             (run.code, run.class()),
             (Some(1), Some(FailureClass::OperationFailed))
@@ -306,7 +311,7 @@ fn nothing_is_sent_to_untrusted_endpoint() {
 fn a_redirect_is_not_followed() {
     let fixture = Fixture::new();
     let server = Server::start(&[307, 307]);
-    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: false }, server.endpoint()));
+    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: None }, server.endpoint()));
     assert_eq!(run.code, Some(0), "retried until accepted: {}", run.message);
     let lines: Vec<_> = server.requests.try_iter().map(|r| r.line).collect();
     assert_eq!(lines.len(), 3);
@@ -327,7 +332,7 @@ fn unreadable_snapshot_fails_listing() {
     )
     .unwrap();
     let server = Server::start(&[]);
-    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: false }, server.endpoint()));
+    let run = fixture.run_spec(&fixture.with_results(Operation::List { measure: None }, server.endpoint()));
     assert_eq!(
         (run.code, run.class()),
         (Some(1), Some(FailureClass::OperationFailed))
@@ -344,7 +349,7 @@ fn sigterm_exits_immediately() {
         address: silent.local_addr().unwrap().to_string(),
         ..Server::start(&[]).endpoint()
     };
-    let spec = fixture.with_results(Operation::List { measure: false }, endpoint);
+    let spec = fixture.with_results(Operation::List { measure: None }, endpoint);
     let mut child = fixture.command(&spec).stdout(Stdio::null()).spawn().unwrap();
     let (_held, _) = silent.accept().unwrap();
     let started = Instant::now();

@@ -125,7 +125,7 @@ fn replaced_repository_fails_every_operation() {
             items: vec![other.item("uid-9")],
         },
         batch(members),
-        Operation::List { measure: false },
+        Operation::List { measure: None },
     ] {
         let run = other.run(operation.clone());
         assert_eq!(
@@ -143,7 +143,7 @@ fn replaced_repository_fails_every_operation() {
 fn invalid_job_spec_is_rejected_with_reason() {
     let fixture = Fixture::new();
     let run = |text: &str| {
-        let spec = fixture.spec(Operation::List { measure: false });
+        let spec = fixture.spec(Operation::List { measure: None });
         let mut command = fixture.command(&spec);
         fs::write(fixture.path("work.json"), text).unwrap();
         assert_eq!(command.status().unwrap().code(), Some(1));
@@ -151,7 +151,7 @@ fn invalid_job_spec_is_rejected_with_reason() {
     };
     assert!(run("").contains("InvalidWork"));
     assert!(run("{\"version\":99}").contains("version 99"));
-    let mut value = serde_json::to_value(fixture.spec(Operation::List { measure: false })).unwrap();
+    let mut value = serde_json::to_value(fixture.spec(Operation::List { measure: None })).unwrap();
     value["surprise"] = true.into();
     assert!(run(&value.to_string()).contains("surprise"));
     let mut unidentified = fixture.spec(batch(vec![]));

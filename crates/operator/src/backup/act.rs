@@ -225,6 +225,9 @@ async fn report_blocked(
     if reason == Reason::PrivilegedMoverNotPermitted && !has_reason(view, reason) {
         ctx.events.warn(view, reason, &message, "AnnotateNamespace").await;
     }
+    if reason == Reason::QuotaExceeded && !has_reason(view, reason) {
+        ctx.events.warn(view, reason, &message, "FreeQuota").await;
+    }
     if REFUSALS.contains(&reason) && !has_reason(view, reason) {
         ctx.metrics.refused(&view.key().namespace, reason);
     }

@@ -11,14 +11,13 @@ use crate::cache::{identity, keys, retention};
 use crate::context::Context;
 use crate::jobs::{StartError, blocked};
 use crate::repository_state::{scan, usage};
-use holdfast_api::bin::Cause;
+use holdfast_api::names;
 use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{RecordedSnapshot, Resolved, SnapshotPhase, Timing};
-use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::{Decision, RejectReason};
-use holdfast_quota_core::snapshots::{Run, location};
+use holdfast_quota_core::snapshots::Run;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +25,10 @@ use std::sync::Arc;
 /// How long backups under a quota can go on without a scan checking their reported results.
 const SCAN_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 
-/// Reserves quota for the backup, or returns the reason to wait.
+/// Reserves quota for the backup, unless no limit is enforced or the backup is already running.
+///
+/// # Errors
+/// Blocks with `QuotaExceeded` at a limit, and with `QuotaUnknown` while the usage or the limit is unknown.
 pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) -> Result<(), StartError> {
     let (Some(quota), namespace) = (ctx.quota.get(), view.key().namespace) else {
         return Ok(());
@@ -48,11 +50,6 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
         ));
     }
     let (replaces, previous) = replaced_snapshots(ctx, view, inputs);
-    let note = if replaces.is_empty() {
-        ""
-    } else {
-        " The usage shown allows for the snapshots that retention will prune after this backup."
-    };
     let run = Run {
         snapshot: usage::fact(&ctx.cache, view),
         replaces,
@@ -69,11 +66,10 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
                 // The usage may be an estimate that a measurement lowers.
                 request_scan(ctx, &inputs.repository, created.0).await;
             }
-            // The message names only the exceeded limits.
-            let size_exceeded = message.contains(names::QUOTA_SIZE);
-            let advice = advice(ctx, &namespace, &inputs.repository, size_exceeded);
             let message = format!(
-                "The backup is waiting: {message}.{note} {advice} For details: kubectl holdfast quota -n {namespace}"
+                "The backup is waiting: {message}. This usage leaves out the recycle bin, up to the limit, and the \
+                 snapshots that the backup replaces. Delete Snapshots, shorten retention, or ask an administrator to \
+                 raise the limit. For details: kubectl holdfast quota -n {namespace}"
             );
             Err(blocked(Reason::QuotaExceeded, message))
         }
@@ -82,47 +78,6 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
             format!("The backup is waiting and is retried automatically: {message}."),
         )),
     }
-}
-
-/// Says how much of the exceeded limit is used by the recycle bin, and how to free quota.
-fn advice(ctx: &Context, namespace: &str, repository: &RepositoryView, size_exceeded: bool) -> String {
-    let mut text = String::new();
-    let mut entries = ctx.cache.bin_entries_in(namespace);
-    // Routine prunes count only toward the size limit.
-    entries.retain(|entry| size_exceeded || entry.spec.cause != Cause::Routine);
-    if let Some(quota) = ctx.quota.get().filter(|_| !entries.is_empty()) {
-        let binned = entries.iter().map(|entry| &entry.spec.snapshot);
-        let locations = Vec::from_iter(binned.map(|snapshot| location(&snapshot.unique_id, &snapshot.id)));
-        let expiring = entries.iter().filter(|entry| entry.hold().is_none());
-        let next = expiring.map(|entry| entry.spec.expires_at).min();
-        let next = next.map_or_else(
-            || "none expires without approval".to_owned(),
-            |at| format!("the next expires at {at}"),
-        );
-        let size = if size_exceeded {
-            format!(
-                "{} in ",
-                holdfast_core::units::bytes(quota.charged(namespace, &locations))
-            )
-        } else {
-            String::new()
-        };
-        text = format!(
-            "The recycle bin's share is {size}{} deleted snapshot{}; {next}. ",
-            entries.len(),
-            if entries.len() == 1 { "" } else { "s" }
-        );
-    }
-    if conditions::is_true(&repository.status.conditions, conditions::MASS_DELETION_HELD) {
-        text.push_str("The repository has held deletions, which free no quota until they are approved. ");
-    }
-    text.push_str("Delete Snapshots, shorten retention or raise the limit.");
-    if !entries.is_empty() || repository.reported_window().is_positive() {
-        text.push_str(
-            " Deleted snapshots stay charged until they expire or an approver runs kubectl holdfast purge.",
-        );
-    }
-    text
 }
 
 /// Requests a scan if the last one predates `since`. A tenant can falsify or suppress a backup's result, and periodic

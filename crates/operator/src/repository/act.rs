@@ -239,7 +239,7 @@ async fn start_scan(
     {
         return Ok(at.duration_since(now).into());
     }
-    let measure = crate::repository_state::usage::is_charged(ctx, &facts.view);
+    let measure = crate::repository_state::usage::measure_by(ctx, &facts.view);
     let mut mover = mover(ctx, &facts.view, names::OP_LIST, Operation::List { measure });
     mover.active_deadline_seconds = LIST_DEADLINE_SECONDS;
     for (key, value) in [

@@ -11,6 +11,7 @@ use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{DeletedSnapshot, conditions};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::work::MeasureBy;
 use holdfast_quota::snapshot_quota::SnapshotQuota;
 use holdfast_quota_core::snapshots::{Listed, Listing, SnapshotFact, Stage, Stored, entry, location};
 use jiff::Timestamp;
@@ -78,7 +79,7 @@ fn binned(cache: &Cache, entry: &DeletedSnapshot) -> SnapshotFact {
         fact.stage = if entry.spec.cause == Cause::Routine {
             Stage::Pruned(stored)
         } else {
-            Stage::Discovered(stored)
+            Stage::Binned(stored)
         };
     }
     fact
@@ -125,14 +126,21 @@ pub fn exceeded_message(view: &SnapshotView) -> Option<&str> {
     waiting.then_some(ready.message.as_str())
 }
 
-/// Whether a backup limit may apply to the repository's snapshots, so that scans must measure them.
+/// How scans measure the repository's snapshots; `None` if no backup limit can apply to them.
 #[must_use]
-pub fn is_charged(ctx: &Context, repository: &RepositoryView) -> bool {
+pub fn measure_by(ctx: &Context, repository: &RepositoryView) -> Option<MeasureBy> {
     let charged = |quota: &Arc<dyn SnapshotQuota>| match repository.key.namespace() {
         Some(namespace) => quota.is_limited(namespace) == Some(true),
         None => quota.has_limits(),
     };
-    !shows_the_past(repository) && ctx.quota.get().is_some_and(charged)
+    // A charge must not depend on another namespace's data, and an expression can give two namespaces one hostname.
+    let defaults = repository.spec.identity_defaults.as_ref();
+    let by = if defaults.is_some_and(|defaults| defaults.hostname_expr.is_some()) {
+        MeasureBy::Source
+    } else {
+        MeasureBy::Hostname
+    };
+    (!shows_the_past(repository) && ctx.quota.get().is_some_and(charged)).then_some(by)
 }
 
 /// Tells a repository from its replicas, which have the same unique ID.

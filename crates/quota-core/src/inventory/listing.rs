@@ -132,6 +132,7 @@ impl ListingAccumulator {
             found: BTreeMap::new(),
             found_by_time: BTreeSet::new(),
             covered,
+            shared: BTreeSet::new(),
             directories: BTreeMap::new(),
             unaccounted: BTreeMap::new(),
             unaccounted_other: Sum::default(),
@@ -179,7 +180,7 @@ impl ListingAccumulator {
     }
 
     /// Marks the backups that name the object or a parent directory as found, and charges the most specific
-    /// match. Returns whether the bytes were charged.
+    /// match in each namespace that claims it. Returns whether the bytes were charged.
     fn add_to_backups(&mut self, key: &str, bytes: i64) -> bool {
         let mut charged = false;
         let parents = key.rmatch_indices('/').map(|(slash, _)| &key[..slash]);
@@ -188,22 +189,24 @@ impl ListingAccumulator {
             let Some(owners) = self.keys.get(path).or_else(by_pattern) else {
                 continue;
             };
-            // A run yields to a Backup, so that a failed job of the same name cannot make a backup ambiguous.
+            // A run yields to a Backup, so that a failed job of the same name is not charged for the backup.
             let rivals =
                 &owners[..owners.partition_point(|owner| owner.from_backup == owners[0].from_backup)];
-            let ambiguous = rivals.iter().any(|owner| owner.derived)
-                && rivals.iter().any(|owner| owner.namespace != rivals[0].namespace);
+            let shared = rivals.iter().any(|owner| owner.namespace != rivals[0].namespace);
             for (index, owner) in owners.iter().enumerate() {
                 let is_first_in_namespace =
                     rivals.iter().position(|rival| rival.namespace == owner.namespace) == Some(index);
-                let pays = is_first_in_namespace && !charged && !ambiguous;
+                let pays = is_first_in_namespace && !charged;
+                if pays && shared {
+                    self.result.shared.insert(owner.record.clone());
+                }
                 self.result
                     .found
                     .entry(owner.record.clone())
                     .or_default()
                     .add(if pays { bytes } else { 0 });
             }
-            charged |= !ambiguous;
+            charged = true;
         }
         charged
     }
@@ -358,6 +361,8 @@ pub struct CompletedListing {
     pub found: BTreeMap<String, Sum>,
     /// The records whose application directory has an unnamed object from the time of their backup.
     pub found_by_time: BTreeSet<String>,
+    /// The records that are charged for an object for which another namespace is charged too.
+    pub shared: BTreeSet<String>,
     /// The backups and runs that the store covered when the listing started.
     pub covered: HashSet<String>,
     /// Tenant directories by namespace and path. The bucket's root is `/`.

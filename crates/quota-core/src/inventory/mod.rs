@@ -4,64 +4,38 @@
 //!
 //! - Bytes that no backup names, such as WAL, are charged through one prefix record per directory.
 //! - A record that the store covers is released (no longer charged) when two consecutive listings that began after its
-//!   backup ended show none of its data. Large releases need approval. Other records never change.
+//!   backup ended show none of its data. Other records never change.
 //! - Evaluating a listing twice is harmless.
 
 mod listing;
-mod release;
 mod scope;
 
 pub use listing::{CompletedListing, Directory, ListingAccumulator, Sum};
-pub use release::{HeldReason, HeldRelease, ReleaseThreshold, approve, pending_release};
 pub use scope::{Layout, LayoutError, Scope};
 
 use super::identity::Location;
 use super::ledger::{Change, Ledger};
 use super::record::{ListingEntry, Reason, Record, Size, State, Times};
+use super::transitions::released;
 use jiff::{SignedDuration, Timestamp};
 
+/// Consecutive complete listings that must miss a record before it is released. One listing can race with an upload.
+const REQUIRED_MISSES: u32 = 2;
 /// Maximum age of `lastSeenInListing` before an otherwise unchanged record is updated.
 const SEEN_REFRESH: SignedDuration = SignedDuration::from_hours(7 * 24);
 
-/// The effect of a complete listing on the ledger.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Outcome {
-    /// Ledger changes to persist.
-    pub changes: Vec<Change>,
-    /// The release that awaits approval, if any.
-    pub held: Option<HeldRelease>,
-}
-
-/// Computes the ledger changes for a complete listing.
+/// Computes the ledger changes for a complete listing. The changes are independent, so they can be written in any order.
 #[must_use]
-pub fn evaluate(ledger: &Ledger, complete: &CompletedListing, now: Timestamp) -> Outcome {
-    let scope = &complete.scope;
-    let mut records = new_prefixes(ledger, complete, now);
-    let mut reason = None;
-    for namespace in ledger.namespaces() {
-        let mut updated: Vec<Record> = ledger
-            .of_namespace(namespace)
-            .filter_map(|record| observe(record, complete))
-            .collect();
-        reason = reason.or(release::release_missing(
-            &mut updated,
-            scope,
-            complete.all.objects == 0,
-            now,
-        ));
-        records.append(&mut updated);
-    }
-    let missing: Vec<&Record> = records
-        .iter()
-        .filter(|record| release::is_releasable(record, scope))
-        .collect();
-    let held = reason.map(|reason| release::hold(&missing, reason));
-    let changes = records
+pub fn evaluate(ledger: &Ledger, complete: &CompletedListing, now: Timestamp) -> Vec<Change> {
+    let updated = ledger
+        .records()
+        .filter_map(|record| observe(record, complete, now));
+    new_prefixes(ledger, complete, now)
         .into_iter()
+        .chain(updated)
         .filter(|record| ledger.get(&record.name) != Some(record))
         .map(|record| Change::Write(Box::new(record)))
-        .collect();
-    Outcome { changes, held }
+        .collect()
 }
 
 /// Records for the directories that have bytes to charge for the first time.
@@ -75,26 +49,25 @@ fn new_prefixes(ledger: &Ledger, complete: &CompletedListing, now: Timestamp) ->
             };
             let record = Record::prefix(namespace, at, &directory.application, now);
             if directory.sum.bytes > directory.recent_bytes && ledger.get(&record.name).is_none() {
-                records.extend(observe(&record, complete));
+                records.extend(observe(&record, complete, now));
             }
         }
     }
     records
 }
 
-/// The record after this listing, or `None` if the listing says nothing about it.
-fn observe(record: &Record, complete: &CompletedListing) -> Option<Record> {
+/// The record after this listing, or `None` if the listing does not change it.
+fn observe(record: &Record, complete: &CompletedListing, now: Timestamp) -> Option<Record> {
     let covered = if record.is_prefix() {
         complete.scope.covers(record)
     } else {
         complete.covered.contains(&record.name)
     };
-    let next = match covered.then(|| listed_size(record, complete))? {
+    match covered.then(|| listed_size(record, complete))? {
         Some(size) => found(record, size, complete),
-        None if record.state == State::Released => return None,
-        None => missed(record, complete),
-    };
-    Some(next.unwrap_or_else(|| record.clone()))
+        None if record.state == State::Released => None,
+        None => missed(record, complete, now),
+    }
 }
 
 /// The size to charge for a record, or `None` if its data was not listed.
@@ -165,11 +138,15 @@ fn found(record: &Record, measured: Size, complete: &CompletedListing) -> Option
     {
         return None;
     }
-    if known && fresh && next.state == record.state && size == record.size {
+    let shared = complete.shared.contains(&record.name);
+    let unchanged =
+        next.state == record.state && size == record.size && shared == record.shared_across_namespaces;
+    if known && fresh && unchanged {
         return None;
     }
     Some(Record {
         size,
+        shared_across_namespaces: shared,
         times: Times {
             last_seen_in_listing: Some(complete.completed_at),
             ..next.times
@@ -180,7 +157,7 @@ fn found(record: &Record, measured: Size, complete: &CompletedListing) -> Option
 }
 
 /// The updated record when the listing lacks its data; `None` if the miss does not count.
-fn missed(record: &Record, complete: &CompletedListing) -> Option<Record> {
+fn missed(record: &Record, complete: &CompletedListing, now: Timestamp) -> Option<Record> {
     let scope = &complete.scope;
     let started = complete.started_at;
     let before = match record.listing.as_deref() {
@@ -192,14 +169,21 @@ fn missed(record: &Record, complete: &CompletedListing) -> Option<Record> {
     };
     let predates_listing = record.times.recorded_at.is_some_and(|at| at < started)
         && record.times.last_backup_at.is_none_or(|at| at < started);
-    (predates_listing && record.state != State::Unknown).then(|| Record {
-        listing: Some(Box::new(ListingEntry {
-            store: scope.store.clone(),
-            last_started_at: started,
-            consecutive_misses: before.saturating_add(1),
-        })),
-        ..record.clone()
-    })
+    if !predates_listing || record.state == State::Unknown {
+        return None;
+    }
+    let consecutive_misses = before.saturating_add(1);
+    let mut next = if consecutive_misses >= REQUIRED_MISSES {
+        released(record, Reason::NoLongerListed, now)
+    } else {
+        record.clone()
+    };
+    next.listing = Some(Box::new(ListingEntry {
+        store: scope.store.clone(),
+        last_started_at: started,
+        consecutive_misses,
+    }));
+    Some(next)
 }
 
 fn recharged(record: &Record) -> Record {

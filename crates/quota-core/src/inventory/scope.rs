@@ -1,15 +1,14 @@
 //! Describes the part of an S3 bucket that a BackupStore lists, and maps object keys to their owners.
 
-use super::ReleaseThreshold;
 use crate::{Location, Reason, Record, State};
 use std::collections::BTreeSet;
 
 /// Holds the metadata of each Velero backup in Cozystack's shared bucket.
 const VELERO_BACKUPS: &str = "velero/backups/";
 
-/// The drivers that Cozystack's default strategies point at its shared bucket.
-const COZYSTACK_DRIVERS: [&str; 9] = [
-    "Altinity",
+/// The drivers that Cozystack's default strategies point at its shared bucket. Altinity is not one of them:
+/// ClickHouse has its own bucket by default, and its Backups do not name a bucket.
+const COZYSTACK_DRIVERS: [&str; 8] = [
     "CNPG",
     "Etcd",
     "FoundationDB",
@@ -160,8 +159,6 @@ pub struct Scope {
     pub namespaces: BTreeSet<String>,
     /// Names of all BackupStores. This store takes over the records of stores that no longer exist.
     pub all_stores: BTreeSet<String>,
-    /// The largest release per namespace that needs no approval.
-    pub threshold: ReleaseThreshold,
 }
 
 /// How to recognize a backup's data in a listing.

@@ -135,3 +135,16 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn sizes_in_messages_are_rounded_to_a_readable_unit() {
+    for (amount, text) in [
+        (0, "0"),
+        (700, "700"),
+        (12_583_225, "12Mi"),
+        (1536 << 20, "1.5Gi"),
+        (i64::MAX, "8Ei"),
+    ] {
+        assert_eq!(holdfast_quota_core::amount::rounded_bytes(amount), text);
+    }
+}

@@ -1,10 +1,10 @@
 //! Tests how bucket listings measure stored backups and free the quota of deleted ones.
 
 use crate::support::*;
-use holdfast_quota_core::Ledger;
 use holdfast_quota_core::inventory::*;
 use holdfast_quota_core::record::{Reason, SizeSource, State};
 use holdfast_quota_core::transitions::{WriteOff, write_off};
+use holdfast_quota_core::{Change, Ledger};
 use std::collections::BTreeSet;
 
 fn scope() -> Scope {
@@ -17,12 +17,11 @@ fn scope() -> Scope {
         // Charging directories is tested in `prefixes`.
         namespaces: BTreeSet::new(),
         all_stores: BTreeSet::new(),
-        threshold: ReleaseThreshold::default(),
     }
 }
 
 /// Evaluates and applies a complete listing that started at second `at`.
-fn listing(ledger: &mut Ledger, objects: &[(&str, i64)], at: i64) -> (CompletedListing, Outcome) {
+fn listing(ledger: &mut Ledger, objects: &[(&str, i64)], at: i64) -> (CompletedListing, Vec<Change>) {
     listing_of(ledger, scope(), objects, at)
 }
 
@@ -31,15 +30,15 @@ fn listing_of(
     scope: Scope,
     objects: &[(&str, i64)],
     at: i64,
-) -> (CompletedListing, Outcome) {
+) -> (CompletedListing, Vec<Change>) {
     let mut fold = ListingAccumulator::begin(ledger, scope, t(at));
     for (key, bytes) in objects {
         fold.object(key, *bytes, t(0));
     }
     let complete = fold.finish(t(at + 1));
-    let outcome = evaluate(ledger, &complete, t(at + 2));
-    apply(ledger, outcome.changes.clone());
-    (complete, outcome)
+    let changes = evaluate(ledger, &complete, t(at + 2));
+    apply(ledger, changes.clone());
+    (complete, changes)
 }
 
 fn key(name: &str) -> String {
@@ -66,7 +65,7 @@ fn without<'a>(keys: &'a [String], gone: usize, size: i64) -> Vec<(String, i64)>
         .collect()
 }
 
-fn list_without(ledger: &mut Ledger, keys: &[String], gone: usize, size: i64, at: i64) -> Outcome {
+fn list_without(ledger: &mut Ledger, keys: &[String], gone: usize, size: i64, at: i64) -> Vec<Change> {
     let objects = without(keys, gone, size);
     let objects: Vec<(&str, i64)> = objects.iter().map(|(k, s)| (k.as_str(), *s)).collect();
     listing(ledger, &objects, at).1
@@ -162,11 +161,7 @@ fn evaluating_listing_twice_is_idempotent() {
     let objects: Vec<(&str, i64)> = objects.iter().map(|(k, s)| (k.as_str(), *s)).collect();
     let (complete, _) = listing(&mut ledger, &objects, 200);
     let again = evaluate(&ledger, &complete, t(250));
-    assert_eq!(
-        again,
-        Outcome::default(),
-        "a replay after a crash changes nothing"
-    );
+    assert_eq!(again, [], "a replay after a crash changes nothing");
     assert_eq!(usage(&ledger), (5 * GI, 0, 5));
 }
 
@@ -211,8 +206,8 @@ fn backup_recorded_during_listing_is_not_missed() {
     again.uid = "uid-again".into();
     again.created_at = t(301);
     observe(&mut ledger, &again, 302);
-    let outcome = evaluate(&ledger, &fold.finish(t(303)), t(304));
-    assert_eq!(outcome, Outcome::default());
+    let changes = evaluate(&ledger, &fold.finish(t(303)), t(304));
+    assert_eq!(changes, []);
     list_without(&mut ledger, &keys, 1, GI, 400);
     assert_eq!(
         usage(&ledger),
@@ -222,67 +217,15 @@ fn backup_recorded_during_listing_is_not_missed() {
 }
 
 #[test]
-fn releasing_more_than_ten_records_requires_approval() {
-    let (mut ledger, keys) = listed(30, GI);
-    for (at, gone) in [(200, 10), (300, 10)] {
-        assert_eq!(list_without(&mut ledger, &keys, gone, GI, at).held, None);
-    }
-    assert_eq!(usage(&ledger).2, 20, "ten are released automatically");
-    let (mut ledger, keys) = listed(30, GI);
-    list_without(&mut ledger, &keys, 11, GI, 200);
-    let held = list_without(&mut ledger, &keys, 11, GI, 300).held.unwrap();
-    assert_eq!(
-        (held.reason, held.names.len(), held.bytes),
-        (HeldReason::ArtifactThresholdExceeded, 11, 11 * GI)
-    );
-    assert_eq!(usage(&ledger).2, 30);
-    assert_eq!(approve(&ledger, &scope(), "another", t(400)), None);
-    let changes = approve(&ledger, &scope(), &held.token, t(400)).unwrap();
-    apply(&mut ledger, changes);
-    assert_eq!(usage(&ledger), (19 * GI, 0, 19));
-    assert_eq!(pending_release(&ledger, &scope()), None);
-    assert_eq!(approve(&ledger, &scope(), &held.token, t(500)), None, "once");
-}
-
-#[test]
-fn approval_token_covers_exactly_its_records() {
-    let (mut ledger, keys) = listed(30, GI);
-    list_without(&mut ledger, &keys, 11, GI, 200);
-    let first = list_without(&mut ledger, &keys, 11, GI, 300).held.unwrap();
-    list_without(&mut ledger, &keys, 12, GI, 400);
-    let second = list_without(&mut ledger, &keys, 12, GI, 500).held.unwrap();
-    assert_ne!(first.token, second.token);
-    assert_eq!(approve(&ledger, &scope(), &first.token, t(600)), None);
-    assert_eq!(
-        pending_release(&ledger, &scope()).unwrap().token,
-        second.token,
-        "the token is derived from the records alone"
-    );
-}
-
-#[test]
-fn releasing_more_than_half_the_bytes_requires_approval() {
-    for (count, gone, waits) in [(2, 1, false), (4, 2, false), (5, 3, true), (1, 1, true)] {
+fn deleted_data_is_freed_however_much_of_it_there_is() {
+    for (count, gone) in [(30, 11), (5, 3), (3, 3)] {
         let (mut ledger, keys) = listed(count, GI);
-        list_without(&mut ledger, &keys, gone, GI, 200);
-        let held = list_without(&mut ledger, &keys, gone, GI, 300).held;
-        assert_eq!(held.is_some(), waits, "{gone} of {count}");
-        if let Some(held) = held {
-            assert_eq!(held.reason, HeldReason::PercentThresholdExceeded);
+        for at in [200, 300] {
+            list_without(&mut ledger, &keys, gone, GI, at);
         }
+        let left = (count - gone) as i64;
+        assert_eq!(usage(&ledger), (left * GI, 0, left));
     }
-}
-
-#[test]
-fn empty_listing_requires_approval() {
-    let (mut ledger, _) = listed(3, 0);
-    for at in [200, 300] {
-        let outcome = listing(&mut ledger, &[], at).1;
-        if at == 300 {
-            assert_eq!(outcome.held.unwrap().reason, HeldReason::EmptyListing);
-        }
-    }
-    assert_eq!(usage(&ledger).2, 3);
 }
 
 #[test]
@@ -389,8 +332,8 @@ fn listing_releases_only_records_in_scope() {
     other_store.all_stores = BTreeSet::from(["shared".to_owned()]);
     for scope in [narrow, elsewhere, other_store] {
         for at in [200, 300, 400] {
-            let outcome = listing_of(&mut ledger, scope.clone(), &[("x/y/z", 1)], at).1;
-            assert_eq!(outcome, Outcome::default(), "{scope:?}");
+            let changes = listing_of(&mut ledger, scope.clone(), &[("x/y/z", 1)], at).1;
+            assert_eq!(changes, [], "{scope:?}");
         }
     }
     assert_eq!(usage(&ledger), (6 * GI, 0, 6));
@@ -400,7 +343,7 @@ fn listing_releases_only_records_in_scope() {
 #[test]
 fn unchanged_listing_writes_nothing() {
     let (mut ledger, keys) = listed(5, GI);
-    assert_eq!(list_without(&mut ledger, &keys, 0, GI, 200), Outcome::default());
+    assert_eq!(list_without(&mut ledger, &keys, 0, GI, 200), []);
 }
 
 #[test]

@@ -15,6 +15,7 @@ mod inventory;
 mod ledger;
 mod prefixes;
 mod publish;
+mod recycle_bin;
 mod runs;
 mod snapshots;
 mod support;

@@ -6,6 +6,7 @@ use holdfast_quota_core::inventory::*;
 use holdfast_quota_core::runs::{
     JobStart, Phase, RunEnd, RunFact, job_deleted, locate, overdue, run_finished, run_seen,
 };
+use holdfast_quota_core::tenancy::inherited;
 use holdfast_quota_core::transitions::{BackupFact, WriteOff, write_off};
 use holdfast_quota_core::{Application, Ledger, Reason, floor};
 use jiff::SignedDuration;
@@ -61,10 +62,9 @@ impl Store {
             base_uri: "s3://b".into(),
             prefix: String::new(),
             layout: layout.with_cozystack_preset(),
-            strategy_kinds: ["Job".to_owned()].into(),
+            strategy_kinds: ["Altinity", "Job"].map(str::to_owned).into(),
             namespaces: [NS, OTHER, "velero"].map(str::to_owned).into(),
             all_stores: BTreeSet::new(),
-            threshold: ReleaseThreshold::default(),
         };
         Self {
             ledger: Ledger::default(),
@@ -174,16 +174,15 @@ impl Store {
         listing.finish(t(self.now))
     }
 
-    fn list(&mut self) -> Option<HeldRelease> {
+    fn list(&mut self) {
         let complete = self.scan();
-        let outcome = evaluate(&self.ledger, &complete, t(self.now));
-        apply(&mut self.ledger, outcome.changes);
-        outcome.held
+        let changes = evaluate(&self.ledger, &complete, t(self.now));
+        apply(&mut self.ledger, changes);
     }
 
-    fn list_twice(&mut self) -> Option<HeldRelease> {
+    fn list_twice(&mut self) {
         self.list();
-        self.list()
+        self.list();
     }
 
     /// The namespace's bytes in the bucket, computed independently of the layout.
@@ -216,17 +215,14 @@ fn every_driver_is_charged_its_stored_bytes_until_they_are_deleted() {
         store.list_twice();
         assert_eq!(usage(&store.ledger), (0, 8 * MI, 1), "{kind}");
         store.objects.retain(|key, _| key.contains(OTHER));
-        let held = store.list_twice().expect(kind);
-        assert_eq!(usage(&store.ledger), (0, 8 * MI, 1), "{kind}");
-        let changes = approve(&store.ledger, &store.scope, &held.token, t(store.now)).expect(kind);
-        apply(&mut store.ledger, changes);
+        store.list_twice();
         assert_eq!(usage(&store.ledger), (0, 0, 0), "{kind}");
         assert_eq!(store.ledger.usage(OTHER).used_size(), 8 * MI, "{kind}");
     }
 }
 
 #[test]
-fn bytes_without_a_single_known_owner_are_reported_but_not_charged() {
+fn data_with_two_possible_owners_is_charged_to_both_and_data_with_none_is_reported() {
     let mut store = Store::new();
     let fact = store.back_up(NS, "FoundationDB");
     let twin = BackupFact {
@@ -239,11 +235,11 @@ fn bytes_without_a_single_known_owner_are_reported_but_not_charged() {
     store.put("velero/restores/r/log", 7);
     store.list();
     let unaccounted = store.scan().unaccounted;
-    assert_eq!(
-        (unaccounted[""].bytes, unaccounted["tenant-acme2"].bytes),
-        (8 * MI + 7, 5)
-    );
-    assert_eq!((usage(&store.ledger), store.ledger.len()), ((0, 0, 1), 2));
+    assert_eq!((unaccounted[""].bytes, unaccounted["tenant-acme2"].bytes), (7, 5));
+    for namespace in [NS, OTHER] {
+        let usage = store.ledger.usage(namespace);
+        assert_eq!((usage.used_size(), usage.shared()), (8 * MI, 1));
+    }
 }
 
 #[test]
@@ -331,25 +327,29 @@ fn failed_run_holds_count_only_where_its_storage_is_not_listed() {
 }
 
 #[test]
-fn release_threshold_is_per_namespace_configurable_and_ignores_retention() {
+fn emptied_child_tenant_is_freed_without_an_administrator() {
     let mut store = Store::new();
-    for _ in 0..12 {
-        store.back_up(NS, "Etcd");
-        store.back_up(OTHER, "Etcd");
+    for kind in DRIVERS {
+        let fact = store.back_up(OTHER, kind);
+        delete(&mut store.ledger, &fact, store.now);
     }
-    let newest = store.now;
     store.list();
-    store.objects.retain(|_, (_, modified)| *modified == newest);
-    assert_eq!(store.list_twice().unwrap().names.len(), 12);
-    assert_eq!(store.ledger.usage(OTHER).used_count(), 1);
-    store.back_up(NS, "Etcd");
-    assert!(store.list().is_some(), "a new backup does not end the hold");
-    store.scope.threshold = ReleaseThreshold {
-        records: 12,
-        percent: 100,
-    };
-    assert_eq!(store.list(), None);
-    assert_eq!(usage(&store.ledger), (8 * MI, 0, 1));
+    let live = [NS.to_owned()].into();
+    assert_eq!(inherited(&store.ledger, &live, NS).used_size(), 64 * MI);
+    store.objects.clear();
+    store.list_twice();
+    assert!(inherited(&store.ledger, &live, NS).is_empty());
+}
+
+#[test]
+fn preset_keeps_counting_clickhouse_backups_in_their_own_bucket() {
+    let mut store = Store::new();
+    store.scope.strategy_kinds.clear();
+    store.back_up(NS, "Altinity");
+    store.back_up(NS, "Altinity");
+    store.objects.clear();
+    store.list_twice();
+    assert_eq!(usage(&store.ledger), (0, 0, 2));
 }
 
 #[test]
@@ -361,7 +361,7 @@ fn confirmed_velero_deletion_of_listed_data_waits_for_listings() {
     let name = delete(&mut store.ledger, &fact, store.now).name;
     assert_eq!(report(&store.ledger, &name, DELETED, store.now), None);
     store.objects.retain(|key, _| !key.contains(&fact.name));
-    assert_eq!(store.list_twice(), None);
+    store.list_twice();
     assert_eq!(usage(&store.ledger), (8 * MI, 0, 1));
 }
 
@@ -445,7 +445,6 @@ fn failure_during_downtime_is_charged_once_unless_it_predates_the_ledger() {
 #[test]
 fn name_of_released_backup_can_be_reused_by_another_namespace() {
     let mut store = Store::new();
-    store.scope.threshold.percent = 100;
     let fact = store.back_up(NS, "FoundationDB");
     store.list();
     let objects = std::mem::take(&mut store.objects);
@@ -480,7 +479,7 @@ fn run_without_backup_is_charged_its_bytes_with_every_driver() {
                 "{kind} {end:?}"
             );
             store.objects.retain(|_, (_, modified)| *modified > DAY);
-            assert_eq!(store.list_twice(), None, "{kind} {end:?}");
+            store.list_twice();
             assert_eq!(usage(&store.ledger), (8 * MI, 0, 1), "{kind} {end:?}");
             store.abandon(kind, RunEnd::Failed);
             assert_eq!(
@@ -500,11 +499,7 @@ fn run_without_backup_or_data_stops_counting_once_its_storage_is_listed() {
         store.finish(kind, RunEnd::Completed);
     }
     assert_eq!(usage(&store.ledger), (0, 0, 4));
-    assert_eq!(
-        store.list_twice(),
-        None,
-        "the bucket is empty, but no data was lost"
-    );
+    store.list_twice();
     assert_eq!(usage(&store.ledger), (0, 0, 1));
 }
 
@@ -559,7 +554,7 @@ fn backups_pruned_before_installation_are_released_whatever_size_they_report() {
         store.objects.retain(|_, (_, modified)| *modified / DAY >= 17);
         store.list();
         assert_eq!(usage(&store.ledger).2, 20, "{kind}");
-        assert_eq!(store.list(), None, "{kind}");
+        store.list();
         assert_eq!(usage(&store.ledger), (24 * MI, 0, 3), "{kind}");
     }
 }
@@ -576,12 +571,12 @@ fn one_object_keeps_only_one_keyless_backup_counted() {
         observe(&mut store.ledger, &fact, store.now);
     }
     store.objects.retain(|key, _| key.contains("/base/"));
-    assert_eq!(store.list_twice(), None);
+    store.list_twice();
     assert_eq!(usage(&store.ledger), (4 * MI, 0, 1));
 }
 
 #[test]
-fn backups_created_and_deleted_between_two_listings_are_freed_without_approval() {
+fn backups_created_and_deleted_between_two_listings_are_freed() {
     let mut store = Store::new();
     store.back_up(NS, "Redis");
     store.list();
@@ -595,7 +590,7 @@ fn backups_created_and_deleted_between_two_listings_are_freed_without_approval()
         store.objects.retain(|key, _| !key.ends_with(&fact.name));
     }
     assert_eq!(usage(&store.ledger), (8 * MI, 16 * MI, 3));
-    assert_eq!(store.list_twice(), None);
+    store.list_twice();
     assert_eq!(usage(&store.ledger), (8 * MI, 0, 1));
 }
 
@@ -689,7 +684,7 @@ fn folder_marker_keeps_no_backup_counted() {
     store.list();
     store.objects.retain(|key, _| !key.contains(&fact.name));
     store.put(&format!("{NS}/mongodb/{}/", fact.name), 0);
-    assert_eq!(store.list_twice(), None);
+    store.list_twice();
     assert_eq!(usage(&store.ledger), (8 * MI, 0, 1));
 }
 
@@ -745,7 +740,7 @@ fn simulate_retention(tenants: usize, days: i64) {
             store
                 .objects
                 .retain(|key, (_, modified)| *modified / DAY > day - 30 || key.ends_with(".history"));
-            assert_eq!(store.list(), None, "{kind}, day {day}");
+            store.list();
         }
         store.list();
         for namespace in &namespaces {
@@ -761,7 +756,7 @@ fn simulate_retention(tenants: usize, days: i64) {
 
 #[test]
 fn daily_retention_needs_no_administrator_and_rejects_no_run() {
-    // The default size just exceeds the release threshold and the count limit.
+    // The default size just exceeds the count limit.
     let full = std::env::var("HOLDFAST_SWEEP").is_ok_and(|size| size == "whole");
     let (tenants, days) = if full { (100, 365) } else { (11, 65) };
     simulate_retention(tenants, days);
@@ -844,7 +839,7 @@ fn check_history(steps: Vec<(u8, usize)>) {
                     scanned = Some(listing.finish(t(store.now)));
                 }
                 (None, Some(complete)) => {
-                    let mut changes = evaluate(&store.ledger, &complete, t(store.now)).changes;
+                    let mut changes = evaluate(&store.ledger, &complete, t(store.now));
                     changes.truncate(if step == 9 { n % 4 } else { usize::MAX });
                     apply(&mut store.ledger, changes);
                     assert_eq!(store.ledger, Ledger::of(store.ledger.records().cloned()));
@@ -874,10 +869,7 @@ fn check_history(steps: Vec<(u8, usize)>) {
         assert_eq!(usage.used_size(), usage.attributed() + usage.retained());
     }
     store.list();
-    if let Some(held) = store.list_twice() {
-        let changes = approve(&store.ledger, &store.scope, &held.token, t(store.now)).unwrap();
-        apply(&mut store.ledger, changes);
-    }
+    store.list_twice();
     for namespace in [NS, OTHER] {
         let uncovered = taken
             .iter()

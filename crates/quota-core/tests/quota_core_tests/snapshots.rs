@@ -3,7 +3,7 @@
 
 use super::support::{DIMENSIONS, NS, apply, t};
 use holdfast_quota_core::admission::{Decision, LedgerState, NamespaceState, Quota};
-use holdfast_quota_core::inventory::{self, Layout, ListingAccumulator, ReleaseThreshold, Scope};
+use holdfast_quota_core::inventory::{self, Layout, ListingAccumulator, Scope};
 use holdfast_quota_core::snapshots::{
     self, Listed, Listing, Run, Runs, SnapshotFact, Stage, Stored, Tenant, entry, location,
 };
@@ -536,7 +536,6 @@ fn bucket_listing_skips_repository_files_but_not_their_neighbours() {
         strategy_kinds: BTreeSet::new(),
         namespaces: [NS.to_owned()].into(),
         all_stores: BTreeSet::new(),
-        threshold: ReleaseThreshold::default(),
     };
     for now in [t(1_000), t(2_000), t(3_000)] {
         let mut listing = ListingAccumulator::begin(&ledger, scope.clone(), now);
@@ -555,7 +554,7 @@ fn bucket_listing_skips_repository_files_but_not_their_neighbours() {
                 t(0),
             );
         }
-        let changes = inventory::evaluate(&ledger, &listing.finish(now), now).changes;
+        let changes = inventory::evaluate(&ledger, &listing.finish(now), now);
         apply(&mut ledger, changes);
         assert_eq!(
             (ledger.usage(NS).used_size(), ledger.usage(NS).used_count()),
@@ -578,7 +577,7 @@ impl World {
         at
     }
 
-    /// Whether a backup that replaces a snapshot may start under a size limit, with a floor of 1,000 seconds.
+    /// Whether a backup that replaces a snapshot may start under a size limit.
     fn fits(&mut self, limit: i64, replaces: Option<&Location>, previous: &Location) -> bool {
         let quotas = [Quota {
             hard: [(DIMENSIONS.size.into(), limit.to_string())].into(),
@@ -590,12 +589,11 @@ impl World {
             previous: Some(previous.clone()),
         };
         let states = (DIMENSIONS, self.states(&quotas));
-        let floor = SignedDuration::from_secs(1_000);
         let decision = Runs::default().admit(
             &self.ledger,
             tenant(&self.objects),
             states,
-            floor,
+            SignedDuration::ZERO,
             run,
             t(self.now),
         );
@@ -654,35 +652,6 @@ fn size_limit_binds_when_retention_keeps_one_snapshot() {
 }
 
 #[test]
-fn source_above_its_limit_backs_up_occasionally_until_retention_has_pruned_enough() {
-    let mut world = World::default();
-    let small = world.back_up(10, 10);
-    let large = world.back_up(370, 360);
-    assert!(!world.fits(80, Some(&small), &large));
-    world.now += 1_000;
-    assert!(!world.fits(80, None, &large), "the backup would prune nothing");
-    assert!(world.fits(80, Some(&small), &large));
-
-    // The volume has shrunk again, and a scan has measured that.
-    let newest = world.back_up(10, 0);
-    world.persist(snapshots::listed(&world.ledger, &world.listing(), t(world.now)));
-    assert!(world.fits(80, Some(&large), &newest));
-}
-
-#[test]
-fn deleting_the_newest_snapshot_does_not_repeat_the_floor() {
-    let mut world = World::default();
-    let oldest = world.back_up(200, 200);
-    let older = world.back_up(200, 0);
-    world.now += 1_000;
-    assert!(world.fits(80, Some(&oldest), &older));
-    world.back_up(300, 100);
-    world.objects.pop();
-    world.sync();
-    assert!(!world.fits(80, Some(&oldest), &older));
-}
-
-#[test]
 fn deletion_frees_no_data_that_an_older_snapshot_has() {
     // Each backup replaces 30 of 200 bytes.
     for (deleted, left) in [
@@ -700,24 +669,4 @@ fn deletion_frees_no_data_that_an_older_snapshot_has() {
         assert_eq!(world.ledger.usage(NS).used_size(), left, "{deleted:?}");
         assert_eq!(snapshots::deleted(&world.ledger, &confirmed, t(world.now)), []);
     }
-}
-
-#[test]
-fn schedule_waits_for_the_recycle_bin_instead_of_filling_it_above_the_limit() {
-    let mut world = World::default();
-    let first = world.back_up(100, 100);
-    assert!(world.fits(150, Some(&first), &first));
-    let second = world.back_up(100, 100);
-    let pruned = world.objects[0].uid.clone();
-    world.set_stage(&pruned, Stage::Pruned(stored(first.clone(), 100)));
-    world.sync();
-    let usage = world.ledger.usage(NS);
-    assert_eq!((usage.used_size(), usage.used_count()), (200, 1));
-    assert!(!world.fits(150, Some(&second), &second));
-
-    world.objects.remove(0);
-    world.repository.remove(&first);
-    world.confirmed.insert(first);
-    world.sync();
-    assert!(world.fits(150, Some(&second), &second));
 }

@@ -10,9 +10,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 /// The results of a listing attempt. Alerts need their series to start at zero.
-const OUTCOMES: [Reason; 7] = [
+const OUTCOMES: [Reason; 6] = [
     Reason::Succeeded,
-    Reason::QuotaReleaseHeld,
     Reason::InvalidSpec,
     Reason::MissingCredentialsSecret,
     Reason::MissingCredentialsKey,
@@ -39,7 +38,6 @@ pub struct StoreMetrics {
     objects: Family<ByStore, Gauge>,
     bytes: Family<ByStore, Gauge>,
     unaccounted: Family<ByStore, Gauge>,
-    waiting: Family<ByStore, Gauge>,
 }
 
 impl StoreMetrics {
@@ -70,12 +68,6 @@ impl StoreMetrics {
                 "unaccounted_bytes",
                 "Bytes in the bucket that cannot be assigned to a namespace",
                 &self.unaccounted,
-            ),
-            (
-                "waiting_records",
-                "Artifacts missing from the bucket that count against quota until an administrator \
-                 approves freeing it",
-                &self.waiting,
             ),
         ] {
             r.register(format!("cozystack_backup_store_{name}"), help, family.clone());
@@ -120,10 +112,6 @@ impl StoreMetrics {
                 .get_or_create(&labels)
                 .set(unaccounted.fold(0, i64::saturating_add));
         }
-        let waiting = status.pending_release.as_ref();
-        self.waiting
-            .get_or_create(&labels)
-            .set(waiting.map_or(0, |waiting| i64::from(waiting.records)));
     }
 
     /// Removes a store's series after its deletion or the loss of leadership.
@@ -132,13 +120,7 @@ impl StoreMetrics {
         let labels = ByStore {
             store: store.to_owned(),
         };
-        for family in [
-            &self.listed_at,
-            &self.objects,
-            &self.bytes,
-            &self.unaccounted,
-            &self.waiting,
-        ] {
+        for family in [&self.listed_at, &self.objects, &self.bytes, &self.unaccounted] {
             family.remove(&labels);
         }
     }

@@ -8,11 +8,10 @@ use crate::QuotaContext;
 use holdfast_api::conditions::{self, Kstatus};
 use holdfast_api::diff;
 use holdfast_api::ledger::{
-    ApprovedRelease, BackupStore, BackupStoreStatus, CompleteListing, ListingProgress, PendingRelease,
-    UnaccountedBytes, UnaccountedOther,
+    BackupStore, BackupStoreStatus, CompleteListing, ListingProgress, UnaccountedBytes, UnaccountedOther,
 };
 use holdfast_core::reasons::Reason;
-use holdfast_quota_core::inventory::{CompletedListing, HeldRelease, Sum};
+use holdfast_quota_core::inventory::{CompletedListing, Sum};
 use holdfast_runtime::Error;
 use holdfast_runtime::write::WriteError;
 use jiff::Timestamp;
@@ -104,7 +103,6 @@ pub fn failed(
 pub fn complete(
     status: &mut BackupStoreStatus,
     listing: &CompletedListing,
-    held: Option<&HeldRelease>,
     versioned: Option<bool>,
     generation: Option<i64>,
     now: Timestamp,
@@ -145,61 +143,8 @@ pub fn complete(
             );
         }
     }
-    waiting(status, held, now);
-    set_listed(status, generation, now);
-}
-
-/// Sets or clears `status.pendingRelease`.
-pub fn waiting(status: &mut BackupStoreStatus, held: Option<&HeldRelease>, now: Timestamp) {
-    let before = status.pending_release.take();
-    status.pending_release = held.map(|held| PendingRelease {
-        since: before
-            .filter(|before| before.token == held.token)
-            .map_or(now, |before| before.since),
-        token: held.token.clone(),
-        records: u32::try_from(held.names.len()).unwrap_or(u32::MAX),
-        bytes: held.bytes,
-        reason: held.reason.reason().to_string(),
-    });
-}
-
-/// Records that an approved release was applied.
-pub fn approved(
-    status: &mut BackupStoreStatus,
-    token: &str,
-    held: Option<&HeldRelease>,
-    generation: Option<i64>,
-    now: Timestamp,
-) {
-    status.approved_release = Some(ApprovedRelease {
-        token: token.to_owned(),
-        at: now,
-    });
-    waiting(status, held, now);
-    if status.failures == 0 && status.last_complete_listing.is_some() {
-        set_listed(status, generation, now);
-    }
-}
-
-fn set_listed(status: &mut BackupStoreStatus, generation: Option<i64>, now: Timestamp) {
-    let (reason, message) = match &status.pending_release {
-        Some(pending) => (
-            Reason::QuotaReleaseHeld,
-            format!(
-                "{} backups ({}) were missing from two consecutive bucket listings ({}) but still count \
-                 against quota. If the data was deleted on purpose, run \
-                 `kubectl holdfast approve backupstore/NAME`; otherwise check the BackupStore spec",
-                pending.records,
-                holdfast_core::units::bytes(pending.bytes),
-                pending.reason
-            ),
-        ),
-        None => (
-            Reason::Succeeded,
-            "the bucket was listed completely and quota usage was updated".to_owned(),
-        ),
-    };
-    ready(status, true, reason, &message, generation, now);
+    let message = "the bucket was listed completely and quota usage was updated";
+    ready(status, true, Reason::Succeeded, message, generation, now);
 }
 
 /// The largest namespaces in descending order, and the total of the rest.

@@ -14,13 +14,12 @@ use holdfast_api::ledger::{BackupStore, BackupStoreStatus};
 use holdfast_api::names;
 use holdfast_api::shared::duration;
 use holdfast_core::reasons::Reason;
-use holdfast_quota_core::inventory::{self, CompletedListing, HeldRelease, Scope};
+use holdfast_quota_core::inventory::{self, CompletedListing, Scope};
+use holdfast_quota_core::listing_schedule;
 use holdfast_quota_core::scope::scope;
 use holdfast_quota_core::unaccounted::StoreReport;
-use holdfast_quota_core::{Change, Ledger, listing_schedule};
 use holdfast_runtime::{Error, worker};
 use jiff::{SignedDuration, Timestamp};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -158,16 +157,6 @@ async fn reconcile(
                 .map(|updated| (Some(updated), MAX_SLEEP));
         }
     };
-    if let Some(token) = annotation(store, names::APPROVE_RELEASE).filter(|token| !token.is_empty())
-        && reported
-            .approved_release
-            .as_ref()
-            .is_none_or(|done| done.token != *token)
-        && let Some(written) = release(ctx, name, &scope, token).await?
-    {
-        return Ok((Some(written), Duration::ZERO));
-    }
-
     let due = next_listing(store, &reported, now);
     if due > now {
         let wait = due.duration_since(now);
@@ -217,7 +206,7 @@ async fn record_success(
 ) -> Result<BackupStore, Error> {
     let name = store.metadata.name.as_deref().unwrap_or_default();
     let versioned = versioned(ctx, store).await;
-    let held = apply_listing(ctx, complete).await?;
+    apply_listing(ctx, complete).await?;
     let unaccounted = complete.unaccounted.iter();
     let reported = StoreReport {
         by_namespace: unaccounted
@@ -230,20 +219,15 @@ async fn record_success(
     // Report the generation that was listed, even if the spec has changed since.
     let generation = store.metadata.generation;
     let written = status::update(ctx, name, |status, _| {
-        status::complete(status, complete, held.as_ref(), versioned, generation, now);
+        status::complete(status, complete, versioned, generation, now);
         status.next_listing_at = now.checked_add(interval(store)).ok();
     })
     .await?;
-    let reason = match &held {
-        Some(_) => Reason::QuotaReleaseHeld,
-        None => Reason::Succeeded,
-    };
-    ctx.metrics.stores.attempted(name, reason);
+    ctx.metrics.stores.attempted(name, Reason::Succeeded);
     tracing::info!(
         store = name,
         objects = complete.all.objects,
         bytes = complete.all.bytes,
-        pending = held.is_some(),
         "bucket listing completed"
     );
     Ok(written)
@@ -346,69 +330,13 @@ async fn list(
     }
 }
 
-/// Evaluates a complete listing and persists the ledger changes.
-async fn apply_listing(
-    ctx: &QuotaContext,
-    complete: &CompletedListing,
-) -> Result<Option<HeldRelease>, Error> {
-    let mut held = None;
-    persist_with_retry(ctx, |ledger, now| {
-        let outcome = inventory::evaluate(ledger, complete, now);
-        held = outcome.held;
-        outcome.changes
-    })
-    .await?;
-    Ok(held)
-}
-
-/// Applies an approved release. Returns `None` if the token does not match the pending release.
-async fn release(
-    ctx: &QuotaContext,
-    name: &str,
-    scope: &Scope,
-    token: &str,
-) -> Result<Option<BackupStore>, Error> {
-    let pending = ctx
-        .ledger
-        .read(|ledger| inventory::pending_release(ledger, scope));
-    let Some(pending) = pending.filter(|held| held.token == token) else {
-        return Ok(None);
-    };
-    let now = ctx.clock.now();
-    tracing::info!(
-        store = name,
-        records = pending.names.len(),
-        bytes = pending.bytes,
-        "freeing the quota of missing artifacts after approval"
-    );
-    // After a partial write the remainder has a new token. Continue if it is a subset of the approved
-    // records.
-    let approved: BTreeSet<&String> = pending.names.iter().collect();
-    persist_with_retry(ctx, |ledger, now| {
-        inventory::pending_release(ledger, scope)
-            .filter(|remaining| remaining.names.iter().all(|name| approved.contains(name)))
-            .and_then(|remaining| inventory::approve(ledger, scope, &remaining.token, now))
-            .unwrap_or_default()
-    })
-    .await?;
-    let held = ctx
-        .ledger
-        .read(|ledger| inventory::pending_release(ledger, scope));
-    let written = status::update(ctx, name, |status, generation| {
-        status::approved(status, token, held.as_ref(), generation, now);
-    })
-    .await?;
-    Ok(Some(written))
-}
-
-/// Computes and persists changes, retrying on conflicts.
-async fn persist_with_retry(
-    ctx: &QuotaContext,
-    mut decide: impl FnMut(&Ledger, Timestamp) -> Vec<Change>,
-) -> Result<(), Error> {
+/// Evaluates a complete listing and persists the ledger changes, retrying on conflicts.
+async fn apply_listing(ctx: &QuotaContext, complete: &CompletedListing) -> Result<(), Error> {
     for round in 1..=MAX_ATTEMPTS {
         let now = ctx.clock.now();
-        let writes = ctx.ledger.decide(|ledger| decide(ledger, now));
+        let writes = ctx
+            .ledger
+            .decide(|ledger| inventory::evaluate(ledger, complete, now));
         match write_all(ctx, writes).await {
             Err(Error::Conflict) => tokio::time::sleep(Duration::from_millis(100) * round).await,
             done => return done,

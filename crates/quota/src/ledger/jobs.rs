@@ -93,6 +93,7 @@ pub(super) async fn job(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
 pub(super) async fn persist_run(ctx: &QuotaContext, mut writes: Vec<LedgerWrite>) -> Result<(), Error> {
     if let Some(Change::Write(record)) = writes.first().map(|write| &write.change)
         && record.state == State::Retained
+        && !is_job_deleted_with_owner(ctx, record)
         && has_no_driver_object(ctx, record).await?
     {
         writes.remove(0);
@@ -100,8 +101,15 @@ pub(super) async fn persist_run(ctx: &QuotaContext, mut writes: Vec<LedgerWrite>
     write::persist(ctx, writes).await
 }
 
+/// A driver's Job is deleted with its BackupJob, so its absence does not prove that it never ran.
+fn is_job_deleted_with_owner(ctx: &QuotaContext, run: &Record) -> bool {
+    let driver = run.subject.strategy().and_then(capability::known);
+    driver.is_some_and(|driver| driver.resource == JOBS)
+        && run.job.as_ref().is_some_and(|job| !ctx.cache.has_job(&job.uid))
+}
+
 /// Checks with an uncached read. `false` also means unknown.
-async fn has_no_driver_object(ctx: &QuotaContext, run: &Record) -> Result<bool, Error> {
+pub(super) async fn has_no_driver_object(ctx: &QuotaContext, run: &Record) -> Result<bool, Error> {
     let (Some(job), Some(driver)) = (&run.job, run.subject.strategy().and_then(capability::known)) else {
         return Ok(false);
     };
@@ -115,15 +123,14 @@ async fn has_no_driver_object(ctx: &QuotaContext, run: &Record) -> Result<bool, 
         Api::namespaced_with(ctx.client.clone(), run.namespace(), &resource)
     };
     match api.list_metadata(&ListParams::default().labels(&selector)).await {
-        // A Job is deleted with its BackupJob.
-        Ok(list) => Ok(list.items.is_empty() && (driver.resource != JOBS || ctx.cache.has_job(&job.uid))),
+        Ok(list) => Ok(list.items.is_empty()),
         // A missing CRD or permission proves nothing.
         Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 404) => Ok(false),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Handles a deleted BackupJob, whose run counts until the driver reports an outcome.
+/// Handles a deleted BackupJob, whose run counts until the driver reports an outcome or its object is gone.
 async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Next, Error> {
     let run = ctx.ledger.read(|ledger| {
         let run = ledger.get(uid)?;

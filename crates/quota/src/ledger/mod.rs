@@ -17,8 +17,8 @@ use super::cache::views::{BackupView, StrategyRef};
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::transitions::{self, BackupFact};
-use holdfast_quota_core::{Change, Ledger, Location, Record, State};
-use holdfast_quota_core::{driver, identity};
+use holdfast_quota_core::{Change, Ledger, Location, Record, RemoveReason, State};
+use holdfast_quota_core::{driver, identity, runs};
 use holdfast_runtime::Error;
 use holdfast_runtime::queue::Next;
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -62,7 +62,13 @@ impl fmt::Display for Item {
     }
 }
 
-/// Reconciles one work item.
+/// Makes the Artifacts of one work item match the cache, then removes the item from the backlog.
+///
+/// Idempotent. A charge is written before the record that it replaces is removed, so an interruption frees no quota.
+///
+/// # Errors
+/// [`Error::Conflict`] if an Artifact changed after the decision, or the error of a failed API request. The item then
+/// stays in the backlog, which eventually makes its namespace's usage unknown to admission.
 pub async fn reconcile(ctx: &QuotaContext, item: &Item) -> Result<Next, Error> {
     if !ctx.cache.is_complete() || !ctx.backlog.has_resynced() {
         return Ok(Next::After(SYNC_REQUEUE));
@@ -158,10 +164,11 @@ async fn record(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
             ctx.items.add(Item::Backup(uid.as_str().into()));
         }
     }
-    let writes = ctx.ledger.decide(|ledger| {
-        ledger
-            .get(name)
-            .map_or_else(Vec::new, |record| due_changes(ctx, ledger, record, now))
+    let work_is_gone = runs::is_abandoned(&record, now) && jobs::has_no_driver_object(ctx, &record).await?;
+    let writes = ctx.ledger.decide(|ledger| match ledger.get(name) {
+        Some(run) if work_is_gone => runs::end_unobserved(ledger, run, RemoveReason::RunFailed, now),
+        Some(record) => due_changes(ctx, ledger, record, now),
+        None => Vec::new(),
     });
     if record.state == State::InFlight {
         jobs::persist_run(ctx, writes).await?;
@@ -171,14 +178,15 @@ async fn record(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
     Ok(Next::Settled)
 }
 
-/// Names of records that have timed out or whose deletion the driver has reported.
+/// Names of records that have timed out or whose deletion the driver has reported. Also includes the runs of deleted
+/// BackupJobs, because most driver objects are not watched.
 #[must_use]
 pub fn due(ctx: &QuotaContext) -> Vec<Arc<str>> {
     let now = ctx.clock.now();
     ctx.ledger.read(|ledger| {
-        let due = ledger
-            .timed()
-            .filter(|record| !due_changes(ctx, ledger, record, now).is_empty());
+        let due = ledger.timed().filter(|record| {
+            runs::is_abandoned(record, now) || !due_changes(ctx, ledger, record, now).is_empty()
+        });
         due.map(|record| record.name.as_str().into()).collect()
     })
 }

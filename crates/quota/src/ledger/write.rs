@@ -20,7 +20,7 @@ use kube::api::{Api, PropagationPolicy};
 pub async fn persist(ctx: &QuotaContext, writes: Vec<LedgerWrite>) -> Result<(), Error> {
     for write in writes {
         let version = match &write.change {
-            Change::Write(record) => write(ctx, record, &write).await?,
+            Change::Write(record) => write_record(ctx, record, &write).await?,
             Change::Remove { name, reason } => {
                 remove(ctx, name, write.version.as_ref()).await?;
                 report_removal(ctx, &write, *reason).await;
@@ -81,7 +81,11 @@ fn api(ctx: &QuotaContext) -> Api<Artifact> {
 }
 
 /// Writes a record and returns its new version, or `None` if nothing changed.
-async fn write(ctx: &QuotaContext, record: &Record, write: &LedgerWrite) -> Result<Option<Version>, Error> {
+async fn write_record(
+    ctx: &QuotaContext,
+    record: &Record,
+    write: &LedgerWrite,
+) -> Result<Option<Version>, Error> {
     match &write.version {
         None => create(ctx, record).await.map(Some),
         Some(version) => {

@@ -149,7 +149,7 @@ fn is_ready(status: &BackupStoreStatus, expected: &str, reason: &str) -> bool {
 }
 
 #[tokio::test]
-async fn listing_measures_and_releases_with_approval_for_large_releases() {
+async fn listing_measures_backups_and_frees_deleted_data() {
     let Some(tenant) = Tenant::exclusive("stores").await else {
         return;
     };
@@ -182,33 +182,12 @@ async fn listing_measures_and_releases_with_approval_for_large_releases() {
     archive.list().await;
     tenant.until_used("4Mi", "1").await;
 
-    // Releasing most of the remaining bytes requires approval.
+    // Most of the remaining bytes are freed in the same way.
     tenant.delete_recorded_backup("two").await;
     archive.prune("two.db");
     archive.list().await;
-    let status = archive.list().await;
-    let pending = status.pending_release.clone().expect("a pending release");
-    assert_eq!(
-        (pending.records, pending.bytes, pending.reason.as_str()),
-        (1, 3 << 20, "ThresholdExceeded")
-    );
-    assert!(
-        is_ready(&status, "True", "QuotaReleaseHeld"),
-        "{:?}",
-        status.conditions
-    );
-    archive.annotate(names::APPROVE_RELEASE, "another").await;
     archive.list().await;
-    assert_eq!(tenant.fixture.used("cap").await[SIZE], "4Mi");
-    archive.annotate(names::APPROVE_RELEASE, &pending.token).await;
     tenant.until_used("1Mi", "0").await;
-    archive
-        .until("the approval to be recorded", |status| {
-            let approval = status.approved_release.as_ref();
-            status.pending_release.is_none()
-                && approval.is_some_and(|approval| approval.token == pending.token)
-        })
-        .await;
     archive.close().await;
     tenant.operator.restart();
     tenant.end().await;

@@ -8,7 +8,7 @@ use holdfast_quota::inventory::bucket::{Bucket, Credentials, Page, Pages};
 use holdfast_quota::inventory::listing::{Listing, PageOutcome};
 use holdfast_quota::inventory::reason::ListingError;
 use holdfast_quota_core::References;
-use holdfast_quota_core::inventory::{HeldReason, Outcome, evaluate, pending_release};
+use holdfast_quota_core::inventory::evaluate;
 use holdfast_quota_core::record::{Application, BackupEntry, Reason, Record, Size, Subject, Times};
 use holdfast_quota_core::scope::{base_uri, scope};
 use holdfast_quota_core::{ArtifactId, Change, Identity, Ledger, Location, State, StrategyKind};
@@ -151,20 +151,20 @@ fn begin(server: &Server, ledger: &Ledger, second: i64) -> Listing {
 }
 
 /// Runs a complete listing and applies its changes.
-async fn listing(server: &Server, ledger: &mut Ledger, second: i64) -> (Outcome, BTreeMap<String, i64>) {
+async fn listing(server: &Server, ledger: &mut Ledger, second: i64) -> (Vec<Change>, BTreeMap<String, i64>) {
     let bucket = server.bucket();
     let mut walk = begin(server, ledger, second);
     while walk.read_page(&bucket).await.expect("a page") == PageOutcome::More {}
     let complete = walk.finish(at(second + 1));
-    let outcome = evaluate(ledger, &complete, at(second + 2));
-    for change in &outcome.changes {
+    let changes = evaluate(ledger, &complete, at(second + 2));
+    for change in &changes {
         ledger.apply(change);
     }
     let unaccounted = complete.unaccounted.iter();
     let unaccounted = unaccounted
         .map(|(namespace, sum)| (namespace.clone(), sum.bytes))
         .collect();
-    (outcome, unaccounted)
+    (changes, unaccounted)
 }
 
 fn ledger(records: impl IntoIterator<Item = Record>) -> Ledger {
@@ -182,15 +182,14 @@ async fn unsized_artifacts_are_measured_and_other_data_is_unaccounted() {
     server.put("tenant-b/by-hand", 6);
     server.put("at-the-top", 1);
     let mut ledger = ledger([record("one", "tenant-a/one.db"), record("two", "tenant-a/two")]);
-    let (outcome, unaccounted) = listing(&server, &mut ledger, 100).await;
-    assert_eq!(outcome.held, None);
+    let (_, unaccounted) = listing(&server, &mut ledger, 100).await;
     assert_eq!(ledger.get("one").expect("there").size, Size::measured(100));
     assert_eq!(ledger.get("two").expect("there").size, Size::measured(42));
     assert_eq!(ledger.usage(TENANT).used_size(), 142);
     let expected = [("", 1), (TENANT, 5), ("tenant-b", 6)].map(|(name, bytes)| (name.to_owned(), bytes));
     assert_eq!(unaccounted, BTreeMap::from(expected));
     let (again, _) = listing(&server, &mut ledger, 200).await;
-    assert_eq!(again.changes, [], "unchanged records are not written");
+    assert_eq!(again, [], "unchanged records are not written");
 }
 
 #[tokio::test]
@@ -208,52 +207,6 @@ async fn pruned_artifact_is_released_after_two_listings() {
     let one = ledger.get("one").expect("there");
     assert_eq!((one.state, one.reason), (State::Released, Reason::NoLongerListed));
     assert_eq!(ledger.usage(TENANT).used_size(), 100);
-}
-
-#[tokio::test]
-async fn large_releases_require_approval() {
-    let server = Server::start().await;
-    server.put("tenant-a/large", 1000);
-    server.put("tenant-a/small", 10);
-    let mut half = ledger([
-        record("large", "tenant-a/large"),
-        record("small", "tenant-a/small"),
-    ]);
-    let many = (0..12).map(|number| record(&format!("r{number}"), &format!("tenant-a/many/{number}")));
-    let mut many = ledger(many.chain([record("large", "tenant-a/large")]));
-    for number in 0..12 {
-        server.put(&format!("tenant-a/many/{number}"), 1);
-    }
-    listing(&server, &mut many, 100).await;
-    listing(&server, &mut half, 100).await;
-    for number in 0..12 {
-        server.prune(&format!("tenant-a/many/{number}"));
-    }
-    for second in [200, 300] {
-        let (outcome, _) = listing(&server, &mut many, second).await;
-        let held = outcome.held.map(|held| (held.reason, held.names.len()));
-        assert_eq!(
-            held,
-            (second == 300).then_some((HeldReason::ArtifactThresholdExceeded, 12))
-        );
-    }
-    assert_eq!(many.usage(TENANT).used_count(), 13);
-    server.prune("tenant-a/large");
-    for second in [200, 300] {
-        let (outcome, _) = listing(&server, &mut half, second).await;
-        let held = outcome.held.map(|held| held.reason);
-        assert_eq!(
-            held,
-            (second == 300).then_some(HeldReason::PercentThresholdExceeded)
-        );
-    }
-    assert_eq!(half.usage(TENANT).used_size(), 1010);
-    // Approval and the CLI derive the pending release from the records alone.
-    let scope = scope(&server.store()).expect("a scope");
-    assert_eq!(
-        pending_release(&half, &scope).expect("a pending release").names,
-        ["large"]
-    );
 }
 
 /// A bucket that fails after a number of pages.
@@ -526,9 +479,9 @@ async fn listing_never_deletes_records() {
     let server = Server::start().await;
     server.put("tenant-a/one.db", 10);
     let mut ledger = ledger([record("one", "tenant-a/one.db")]);
-    let (outcome, _) = listing(&server, &mut ledger, 100).await;
-    assert!(!outcome.changes.is_empty());
-    for change in outcome.changes {
+    let (changes, _) = listing(&server, &mut ledger, 100).await;
+    assert!(!changes.is_empty());
+    for change in changes {
         assert!(matches!(change, Change::Write(_)), "{change:?}");
     }
 }

@@ -374,8 +374,8 @@ fn interrupted(
 
 /// Omits the snapshot ID, which changes when a snapshot in a restic repository is pinned.
 fn success_message(taken: &TakenSnapshot) -> String {
-    let grew = taken.bytes_new.map_or_else(String::new, |bytes| {
-        format!("; the repository grew by {}", units::bytes(bytes))
+    let added = taken.bytes_new.map_or_else(String::new, |bytes| {
+        format!("; {} of stored data is new to this source", units::bytes(bytes))
     });
     let omitted = taken
         .omitted
@@ -383,7 +383,7 @@ fn success_message(taken: &TakenSnapshot) -> String {
         .map_or_else(String::new, |omitted| format!(" Not stored: {omitted}."));
     let without = skipped_files(taken).map_or_else(String::new, |skipped_files| format!(" {skipped_files}"));
     format!(
-        "The snapshot contains {}{grew}.{without}{omitted}",
+        "The snapshot contains {}{added}.{without}{omitted}",
         units::bytes(taken.size_bytes)
     )
 }

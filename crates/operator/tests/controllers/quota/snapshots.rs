@@ -257,7 +257,7 @@ async fn prunes_that_delete_nothing_make_no_room() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn binned_snapshots_stay_charged_and_routine_prunes_free_their_count() {
+async fn binned_snapshots_stay_charged_but_do_not_block_the_next_backup() {
     let cluster = Cluster::new(2, json!({ QUOTA_COUNT: "2" })).await;
     cluster.fixture.set_window("48h");
     assert_eq!(cluster.request("s2").await, "Running");
@@ -273,20 +273,27 @@ async fn binned_snapshots_stay_charged_and_routine_prunes_free_their_count() {
     cluster.scan(&[(0, 100), (1, 100), (2, 100)]).await;
     let cluster = cluster.restarted();
     assert_eq!(cluster.used().await, (300, 2));
-    assert_eq!(cluster.request("b").await, "QuotaExceeded");
-    let waiting = cluster.fixture.server.get(&snapshot_path("b")).unwrap();
-    let share = "The recycle bin's share is 1 deleted snapshot; the next expires at 20";
     cluster
-        .fixture
-        .assert_cause(&waiting, "Ready", "QuotaExceeded", share);
+        .limit(json!({ QUOTA_SIZE: "150", QUOTA_COUNT: "2" }))
+        .await;
+    assert_eq!(
+        cluster.request("b").await,
+        "QuotaExceeded",
+        "twice the limit is stored"
+    );
+    cluster
+        .limit(json!({ QUOTA_SIZE: "151", QUOTA_COUNT: "2" }))
+        .await;
+    assert_eq!(cluster.reconcile("b").await, "Running");
+}
 
-    cluster.limit(json!({ QUOTA_SIZE: "100" })).await;
-    assert_eq!(cluster.reconcile("b").await, "QuotaExceeded");
-    let waiting = cluster.fixture.server.get(&snapshot_path("b")).unwrap();
-    let share = "The recycle bin's share is 200 B in 2 deleted snapshots; the next expires at 20";
-    cluster
-        .fixture
-        .assert_cause(&waiting, "Ready", "QuotaExceeded", share);
+#[tokio::test(start_paused = true)]
+async fn backup_that_waits_for_quota_gets_one_warning_event() {
+    let cluster = Cluster::new(1, json!({ QUOTA_COUNT: "0" })).await;
+    assert_eq!(cluster.request("a").await, "QuotaExceeded");
+    let events = cluster.fixture.events_with_reason("QuotaExceeded");
+    assert_eq!(events.len(), 1, "{events:?}");
+    assert_eq!(events[0]["type"], "Warning");
 }
 
 #[tokio::test(start_paused = true)]

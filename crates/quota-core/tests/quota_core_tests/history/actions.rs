@@ -7,7 +7,7 @@ use holdfast_quota_core::admission::{
     Decision, LedgerState, NameExists, Operation, Quota, Request, decide, in_flight,
 };
 use holdfast_quota_core::driver::{DriverFacts, DriverObject, RunState};
-use holdfast_quota_core::inventory::{ListingAccumulator, approve, evaluate, pending_release};
+use holdfast_quota_core::inventory::{ListingAccumulator, evaluate};
 use holdfast_quota_core::ledger::Change;
 use holdfast_quota_core::record::{JobEntry, State};
 use holdfast_quota_core::reservations::Reservation;
@@ -138,8 +138,8 @@ impl Simulation {
             fold.object(key, *bytes, t(0));
         }
         let complete = fold.finish(t(self.now));
-        let outcome = evaluate(&self.ledger, &complete, t(self.now));
-        self.write(outcome.changes);
+        let changes = evaluate(&self.ledger, &complete, t(self.now));
+        self.write(changes);
         self.now += 1;
     }
 
@@ -292,22 +292,6 @@ impl Simulation {
                 }
             }
             HistoryStep::List { whole } => self.list(whole),
-            HistoryStep::Approve => {
-                // The administrator approves only if the data is really deleted.
-                if let Some(held) = pending_release(&self.ledger, &scope()) {
-                    let is_stored = |name: &String| {
-                        let at = self.written[name]
-                            .subject
-                            .identity()
-                            .and_then(|i| i.location())
-                            .cloned();
-                        at.is_some_and(|at| self.store.contains_key(&at.key))
-                    };
-                    if !held.names.iter().any(is_stored) {
-                        self.write(approve(&self.ledger, &scope(), &held.token, t(self.now)).unwrap());
-                    }
-                }
-            }
             HistoryStep::WriteOff(n) => {
                 if let Some(name) = self.nth_record(n)
                     && let WriteOff::Done(change) = write_off(&self.ledger, &name, "jane", t(self.now))

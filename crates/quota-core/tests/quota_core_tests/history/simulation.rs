@@ -74,7 +74,6 @@ pub fn scope() -> Scope {
         // `prefixes` has its own random histories for directory charges.
         namespaces: BTreeSet::new(),
         all_stores: BTreeSet::new(),
-        threshold: Default::default(),
     }
 }
 

@@ -38,8 +38,6 @@ pub enum HistoryStep {
     Prune(usize),
     /// The store is listed.
     List { whole: bool },
-    /// An administrator approves the pending release.
-    Approve,
     /// An administrator writes a record off.
     WriteOff(usize),
     /// The operator crashes after this many writes and restarts.
@@ -93,8 +91,7 @@ pub fn step() -> impl Strategy<Value = HistoryStep> {
             },
             32..=34 => HistoryStep::Evidence(take(12)),
             35..=36 => HistoryStep::Prune(take(12)),
-            37..=46 => HistoryStep::List { whole: take(10) != 9 },
-            47 => HistoryStep::Approve,
+            37..=47 => HistoryStep::List { whole: take(10) != 9 },
             48..=49 => HistoryStep::WriteOff(take(12)),
             50 => HistoryStep::Crash(take(4)),
             51..=54 => HistoryStep::Wait(match take(4) {

@@ -29,7 +29,7 @@ const UID: &str = "job-uid";
 #[derive(Default)]
 struct Server {
     has_backup: AtomicBool,
-    /// The number of EtcdSnapshots with the BackupJob's label; `None` if their CRD is missing.
+    /// The number of EtcdSnapshots or Jobs with the BackupJob's label; `None` if their CRD is missing.
     driver_objects: Option<usize>,
     written: Mutex<Vec<Value>>,
 }
@@ -52,7 +52,7 @@ impl Server {
         }
         if let Some(count) = self
             .driver_objects
-            .filter(|_| path.ends_with("/tenant-acme/etcdsnapshots"))
+            .filter(|_| path.ends_with("/tenant-acme/etcdsnapshots") || path.ends_with("/tenant-acme/jobs"))
         {
             let items = vec![json!({ "metadata": { "name": "db" } }); count];
             return (200, json!({ "metadata": {}, "items": items }));
@@ -162,11 +162,11 @@ fn job_in(phase: Phase, ago: SignedDuration) -> Change {
     })))
 }
 
-fn class() -> Change {
+fn class(strategy: &str) -> Change {
     let class = json!({
         "apiVersion": "backups.cozystack.io/v1alpha1", "kind": "BackupClass", "metadata": { "name": "etcd" },
         "spec": { "strategies": [{
-            "strategyRef": { "apiGroup": names::STRATEGY_GROUP, "kind": "Etcd", "name": "any" },
+            "strategyRef": { "apiGroup": names::STRATEGY_GROUP, "kind": strategy, "name": "any" },
             "application": { "kind": "Etcd" },
         }] },
     });
@@ -224,7 +224,7 @@ async fn succeeded_job_without_backup_is_charged_unless_it_predates_ledger() {
     ] {
         let server = Arc::new(Server::default());
         let ctx = fixture(&server);
-        ctx.observe(class());
+        ctx.observe(class("Etcd"));
         // Ensure that a new job is created after the resync started.
         tokio::time::sleep(Duration::from_millis(5)).await;
         ctx.observe(succeeded(ago));
@@ -317,7 +317,7 @@ async fn failed_run_is_dropped_only_if_it_provably_created_no_driver_object() {
                 driver_objects,
                 ..Server::default()
             }));
-            ctx.observe(class());
+            ctx.observe(class("Etcd"));
             for (phase, ago) in [(Phase::None, 0), (phase, ago)] {
                 ctx.observe(job_in(phase, SignedDuration::from_mins(ago)));
                 reconcile(&ctx, &Item::Job(UID.into())).await.expect("reconciled");
@@ -329,5 +329,38 @@ async fn failed_run_is_dropped_only_if_it_provably_created_no_driver_object() {
                 "{driver_objects:?} {phase:?}"
             );
         }
+    }
+}
+
+#[tokio::test]
+async fn deleted_job_stops_blocking_once_the_work_of_its_driver_is_gone() {
+    // A Job may have uploaded data before it was deleted with its BackupJob.
+    for (strategy, driver_objects, seconds_ago, running, charged) in [
+        ("Job", Some(0), 10, 0, 1),
+        ("Etcd", Some(0), 10, 0, 0),
+        ("Etcd", Some(0), 0, 1, 0),
+        ("Job", Some(1), 10, 1, 0),
+        ("Etcd", None, 10, 1, 0),
+    ] {
+        let ctx = fixture(&Arc::new(Server {
+            driver_objects,
+            ..Server::default()
+        }));
+        ctx.observe(class(strategy));
+        ctx.observe(job_in(Phase::Running, SignedDuration::from_mins(1)));
+        reconcile(&ctx, &Item::Job(UID.into())).await.expect("reconciled");
+        ctx.observe(Change::ListBegins(Kind::Job));
+        ctx.observe(Change::ListEnds(Kind::Job));
+        let deleted_at = Timestamp::now() - SignedDuration::from_secs(seconds_ago);
+        deleted_job(&ctx, UID, deleted_at).await.expect("reconciled");
+        for name in crate::ledger::due(&ctx) {
+            reconcile(&ctx, &Item::Record(name)).await.expect("reconciled");
+        }
+        let usage = ctx.usage(NAMESPACE);
+        assert_eq!(
+            (usage.in_flight(), usage.used_count()),
+            (running, charged),
+            "{strategy} {driver_objects:?} {seconds_ago}"
+        );
     }
 }

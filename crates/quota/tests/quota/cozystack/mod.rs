@@ -229,6 +229,13 @@ async fn every_driver_is_charged_its_bytes_and_tenant_limits_reject_the_next_run
     test.cozystack.delete_backups(test.namespace()).await;
     test.list().await;
     test.assert_charged("Backups deleted, data kept", 7).await;
+
+    for object in test.objects().await {
+        test.bucket.delete(&object.location).await.expect("deleted");
+    }
+    test.list().await;
+    // The preset does not cover Altinity and Job, whose data may be in another bucket.
+    test.assert_charged("bucket emptied", 2).await;
     test.stores()
         .delete(BUCKET, &DeleteParams::default())
         .await

@@ -292,25 +292,21 @@ async fn backup_store_spec_and_status_are_protected() -> Result<()> {
                 "credentials": { "name": "none" }, "layout": { "path": "{namespace}/{artifact...}" },
             },
         });
-        let approve = |value: Value| json!({ "metadata": { "annotations": { names::APPROVE_RELEASE: value } } });
         let elsewhere = json!({ "spec": { "endpoint": "https://s3.example.net" } });
         forbidden("a store", clerk.create(store.clone()).await)?;
         allowed("an administrator's store", fixture.admin.create(store).await)?;
 
-        let command = format!("kubectl auth can-i write-off backupstores.{}/{name}", names::LEDGER_GROUP);
-        let response = clerk.patch("BackupStore", &name, approve(json!("token"))).await;
-        rejected("approving", response, &[&clerk.name, "verb write-off", "holdfast-accountant", &command])?;
-        let response = accountant.patch("BackupStore", &name, approve(json!("token"))).await;
-        allowed("an accountant's approval", response)?;
-        let response = clerk.patch("BackupStore", &name, approve(json!("another"))).await;
-        rejected("approving something else", response, &["verb write-off"])?;
         let note = json!({ "metadata": { "annotations": { "example.org/note": "b" } } });
-        allowed("an unrelated annotation", clerk.patch("BackupStore", &name, note).await)?;
-        let response = clerk.patch("BackupStore", &name, approve(Value::Null)).await;
-        allowed("taking an approval back", response)?;
+        allowed(
+            "an unrelated annotation",
+            clerk.patch("BackupStore", &name, note).await,
+        )?;
         let asked = json!({ "metadata": { "annotations": {
             "ledger.backups.cozystack.io/list-requested-at": THEN } } });
-        allowed("asking for a listing", accountant.patch("BackupStore", &name, asked).await)?;
+        allowed(
+            "asking for a listing",
+            accountant.patch("BackupStore", &name, asked).await,
+        )?;
 
         for user in [&clerk, &accountant] {
             let response = user.patch("BackupStore", &name, elsewhere.clone()).await;
@@ -320,7 +316,7 @@ async fn backup_store_spec_and_status_are_protected() -> Result<()> {
             "an administrator's change",
             fixture.admin.patch("BackupStore", &name, elsewhere).await,
         )?;
-        let found = json!({ "pendingRelease": { "token": "t", "records": 1, "bytes": 1, "reason": "ThresholdExceeded", "since": THEN } });
+        let found = json!({ "failures": 7 });
         for user in [&clerk, &fixture.admin] {
             let response = user.patch_status("BackupStore", &name, found.clone()).await;
             rejected("editing the status", response, &["only Holdfast writes it"])?;

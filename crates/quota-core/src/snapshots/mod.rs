@@ -4,14 +4,15 @@
 //! The ledger (the quota accounting records) has one record per repository and snapshot ID, however many Snapshot
 //! objects refer to that snapshot. Only a confirmed deletion or a complete repository listing frees a record.
 
-use super::admission::{
-    self, Decision, InFlight, LedgerState, NameExists, NamespaceState, Operation, Request,
-};
+mod admission;
+
+pub use admission::{Run, Runs};
+
 use super::record::SnapshotEntry;
 use super::transitions::released;
 use super::{
-    Application, ArtifactId, BackupEntry, Change, Dimensions, Identity, Ledger, Location, Reason, Record,
-    Size, State, StrategyKind, Subject, Usage, floor, shares,
+    Application, ArtifactId, BackupEntry, Change, Identity, Ledger, Location, Reason, Record, Size, State,
+    StrategyKind, Subject, shares,
 };
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,10 +102,23 @@ pub enum Stage {
     Running,
     /// Deleting the object can delete this data.
     Owns(Stored),
-    /// The object only shows data that a scan found, or that is in the recycle bin.
+    /// The object only shows data that a scan found.
     Discovered(Stored),
+    /// The data is in the recycle bin.
+    Binned(Stored),
     /// The data is in the recycle bin after a routine prune, so only its size is charged.
     Pruned(Stored),
+}
+
+impl Stage {
+    fn stored(&self) -> Option<&Stored> {
+        match self {
+            Self::Owns(stored) | Self::Discovered(stored) | Self::Binned(stored) | Self::Pruned(stored) => {
+                Some(stored)
+            }
+            Self::NoData | Self::Waiting | Self::Running => None,
+        }
+    }
 }
 
 /// An observed Snapshot object.
@@ -148,7 +162,7 @@ impl Tenant<'_> {
             .flat_map(|name| ledger.referenced_by(self.namespace, name))
             .collect();
         for fact in self.snapshots {
-            if let Stage::Owns(stored) | Stage::Discovered(stored) | Stage::Pruned(stored) = &fact.stage {
+            if let Some(stored) = fact.stage.stored() {
                 records.extend(record_at(ledger, self.namespace, &stored.at));
             }
         }
@@ -160,16 +174,6 @@ fn record_at<'a>(ledger: &'a Ledger, namespace: &str, at: &Location) -> Option<&
     ledger
         .at(&strategy(), at)
         .find(|record| record.namespace() == namespace && record.state != State::Unknown)
-}
-
-/// The bytes that `namespace` is charged for the snapshots at `locations`.
-#[must_use]
-pub fn charged_bytes(ledger: &Ledger, namespace: &str, locations: &[Location]) -> i64 {
-    let records = locations.iter().filter_map(|at| record_at(ledger, namespace, at));
-    let counted = records.filter(|record| record.state.is_charged());
-    counted
-        .filter_map(|record| record.size.bytes)
-        .fold(0, i64::saturating_add)
 }
 
 fn new_record(namespace: &str, policy: &str, stored: &Stored, now: Timestamp) -> Record {
@@ -193,8 +197,8 @@ fn new_record(namespace: &str, policy: &str, stored: &Stored, now: Timestamp) ->
 
 /// The record in the charged state that its references imply.
 fn charged(record: &Record) -> Record {
-    let mut next = if record.backups.is_empty() && record.reason == Reason::SnapshotPruned {
-        record.moved(State::Retained, Reason::SnapshotPruned)
+    let mut next = if record.backups.is_empty() && record.is_binned() {
+        record.moved(State::Retained, record.reason)
     } else if record.backups.is_empty() {
         record.moved(State::Retained, Reason::SnapshotRetained)
     } else {
@@ -244,6 +248,10 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
             let mut next = record.clone();
             next.backups
                 .retain(|_, entry| tenant.only.is_some_and(|names| !names.contains(&entry.name)));
+            if next.is_binned() {
+                // Data that has left the bin without being deleted gets no discount.
+                next.reason = Reason::SnapshotRetained;
+            }
             records.insert(at.clone(), next);
             for uid in record.backups.keys() {
                 by_uid.entry(uid).or_insert_with(Vec::new).push(record);
@@ -253,7 +261,7 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
     let mut renamed = BTreeSet::new();
     let mut new = BTreeMap::new();
     for fact in tenant.snapshots {
-        let (Stage::Owns(stored) | Stage::Discovered(stored) | Stage::Pruned(stored)) = &fact.stage else {
+        let Some(stored) = fact.stage.stored() else {
             continue;
         };
         // Pinning gives a snapshot a new ID.
@@ -279,11 +287,12 @@ fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTree
             }
         }
         if record.state.is_charged() {
-            let pruned = matches!(fact.stage, Stage::Pruned(_));
-            record.reason = if pruned {
-                Reason::SnapshotPruned
-            } else {
-                Reason::SnapshotRetained
+            record.reason = match fact.stage {
+                Stage::Binned(_) => Reason::SnapshotBinned,
+                Stage::Pruned(_) => Reason::SnapshotPruned,
+                Stage::Owns(_) | Stage::Discovered(_) | Stage::NoData | Stage::Waiting | Stage::Running => {
+                    record.reason
+                }
             };
         }
         if matches!(fact.stage, Stage::Owns(_)) {
@@ -354,7 +363,7 @@ pub struct Listing {
 pub struct Listed {
     /// The source and the logical size.
     pub snapshot: SnapshotEntry,
-    /// The stored bytes that no newer snapshot of the source has, if the scan measured them.
+    /// The stored bytes that no newer snapshot of the namespace has, if the scan measured them.
     pub stored_bytes: Option<i64>,
     /// The namespace to charge if the snapshot has no record yet.
     pub namespace: Option<String>,
@@ -450,169 +459,6 @@ pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change>
         }
     }
     writes(ledger, records)
-}
-
-/// A backup that is running or asks to start.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Run {
-    /// The Snapshot object when the run was admitted.
-    pub snapshot: SnapshotFact,
-    /// The snapshots that retention deletes once this backup succeeds.
-    pub replaces: BTreeSet<Location>,
-    /// The newest snapshot of the same source.
-    pub previous: Option<Location>,
-}
-
-/// The running backups of one namespace. Kept in memory; [`Runs::refresh`] recovers them after a restart.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Runs(BTreeMap<String, Run>);
-
-impl Runs {
-    /// Drops finished runs and adds unknown ones.
-    ///
-    /// An admitted run also counts while the cache shows the version that was admitted. The write that starts the
-    /// backup is conditional on that version, so the next version tells whether the backup started.
-    pub fn refresh(&mut self, snapshots: &[SnapshotFact]) {
-        let mut before = std::mem::take(&mut self.0);
-        for fact in snapshots {
-            let known = before.remove(&fact.uid);
-            if fact.stage == Stage::Running
-                || known
-                    .as_ref()
-                    .is_some_and(|run| run.snapshot.version == fact.version)
-            {
-                let run = known.unwrap_or_else(|| Run {
-                    snapshot: fact.clone(),
-                    replaces: BTreeSet::new(),
-                    previous: None,
-                });
-                self.0.insert(fact.uid.clone(), run);
-            }
-        }
-    }
-
-    /// The names of the runs' Snapshots.
-    pub fn names(&self) -> impl Iterator<Item = &String> {
-        self.0.values().map(|run| &run.snapshot.name)
-    }
-
-    /// The runs as admission input.
-    #[must_use]
-    pub fn in_flight(&self, ledger: &Ledger, namespace: &str) -> Vec<InFlight> {
-        self.0
-            .values()
-            .map(|run| run.in_flight(ledger, namespace))
-            .collect()
-    }
-
-    /// Decides whether `run` may start, and counts it from now on if so. The rules of [`admission::decide_all`] apply to
-    /// the usage in `states`, plus Snapshots that are not recorded yet, minus the snapshots that the run replaces.
-    /// `states` must not include these runs. A run that replaces a snapshot may start above the limit once its source has
-    /// had no backup for `floor`, unless that is zero.
-    pub fn admit(
-        &mut self,
-        ledger: &Ledger,
-        tenant: Tenant<'_>,
-        (dimensions, mut states): (Dimensions<'_>, Vec<NamespaceState>),
-        floor: SignedDuration,
-        run: Run,
-        now: Timestamp,
-    ) -> Decision {
-        self.refresh(tenant.snapshots);
-        self.0.remove(&run.snapshot.uid);
-        let records = desired_records(ledger, tenant, now);
-        let mut unrecorded = Usage::default();
-        for record in records.values() {
-            if let Some(before) = ledger.get(&record.name) {
-                unrecorded.remove(before);
-            }
-            unrecorded.add(record);
-        }
-        // A snapshot makes room for only one run, and stays in the repository if a second object owns it.
-        let mut taken = BTreeSet::new();
-        let mut take = |at: &Location| {
-            let record = records
-                .get(at)
-                .or_else(|| record_at(ledger, tenant.namespace, at));
-            record.filter(|r| r.state.is_charged() && r.backups.len() == 1 && taken.insert(at.clone()))
-        };
-        let replaced: Vec<&Record> = run.replaces.iter().filter_map(&mut take).collect();
-        // Another run that replaces a snapshot is expected to leave usage unchanged.
-        let growing: Vec<InFlight> = self
-            .0
-            .values()
-            .filter(|other| other.replaces.iter().filter_map(&mut take).count() == 0)
-            .map(|other| other.in_flight(ledger, tenant.namespace))
-            .collect();
-        for state in &mut states {
-            state.in_flight.extend(growing.iter().cloned());
-            if let LedgerState::Current(usage) = &mut state.ledger_state {
-                *usage = usage.plus(unrecorded);
-                replaced.iter().for_each(|record| usage.remove(record));
-            }
-        }
-        let request = Request {
-            namespace: tenant.namespace.to_owned(),
-            uid: run.snapshot.uid.clone(),
-            application: application(&run.snapshot.policy),
-            class: String::new(),
-            name_exists: NameExists::Unobserved,
-            operation: Operation::Create,
-            dry_run: false,
-        };
-        // The new snapshot is expected to be as large as the one that it replaces, unless the source has shrunk since.
-        let previous = run.previous.as_ref().and_then(|at| {
-            records
-                .get(at)
-                .or_else(|| record_at(ledger, tenant.namespace, at))
-        });
-        let largest = replaced.iter().map(|record| record.size.bytes.unwrap_or(0)).max();
-        let expected =
-            largest.map(|bytes| bytes.min(previous.and_then(|record| record.size.bytes).unwrap_or(0)));
-        let decide = |bytes: i64| {
-            let mut states = states.clone();
-            for state in &mut states {
-                if let LedgerState::Current(usage) = &mut state.ledger_state {
-                    usage.expect(bytes);
-                }
-            }
-            admission::decide_all(dimensions, &request, &states)
-        };
-        // With its size accounted for, a run may fill the limit exactly. A rejection shows the real figure.
-        let decision = match decide(expected.map_or(0, |bytes| bytes - 1)) {
-            Decision::Reject { .. } => decide(expected.unwrap_or(0)),
-            decision @ (Decision::Admit(_) | Decision::AlreadyExists) => decision,
-        };
-        let decision = floor::apply(decision, &request, &growing, || {
-            // Snapshots do not show the last backup, because a tenant can delete them or falsify their times.
-            let source = previous.and_then(shares::source);
-            let last = ledger
-                .of_namespace(tenant.namespace)
-                .chain(records.values())
-                .filter(|record| source.is_some() && shares::source(record) == source)
-                .filter_map(|record| record.times.last_backup_at)
-                .max();
-            floor.is_positive()
-                && !replaced.is_empty()
-                && last.is_some_and(|at| now.duration_since(at) >= floor)
-        });
-        if decision.reserves(&request) {
-            self.0.insert(request.uid, run);
-        }
-        decision
-    }
-}
-
-impl Run {
-    fn in_flight(&self, ledger: &Ledger, namespace: &str) -> InFlight {
-        let application = application(&self.snapshot.policy);
-        InFlight {
-            uid: self.snapshot.uid.clone(),
-            namespace: namespace.to_owned(),
-            estimate: ledger.estimate(namespace, &application),
-            application,
-        }
-    }
 }
 
 /// The key prefixes of the repositories in a bucket whose snapshots have records. A bucket listing must not charge
