@@ -21,17 +21,14 @@ use std::collections::{BTreeMap, BTreeSet};
 /// An admission request for a BackupJob.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    /// Namespace of the BackupJob.
     pub namespace: String,
     /// UID of the BackupJob, not of the AdmissionReview.
     pub uid: String,
-    /// The application to back up.
     pub application: Application,
     /// `spec.backupClassName`.
     pub class: String,
     /// Result of an uncached lookup of the name.
     pub name_exists: NameExists,
-    /// The requested operation.
     pub operation: Operation,
     /// Whether the request must have no side effects.
     pub dry_run: bool,
@@ -49,7 +46,6 @@ pub enum NameExists {
 /// The BackupJob operations that are subject to quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Operation {
-    /// The job is created.
     Create,
     /// The job's `applicationRef` changes. Evaluated like a create, without counting the job twice.
     ChangeApplication,
@@ -61,7 +57,6 @@ pub enum Operation {
 /// The backup-related fields of a ResourceQuota.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Quota {
-    /// `metadata.name`.
     pub name: String,
     /// Whether the quota has scopes. Backup limits in a scoped quota are ignored.
     pub scoped: bool,
@@ -132,9 +127,7 @@ pub enum LedgerState {
 pub struct InFlight {
     /// UID of its BackupJob.
     pub uid: String,
-    /// Namespace of its BackupJob.
     pub namespace: String,
-    /// The application being backed up.
     pub application: Application,
     /// The run's expected size.
     pub estimate: Estimate,
@@ -151,7 +144,6 @@ impl InFlight {
 /// A consistent view of a namespace's limits, and of the usage that counts against them.
 #[derive(Debug, Clone)]
 pub struct NamespaceState {
-    /// Name of the namespace.
     pub namespace: String,
     /// The namespace's ResourceQuotas.
     pub quotas: Vec<Quota>,
@@ -219,7 +211,6 @@ holdfast_core::causes! {
     }
 }
 
-/// The admission decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     /// Allow the request. See [`Decision::reserves`].
@@ -228,9 +219,7 @@ pub enum Decision {
     AlreadyExists,
     /// Return 403.
     Reject {
-        /// The machine-readable reason.
         reason: RejectReason,
-        /// The message shown to the user.
         message: String,
         /// Name of the ResourceQuota that caused the rejection.
         quota: String,

@@ -72,7 +72,6 @@ pub fn artifact(record: &Record) -> Artifact {
     }
 }
 
-/// The status of a record.
 #[must_use]
 pub fn status(record: &Record) -> ArtifactStatus {
     let mut backups: Vec<(&String, &BackupEntry)> = record.backups.iter().collect();

@@ -46,7 +46,6 @@ pub enum DriverObject {
     /// Not observed since this process started.
     #[default]
     NeverSeen,
-    /// The object exists.
     Exists,
     /// The object was observed, then deleted.
     Gone,

@@ -8,12 +8,9 @@ use holdfast_core::deletion::names::label_part;
 use holdfast_core::hash::hex_digest_of;
 use std::collections::BTreeMap;
 
-/// A kind of strategy.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StrategyKind {
-    /// API group.
     pub group: String,
-    /// Kind.
     pub kind: String,
 }
 

@@ -18,12 +18,7 @@ pub enum Change {
     /// Create or replace the record.
     Write(Box<Record>),
     /// Delete the record.
-    Remove {
-        /// The object's name.
-        name: String,
-        /// The machine-readable reason.
-        reason: RemoveReason,
-    },
+    Remove { name: String, reason: RemoveReason },
 }
 
 impl Change {
@@ -173,7 +168,6 @@ impl RecentBackups {
 }
 
 impl Ledger {
-    /// Builds a ledger from records.
     pub fn of(records: impl IntoIterator<Item = Record>) -> Self {
         let mut ledger = Self::default();
         for record in records {
@@ -237,7 +231,6 @@ impl Ledger {
         }
     }
 
-    /// A record by its name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Record> {
         self.records.get(name).map(|entry| &*entry.0)
@@ -248,7 +241,6 @@ impl Ledger {
         resolve(Some(&self.records))
     }
 
-    /// Number of records.
     #[must_use]
     pub fn len(&self) -> usize {
         self.records.len()
@@ -261,7 +253,6 @@ impl Ledger {
         self.len().saturating_sub(runs.count())
     }
 
-    /// Whether there are no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
@@ -285,7 +276,6 @@ impl Ledger {
         resolve(self.namespaces.get(namespace).map(|known| &known.records))
     }
 
-    /// The usage of a namespace.
     #[must_use]
     pub fn usage(&self, namespace: &str) -> Usage {
         let known = self.namespaces.get(namespace);

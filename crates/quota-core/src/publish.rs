@@ -111,7 +111,6 @@ string_enum! {
 pub struct Write {
     /// Name of the ResourceQuota.
     pub quota: String,
-    /// The machine-readable reason.
     pub reason: WriteReason,
     /// `status.used` for every backup key in `spec.hard`.
     pub used: BTreeMap<String, String>,
@@ -201,7 +200,6 @@ pub struct Warning {
     pub key: String,
     /// The kind of misconfiguration.
     pub reason: WarningReason,
-    /// The message shown to the user.
     pub message: String,
 }
 

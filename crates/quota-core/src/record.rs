@@ -211,7 +211,6 @@ pub struct Size {
 }
 
 impl Size {
-    /// An unknown size.
     pub const UNKNOWN: Self = Self {
         bytes: None,
         source: SizeSource::Unknown,
@@ -258,7 +257,6 @@ impl Size {
 pub enum Subject {
     /// A run that was admitted.
     Run {
-        /// Namespace of its BackupJob.
         namespace: String,
         /// The run's strategy, if the BackupClass could be resolved.
         strategy: Option<StrategyKind>,
@@ -296,14 +294,11 @@ impl Subject {
     }
 }
 
-/// The application being backed up.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Application {
     /// API group, with Cozystack's default applied.
     pub group: String,
-    /// Kind.
     pub kind: String,
-    /// `metadata.name`.
     pub name: String,
 }
 
@@ -321,7 +316,6 @@ impl Application {
 /// A Backup that refers to a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupEntry {
-    /// `metadata.name`.
     pub name: String,
     /// `metadata.creationTimestamp`.
     pub created_at: Option<Timestamp>,
@@ -337,9 +331,7 @@ pub struct Record {
     pub name: String,
     /// The tracked run or artifact.
     pub subject: Subject,
-    /// The lifecycle state.
     pub state: State,
-    /// The machine-readable reason.
     pub reason: Reason,
     /// The charged size.
     pub size: Size,
@@ -349,7 +341,6 @@ pub struct Record {
     pub capabilities: Option<Capabilities>,
     /// The Backups that reference the artifact, by UID.
     pub backups: References,
-    /// The application that was backed up.
     pub application: Arc<Application>,
     /// The BackupJob, for records that originate from a run.
     pub job: Option<Box<JobEntry>>,
@@ -361,7 +352,6 @@ pub struct Record {
     pub shared_across_namespaces: bool,
     /// The user who wrote the record off.
     pub written_off_by: Option<String>,
-    /// Lifecycle timestamps.
     pub times: Times,
     /// The listing history.
     pub listing: Option<Box<ListingEntry>>,

@@ -45,7 +45,6 @@ impl References {
         self.edit(|entries| entries.retain(|(uid, entry)| keep(uid, entry)));
     }
 
-    /// Removes all Backups.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
@@ -60,18 +59,15 @@ impl References {
         self.0.iter().map(|(uid, _)| uid)
     }
 
-    /// The Backups.
     pub fn values(&self) -> impl Iterator<Item = &BackupEntry> {
         self.0.iter().map(|(_, entry)| entry)
     }
 
-    /// Number of Backups.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are no Backups.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -20,9 +20,7 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Reservation {
     /// UID of the job, as it is in the admission request's object.
     pub uid: String,
-    /// Namespace of the BackupJob.
     pub namespace: String,
-    /// The application being backed up.
     pub application: Application,
     /// Admission time on the monotonic clock.
     pub at: Duration,
@@ -80,24 +78,20 @@ impl Reservations {
         old.iter().filter_map(|uid| self.remove(uid)).collect()
     }
 
-    /// The reservations of a namespace.
     pub fn of_namespace<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Reservation> {
         let uids = self.by_namespace.get(namespace).into_iter().flatten();
         uids.filter_map(|uid| self.by_uid.get(uid))
     }
 
-    /// All reservations.
     pub fn all(&self) -> impl Iterator<Item = &Reservation> {
         self.by_uid.values()
     }
 
-    /// Number of reservations.
     #[must_use]
     pub fn len(&self) -> usize {
         self.by_uid.len()
     }
 
-    /// Whether there are no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.by_uid.is_empty()

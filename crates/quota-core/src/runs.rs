@@ -30,7 +30,6 @@ pub enum Phase {
     None,
     /// Accepted by a controller.
     Pending,
-    /// In progress.
     Running,
     /// A Backup was created.
     Succeeded,
@@ -57,19 +56,14 @@ pub enum ResultLookup {
 pub struct RunFact {
     /// Identity of the BackupJob.
     pub job: JobEntry,
-    /// Namespace of the BackupJob.
     pub namespace: String,
     /// UID of the namespace, if it is known.
     pub namespace_uid: Option<String>,
     /// The strategy that its BackupClass names, if that could be resolved.
     pub strategy: Option<StrategyKind>,
-    /// The application being backed up.
     pub application: Application,
-    /// `status.phase`.
     pub phase: Phase,
-    /// `status.startedAt`.
     pub started_at: Option<Timestamp>,
-    /// The state of the driver's object.
     pub driver: RunState,
     /// The result of the Backup lookup.
     pub result: ResultLookup,
@@ -295,7 +289,6 @@ pub fn job_deleted(ledger: &Ledger, job_uid: &str, start: JobStart, now: Timesta
 pub enum RunEnd {
     /// The run wrote data, and an uncached read found no Backup.
     Completed,
-    /// The run failed.
     Failed,
 }
 

@@ -23,11 +23,9 @@ pub const RELEASED_TTL: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// The observed state of a Backup. The phase is omitted because data may exist in any phase.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupFact {
-    /// `metadata.uid`.
     pub uid: String,
     /// Name, the same as its BackupJob's.
     pub name: String,
-    /// `metadata.namespace`.
     pub namespace: String,
     /// UID of the namespace, if it is known.
     pub namespace_uid: Option<String>,
@@ -37,11 +35,9 @@ pub struct BackupFact {
     pub strategy: StrategyKind,
     /// The driver's current capabilities.
     pub capabilities: Capabilities,
-    /// The application that was backed up.
     pub application: Application,
     /// `status.artifact.uri`.
     pub uri: Option<String>,
-    /// `spec.driverMetadata`.
     pub driver_metadata: BTreeMap<String, String>,
     /// `status.artifact.sizeBytes`, unvalidated.
     pub size_bytes: Option<i64>,

@@ -33,7 +33,6 @@ impl Usage {
         total
     }
 
-    /// Adds a record.
     pub fn add(&mut self, record: &Record) {
         self.change(record, 1);
     }
@@ -169,7 +168,6 @@ impl Usage {
         self.shared.max(0)
     }
 
-    /// The sum of two totals.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {

@@ -29,7 +29,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub struct Installed {
     /// Kinds other than strategies.
     pub kinds: BTreeSet<Kind>,
-    /// Kinds of strategies.
     pub strategies: BTreeSet<StrategyKind>,
 }
 

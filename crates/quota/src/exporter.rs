@@ -16,7 +16,6 @@ pub struct Exporter {
 }
 
 impl Exporter {
-    /// Registers the metrics.
     #[must_use]
     pub fn new(runtime: Arc<Metrics>) -> Arc<Self> {
         let quota = QuotaMetrics::default();

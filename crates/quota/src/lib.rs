@@ -59,7 +59,6 @@ pub const DIMENSIONS: Dimensions<'static> = Dimensions {
 pub struct QuotaContext {
     /// The operator's Kubernetes client.
     pub client: kube::Client,
-    /// Startup configuration.
     pub settings: QuotaSettings,
     /// The wall clock.
     pub clock: Clock,
@@ -67,11 +66,9 @@ pub struct QuotaContext {
     pub leadership: Leadership,
     /// The Kubernetes event recorder.
     pub events: Events,
-    /// Prometheus metrics.
     pub metrics: Arc<Exporter>,
     /// Sends every write to the API server.
     pub writer: Writer,
-    /// The watch cache.
     pub cache: Arc<Cache>,
     /// Detects stalled watches.
     pub watch_health: Arc<WatchHealth>,

@@ -96,7 +96,6 @@ pub struct Limits {
 }
 
 impl QuotaMetrics {
-    /// Registers all metrics.
     pub fn register(&self, r: &mut Registry) {
         self.register_usage(r);
         self.register_publisher(r);
@@ -266,13 +265,11 @@ impl QuotaMetrics {
         );
     }
 
-    /// Records an admission decision.
     pub fn record_decision(&self, reason: &'static str, took: Duration) {
         self.admissions.get_or_create(&ByReason { reason }).inc();
         self.admission_seconds.0.observe(took.as_secs_f64());
     }
 
-    /// Sets the number of reservations.
     pub fn reserved(&self, reservations: usize) {
         self.reservations.set(gauge_value(reservations));
     }

@@ -149,7 +149,6 @@ fn sooner(next: Next, wait: Duration) -> Next {
     }
 }
 
-/// The remaining backoff of a quota.
 fn remaining_backoff(ctx: &QuotaContext, view: &QuotaView) -> Option<Duration> {
     let publish_state = ctx.publish_state();
     let denial = publish_state.denied.get(&view.uid)?;

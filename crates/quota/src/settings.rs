@@ -48,7 +48,6 @@ impl QuotaArgs {
 pub struct QuotaSettings {
     /// The operator's namespace.
     pub namespace: String,
-    /// Name of this pod.
     pub pod_name: String,
     /// Number of workers per queue.
     pub concurrency: usize,

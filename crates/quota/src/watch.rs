@@ -26,7 +26,6 @@ const FORBIDDEN_RETRY: Duration = Duration::from_secs(30);
 /// A kind to watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Watched {
-    /// The kind.
     pub kind: Kind,
     /// The API group, version and plural.
     pub resource: ApiResource,

@@ -24,9 +24,7 @@ const CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(15);
 /// An object count and total size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Sum {
-    /// Number of objects.
     pub objects: i64,
-    /// Total size in bytes.
     pub bytes: i64,
 }
 
@@ -81,7 +79,6 @@ pub struct ListingAccumulator {
 }
 
 impl ListingAccumulator {
-    /// Starts a listing.
     #[must_use]
     pub fn begin(ledger: &Ledger, scope: Scope, started_at: Timestamp) -> Self {
         let mut keys: HashMap<String, Vec<KeyOwner>> = HashMap::new();
@@ -351,9 +348,7 @@ fn truncated(text: &str, characters: usize) -> &str {
 pub struct CompletedListing {
     /// The part of the bucket that was listed.
     pub scope: Scope,
-    /// When the listing started.
     pub started_at: Timestamp,
-    /// When the listing completed.
     pub completed_at: Timestamp,
     /// By namespace, the time from which unnamed objects are left for the next listing to charge.
     pub recent_from: BTreeMap<String, Timestamp>,

@@ -124,9 +124,7 @@ impl Stage {
 /// An observed Snapshot object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotFact {
-    /// `metadata.uid`.
     pub uid: String,
-    /// `metadata.name`.
     pub name: String,
     /// `metadata.resourceVersion`.
     pub version: String,
@@ -141,7 +139,6 @@ pub struct SnapshotFact {
 /// A namespace and its Snapshot objects.
 #[derive(Debug, Clone, Copy)]
 pub struct Tenant<'a> {
-    /// Name of the namespace.
     pub namespace: &'a str,
     /// Whether a ResourceQuota has a backup key. Without one, existing records are only kept up to date.
     pub limited: bool,

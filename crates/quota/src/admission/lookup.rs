@@ -13,9 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("cannot check whether BackupJob {namespace}/{name} already exists: {cause}; try again")]
 pub struct LookupError {
-    /// `metadata.namespace`.
     pub namespace: String,
-    /// `metadata.name`.
     pub name: String,
     /// The API error or timeout.
     pub cause: String,

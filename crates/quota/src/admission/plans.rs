@@ -48,7 +48,6 @@ pub struct RejectedJob {
     pub job: String,
     /// The reason of the event.
     pub reason: Reason,
-    /// The message shown to the user.
     pub message: String,
     /// The rejected request.
     pub request: Request,
@@ -57,9 +56,7 @@ pub struct RejectedJob {
 /// The decision on a BackupJob of a Plan.
 #[derive(Debug, Clone)]
 pub enum PlanNotice {
-    /// The job was rejected.
     Rejected(Box<RejectedJob>),
-    /// The job was admitted.
     Admitted {
         /// Namespace of the Plan.
         namespace: String,

@@ -26,11 +26,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// A BackupJob from an uncached list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedJob {
-    /// `metadata.uid`.
     pub uid: String,
-    /// `metadata.namespace`.
     pub namespace: String,
-    /// The application being backed up.
     pub application: Application,
 }
 

@@ -94,7 +94,6 @@ impl Cache {
         self.read().sync_state(kind) == SyncState::Synced
     }
 
-    /// A Backup by its UID.
     #[must_use]
     pub fn backup(&self, uid: &str) -> Option<Arc<BackupView>> {
         self.read().backups.get(uid).cloned()
@@ -107,13 +106,11 @@ impl Cache {
         state.backups.contains_key(uid) || state.is_unreadable(uid)
     }
 
-    /// Every Backup.
     #[must_use]
     pub fn backups(&self) -> Vec<Arc<BackupView>> {
         self.read().backups.values().cloned().collect()
     }
 
-    /// A BackupJob by its UID.
     #[must_use]
     pub fn job(&self, uid: &str) -> Option<Arc<JobView>> {
         self.read().jobs.get(uid).cloned()
@@ -195,13 +192,11 @@ impl Cache {
             .collect()
     }
 
-    /// A strategy.
     #[must_use]
     pub fn strategy(&self, strategy: &StrategyRef) -> Option<StrategyView> {
         self.read().strategies.get(strategy).cloned()
     }
 
-    /// A namespace.
     #[must_use]
     pub fn namespace(&self, name: &str) -> Option<NamespaceView> {
         self.read().namespaces.get(name).cloned()

@@ -19,27 +19,19 @@ use std::sync::Arc;
 /// The kinds that are watched.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// ResourceQuota.
     Quota,
-    /// `metadata.namespace`.
     Namespace,
     /// Artifact. The objects are stored in [`crate::ledger::cache`].
     Artifact,
-    /// Backup.
     Backup,
-    /// BackupJob.
     Job,
-    /// BackupClass.
     Class,
-    /// A kind of strategy.
     Strategy(StrategyKind),
-    /// Velero's Backup.
     VeleroBackup,
     /// Velero's DeleteBackupRequest.
     VeleroRequest,
     /// Velero's DataUpload.
     VeleroUpload,
-    /// CNPG's Backup.
     CnpgBackup,
 }
 
@@ -91,25 +83,17 @@ pub(super) enum SyncState {
 /// One object as a watch delivered it.
 #[derive(Debug, Clone)]
 pub enum Observed {
-    /// A ResourceQuota.
     Quota(Box<QuotaView>),
-    /// A Namespace.
     Namespace(Box<NamespaceView>),
-    /// A Backup.
     Backup(Box<BackupView>),
-    /// A BackupJob.
     Job(Box<JobView>),
-    /// A BackupClass.
     Class(Box<ClassView>),
-    /// A strategy.
     Strategy(Box<StrategyView>),
-    /// A Velero Backup.
     VeleroBackup(Box<DriverView>),
     /// A DeleteBackupRequest.
     VeleroRequest(Box<RequestView>),
     /// A DataUpload.
     VeleroUpload(Box<UploadView>),
-    /// A CNPG Backup.
     CnpgBackup(Box<DriverView>),
     /// The kind and UID of an object that failed to deserialize.
     Unreadable(Kind, String),
@@ -124,7 +108,6 @@ pub enum Change {
     Gone(Observed),
     /// A relist started. Objects that it omits are treated as deleted when it ends.
     ListBegins(Kind),
-    /// The list ended.
     ListEnds(Kind),
     /// The set of installed CRDs changed.
     Installed(Installed),

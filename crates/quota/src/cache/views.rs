@@ -30,22 +30,16 @@ pub const LOCATION_KEYS: [&str; 8] = [
 pub struct StrategyRef {
     /// Group and kind.
     pub kind: StrategyKind,
-    /// `metadata.name`.
     pub name: String,
 }
 
-/// A Backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupView {
-    /// `metadata.uid`.
     pub uid: Arc<str>,
-    /// `metadata.namespace`.
     pub namespace: Arc<str>,
-    /// `metadata.name`.
     pub name: Box<str>,
     /// `metadata.creationTimestamp`.
     pub created_at: Timestamp,
-    /// The application that was backed up.
     pub application: Arc<Application>,
     /// The strategy that produced the Backup.
     pub strategy: Arc<StrategyRef>,
@@ -75,26 +69,19 @@ impl BackupView {
     }
 }
 
-/// A BackupJob.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobView {
-    /// `metadata.uid`.
     pub uid: Arc<str>,
-    /// `metadata.namespace`.
     pub namespace: Arc<str>,
-    /// `metadata.name`.
     pub name: Box<str>,
     /// `metadata.creationTimestamp`.
     pub created_at: Option<Timestamp>,
-    /// The application being backed up.
     pub application: Arc<Application>,
     /// The BackupClass.
     pub class: Arc<str>,
     /// The Plan that created the job.
     pub plan: Option<Box<str>>,
-    /// `status.phase`.
     pub phase: Phase,
-    /// `status.startedAt`.
     pub started_at: Option<Timestamp>,
     /// `status.backupRef.name`.
     pub backup: Option<Box<str>>,
@@ -116,13 +103,11 @@ pub fn phase(phase: Option<JobPhase>) -> Phase {
 /// A BackupClass, parameters left out.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClassView {
-    /// `metadata.name`.
     pub name: String,
     /// The mapping from applications to strategies.
     pub spec: BackupClassSpec,
 }
 
-/// A strategy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StrategyView {
     /// Group, kind and name.
@@ -135,12 +120,9 @@ pub struct StrategyView {
     pub capabilities: Option<String>,
 }
 
-/// A Namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NamespaceView {
-    /// `metadata.name`.
     pub name: String,
-    /// `metadata.uid`.
     pub uid: String,
     /// Whether the namespace is being deleted.
     pub terminating: bool,
@@ -149,11 +131,8 @@ pub struct NamespaceView {
 /// A ResourceQuota with backup-related keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuotaView {
-    /// `metadata.namespace`.
     pub namespace: String,
-    /// `metadata.uid`.
     pub uid: String,
-    /// `metadata.resourceVersion`.
     pub resource_version: String,
     /// The backup-related limits and usage.
     pub quota: Quota,
@@ -162,11 +141,8 @@ pub struct QuotaView {
 /// A driver's own backup object: a Velero Backup or a CNPG Backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DriverView {
-    /// `metadata.namespace`.
     pub namespace: String,
-    /// `metadata.name`.
     pub name: String,
-    /// `metadata.uid`.
     pub uid: String,
     /// The normalized `status.phase`.
     pub phase: RunState,
@@ -177,11 +153,8 @@ pub struct DriverView {
 /// Velero's DeleteBackupRequest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestView {
-    /// `metadata.namespace`.
     pub namespace: String,
-    /// `metadata.name`.
     pub name: String,
-    /// `metadata.uid`.
     pub uid: String,
     /// Name of the Velero Backup to delete.
     pub backup: String,
@@ -192,9 +165,7 @@ pub struct RequestView {
 /// Velero's DataUpload, which copies one volume of a Velero Backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UploadView {
-    /// `metadata.namespace`.
     pub namespace: String,
-    /// `metadata.name`.
     pub name: String,
     /// Name of the Velero Backup that owns the upload.
     pub backup: String,

@@ -27,7 +27,6 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
-/// S3 credentials.
 pub struct Credentials {
     /// Access key id.
     pub id: String,

@@ -15,7 +15,6 @@ use jiff::Timestamp;
 pub struct Listing {
     accumulator: ListingAccumulator,
     prefix: String,
-    /// When the listing started.
     pub started_at: Timestamp,
     /// The last key that was seen.
     pub last_key: Option<String>,
@@ -32,7 +31,6 @@ pub enum PageOutcome {
 }
 
 impl Listing {
-    /// Starts a listing.
     #[must_use]
     pub fn begin(ledger: &Ledger, scope: Scope, started_at: Timestamp) -> Self {
         Self {

@@ -41,7 +41,6 @@ pub struct StoreMetrics {
 }
 
 impl StoreMetrics {
-    /// Registers all metrics.
     pub fn register(&self, r: &mut Registry) {
         r.register(
             "cozystack_backup_store_listings",

@@ -8,7 +8,6 @@ use holdfast_core::reasons::Reason;
 pub struct ListingError {
     /// The condition reason.
     pub reason: Reason,
-    /// The message shown to the user.
     pub message: String,
 }
 

@@ -20,9 +20,7 @@ use std::ops::Bound;
 /// The preconditions for writing an Artifact.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Version {
-    /// UID of the object.
     pub uid: String,
-    /// `metadata.resourceVersion`.
     pub resource_version: String,
     /// Whether the status has been written.
     pub has_status: bool,

@@ -41,7 +41,6 @@ pub enum Item {
     Job(Arc<str>),
     /// A record by name, queued for a timeout, a driver event or an external deletion.
     Record(Arc<str>),
-    /// A namespace.
     Namespace(String),
     /// Holdfast's own Snapshots in a namespace.
     Snapshots(String),
