@@ -14,22 +14,17 @@ use kube::{Client, Config, Resource};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 /// Name of the operator's Deployment as the chart installs it.
 pub const DEPLOYMENT: &str = "holdfast-operator";
 /// The image with a shell that the local cluster's node has.
 pub const TOOLS_IMAGE: &str = "localhost/holdfast-busybox:dev";
 
-/// A progress callback.
-pub type Note = Arc<dyn Fn(&str) + Send + Sync>;
-
 /// A connection to the test cluster.
 #[derive(Clone)]
 pub struct Lab {
     /// An administrator's client.
     pub client: Client,
-    /// Path of the kubeconfig.
     pub kubeconfig: PathBuf,
     /// UID of the `kube-system` namespace, which identifies the cluster.
     pub cluster: String,
@@ -39,7 +34,6 @@ pub struct Lab {
     pub tools_image: String,
     /// The operator's timers at the time of connecting.
     pub timers: Timers,
-    note: Note,
 }
 
 impl Lab {
@@ -82,17 +76,14 @@ impl Lab {
             mover_image,
             tools_image: tools_image.to_owned(),
             timers: Timers::from_env(&env)?,
-            note: Arc::new(|_| {}),
         })
     }
 
-    /// Connects to the test cluster, or returns `None` if the test is skipped (see [`test_kubeconfig`]).
-    pub async fn for_test() -> Result<Option<Self>> {
-        let Some(kubeconfig) = test_kubeconfig() else {
-            return Ok(None);
-        };
+    /// Connects to the test cluster.
+    pub async fn for_test() -> Result<Self> {
+        let kubeconfig = test_kubeconfig()?;
         let tools = std::env::var("HOLDFAST_E2E_TOOLS_IMAGE").unwrap_or_else(|_| TOOLS_IMAGE.to_owned());
-        Self::open(&kubeconfig, &tools).await.map(Some)
+        Self::open(&kubeconfig, &tools).await
     }
 
     /// A copy with its own connection pool.
@@ -103,18 +94,6 @@ impl Lab {
             client: Client::try_from(config)?,
             ..self.clone()
         })
-    }
-
-    /// Sets the progress callback.
-    #[must_use]
-    pub fn with_progress(mut self, note: Note) -> Self {
-        self.note = note;
-        self
-    }
-
-    /// Reports progress.
-    pub fn note(&self, text: impl AsRef<str>) {
-        (self.note)(text.as_ref());
     }
 
     /// Creates an object of any kind.
@@ -153,7 +132,6 @@ impl Lab {
     }
 
     /// The API of a namespaced kind.
-    #[must_use]
     pub fn api<K>(&self, namespace: &str) -> Api<K>
     where
         K: Resource<Scope = k8s_openapi::NamespaceResourceScope>,
@@ -163,20 +141,9 @@ impl Lab {
     }
 }
 
-/// Returns `HOLDFAST_E2E_KUBECONFIG`, or reports the calling test as skipped if it is unset.
-#[must_use]
-pub fn test_kubeconfig() -> Option<PathBuf> {
-    let path = std::env::var_os("HOLDFAST_E2E_KUBECONFIG").filter(|path| !path.is_empty());
-    if path.is_none() {
-        // The test harness names the thread after the test.
-        if std::thread::current()
-            .name()
-            .is_some_and(|test| test.starts_with("full::"))
-        {
-            println!("skipped: only in `cargo xtask test --full`");
-        } else {
-            println!("skipped: no cluster (HOLDFAST_E2E_KUBECONFIG is not set)");
-        }
-    }
-    path.map(PathBuf::from)
+/// Returns `HOLDFAST_E2E_KUBECONFIG`. Fails if it is not set.
+pub fn test_kubeconfig() -> Result<PathBuf> {
+    std::env::var_os("HOLDFAST_E2E_KUBECONFIG")
+        .map(PathBuf::from)
+        .context("HOLDFAST_E2E_KUBECONFIG is not set: run `cargo xtask test --only e2e`")
 }

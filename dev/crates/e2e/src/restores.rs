@@ -12,8 +12,6 @@ use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
-/// A Restore.
-#[must_use]
 pub fn restore(namespace: &str, name: &str, source: Value, target: Value) -> Value {
     json!({
         "apiVersion": names::API_VERSION, "kind": "Restore",
@@ -23,7 +21,6 @@ pub fn restore(namespace: &str, name: &str, source: Value, target: Value) -> Val
 }
 
 /// A PVC whose `dataSourceRef` is a Restore.
-#[must_use]
 pub fn populated_pvc(namespace: &str, name: &str, restore: &str) -> Value {
     let mut claim = objects::pvc(namespace, name);
     claim["spec"]["dataSourceRef"] = json!({ "apiGroup": names::GROUP, "kind": "Restore", "name": restore });
@@ -120,7 +117,6 @@ pub struct Content {
 
 impl Content {
     /// The entries expected after a restore: some engines drop named pipes and hard links.
-    #[must_use]
     pub fn in_a_snapshot(&self) -> Vec<String> {
         if objects::keeps_every_kind_of_file() {
             return self.entries.clone();
@@ -219,22 +215,19 @@ pub async fn directory(lab: &Lab, namespace: &str, name: &str) -> Result<Option<
     Ok(path.filter(|path| path.is_dir()))
 }
 
-/// Sets an extended attribute on a file of a PVC. Reports a skip and returns false if the cluster is not
-/// local.
+/// Sets an extended attribute on a file of a PVC. Fails if the cluster is not local.
 pub async fn set_attribute(
     lab: &Lab,
     (namespace, claim): (&str, &str),
     file: &str,
     name: &str,
     value: &[u8],
-) -> Result<bool> {
-    let Some(directory) = directory(lab, namespace, claim).await? else {
-        eprintln!("skipped: extended attributes, the cluster's volumes are not on this machine");
-        return Ok(false);
-    };
+) -> Result<()> {
+    let directory = directory(lab, namespace, claim)
+        .await?
+        .context("the cluster's volumes are not on this machine")?;
     let path = directory.join(file);
-    xattr::set(&path, name, value).with_context(|| format!("{name} of {} cannot be set", path.display()))?;
-    Ok(true)
+    xattr::set(&path, name, value).with_context(|| format!("{name} of {} cannot be set", path.display()))
 }
 
 /// The extended attributes on a PVC as sorted `file name value` lines; empty if the cluster is not local.

@@ -1,12 +1,12 @@
 //! `cargo xtask dist`: writes the release files to `target/dist`, by building them for this host's platform or by
-//! merging the builds of several platforms. Publishes nothing.
+//! merging the builds of several platforms. Publishes nothing. The release images come from the Dockerfile.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 
-use crate::progress::{Step, print_line};
+use crate::progress::{ProgressStep, print_line};
 use crate::sh::{self, cmd};
 use crate::{cluster, deploy, paths};
 
@@ -30,7 +30,7 @@ pub struct Args {
     merge: Option<PathBuf>,
 }
 
-/// Writes the image archives, the chart, the plugin archives, the krew manifest and `SHA256SUMS`.
+/// Writes the chart, the plugin archives, the krew manifest and `SHA256SUMS`.
 pub fn run(args: &Args) -> Result<()> {
     let workspace = paths::workspace()?;
     let out = workspace.join("target/dist");
@@ -61,11 +61,6 @@ fn build(workspace: &Path, prefix: Option<&str>, out: &Path) -> Result<()> {
     let suffix = format!("{VERSION}-linux-{architecture}");
     let prefix = prefix.map(|prefix| prefix.trim_end_matches('/'));
     package_chart(workspace, prefix, out)?;
-    deploy::warn_without_kopia();
-    let images = deploy::build_images_as(workspace, prefix.unwrap_or("localhost"), deploy::RELEASE)?;
-    for (name, image) in [("operator", images.operator), ("mover", images.mover)] {
-        fs::rename(image.archive, out.join(format!("holdfast-{name}-{suffix}.tar")))?;
-    }
     package_plugin(workspace, &out.join(format!("{PLUGIN}-{suffix}.tar.gz")))
 }
 
@@ -141,7 +136,7 @@ spec:
 }
 
 /// Builds the release files and uses them as a user would: checks the sums, renders the chart and runs the plugin.
-pub fn selftest(workspace: &Path) -> Result<()> {
+pub fn build_and_check(workspace: &Path) -> Result<()> {
     const PREFIX: &str = "registry.example/team";
     run(&Args {
         image_prefix: Some(PREFIX.to_owned()),
@@ -152,8 +147,8 @@ pub fn selftest(workspace: &Path) -> Result<()> {
     let shell = |action: &str, script: &str| sh::run(action, cmd("sh", ["-ec", script]).current_dir(&out));
     let sums = shell("verify the checksums", "sha256sum --check SHA256SUMS")?;
     ensure!(
-        sums.lines().count() == 5,
-        "expected two images, the chart, the plugin and its krew manifest: {sums}"
+        sums.lines().count() == 3,
+        "expected the chart, the plugin and its krew manifest: {sums}"
     );
     let mut template = cmd(
         cluster::helm(workspace)?,
@@ -212,7 +207,7 @@ fn package_chart(workspace: &Path, prefix: Option<&str>, out: &Path) -> Result<(
 
 fn package_plugin(workspace: &Path, archive: &Path) -> Result<()> {
     const COMPLETION: &str = "kubectl_complete-holdfast";
-    let step = Step::start("building the plugin");
+    let step = ProgressStep::start("building the plugin");
     let binary = deploy::build_binaries(workspace, &step, &[PLUGIN], deploy::RELEASE)?.remove(0);
     let staging = tempfile::tempdir()?;
     let directory = staging.path();
