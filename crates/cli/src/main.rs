@@ -137,10 +137,7 @@ async fn dispatch(cli: &Cli) -> Result<String> {
         Command::Suspend(args) => suspend::run(&connect()?, args, true).await,
         Command::Deletions(args) => deletions::run(&connect()?, args, style).await,
         Command::Forecast(command) => forecast::run(&connect()?, command).await,
-        Command::Approve(args) => match args.backup_store() {
-            Some(name) => quota::approve::run(&connect()?, name, args.yes, args.output, style).await,
-            None => approve::run(&connect()?, args, style).await,
-        },
+        Command::Approve(args) => approve::run(&connect()?, args, style).await,
         Command::Undelete(args) => undelete::run(&connect()?, args).await,
         Command::Purge(args) => purge::run(&connect()?, args).await,
         Command::Quota(args) => quota::run(&connect()?, args, style).await,

@@ -9,13 +9,11 @@ use futures::StreamExt as _;
 use holdfast_api::repository::AllowedNamespaces;
 use holdfast_api::{SnapshotPolicy, conditions, names};
 use holdfast_cache::views::allows;
-use holdfast_quota_core::amount;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 use kube::api::{Api, DynamicObject, ListParams};
-use serde::Serialize;
 use serde_json::json;
 
 use crate::client::connect::{Connection, RequestInfo, list_matching, scoped};
@@ -23,6 +21,7 @@ use crate::client::failure;
 use crate::client::kinds::{KINDS, Kind};
 use crate::client::objects::{self, Object, Scope};
 use crate::client::operator::{DEPLOYMENT, enforces_quota};
+use crate::client::quota::Limit;
 use crate::client::text::word;
 use crate::client::workload::Unfinished;
 
@@ -65,35 +64,6 @@ pub struct MissingPassword {
     pub namespace: String,
     pub secret: String,
     pub key: String,
-}
-
-/// One backup limit of a ResourceQuota, in bytes or as a count.
-#[derive(Debug, Serialize)]
-pub struct Limit {
-    pub namespace: String,
-    pub name: String,
-    pub resource: &'static str,
-    /// `None` until the operator publishes the usage.
-    pub used: Option<i64>,
-    pub hard: i64,
-}
-
-impl Limit {
-    /// For example, `1.5 GiB of 10.0 GiB`.
-    pub fn usage(&self) -> String {
-        let show = |n: i64| {
-            if self.resource == names::QUOTA_SIZE {
-                holdfast_core::units::bytes(n)
-            } else {
-                n.to_string()
-            }
-        };
-        format!(
-            "{} of {}",
-            self.used.map_or_else(|| "unknown".to_owned(), show),
-            show(self.hard)
-        )
-    }
 }
 
 impl Inventory {
@@ -308,24 +278,7 @@ impl Inventory {
 
     /// The backup limits of all ResourceQuotas.
     pub fn limits(&self) -> Vec<Limit> {
-        let limit = |quota: &ResourceQuota, resource: &'static str| {
-            let used = quota
-                .status
-                .as_ref()
-                .and_then(|status| status.used.as_ref()?.get(resource));
-            Some(Limit {
-                hard: amount::limit(&quota.spec.as_ref()?.hard.as_ref()?.get(resource)?.0).ok()?,
-                used: used.and_then(|used| amount::units(&used.0).ok()),
-                namespace: quota.namespace()?,
-                name: quota.name_any(),
-                resource,
-            })
-        };
-        let pairs = self
-            .quotas
-            .iter()
-            .flat_map(|quota| [limit(quota, names::QUOTA_SIZE), limit(quota, names::QUOTA_COUNT)]);
-        pairs.flatten().collect()
+        self.quotas.iter().flat_map(Limit::all_of).collect()
     }
 }
 

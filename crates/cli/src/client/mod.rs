@@ -13,6 +13,7 @@ pub mod objects;
 pub mod operator;
 pub mod pods;
 mod proxy;
+pub mod quota;
 pub mod retention;
 pub mod runs;
 pub mod snapshots;

@@ -14,8 +14,9 @@ use serde::Serialize;
 
 use crate::client::connect::Connection;
 use crate::client::diagnosis::{Finding, checks};
-use crate::client::inventory::{Inventory, Limit, conditions_of};
+use crate::client::inventory::{Inventory, conditions_of};
 use crate::client::objects::Scope;
+use crate::client::quota::Limit;
 use crate::client::snapshots;
 use crate::client::text::printable;
 use crate::terminal::findings::{count, headline};

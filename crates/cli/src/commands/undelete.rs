@@ -16,9 +16,9 @@ use crate::client::connect::Connection;
 use crate::client::deletions::{Deletion, Listing, State};
 use crate::client::failure::{Code, failure, is_forbidden};
 use crate::client::text::printable;
-use crate::client::{snapshots, target};
+use crate::client::{quota, snapshots, target};
 use crate::terminal::output::{Output, print};
-use crate::terminal::submit;
+use crate::terminal::{submit, transcript};
 
 /// Maximum number of snapshots that table output names for each result.
 const MAX_SHOWN: usize = 20;
@@ -81,6 +81,22 @@ struct Failed {
     error: String,
 }
 
+/// The quota never prevents an undeletion, so limits that the user cannot read are skipped.
+async fn warn_about_quota(connection: &Connection, namespace: Option<&str>, selected: &[&Deletion]) {
+    for limit in quota::limits(connection, namespace).await.unwrap_or_default() {
+        let binned = selected
+            .iter()
+            .filter(|one| one.expires_at.is_some() && one.snapshot_namespace == limit.namespace);
+        if limit.is_exceeded_by_undeleting(&Vec::from_iter(binned.map(|one| one.size_bytes))) {
+            transcript::warn(&format!(
+                "these backups can take namespace {0} over its limit for {1}, and new backups then wait. \
+                 See `kubectl holdfast quota -n {0}`",
+                limit.namespace, limit.resource
+            ));
+        }
+    }
+}
+
 /// Requests the undeletion of the selected snapshots, and waits until each has a Snapshot again.
 ///
 /// # Errors
@@ -105,6 +121,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     // Newest first, and one at a time, so that no undeleted Snapshot displaces one that came back before it.
     let mut selected: Vec<&Deletion> = selected.into_values().collect();
     selected.sort_by_key(|one| std::cmp::Reverse(one.started_at));
+    warn_about_quota(connection, namespace, &selected).await;
 
     let mut report = Report::default();
     let mut requested = Vec::new();

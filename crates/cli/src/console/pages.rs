@@ -340,6 +340,6 @@ pub async fn quota(console: &Console, params: &Params) -> Result<Page> {
     let all = report["namespaces"].as_array().cloned().unwrap_or_default();
     Ok(Page::new(
         "quota.html",
-        json!({ "namespaces": paged(&all, params, Value::clone), "notes": report["notes"] }),
+        json!({ "namespaces": paged(&all, params, Value::clone), "notes": report["notes"], "advice": report["advice"] }),
     ))
 }

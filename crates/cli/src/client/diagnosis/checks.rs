@@ -77,7 +77,7 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
         let object = format!("resourcequota/{} -n {}", limit.name, limit.namespace);
         let effect = match inventory.quota_enforced {
             Some(true) | None if has_policy => {
-                "Backups still run if retention prunes an older backup in exchange."
+                "Backups still run if retention prunes an older backup in exchange, or if they fit without the recycle bin."
             }
             Some(true) => "The quota is enforced, so backups that add to the usage do not run.",
             Some(false) => "Backups still run, because the Helm value quota.enforcement is false.",

@@ -517,8 +517,7 @@ mod tests {
             for kind in KINDS.into_iter().filter(|_| reason.severity() != Normal) {
                 let found = commands(kind, reason, json!({}));
                 let deletes = [DELETES, "kubectl delete", "holdfast approve"];
-                // Approving a BackupStore frees quota, but deletes nothing.
-                let first = found[0].replace("approve backupstore/", "");
+                let first = &found[0];
                 assert!(
                     !deletes.iter().any(|text| first.contains(text)),
                     "{kind} {reason}: {found:?}"

@@ -21,25 +21,18 @@ use crate::terminal::{prompt, review};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The repository, policy, restore, replication or BackupStore. Optional if only one repository has held deletions.
+    /// The repository, policy, restore or replication. Optional if only one repository has held deletions.
     #[arg(value_name = "KIND/NAME")]
     object: Option<String>,
     /// Skip the confirmation prompt.
     #[arg(short, long)]
-    pub yes: bool,
+    yes: bool,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    pub output: Output,
+    output: Output,
     /// Namespace of the operator.
     #[arg(long, value_name = "NAMESPACE", default_value = names::OPERATOR_NAMESPACE)]
     operator_namespace: String,
-}
-
-impl Args {
-    /// The name of the object if it is a BackupStore, which the quota commands approve instead of [`run`].
-    pub fn backup_store(&self) -> Option<&str> {
-        target::name_of("BackupStore", self.object.as_deref()?)
-    }
 }
 
 /// Shows what the object waits for, asks for confirmation, and approves only what was shown.

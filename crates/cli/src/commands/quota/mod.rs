@@ -3,11 +3,9 @@
 //! Usage is computed from Artifact objects. Users who cannot list them see the totals published in their
 //! namespace's ResourceQuotas. Unreadable data is reported as unknown, never as zero.
 
-pub mod approve;
 mod capabilities;
 mod permissions;
 mod read;
-mod reclaimable;
 mod render;
 mod report;
 mod write_off;
@@ -80,8 +78,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
 }
 
 /// `1 quota record`, `2 quota records`.
-fn artifacts(count: impl Into<u64>) -> String {
-    match count.into() {
+fn artifacts(count: usize) -> String {
+    match count {
         1 => "1 quota record".to_owned(),
         count => format!("{count} quota records"),
     }

@@ -34,6 +34,8 @@ pub struct Cluster {
     pub live: Option<BTreeSet<String>>,
     /// All BackupStores; `None` if listing is forbidden.
     pub stores: Option<Vec<BackupStore>>,
+    /// Parent tenants whose ResourceQuotas the user may not list.
+    pub hidden_ancestors: Vec<String>,
     /// Messages about data that could not be read.
     pub notes: Vec<String>,
 }
@@ -41,7 +43,7 @@ pub struct Cluster {
 /// Fetches the state for one namespace, or for all if `namespace` is `None`.
 pub async fn read(connection: &Connection, namespace: Option<&str>) -> Result<Cluster> {
     let mut cluster = Cluster::default();
-    cluster.quotas = quotas(connection, namespace)
+    cluster.quotas = quotas(connection, namespace, &mut cluster.hidden_ancestors)
         .await?
         .iter()
         .filter_map(quota)
@@ -70,7 +72,11 @@ pub async fn read(connection: &Connection, namespace: Option<&str>) -> Result<Cl
 }
 
 /// The readable ResourceQuotas. Those of related tenants decide which limits a namespace shares.
-async fn quotas(connection: &Connection, namespace: Option<&str>) -> Result<Vec<ResourceQuota>> {
+async fn quotas(
+    connection: &Connection,
+    namespace: Option<&str>,
+    hidden: &mut Vec<String>,
+) -> Result<Vec<ResourceQuota>> {
     let request = RequestInfo {
         namespace,
         ..list_request("resourcequotas")
@@ -83,7 +89,7 @@ async fn quotas(connection: &Connection, namespace: Option<&str>) -> Result<Vec<
     for name in std::iter::once(own).chain(ancestors(own)) {
         match list(&scoped::<ResourceQuota>(connection, Some(name))).await {
             Ok(quotas) => all.extend(quotas),
-            Err(error) if name != own && RequestInfo::forbidden(&error) => {}
+            Err(error) if name != own && RequestInfo::forbidden(&error) => hidden.push(name.to_owned()),
             Err(error) => return Err(request.failed(error)),
         }
     }

@@ -4,8 +4,6 @@ use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use holdfast_api::names;
 use jiff::Timestamp;
 
-use super::artifacts;
-use super::reclaimable::{Remedy, Suggestion};
 use super::report::{Item, Namespace, Report, Store, UsageSource};
 use crate::terminal::style::{Style, ago, bytes};
 
@@ -24,7 +22,7 @@ pub fn text(report: &Report, only: Option<&str>, wide: bool, now: Timestamp, sty
     }
     for namespace in &report.namespaces {
         if only == Some(namespace.namespace.as_str()) {
-            text.push_str(&details(namespace, &report.namespaces, wide, style));
+            text.push_str(&details(namespace, report, wide, style));
         }
         for warning in &namespace.warnings {
             text.push_str(&format!(
@@ -36,21 +34,6 @@ pub fn text(report: &Report, only: Option<&str>, wide: bool, now: Timestamp, sty
     }
     if only.is_none() {
         text.push_str(&stores(&report.stores, now, style));
-    }
-    for store in report
-        .stores
-        .iter()
-        .filter(|store| store.pending_release_artifacts > 0)
-    {
-        text.push_str(&format!(
-            "\n{} the bucket of BackupStore {} no longer contains the data of {} ({}). An administrator \
-             must approve freeing this quota:\n    {}\n",
-            style.waits("waiting:"),
-            store.name,
-            artifacts(store.pending_release_artifacts),
-            bytes(store.pending_release_bytes),
-            style.strong(&format!("kubectl holdfast approve backupstore/{}", store.name)),
-        ));
     }
     for note in &report.notes {
         text.push_str(&format!("\n{} {note}\n", style.waits("note:")));
@@ -139,20 +122,21 @@ fn overview(namespaces: &[Namespace], wide: bool) -> String {
     format!("{}\n", if wide { table.trim_fmt() } else { fitted(table) })
 }
 
-/// `all` also has the ancestors whose limits the namespace shares.
-fn details(namespace: &Namespace, all: &[Namespace], wide: bool, style: Style) -> String {
+/// `report` also has the ancestors whose limits the namespace shares.
+fn details(namespace: &Namespace, report: &Report, wide: bool, style: Style) -> String {
     let mut text = String::new();
     let is_full = |one: &Namespace| {
         one.hard_bytes.is_some_and(|hard| one.used_bytes >= hard)
             || one.hard_count.is_some_and(|hard| one.used_count >= hard)
     };
     let is_shared = |one: &Namespace| namespace.shares_limits_of.contains(&one.namespace);
-    if is_full(namespace) || all.iter().any(|one| is_shared(one) && is_full(one)) {
+    if is_full(namespace) || report.namespaces.iter().any(|one| is_shared(one) && is_full(one)) {
         text.push_str(&format!(
             "\n{}\n",
             style.bad(
                 "The limit is reached. With the Helm value quota.enforcement=true, new BackupJobs are \
-                 rejected, and new Snapshots wait unless retention makes room for them. Restores still run."
+                 rejected, and new Snapshots wait unless retention makes room for them or they fit without the \
+                 recycle bin. Restores still run."
             )
         ));
     }
@@ -165,6 +149,13 @@ fn details(namespace: &Namespace, all: &[Namespace], wide: bool, style: Style) -
         && namespace.hard_count.is_none()
         && namespace.shares_limits_of.is_empty()
     {
+        if !namespace.hidden_ancestors.is_empty() {
+            return format!(
+                "\nThis namespace shares any backup limit of {}, whose ResourceQuotas you may not read. A rejected or \
+                 waiting backup shows that limit and its usage. Ask the parent tenant's administrator for more room.\n",
+                namespace.hidden_ancestors.join(" or ")
+            );
+        }
         // Otherwise a namespace with many Snapshots appears to store nothing.
         text.push_str(&format!(
             "\nThis namespace has no backup limit. Snapshots are counted only after you add {} or {} to a \
@@ -185,13 +176,12 @@ fn details(namespace: &Namespace, all: &[Namespace], wide: bool, style: Style) -
             "\nSnapshots are charged their stored size. Their logical size is {}.\n",
             bytes(namespace.parts.logical)
         ));
-        // Tenants cannot read the quota records, so they get no suggestions that would show this share.
-        if namespace.parts.retained > 0 && namespace.suggestions.is_empty() {
-            text.push_str(&format!(
-                "The recycle bin and other retained data use {} of the quota.\n",
-                bytes(namespace.parts.retained)
-            ));
-        }
+    }
+    if namespace.parts.binned > 0 {
+        text.push_str(&format!(
+            "\nThe recycle bin holds {} of the usage.\n",
+            bytes(namespace.parts.binned)
+        ));
     }
     if !namespace.consumers.is_empty() {
         let mut table = new_table(&["CONSUMER", "SIZE", "COUNT"]);
@@ -214,10 +204,10 @@ fn details(namespace: &Namespace, all: &[Namespace], wide: bool, style: Style) -
     if wide {
         text.push_str(&breakdown(namespace, style));
     }
-    if !namespace.suggestions.is_empty() {
+    if namespace.used_bytes > 0 || namespace.used_count > 0 {
         text.push_str(&format!("\n{}\n", style.strong("How to free quota")));
-        for suggestion in &namespace.suggestions {
-            text.push_str(&render_suggestion(suggestion, style));
+        for advice in report.advice {
+            text.push_str(&format!("  {advice}\n"));
         }
     }
     text
@@ -305,45 +295,6 @@ pub fn largest(items: &[Item]) -> String {
         column.set_cell_alignment(CellAlignment::Right);
     }
     format!("{}\n", table.trim_fmt())
-}
-
-fn render_suggestion(suggestion: &Suggestion, style: Style) -> String {
-    let unknown = if suggestion.unreported > 0 {
-        format!(" and {} of unknown size", suggestion.unreported)
-    } else {
-        String::new()
-    };
-    let mut text = format!(
-        "  {}{unknown}, {}: {}\n",
-        bytes(suggestion.bytes),
-        artifacts(suggestion.artifacts),
-        suggestion.instructions
-    );
-    match suggestion.remedy {
-        Remedy::DeleteBytes | Remedy::DeleteBytesAndWriteOff | Remedy::CheckDriver => {
-            text.push_str(&format!(
-                "    {}\n",
-                style.strong(&format!(
-                    "kubectl holdfast quota write-off {}{}",
-                    suggestion.names.join(" "),
-                    if suggestion.artifacts > u64::try_from(suggestion.names.len()).unwrap_or(u64::MAX) {
-                        " ..."
-                    } else {
-                        ""
-                    }
-                ))
-            ))
-        }
-        Remedy::WaitForDriver
-        | Remedy::WaitForExpiry
-        | Remedy::ShortenRetention
-        | Remedy::DeleteSnapshots
-        | Remedy::DeleteFromRepository
-        | Remedy::DeleteBackups
-        | Remedy::DeleteBackupsAndBytes
-        | Remedy::DeleteBackupsAndWriteOff => {}
-    }
-    text
 }
 
 fn stores(stores: &[Store], now: Timestamp, style: Style) -> String {

@@ -6,9 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::ledger::BackupStore;
 use holdfast_quota_core::admission::{Quota, lowest_limit};
-use holdfast_quota_core::inventory::pending_release;
 use holdfast_quota_core::publish::{Published, warnings};
-use holdfast_quota_core::scope::scope;
 use holdfast_quota_core::tenancy::{Tenants, nearest_existing_ancestor};
 use holdfast_quota_core::unaccounted::{StoreReport, Unaccounted};
 use holdfast_quota_core::{Dimension, Ledger, Record, amount};
@@ -18,10 +16,18 @@ use serde_json::Value;
 use serde_with::skip_serializing_none;
 
 use super::read::{Cluster, DIMENSIONS};
-use super::reclaimable::{self, Suggestion};
 
 /// Number of largest artifacts shown.
 const LARGEST_SHOWN: usize = 5;
+
+/// Cozystack's tenants may not delete Backups or bucket objects, so the advice names who can act.
+const ADVICE: &[&str] = &[
+    "Snapshots: delete some, or shorten the SnapshotPolicy's retention. New backups can then start, because the recycle \
+     bin is left out of the check, up to the amount of the limit.",
+    "Cozystack applications: shorten the application's backup retention if it has one, or ask an administrator to \
+     delete old data from the bucket.",
+    "An administrator can also raise the limit, purge the recycle bin, or write off data that no longer exists.",
+];
 
 /// The output of the command.
 #[derive(Debug, Default, Serialize)]
@@ -29,8 +35,9 @@ const LARGEST_SHOWN: usize = 5;
 pub struct Report {
     /// Namespaces, sorted by name.
     pub namespaces: Vec<Namespace>,
-    /// All BackupStores.
     pub stores: Vec<Store>,
+    /// How to free quota.
+    pub advice: &'static [&'static str],
     /// Messages about data that could not be read.
     pub notes: Vec<String>,
 }
@@ -43,7 +50,6 @@ pub enum UsageSource {
     Ledger,
     /// Read from the breakdown annotation on a ResourceQuota.
     Breakdown,
-    /// Usage is unknown.
     Unknown,
 }
 
@@ -52,11 +58,9 @@ pub enum UsageSource {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Namespace {
-    /// The object's name.
     pub namespace: String,
     /// Whether the namespace exists; absent if unknown.
     pub exists: Option<bool>,
-    /// The source of the usage.
     pub source: UsageSource,
     /// Bytes charged.
     pub used_bytes: i64,
@@ -68,6 +72,8 @@ pub struct Namespace {
     pub hard_count: Option<i64>,
     /// The ancestor tenants whose limits also apply.
     pub shares_limits_of: Vec<String>,
+    /// The ancestor tenants whose limits the user may not read.
+    pub hidden_ancestors: Vec<String>,
     /// The usage breakdown.
     #[serde(flatten)]
     pub parts: Components,
@@ -77,8 +83,6 @@ pub struct Namespace {
     pub consumers: Vec<Consumer>,
     /// The largest artifacts that are charged.
     pub largest: Vec<Item>,
-    /// Suggestions for freeing quota.
-    pub suggestions: Vec<Suggestion>,
     /// Warnings about misconfigured quotas.
     pub warnings: Vec<String>,
 }
@@ -102,6 +106,8 @@ pub struct Components {
     pub attributed: i64,
     /// Charged bytes that no Backup references, including pending deletions.
     pub retained: i64,
+    /// The retained bytes that are in the recycle bin.
+    pub binned: i64,
     /// Bytes whose deletion was requested.
     pub pending_purge: i64,
     /// Number of artifacts of unknown size.
@@ -124,7 +130,6 @@ pub struct Components {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Limit {
-    /// The object's name.
     pub quota: String,
     /// Usage and limit per key.
     pub keys: Vec<Key>,
@@ -147,15 +152,12 @@ pub struct Key {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Item {
-    /// The object's name.
     pub name: String,
     /// The namespace of the Backup that produced the artifact.
     pub namespace: String,
     /// Size in bytes; absent if unknown.
     pub bytes: Option<i64>,
-    /// The lifecycle state.
     pub state: &'static str,
-    /// The machine-readable reason.
     pub reason: &'static str,
     /// The application that was backed up.
     pub application: String,
@@ -168,7 +170,6 @@ pub struct Item {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Store {
-    /// The object's name.
     pub name: String,
     /// When its last complete listing ended.
     pub listed_at: Option<Timestamp>,
@@ -176,10 +177,6 @@ pub struct Store {
     pub last_error: Option<String>,
     /// Stored bytes that match no record, in all namespaces.
     pub unaccounted: i64,
-    /// Number of records whose release awaits approval.
-    pub pending_release_artifacts: u32,
-    /// Total size of those records in bytes.
-    pub pending_release_bytes: i64,
 }
 
 /// Builds the report for the namespace `only`, or for all namespaces.
@@ -215,12 +212,8 @@ pub fn report(cluster: &Cluster, only: Option<&str>) -> Report {
         .map(|name| namespace(cluster, &tenants, name, unaccounted.of_namespace(name)));
     Report {
         namespaces: namespaces.collect(),
-        stores: cluster
-            .stores
-            .iter()
-            .flatten()
-            .map(|object| store(object, ledger, only))
-            .collect(),
+        stores: cluster.stores.iter().flatten().map(store).collect(),
+        advice: ADVICE,
         notes: cluster.notes.clone(),
     }
 }
@@ -246,11 +239,11 @@ fn namespace(cluster: &Cluster, tenants: &Tenants, name: &str, unaccounted: Opti
             .into_iter()
             .map(str::to_owned)
             .collect(),
+        hidden_ancestors: cluster.hidden_ancestors.clone(),
         parts: Components::default(),
         quotas: quotas.iter().map(|quota| limit(quota)).collect(),
         consumers: Vec::new(),
         largest: Vec::new(),
-        suggestions: Vec::new(),
         warnings: quotas
             .iter()
             .flat_map(|quota| warnings(DIMENSIONS, quota))
@@ -287,13 +280,6 @@ impl Namespace {
 
     fn fill_details(&mut self, ledger: &Ledger, cluster: &Cluster) {
         let live = cluster.live.as_ref();
-        let stores = Vec::from_iter(
-            cluster
-                .stores
-                .iter()
-                .flatten()
-                .filter_map(|store| scope(store).ok()),
-        );
         let charged_namespaces: BTreeSet<&str> = live
             .into_iter()
             .flat_map(|live| {
@@ -304,13 +290,11 @@ impl Namespace {
             })
             .chain([self.namespace.as_str()])
             .collect();
-        let records: Vec<&Record> = charged_namespaces
+        let mut records: Vec<&Record> = charged_namespaces
             .iter()
             .flat_map(|namespace| ledger.of_namespace(namespace))
             .filter(|record| record.state.is_charged())
             .collect();
-        self.suggestions = reclaimable::suggestions(records.iter().copied(), &stores);
-        let mut records = records;
         largest_first(&mut records);
         self.largest = records
             .iter()
@@ -344,7 +328,7 @@ impl Namespace {
 }
 
 /// Sorts by descending size with unknown sizes last, then by name.
-pub fn largest_first(records: &mut [&Record]) {
+fn largest_first(records: &mut [&Record]) {
     records.sort_by(|a, b| b.size.bytes.cmp(&a.size.bytes).then_with(|| a.name.cmp(&b.name)));
 }
 
@@ -394,22 +378,8 @@ fn unaccounted<'a>(stores: impl Iterator<Item = &'a BackupStore>) -> Unaccounted
     Unaccounted::of(&report)
 }
 
-/// Summarizes a store. Its pending release is omitted if it does not involve the namespace `only`.
-fn store(store: &BackupStore, ledger: &Ledger, only: Option<&str>) -> Store {
+fn store(store: &BackupStore) -> Store {
     let status = store.status.clone().unwrap_or_default();
-    let involves = |namespace: &str| {
-        let held = scope(store)
-            .ok()
-            .and_then(|scope| pending_release(ledger, &scope));
-        let names = held.iter().flat_map(|held| &held.names);
-        names
-            .filter_map(|name| ledger.get(name))
-            .any(|record| record.namespace() == namespace)
-    };
-    let waiting = status
-        .pending_release
-        .as_ref()
-        .filter(|_| only.is_none_or(involves));
     Store {
         name: store.metadata.name.clone().unwrap_or_default(),
         listed_at: status
@@ -423,7 +393,5 @@ fn store(store: &BackupStore, ledger: &Ledger, only: Option<&str>) -> Store {
             .map(|part| part.bytes)
             .chain(status.unaccounted_other.iter().map(|rest| rest.bytes))
             .fold(0, i64::saturating_add),
-        pending_release_artifacts: waiting.map_or(0, |waiting| waiting.records),
-        pending_release_bytes: waiting.map_or(0, |waiting| waiting.bytes),
     }
 }

@@ -1,16 +1,12 @@
 use super::capabilities::{CapabilitiesReport, Strategy, table};
 use super::read::{Cluster, quota};
-use super::reclaimable::{Remedy, suggestions};
 use super::report::{UsageSource, report};
-use super::{approve, permissions, render, write_off};
+use super::{permissions, render, write_off};
 use crate::terminal::style::Style;
-use holdfast_api::ledger::{Artifact, BackupStore, PendingRelease};
+use holdfast_api::ledger::{Artifact, BackupStore};
 use holdfast_api::names;
 use holdfast_quota_core::convert;
-use holdfast_quota_core::driver::{self, DriverFacts, DriverObject, Request};
-use holdfast_quota_core::inventory::{self, ListingAccumulator, evaluate};
-use holdfast_quota_core::transitions::{self, WriteOff};
-use holdfast_quota_core::{Change, Ledger, Record, Size, State, capability};
+use holdfast_quota_core::{Ledger, State};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use serde_json::{Value, json};
@@ -110,9 +106,6 @@ fn cluster() -> Cluster {
                 "objects": 1, "bytes": 7,
             },
             "unaccounted": [{ "namespace": "tenant-a", "objects": 1, "bytes": 7 }],
-            "pendingRelease": {
-                "token": "t", "records": 12, "bytes": 2048, "since": "2026-01-01T00:00:00Z", "reason": "ThresholdExceeded",
-            },
         },
     }))
     .unwrap();
@@ -121,7 +114,7 @@ fn cluster() -> Cluster {
         quotas: quotas.iter().filter_map(quota).collect(),
         live: Some(BTreeSet::from(["tenant-a".to_owned(), "elsewhere".to_owned()])),
         stores: Some(vec![store]),
-        notes: Vec::new(),
+        ..Cluster::default()
     }
 }
 
@@ -146,9 +139,7 @@ fn namespace_report_has_breakdown_limits_and_inherited_usage() {
     for part in [
         "45.0 MiB",
         "The limit is reached",
-        "kubectl holdfast quota write-off etcd-2 etcd-5 ...\n",
-        "deleting Backups alone frees no quota",
-        "kubectl holdfast approve backupstore/shared",
+        "ask an administrator to delete old data",
     ] {
         assert!(text.contains(part), "{part} is not in {text}");
     }
@@ -238,8 +229,6 @@ fn all_namespaces_report_includes_stores() {
     assert!(text.contains("STORE"), "{text}");
     let json: Value = serde_json::to_value(&report).unwrap();
     assert_eq!(json["namespaces"][1]["retained"], 35 * MIB);
-    assert_eq!(json["namespaces"][1]["suggestions"][0]["remedy"], "DeleteBytes");
-    assert_eq!(json["stores"][0]["pendingReleaseArtifacts"], 12);
 }
 
 #[test]
@@ -261,7 +250,7 @@ fn user_without_artifact_access_sees_published_usage() {
     assert_eq!((entry.used_bytes, entry.hard_bytes), (30, Some(40)));
     assert_eq!((entry.parts.retained, entry.parts.unreported), (20, 2));
     assert!(render::text(&report, Some("tenant-a"), false, at(0), Style::PLAIN).contains("Postgres/shop"));
-    assert!(entry.largest.is_empty() && entry.suggestions.is_empty());
+    assert!(entry.largest.is_empty());
 }
 
 #[test]
@@ -294,57 +283,6 @@ fn misconfigured_keys_produce_warnings() {
     let report = report(&cluster, None);
     assert_eq!(report.namespaces[0].warnings.len(), 1);
     assert!(render::text(&report, None, true, at(0), Style::PLAIN).contains("warning: tenant-a:"));
-}
-
-#[test]
-fn deleting_backups_is_suggested_only_if_driver_deletes_data() {
-    let of = |state: &str, reason: &str, deletion: bool| {
-        let mut artifact = artifact("x", "a", state, reason, Some(1));
-        let status = artifact.status.as_mut().unwrap();
-        status.capabilities.as_mut().unwrap().deletes_data = deletion;
-        Remedy::of(&convert::record(&artifact), &[])
-    };
-    for (deletion, remedy) in [
-        (false, Remedy::DeleteBackupsAndBytes),
-        (true, Remedy::DeleteBackups),
-    ] {
-        assert_eq!(
-            of("Attributed", "ReferencedByBackup", deletion),
-            Some(remedy),
-            "{deletion}"
-        );
-    }
-    assert_eq!(
-        of("PendingPurge", "DeletionRequested", true),
-        Some(Remedy::WaitForDriver)
-    );
-    assert_eq!(
-        of("Retained", "PurgeUnconfirmed", true),
-        Some(Remedy::CheckDriver)
-    );
-    assert_eq!(
-        of("Retained", "RetainedByDriver", false),
-        Some(Remedy::DeleteBytes)
-    );
-    for (state, reason) in [
-        ("Released", "SnapshotDeleted"),
-        ("WrittenOff", "WrittenOff"),
-        ("InFlight", "Admitted"),
-    ] {
-        assert_eq!(of(state, reason, false), None, "{state}");
-    }
-}
-
-#[test]
-fn suggestions_name_largest_artifacts_and_count_unsized() {
-    let all: Vec<Record> = records().iter().map(convert::record).collect();
-    let suggestions = suggestions(all.iter().filter(|record| record.namespace() == "tenant-a"), &[]);
-    let bytes = suggestions
-        .iter()
-        .find(|entry| entry.remedy == Remedy::DeleteBytes)
-        .unwrap();
-    assert_eq!((bytes.artifacts, bytes.bytes, bytes.unreported), (2, 30 * MIB, 1));
-    assert_eq!(bytes.names, ["etcd-2", "etcd-3"]);
 }
 
 #[test]
@@ -415,25 +353,6 @@ fn missing_permission_error_names_verb_resource_and_role() {
 }
 
 #[test]
-fn approval_prompt_explains_consequences() {
-    let pending = PendingRelease {
-        token: "t".to_owned(),
-        records: 12,
-        bytes: 2048,
-        since: at(0),
-        reason: "ThresholdExceeded".to_owned(),
-    };
-    let text = approve::prompt_text("shared", &pending, at(60));
-    for part in [
-        "12 quota records (2.0 KiB)",
-        "ThresholdExceeded, since 60 s ago",
-        "answer no",
-    ] {
-        assert!(text.contains(part), "{text}");
-    }
-}
-
-#[test]
 fn capabilities_report_shows_origin_and_errors() {
     let found = CapabilitiesReport {
         strategies: vec![
@@ -498,10 +417,16 @@ fn report_of_child_tenant_shows_the_limit_that_it_shares() {
 }
 
 #[test]
-fn pending_release_of_other_namespaces_is_hidden() {
-    assert_eq!(
-        report(&cluster(), Some("tenant-b")).stores[0].pending_release_artifacts,
-        0
+fn child_tenant_that_cannot_read_its_parent_is_not_told_that_it_has_no_limit() {
+    let cluster = Cluster {
+        hidden_ancestors: vec!["tenant-a".to_owned()],
+        ..Cluster::default()
+    };
+    let only = Some("tenant-a-dev");
+    let text = render::text(&report(&cluster, only), only, true, at(0), Style::PLAIN);
+    assert!(
+        text.contains("shares any backup limit of tenant-a") && !text.contains("no backup limit"),
+        "{text}"
     );
 }
 
@@ -513,113 +438,6 @@ fn unaccounted_is_unknown_before_first_listing() {
         report(&cluster, Some("tenant-a")).namespaces[0].parts.unaccounted,
         None
     );
-}
-
-fn apply(ledger: &mut Ledger, changes: impl FnOnce(&Ledger) -> Vec<Change>) {
-    for change in changes(ledger) {
-        ledger.apply(&change);
-    }
-}
-
-/// Lists a bucket that holds the object `key` and the large artifact `tenant-a/other`.
-fn list_bucket(ledger: &mut Ledger, key: &str, now: Timestamp) {
-    let scope = holdfast_quota_core::scope::scope(&cluster().stores.unwrap()[0]).unwrap();
-    let mut listing = ListingAccumulator::begin(ledger, scope, now);
-    listing.object("tenant-a/other", MIB, now);
-    listing.object(key, 1, now);
-    apply(ledger, |ledger| {
-        evaluate(ledger, &listing.finish(now), now).changes
-    });
-}
-
-#[test]
-fn following_advice_frees_quota_with_every_driver() {
-    let now = |second: i64| at(1_800_000_000 + second);
-    for row in capability::KNOWN_DRIVERS {
-        for key in ["tenant-a/x", "tenant-a/unmatched"] {
-            let mut object = artifact("x", "tenant-a", "Attributed", "ReferencedByBackup", None);
-            object.spec.strategy.as_mut().unwrap().kind = row.kind.to_owned();
-            let mut record = convert::record(&object);
-            record.capabilities = Some(row.capabilities);
-            if key == "tenant-a/unmatched" {
-                record.subject = holdfast_quota_core::Subject::Artifact(holdfast_quota_core::Identity {
-                    artifact_id: holdfast_quota_core::ArtifactId::BackupUid("u".to_owned()),
-                    ..record.subject.identity().unwrap().clone()
-                });
-            }
-            record.listing = None;
-            let other = artifact("other", "tenant-a", "Retained", "RetainedByDriver", Some(MIB));
-            let mut ledger = Ledger::of([record, convert::record(&other)]);
-            list_bucket(&mut ledger, key, now(0));
-            let advice = |ledger: &Ledger| Remedy::of(ledger.get("x").unwrap(), &[]);
-            let needs_write_off = advice(&ledger) == Some(Remedy::DeleteBackupsAndWriteOff);
-
-            apply(&mut ledger, |ledger| {
-                transitions::backup_deleted(ledger, "u", now(1))
-            });
-            assert_eq!(
-                advice(&ledger) == Some(Remedy::DeleteBytesAndWriteOff),
-                needs_write_off
-            );
-            if row.kind == "Velero" {
-                apply(&mut ledger, |ledger| {
-                    let facts = DriverFacts {
-                        request: Request::Succeeded,
-                        driver_object: DriverObject::Gone,
-                    };
-                    Vec::from_iter(driver::deletion_reported(ledger.get("x").unwrap(), facts, now(2)))
-                });
-            }
-            for second in [3, 4] {
-                list_bucket(&mut ledger, "unrelated", now(second));
-            }
-            if needs_write_off {
-                let WriteOff::Done(change) = transitions::write_off(&ledger, "x", "ada", now(5)) else {
-                    panic!("{} {key}: the write-off was unnecessary", row.kind);
-                };
-                ledger.apply(&change);
-            }
-            assert!(!ledger.get("x").unwrap().state.is_charged(), "{} {key}", row.kind);
-        }
-    }
-}
-
-#[test]
-fn advice_for_covered_backup_has_no_write_off_before_its_first_listing() {
-    let mut record = convert::record(&artifact("x", "tenant-a", "Retained", "RetainedByDriver", None));
-    record.listing = None;
-    for (bucket, expected) in [
-        ("shared", Remedy::DeleteBytes),
-        ("other", Remedy::DeleteBytesAndWriteOff),
-    ] {
-        let store = inventory::Scope {
-            store: "store".into(),
-            base_uri: format!("s3://{bucket}"),
-            prefix: String::new(),
-            layout: inventory::Layout::parse("{namespace}/{artifact...}", None).unwrap(),
-            strategy_kinds: BTreeSet::new(),
-            namespaces: BTreeSet::new(),
-            all_stores: BTreeSet::new(),
-            threshold: inventory::ReleaseThreshold::default(),
-        };
-        assert_eq!(Remedy::of(&record, &[store]), Some(expected), "{bucket}");
-    }
-}
-
-#[test]
-fn advice_for_backup_matched_by_time_includes_write_off() {
-    for (state, reason, expected) in [
-        (
-            "Attributed",
-            "ReferencedByBackup",
-            Remedy::DeleteBackupsAndWriteOff,
-        ),
-        ("Retained", "RetainedByDriver", Remedy::DeleteBytesAndWriteOff),
-    ] {
-        let mut record = convert::record(&artifact("x", "tenant-a", state, reason, None));
-        record.size = Size::IN_PREFIX;
-        assert_eq!(Remedy::of(&record, &[]), Some(expected));
-    }
 }
 
 #[test]

@@ -18,7 +18,6 @@ use serde_json::json;
 use std::collections::BTreeSet;
 
 use super::permissions::{self, Permission};
-use super::reclaimable::count;
 use super::{artifacts, render, report};
 use crate::client::MANAGER;
 use crate::client::connect::{Connection, RequestInfo, list};
@@ -111,7 +110,7 @@ const PERMISSIONS: [Permission; 2] = [
 
 /// The planned outcome for each requested Artifact.
 #[derive(Debug, Default)]
-pub struct Plan {
+pub struct WriteOffPlan {
     /// The records after the write-off.
     pub write: Vec<Record>,
     /// Artifacts that are already uncharged, with their state.
@@ -121,8 +120,8 @@ pub struct Plan {
 }
 
 /// Plans the write-off, ignoring duplicate names.
-pub fn plan(ledger: &Ledger, requested: &[String], username: &str, now: Timestamp) -> Plan {
-    let mut plan = Plan::default();
+pub fn plan(ledger: &Ledger, requested: &[String], username: &str, now: Timestamp) -> WriteOffPlan {
+    let mut plan = WriteOffPlan::default();
     let mut known = BTreeSet::new();
     for name in requested.iter().filter(|name| known.insert(name.as_str())) {
         match write_off(ledger, name, username, now) {
@@ -239,7 +238,7 @@ async fn read(api: &Api<Artifact>, requested: &[String]) -> Result<Vec<Artifact>
 }
 
 /// A table of the Artifacts to write off, in their current state.
-fn preview(plan: &Plan, ledger: &Ledger) -> String {
+fn preview(plan: &WriteOffPlan, ledger: &Ledger) -> String {
     let items: Vec<report::Item> = plan
         .write
         .iter()
@@ -267,7 +266,7 @@ pub fn prompt_text(records: &[Record]) -> String {
     };
     format!(
         "{}, {}{unknown}, will no longer count against the quota of {}. The data is not deleted.",
-        artifacts(count(records.len())),
+        artifacts(records.len()),
         bytes(known),
         namespaces.into_iter().collect::<Vec<_>>().join(", ")
     )
@@ -330,7 +329,7 @@ fn after(output: &JsonOutput, style: Style) -> String {
         text.push_str(&format!(
             "{} {}, {}. No data was deleted.\n",
             style.good("Written off:"),
-            artifacts(count(output.written_off.len())),
+            artifacts(output.written_off.len()),
             bytes(output.bytes)
         ));
     }

@@ -13,9 +13,8 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::workload::is_block;
 use holdfast_api::{Restore, Snapshot, conditions, names};
 use holdfast_core::reasons::Reason;
-use holdfast_quota_core::amount;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use kube::api::DeleteParams;
 use serde_json::{Value, json};
@@ -24,6 +23,7 @@ use crate::client::connect::{Connection, scoped};
 use crate::client::failure::{self, Code};
 use crate::client::objects;
 use crate::client::pods::pods_using;
+use crate::client::quota;
 use crate::client::runs::{self, Run};
 use crate::client::source::{Selection, Source};
 use crate::client::text::printable;
@@ -359,18 +359,14 @@ async fn check_permitted(connection: &Connection, workloads: &[Workload], plan: 
 }
 
 async fn check_quota(connection: &Connection) -> Result<()> {
-    for quota in objects::list::<ResourceQuota>(connection, Some(&connection.namespace), None).await? {
-        let name = quota.name_any();
-        let hard = quota.spec.and_then(|spec| spec.hard).unwrap_or_default();
-        let used = quota.status.and_then(|status| status.used).unwrap_or_default();
-        for key in [names::QUOTA_SIZE, names::QUOTA_COUNT] {
-            let [hard, used] = [&hard, &used].map(|amounts| amount::units(&amounts.get(key)?.0).ok());
-            ensure!(
-                hard.zip(used).is_none_or(|(hard, used)| used < hard),
-                "ResourceQuota {name} has no {key} left for the safety backup. Nothing was changed: see \
-                 `kubectl holdfast quota`, or add --no-safety-backup"
-            );
-        }
+    for limit in quota::limits(connection, Some(&connection.namespace)).await? {
+        ensure!(
+            !limit.is_reached(),
+            "ResourceQuota {} has no {} left for the safety backup. Nothing was changed: see \
+             `kubectl holdfast quota`, or add --no-safety-backup",
+            limit.name,
+            limit.resource
+        );
     }
     Ok(())
 }

@@ -1,0 +1,125 @@
+//! Reads backup limits and their published usage from ResourceQuotas.
+
+use anyhow::Result;
+use holdfast_api::names;
+use holdfast_quota_core::amount;
+use k8s_openapi::api::core::v1::ResourceQuota;
+use kube::ResourceExt as _;
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::client::connect::Connection;
+use crate::client::objects;
+
+/// The backup limits of one namespace, or of all.
+pub async fn limits(connection: &Connection, namespace: Option<&str>) -> Result<Vec<Limit>> {
+    let quotas: Vec<ResourceQuota> = objects::list(connection, namespace, None).await?;
+    Ok(quotas.iter().flat_map(Limit::all_of).collect())
+}
+
+/// One backup limit of a ResourceQuota, in bytes or as a count.
+#[derive(Debug, Serialize)]
+pub struct Limit {
+    pub namespace: String,
+    pub name: String,
+    pub resource: &'static str,
+    /// `None` until the operator publishes the usage.
+    pub used: Option<i64>,
+    /// The part of `used` that is in the recycle bin.
+    pub binned: i64,
+    pub hard: i64,
+}
+
+impl Limit {
+    pub fn all_of(quota: &ResourceQuota) -> Vec<Self> {
+        let breakdown = quota.annotations().get(names::BREAKDOWN);
+        let breakdown: Value = breakdown.and_then(|text| text.parse().ok()).unwrap_or_default();
+        let limit = |(resource, binned): (&'static str, &str)| {
+            let hard = quota.spec.as_ref()?.hard.as_ref()?;
+            // Cozystack's tenant chart adds the prefix.
+            let (key, hard) = hard
+                .iter()
+                .find(|(key, _)| key.trim_start_matches("limits.") == resource)?;
+            let used = quota
+                .status
+                .as_ref()
+                .and_then(|status| status.used.as_ref()?.get(key));
+            Some(Self {
+                namespace: quota.namespace().unwrap_or_default(),
+                name: quota.name_any(),
+                resource,
+                used: used.and_then(|used| amount::units(&used.0).ok()),
+                binned: breakdown[binned].as_i64().unwrap_or(0).max(0),
+                hard: amount::limit(&hard.0).ok()?,
+            })
+        };
+        [(names::QUOTA_SIZE, "binned"), (names::QUOTA_COUNT, "binnedCount")]
+            .into_iter()
+            .filter_map(limit)
+            .collect()
+    }
+
+    /// Whether a backup that replaces no other has to wait (`docs/quota.md#at-the-limit`).
+    pub fn is_reached(&self) -> bool {
+        self.used
+            .is_some_and(|used| used - self.binned.min(self.hard) >= self.hard)
+    }
+
+    /// Whether the backups outside the recycle bin can exceed the limit once backups of these logical sizes leave it.
+    pub fn is_exceeded_by_undeleting(&self, sizes: &[i64]) -> bool {
+        let returned = if self.resource == names::QUOTA_SIZE {
+            sizes
+                .iter()
+                .copied()
+                .fold(0, i64::saturating_add)
+                .min(self.binned)
+        } else {
+            i64::try_from(sizes.len()).unwrap_or(0)
+        };
+        returned > 0
+            && self
+                .used
+                .is_some_and(|used| used - self.binned + returned > self.hard)
+    }
+
+    /// For example, `1.5 GiB of 10.0 GiB`.
+    pub fn usage(&self) -> String {
+        let show = |n: i64| {
+            if self.resource == names::QUOTA_SIZE {
+                holdfast_core::units::bytes(n)
+            } else {
+                n.to_string()
+            }
+        };
+        format!(
+            "{} of {}",
+            self.used.map_or_else(|| "unknown".to_owned(), show),
+            show(self.hard)
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn recycle_bin_blocks_a_backup_only_above_the_limit_or_once_it_is_undeleted() {
+        let key = format!("limits.{}", names::QUOTA_SIZE);
+        for (used, binned, reached, overfilled) in
+            [(9, 5, false, false), (12, 5, false, true), (20, 19, true, false)]
+        {
+            let quota = json!({
+                "metadata": { "namespace": "a", "annotations": { names::BREAKDOWN: json!({ "binned": binned }).to_string() } },
+                "spec": { "hard": { &key: "10" } }, "status": { "used": { &key: used.to_string() } },
+            });
+            let limit = Limit::all_of(&serde_json::from_value(quota).unwrap()).remove(0);
+            assert_eq!(
+                (limit.is_reached(), limit.is_exceeded_by_undeleting(&[8])),
+                (reached, overfilled),
+                "{used}"
+            );
+        }
+    }
+}
