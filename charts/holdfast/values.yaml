@@ -46,8 +46,6 @@ quota:
   touchPlans: true
   floorDays: 7
   strategies: []
-  platformCRDs:
-    install: false
 
 webhook:
   tls:

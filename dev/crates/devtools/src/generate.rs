@@ -28,8 +28,6 @@ pub struct Args {
 /// Output directory of Holdfast's CRD templates.
 const CRDS: &str = "charts/holdfast/templates/crds";
 
-/// Output directory of the optional Cozystack CRD templates.
-const COZYSTACK_CRDS: &str = "charts/holdfast/templates/cozystack-crds";
 /// Output directory of the Cozystack CRDs as plain YAML, for development.
 const COZYSTACK_DEV: &str = "dev/cozystack/crds";
 
@@ -101,7 +99,7 @@ fn all(workspace: &Path) -> Result<Vec<Generated>> {
 fn obsolete_files(workspace: &Path) -> Result<Vec<PathBuf>> {
     let wanted: Vec<PathBuf> = crds::files()?.into_iter().map(|file| file.path).collect();
     let mut obsolete_files = Vec::new();
-    for directory in [CRDS, COZYSTACK_CRDS, COZYSTACK_DEV] {
+    for directory in [CRDS, COZYSTACK_DEV] {
         let Ok(entries) = fs::read_dir(workspace.join(directory)) else {
             continue;
         };

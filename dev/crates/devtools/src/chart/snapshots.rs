@@ -28,7 +28,6 @@ const VARIANTS: &[&[&str]] = &[
         "quota.failurePolicy=Ignore",
         "quota.touchPlans=false",
     ],
-    &["quota.platformCRDs.install=true"],
     &["crds.keep=false"],
     &["crds.enabled=false", "admissionPolicies.enabled=false"],
     &["features.centralMovers.enabled=true"],

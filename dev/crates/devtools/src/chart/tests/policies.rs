@@ -47,7 +47,6 @@ fn policies_use_the_names_of_the_source() -> Result<()> {
         names::ALLOW_DESTINATION_DELETION,
         names::ALLOW_INCOMPLETE_JOURNAL,
         names::ALLOW_MASS_DELETION,
-        names::APPROVE_RELEASE,
         names::CREDS_SCOPE,
         names::CREDS_SCOPE_LABEL,
         names::DELETE_NOW,

@@ -176,7 +176,7 @@ fn custom_verbs_are_granted_only_to_their_roles() -> Result<()> {
     }
     found.sort();
     let wanted = [
-        r#"holdfast-accountant: write-off ["artifacts","backupstores"]"#,
+        r#"holdfast-accountant: write-off ["artifacts"]"#,
         r#"holdfast-approver: acknowledge ["repositories","clusterrepositories"]"#,
         r#"holdfast-approver: acknowledge ["snapshots","deletedsnapshots"]"#,
         r#"holdfast-operator: prune ["snapshots"]"#,

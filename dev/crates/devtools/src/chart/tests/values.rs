@@ -30,7 +30,6 @@ const INVALID: &[(&str, &str)] = &[
     ),
     ("quota.enforced=true", "enforced"),
     ("quota.failurePolicy=Never", "failurePolicy"),
-    ("quota.platformCRDs.installed=true", "installed"),
     ("image.mover=", "image.mover is required"),
     ("rbac.secret=x", "secret"),
     ("features.credentialProjection.enable=true", "enable"),

@@ -60,11 +60,17 @@ fn data_is_intact(workload: &Workload<'_>) -> Result<BTreeSet<String>> {
     Ok(stored)
 }
 
-/// Compares the ResourceQuota with `count` snapshots of 1 MiB. Only the repeated snapshot of a Job that lost its result
-/// shares its data within a source.
+/// Compares the ResourceQuota with `count` snapshots of 1 MiB. After a scan, identical snapshots in one repository are
+/// charged once.
 fn usage_matches(workload: &Workload<'_>, count: usize) -> Result<()> {
     let site = &workload.env.site;
     let namespace = &workload.namespace;
+    let distinct = BTreeSet::from_iter(
+        workload
+            .backups
+            .values()
+            .map(|backup| (backup.repository, &backup.content)),
+    );
     let mut next_scan = Instant::now() + MINUTE / 4;
     eventually("quota usage equals a recount", || {
         // Only a scan finds the snapshot of a Job that lost its result
@@ -81,9 +87,7 @@ fn usage_matches(workload: &Workload<'_>, count: usize) -> Result<()> {
         let size = size.and_then(|bytes| usize::try_from(bytes).ok());
         ensure!(
             text(&used[names::QUOTA_COUNT]).parse() == Ok(count)
-                && size.is_some_and(
-                    |size| (workload.backups.len() << 20..=(count << 20) / 10 * 11).contains(&size)
-                ),
+                && size.is_some_and(|size| (distinct.len() << 20..=(count << 20) / 10 * 11).contains(&size)),
             "usage is {used}, but {count} snapshots are stored"
         );
         Ok(())
