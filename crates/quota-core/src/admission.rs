@@ -10,7 +10,7 @@
 //! caller must decide and reserve under one lock, and check whether the name exists before returning a
 //! rejection.
 
-use super::amount::{self, bytes, count_text};
+use super::amount::{self, count_text, rounded_bytes};
 use super::ledger::{Estimate, Ledger};
 use super::record::Application;
 use super::reservations::Reservations;
@@ -21,17 +21,14 @@ use std::collections::{BTreeMap, BTreeSet};
 /// An admission request for a BackupJob.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    /// Namespace of the BackupJob.
     pub namespace: String,
     /// UID of the BackupJob, not of the AdmissionReview.
     pub uid: String,
-    /// The application to back up.
     pub application: Application,
     /// `spec.backupClassName`.
     pub class: String,
     /// Result of an uncached lookup of the name.
     pub name_exists: NameExists,
-    /// The requested operation.
     pub operation: Operation,
     /// Whether the request must have no side effects.
     pub dry_run: bool,
@@ -49,7 +46,6 @@ pub enum NameExists {
 /// The BackupJob operations that are subject to quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Operation {
-    /// The job is created.
     Create,
     /// The job's `applicationRef` changes. Evaluated like a create, without counting the job twice.
     ChangeApplication,
@@ -61,7 +57,6 @@ pub enum Operation {
 /// The backup-related fields of a ResourceQuota.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Quota {
-    /// `metadata.name`.
     pub name: String,
     /// Whether the quota has scopes. Backup limits in a scoped quota are ignored.
     pub scoped: bool,
@@ -132,9 +127,7 @@ pub enum LedgerState {
 pub struct InFlight {
     /// UID of its BackupJob.
     pub uid: String,
-    /// Namespace of its BackupJob.
     pub namespace: String,
-    /// The application being backed up.
     pub application: Application,
     /// The run's expected size.
     pub estimate: Estimate,
@@ -151,7 +144,6 @@ impl InFlight {
 /// A consistent view of a namespace's limits, and of the usage that counts against them.
 #[derive(Debug, Clone)]
 pub struct NamespaceState {
-    /// Name of the namespace.
     pub namespace: String,
     /// The namespace's ResourceQuotas.
     pub quotas: Vec<Quota>,
@@ -195,7 +187,7 @@ string_enum! {
         NoLimit => "NoLimit",
         /// The job fits within all limits.
         WithinLimit => "WithinLimit",
-        /// A limit is reached, but the application is due a run that lets its driver prune.
+        /// A limit is reached, but a run is due that lets old data be pruned or expire.
         AllowedForPruning => "AllowedForPruning",
     }
 }
@@ -219,7 +211,6 @@ holdfast_core::causes! {
     }
 }
 
-/// The admission decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     /// Allow the request. See [`Decision::reserves`].
@@ -228,9 +219,7 @@ pub enum Decision {
     AlreadyExists,
     /// Return 403.
     Reject {
-        /// The machine-readable reason.
         reason: RejectReason,
-        /// The message shown to the user.
         message: String,
         /// Name of the ResourceQuota that caused the rejection.
         quota: String,
@@ -261,7 +250,11 @@ impl Decision {
     }
 }
 
-/// Decides whether to admit a request.
+/// Decides whether to admit a request under one namespace's quotas.
+///
+/// The first matching rule applies: the name exists, no quota limits backups, the job has started, usage is unknown, a
+/// limit is invalid or reached, the application has a run of unknown size. The request's own entry in `in_flight` is
+/// ignored, so a repeated request gets the same answer.
 #[must_use]
 pub fn decide(
     dimensions: Dimensions<'_>,
@@ -458,12 +451,15 @@ fn exceeded_message(
         Dimension::Count => count_text(count),
         Dimension::Size if expected > 0 => format!(
             "{} (+{} estimated for {running} running)",
-            bytes(size),
-            bytes(expected)
+            rounded_bytes(size),
+            rounded_bytes(expected)
         ),
-        Dimension::Size => bytes(size),
+        Dimension::Size => rounded_bytes(size),
     });
-    let limits = list(&|_, limit| limit.to_owned());
+    let limits = list(&|dimension, limit| match (dimension, amount::limit(limit)) {
+        (Dimension::Size, Ok(bytes)) => rounded_bytes(bytes),
+        (Dimension::Count, _) | (_, Err(_)) => limit.to_owned(),
+    });
     format!(
         "exceeded quota: {}, requested: {requested}, used: {used}, limited: {limits}",
         quota.name

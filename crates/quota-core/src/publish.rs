@@ -75,6 +75,8 @@ impl Published {
             "consumers": self.consumers.iter().map(consumer).collect::<Vec<_>>(),
             "attributed": all.attributed(),
             "retained": all.retained(),
+            "binned": all.binned(),
+            "binnedCount": all.binned_count(),
             "pendingPurge": all.pending_purge(),
             "unreported": all.unreported(),
             "unaccounted": self.unaccounted.map(|bytes| bytes.max(0)),
@@ -109,7 +111,6 @@ string_enum! {
 pub struct Write {
     /// Name of the ResourceQuota.
     pub quota: String,
-    /// The machine-readable reason.
     pub reason: WriteReason,
     /// `status.used` for every backup key in `spec.hard`.
     pub used: BTreeMap<String, String>,
@@ -199,7 +200,6 @@ pub struct Warning {
     pub key: String,
     /// The kind of misconfiguration.
     pub reason: WarningReason,
-    /// The message shown to the user.
     pub message: String,
 }
 

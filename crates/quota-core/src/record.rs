@@ -63,6 +63,8 @@ string_enum! {
         ReferencedBySnapshot => "ReferencedBySnapshot",
         /// Retained: the snapshot is still in its repository, but no Snapshot object owns it.
         SnapshotRetained => "SnapshotRetained",
+        /// Retained: the snapshot is in the recycle bin.
+        SnapshotBinned => "SnapshotBinned",
         /// Retained: the snapshot is in the recycle bin after a routine prune, and uses no count.
         SnapshotPruned => "SnapshotPruned",
         /// Released: another record charges the same snapshot.
@@ -90,7 +92,7 @@ string_enum! {
         /// Released: the driver confirmed the deletion.
         PurgeConfirmed => "PurgeConfirmed",
         /// Released: a delete Job or a scan confirmed that a snapshot is absent.
-        DeletionVerified => "DeletionVerified",
+        SnapshotDeleted => "SnapshotDeleted",
         /// Released: the data was missing from two consecutive complete listings.
         NoLongerListed => "NoLongerListed",
         /// WrittenOff: an administrator cancelled the charge.
@@ -113,8 +115,10 @@ impl Reason {
                 "retention pruned the snapshot, and its size counts until it expires from the recycle bin"
             }
             Self::SnapshotRetained => {
-                "the snapshot is retained or in the recycle bin, and counts against the quota until its data \
-                 is deleted"
+                "no Snapshot owns the data, and it counts against the quota until it is deleted"
+            }
+            Self::SnapshotBinned => {
+                "the snapshot is in the recycle bin, and counts against the quota until it expires"
             }
             Self::ChargedToOtherArtifact => {
                 "another quota record (Artifact) counts this snapshot against the quota, usually because \
@@ -161,7 +165,7 @@ impl Reason {
              again"
             }
             Self::PurgeConfirmed => "the backup driver confirmed that the data is deleted",
-            Self::DeletionVerified => "the data was verified to be absent from storage",
+            Self::SnapshotDeleted => "the snapshot is no longer in its repository",
             Self::NoLongerListed => {
                 "the data was missing from two consecutive bucket listings and no longer counts against \
              the quota"
@@ -207,7 +211,6 @@ pub struct Size {
 }
 
 impl Size {
-    /// An unknown size.
     pub const UNKNOWN: Self = Self {
         bytes: None,
         source: SizeSource::Unknown,
@@ -254,7 +257,6 @@ impl Size {
 pub enum Subject {
     /// A run that was admitted.
     Run {
-        /// Namespace of its BackupJob.
         namespace: String,
         /// The run's strategy, if the BackupClass could be resolved.
         strategy: Option<StrategyKind>,
@@ -292,14 +294,11 @@ impl Subject {
     }
 }
 
-/// The application being backed up.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Application {
     /// API group, with Cozystack's default applied.
     pub group: String,
-    /// Kind.
     pub kind: String,
-    /// `metadata.name`.
     pub name: String,
 }
 
@@ -317,7 +316,6 @@ impl Application {
 /// A Backup that refers to a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupEntry {
-    /// `metadata.name`.
     pub name: String,
     /// `metadata.creationTimestamp`.
     pub created_at: Option<Timestamp>,
@@ -333,9 +331,7 @@ pub struct Record {
     pub name: String,
     /// The tracked run or artifact.
     pub subject: Subject,
-    /// The lifecycle state.
     pub state: State,
-    /// The machine-readable reason.
     pub reason: Reason,
     /// The charged size.
     pub size: Size,
@@ -345,7 +341,6 @@ pub struct Record {
     pub capabilities: Option<Capabilities>,
     /// The Backups that reference the artifact, by UID.
     pub backups: References,
-    /// The application that was backed up.
     pub application: Arc<Application>,
     /// The BackupJob, for records that originate from a run.
     pub job: Option<Box<JobEntry>>,
@@ -357,7 +352,6 @@ pub struct Record {
     pub shared_across_namespaces: bool,
     /// The user who wrote the record off.
     pub written_off_by: Option<String>,
-    /// Lifecycle timestamps.
     pub times: Times,
     /// The listing history.
     pub listing: Option<Box<ListingEntry>>,
@@ -440,13 +434,19 @@ impl Record {
             .is_some_and(|strategy| (strategy.group.as_str(), strategy.kind.as_str()) == PREFIX_STRATEGY)
     }
 
-    /// Whether the record is exempt from the count limit: a directory, or the measured leftovers of a failed run.
+    /// Whether the record is exempt from the count limit: a routine prune, a directory, or the measured leftovers of a failed run.
     #[must_use]
     pub fn is_size_only(&self) -> bool {
         if self.reason == Reason::SnapshotPruned {
             return true;
         }
         self.is_prefix() || (self.reason == Reason::FailedRun && self.size.source == SizeSource::Measured)
+    }
+
+    /// Whether the record charges a snapshot in the recycle bin.
+    #[must_use]
+    pub fn is_binned(&self) -> bool {
+        matches!(self.reason, Reason::SnapshotBinned | Reason::SnapshotPruned)
     }
 
     /// Whether the record charges one of Holdfast's own snapshots. Its `backups` are then Snapshot objects.

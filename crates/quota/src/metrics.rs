@@ -51,6 +51,7 @@ pub struct QuotaMetrics {
     used_bytes: PerNamespace,
     used_count: PerNamespace,
     unreported: PerNamespace,
+    shared: PerNamespace,
     in_flight: PerNamespace,
     limit_bytes: PerNamespace,
     limit_count: PerNamespace,
@@ -95,7 +96,6 @@ pub struct Limits {
 }
 
 impl QuotaMetrics {
-    /// Registers all metrics.
     pub fn register(&self, r: &mut Registry) {
         self.register_usage(r);
         self.register_publisher(r);
@@ -144,6 +144,11 @@ impl QuotaMetrics {
                 "unreported_artifacts",
                 "Stored backups of unknown size counted against the backup quota",
                 &self.unreported,
+            ),
+            (
+                "shared_artifacts",
+                "Stored backups whose data is also charged to another namespace",
+                &self.shared,
             ),
             ("in_flight", "Backups in progress", &self.in_flight),
             (
@@ -260,13 +265,11 @@ impl QuotaMetrics {
         );
     }
 
-    /// Records an admission decision.
     pub fn record_decision(&self, reason: &'static str, took: Duration) {
         self.admissions.get_or_create(&ByReason { reason }).inc();
         self.admission_seconds.0.observe(took.as_secs_f64());
     }
 
-    /// Sets the number of reservations.
     pub fn reserved(&self, reservations: usize) {
         self.reservations.set(gauge_value(reservations));
     }
@@ -285,6 +288,7 @@ impl QuotaMetrics {
             (&self.used_bytes, all.published_size()),
             (&self.used_count, all.used_count()),
             (&self.unreported, all.unreported()),
+            (&self.shared, all.shared()),
             (&self.in_flight, all.in_flight()),
         ] {
             family.get_or_create(&labels).set(value);
@@ -311,7 +315,7 @@ impl QuotaMetrics {
         }
     }
 
-    fn per_namespace(&self) -> [&PerNamespace; 12] {
+    fn per_namespace(&self) -> [&PerNamespace; 13] {
         [
             &self.attributed,
             &self.retained,
@@ -321,6 +325,7 @@ impl QuotaMetrics {
             &self.used_bytes,
             &self.used_count,
             &self.unreported,
+            &self.shared,
             &self.in_flight,
             &self.limit_bytes,
             &self.limit_count,

@@ -440,8 +440,8 @@ impl Repository for Connection {
         Ok(())
     }
 
-    fn measure(&self, snapshots: &[SnapshotInfo], timeout: Duration) -> BTreeMap<String, u64> {
-        self.measure_sources(snapshots, Instant::now() + timeout)
+    fn measure(&self, groups: &[Vec<&SnapshotInfo>], timeout: Duration) -> BTreeMap<String, u64> {
+        self.measure_groups(groups, Instant::now() + timeout)
     }
 
     fn stored_bytes(&self) -> Result<u64, EngineError> {

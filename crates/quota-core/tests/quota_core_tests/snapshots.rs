@@ -3,7 +3,7 @@
 
 use super::support::{DIMENSIONS, NS, apply, t};
 use holdfast_quota_core::admission::{Decision, LedgerState, NamespaceState, Quota};
-use holdfast_quota_core::inventory::{self, Layout, ListingAccumulator, ReleaseThreshold, Scope};
+use holdfast_quota_core::inventory::{self, Layout, ListingAccumulator, Scope};
 use holdfast_quota_core::snapshots::{
     self, Listed, Listing, Run, Runs, SnapshotFact, Stage, Stored, Tenant, entry, location,
 };
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The reasons that only Snapshots produce.
 pub const REASONS: [Reason; 4] = [
-    Reason::DeletionVerified,
+    Reason::SnapshotDeleted,
     Reason::ReferencedBySnapshot,
     Reason::SnapshotRetained,
     Reason::ChargedToOtherArtifact,
@@ -290,29 +290,35 @@ impl World {
             .any(|r| r.location() == Some(at) && r.state == State::WrittenOff)
     }
 
-    fn step(&mut self, step: Step, n: usize, bytes: i64) {
+    fn step(&mut self, step: HistoryStep, n: usize, bytes: i64) {
         let owned = pick(self.owned(), n);
         let any = pick(self.repository.clone(), n);
         self.now += 1;
         match (step, owned, any) {
-            (Step::Start, owned, _) => _ = self.start(owned.filter(|_| bytes % 2 == 0).map(|(_, at)| at)),
-            (Step::Finish, ..) => self.finish(n, [Some(bytes), Some(bytes), Some(0), None][n % 4], bytes),
-            (Step::Delete, Some((uid, at)), _) => {
+            (HistoryStep::Start, owned, _) => {
+                _ = self.start(owned.filter(|_| bytes % 2 == 0).map(|(_, at)| at))
+            }
+            (HistoryStep::Finish, ..) => {
+                self.finish(n, [Some(bytes), Some(bytes), Some(0), None][n % 4], bytes)
+            }
+            (HistoryStep::Delete, Some((uid, at)), _) => {
                 self.objects.retain(|o| o.uid != uid);
                 self.repository.remove(&at);
                 self.confirmed.insert(at);
             }
-            (Step::Retain, Some((uid, _)), _) => self.objects.retain(|o| o.uid != uid),
-            (Step::Pin, Some((uid, old)), _) => {
+            (HistoryStep::Retain, Some((uid, _)), _) => self.objects.retain(|o| o.uid != uid),
+            (HistoryStep::Pin, Some((uid, old)), _) => {
                 let at = location("r", &self.unique());
                 let bytes = self.repository.remove(&old).unwrap();
                 self.repository.insert(at.clone(), bytes);
                 self.set_stage(&uid, Stage::Owns(stored(at, bytes)));
             }
-            (Step::Discover, _, Some((at, bytes))) => _ = self.create(Stage::Discovered(stored(at, bytes))),
-            (Step::Adopt, _, Some((at, bytes))) => _ = self.create(Stage::Owns(stored(at, bytes))),
-            (Step::DeleteExternally, _, Some((at, _))) => _ = self.repository.remove(&at),
-            (Step::WriteOff, ..) => {
+            (HistoryStep::Discover, _, Some((at, bytes))) => {
+                _ = self.create(Stage::Discovered(stored(at, bytes)))
+            }
+            (HistoryStep::Adopt, _, Some((at, bytes))) => _ = self.create(Stage::Owns(stored(at, bytes))),
+            (HistoryStep::DeleteExternally, _, Some((at, _))) => _ = self.repository.remove(&at),
+            (HistoryStep::WriteOff, ..) => {
                 let name = pick(self.ledger.records(), n).map_or("", |r| r.name.as_str());
                 if let WriteOff::Done(change) =
                     transitions::write_off(&self.ledger, name, "admin", t(self.now))
@@ -320,12 +326,12 @@ impl World {
                     self.persist(vec![change]);
                 }
             }
-            (Step::Scan, ..) => match self.scan.take() {
+            (HistoryStep::Scan, ..) => match self.scan.take() {
                 Some(listing) => self.persist(snapshots::listed(&self.ledger, &listing, t(self.now))),
                 None => self.scan = Some(self.listing()),
             },
-            (Step::Sync, ..) => self.sync(),
-            (Step::Crash, ..) => self.crash_after = Some(n % 3),
+            (HistoryStep::Sync, ..) => self.sync(),
+            (HistoryStep::Crash, ..) => self.crash_after = Some(n % 3),
             (_, _, _) => self.now += bytes,
         }
     }
@@ -352,7 +358,7 @@ impl World {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Step {
+enum HistoryStep {
     Start,
     Finish,
     Delete,
@@ -370,7 +376,7 @@ enum Step {
 
 #[test]
 fn charges_follow_the_repository_in_random_histories() {
-    use Step::*;
+    use HistoryStep::*;
     let mut steps = [Start, Finish, Sync].repeat(3);
     steps.extend([
         Delete,
@@ -498,7 +504,7 @@ fn only_a_later_listing_of_the_same_storage_frees_quota() {
 fn reappeared_snapshot_is_charged_again() {
     let mut world = World::with_snapshots(1);
     let stale = world.listing();
-    world.step(Step::Delete, 0, 0);
+    world.step(HistoryStep::Delete, 0, 0);
     world.sync();
     assert_eq!(snapshots::listed(&world.ledger, &stale, t(9_000)), []);
     world.persist(snapshots::listed(
@@ -530,7 +536,6 @@ fn bucket_listing_skips_repository_files_but_not_their_neighbours() {
         strategy_kinds: BTreeSet::new(),
         namespaces: [NS.to_owned()].into(),
         all_stores: BTreeSet::new(),
-        threshold: ReleaseThreshold::default(),
     };
     for now in [t(1_000), t(2_000), t(3_000)] {
         let mut listing = ListingAccumulator::begin(&ledger, scope.clone(), now);
@@ -549,7 +554,7 @@ fn bucket_listing_skips_repository_files_but_not_their_neighbours() {
                 t(0),
             );
         }
-        let changes = inventory::evaluate(&ledger, &listing.finish(now), now).changes;
+        let changes = inventory::evaluate(&ledger, &listing.finish(now), now);
         apply(&mut ledger, changes);
         assert_eq!(
             (ledger.usage(NS).used_size(), ledger.usage(NS).used_count()),
@@ -572,7 +577,7 @@ impl World {
         at
     }
 
-    /// Whether a backup that replaces a snapshot may start under a size limit, with a floor of 1,000 seconds.
+    /// Whether a backup that replaces a snapshot may start under a size limit.
     fn fits(&mut self, limit: i64, replaces: Option<&Location>, previous: &Location) -> bool {
         let quotas = [Quota {
             hard: [(DIMENSIONS.size.into(), limit.to_string())].into(),
@@ -584,12 +589,11 @@ impl World {
             previous: Some(previous.clone()),
         };
         let states = (DIMENSIONS, self.states(&quotas));
-        let floor = SignedDuration::from_secs(1_000);
         let decision = Runs::default().admit(
             &self.ledger,
             tenant(&self.objects),
             states,
-            floor,
+            SignedDuration::ZERO,
             run,
             t(self.now),
         );
@@ -648,35 +652,6 @@ fn size_limit_binds_when_retention_keeps_one_snapshot() {
 }
 
 #[test]
-fn source_above_its_limit_backs_up_occasionally_until_retention_has_pruned_enough() {
-    let mut world = World::default();
-    let small = world.back_up(10, 10);
-    let large = world.back_up(370, 360);
-    assert!(!world.fits(80, Some(&small), &large));
-    world.now += 1_000;
-    assert!(!world.fits(80, None, &large), "the backup would prune nothing");
-    assert!(world.fits(80, Some(&small), &large));
-
-    // The volume has shrunk again, and a scan has measured that.
-    let newest = world.back_up(10, 0);
-    world.persist(snapshots::listed(&world.ledger, &world.listing(), t(world.now)));
-    assert!(world.fits(80, Some(&large), &newest));
-}
-
-#[test]
-fn deleting_the_newest_snapshot_does_not_repeat_the_floor() {
-    let mut world = World::default();
-    let oldest = world.back_up(200, 200);
-    let older = world.back_up(200, 0);
-    world.now += 1_000;
-    assert!(world.fits(80, Some(&oldest), &older));
-    world.back_up(300, 100);
-    world.objects.pop();
-    world.sync();
-    assert!(!world.fits(80, Some(&oldest), &older));
-}
-
-#[test]
 fn deletion_frees_no_data_that_an_older_snapshot_has() {
     // Each backup replaces 30 of 200 bytes.
     for (deleted, left) in [
@@ -694,24 +669,4 @@ fn deletion_frees_no_data_that_an_older_snapshot_has() {
         assert_eq!(world.ledger.usage(NS).used_size(), left, "{deleted:?}");
         assert_eq!(snapshots::deleted(&world.ledger, &confirmed, t(world.now)), []);
     }
-}
-
-#[test]
-fn schedule_waits_for_the_recycle_bin_instead_of_filling_it_above_the_limit() {
-    let mut world = World::default();
-    let first = world.back_up(100, 100);
-    assert!(world.fits(150, Some(&first), &first));
-    let second = world.back_up(100, 100);
-    let pruned = world.objects[0].uid.clone();
-    world.set_stage(&pruned, Stage::Pruned(stored(first.clone(), 100)));
-    world.sync();
-    let usage = world.ledger.usage(NS);
-    assert_eq!((usage.used_size(), usage.used_count()), (200, 1));
-    assert!(!world.fits(150, Some(&second), &second));
-
-    world.objects.remove(0);
-    world.repository.remove(&first);
-    world.confirmed.insert(first);
-    world.sync();
-    assert!(world.fits(150, Some(&second), &second));
 }

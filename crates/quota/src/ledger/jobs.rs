@@ -3,7 +3,7 @@
 //! A succeeded job stays pending until its Backup is recorded or an uncached read finds none. Until then, its
 //! admission reservation may be the only thing that counts it.
 
-use super::cache::Step;
+use super::cache::LedgerWrite;
 use super::{SYNC_REQUEUE, write};
 use crate::QuotaContext;
 use crate::cache::Kind;
@@ -66,10 +66,10 @@ pub(super) async fn job(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
         return deleted_job(ctx, uid, now).await;
     };
     let fact = run_fact(ctx, &view, ResultLookup::NotChecked);
-    let steps = ctx.ledger.decide(|ledger| runs::run_seen(ledger, &fact, now));
+    let writes = ctx.ledger.decide(|ledger| runs::run_seen(ledger, &fact, now));
     let awaits_backup = is_in_flight(ctx, uid) || is_untracked(ctx, &view, now);
-    if !steps.is_empty() || fact.phase != Phase::Succeeded || !awaits_backup {
-        persist_run(ctx, steps).await?;
+    if !writes.is_empty() || fact.phase != Phase::Succeeded || !awaits_backup {
+        persist_run(ctx, writes).await?;
         return Ok(Next::Settled);
     }
     // The job succeeded but its Backup is not recorded; the watch may be lagging.
@@ -83,25 +83,33 @@ pub(super) async fn job(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
         ResultLookup::Absent
     };
     let fact = run_fact(ctx, &view, lookup);
-    let steps = ctx.ledger.decide(|ledger| runs::run_seen(ledger, &fact, now));
-    write::persist(ctx, steps).await?;
+    let writes = ctx.ledger.decide(|ledger| runs::run_seen(ledger, &fact, now));
+    write::persist(ctx, writes).await?;
     Ok(Next::Settled)
 }
 
 /// Persists the changes of a run that did not succeed. A run for which Cozystack created no driver object wrote nothing,
 /// so it is not charged. `status.startedAt` cannot show this, because it is set before the application is looked up.
-pub(super) async fn persist_run(ctx: &QuotaContext, mut steps: Vec<Step>) -> Result<(), Error> {
-    if let Some(Change::Write(record)) = steps.first().map(|step| &step.change)
+pub(super) async fn persist_run(ctx: &QuotaContext, mut writes: Vec<LedgerWrite>) -> Result<(), Error> {
+    if let Some(Change::Write(record)) = writes.first().map(|write| &write.change)
         && record.state == State::Retained
+        && !is_job_deleted_with_owner(ctx, record)
         && has_no_driver_object(ctx, record).await?
     {
-        steps.remove(0);
+        writes.remove(0);
     }
-    write::persist(ctx, steps).await
+    write::persist(ctx, writes).await
+}
+
+/// A driver's Job is deleted with its BackupJob, so its absence does not prove that it never ran.
+fn is_job_deleted_with_owner(ctx: &QuotaContext, run: &Record) -> bool {
+    let driver = run.subject.strategy().and_then(capability::known);
+    driver.is_some_and(|driver| driver.resource == JOBS)
+        && run.job.as_ref().is_some_and(|job| !ctx.cache.has_job(&job.uid))
 }
 
 /// Checks with an uncached read. `false` also means unknown.
-async fn has_no_driver_object(ctx: &QuotaContext, run: &Record) -> Result<bool, Error> {
+pub(super) async fn has_no_driver_object(ctx: &QuotaContext, run: &Record) -> Result<bool, Error> {
     let (Some(job), Some(driver)) = (&run.job, run.subject.strategy().and_then(capability::known)) else {
         return Ok(false);
     };
@@ -115,15 +123,14 @@ async fn has_no_driver_object(ctx: &QuotaContext, run: &Record) -> Result<bool, 
         Api::namespaced_with(ctx.client.clone(), run.namespace(), &resource)
     };
     match api.list_metadata(&ListParams::default().labels(&selector)).await {
-        // A Job is deleted with its BackupJob.
-        Ok(list) => Ok(list.items.is_empty() && (driver.resource != JOBS || ctx.cache.has_job(&job.uid))),
+        Ok(list) => Ok(list.items.is_empty()),
         // A missing CRD or permission proves nothing.
         Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 404) => Ok(false),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Handles a deleted BackupJob, whose run counts until the driver reports an outcome.
+/// Handles a deleted BackupJob, whose run counts until the driver reports an outcome or its object is gone.
 async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Next, Error> {
     let run = ctx.ledger.read(|ledger| {
         let run = ledger.get(uid)?;
@@ -149,7 +156,7 @@ async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Ne
             }
         })
     };
-    let steps = match (state, &run) {
+    let writes = match (state, &run) {
         (RunState::Completed, Some((namespace, job))) => {
             // The Backup watch may lag behind the watches of BackupJobs and driver objects.
             if is_unrecorded(ctx, namespace, job)
@@ -165,7 +172,7 @@ async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Ne
             change.into_iter().collect()
         }),
     };
-    write::persist(ctx, steps).await?;
+    write::persist(ctx, writes).await?;
     ctx.cache.forget_start_time(uid);
     Ok(Next::Settled)
 }

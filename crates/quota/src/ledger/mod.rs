@@ -17,8 +17,8 @@ use super::cache::views::{BackupView, StrategyRef};
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::transitions::{self, BackupFact};
-use holdfast_quota_core::{Change, Ledger, Location, Record, State};
-use holdfast_quota_core::{driver, identity};
+use holdfast_quota_core::{Change, Ledger, Location, Record, RemoveReason, State};
+use holdfast_quota_core::{driver, identity, runs};
 use holdfast_runtime::Error;
 use holdfast_runtime::queue::Next;
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -41,7 +41,6 @@ pub enum Item {
     Job(Arc<str>),
     /// A record by name, queued for a timeout, a driver event or an external deletion.
     Record(Arc<str>),
-    /// A namespace.
     Namespace(String),
     /// Holdfast's own Snapshots in a namespace.
     Snapshots(String),
@@ -62,7 +61,13 @@ impl fmt::Display for Item {
     }
 }
 
-/// Reconciles one work item.
+/// Makes the Artifacts of one work item match the cache, then removes the item from the backlog.
+///
+/// Idempotent. A charge is written before the record that it replaces is removed, so an interruption frees no quota.
+///
+/// # Errors
+/// [`Error::Conflict`] if an Artifact changed after the decision, or the error of a failed API request. The item then
+/// stays in the backlog, which eventually makes its namespace's usage unknown to admission.
 pub async fn reconcile(ctx: &QuotaContext, item: &Item) -> Result<Next, Error> {
     if !ctx.cache.is_complete() || !ctx.backlog.has_resynced() {
         return Ok(Next::After(SYNC_REQUEUE));
@@ -112,7 +117,7 @@ fn backup_fact(ctx: &QuotaContext, view: &BackupView) -> BackupFact {
 
 async fn backup(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
     let now = ctx.clock.now();
-    let steps = match ctx.cache.backup(uid) {
+    let writes = match ctx.cache.backup(uid) {
         Some(view) => {
             let fact = backup_fact(ctx, &view);
             if fact.has_negative_size() {
@@ -130,8 +135,11 @@ async fn backup(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
             .ledger
             .decide(|ledger| transitions::backup_deleted(ledger, uid, now)),
     };
-    let changed: Vec<String> = steps.iter().map(|step| step.change.name().to_owned()).collect();
-    write::persist(ctx, steps).await?;
+    let changed: Vec<String> = writes
+        .iter()
+        .map(|write| write.change.name().to_owned())
+        .collect();
+    write::persist(ctx, writes).await?;
     // The driver may have reported a deletion result before the Backup's delete event arrived.
     changed
         .into_iter()
@@ -155,27 +163,29 @@ async fn record(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
             ctx.items.add(Item::Backup(uid.as_str().into()));
         }
     }
-    let steps = ctx.ledger.decide(|ledger| {
-        ledger
-            .get(name)
-            .map_or_else(Vec::new, |record| due_changes(ctx, ledger, record, now))
+    let work_is_gone = runs::is_abandoned(&record, now) && jobs::has_no_driver_object(ctx, &record).await?;
+    let writes = ctx.ledger.decide(|ledger| match ledger.get(name) {
+        Some(run) if work_is_gone => runs::end_unobserved(ledger, run, RemoveReason::RunFailed, now),
+        Some(record) => due_changes(ctx, ledger, record, now),
+        None => Vec::new(),
     });
     if record.state == State::InFlight {
-        jobs::persist_run(ctx, steps).await?;
+        jobs::persist_run(ctx, writes).await?;
     } else {
-        write::persist(ctx, steps).await?;
+        write::persist(ctx, writes).await?;
     }
     Ok(Next::Settled)
 }
 
-/// Names of records that have timed out or whose deletion the driver has reported.
+/// Names of records that have timed out or whose deletion the driver has reported. Also includes the runs of deleted
+/// BackupJobs, because most driver objects are not watched.
 #[must_use]
 pub fn due(ctx: &QuotaContext) -> Vec<Arc<str>> {
     let now = ctx.clock.now();
     ctx.ledger.read(|ledger| {
-        let due = ledger
-            .timed()
-            .filter(|record| !due_changes(ctx, ledger, record, now).is_empty());
+        let due = ledger.timed().filter(|record| {
+            runs::is_abandoned(record, now) || !due_changes(ctx, ledger, record, now).is_empty()
+        });
         due.map(|record| record.name.as_str().into()).collect()
     })
 }
@@ -205,10 +215,10 @@ async fn namespace(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
     let Some(view) = ctx.cache.namespace(name) else {
         return Ok(Next::Settled);
     };
-    let steps = ctx
+    let writes = ctx
         .ledger
         .decide(|ledger| transitions::namespace_seen(ledger, name, &view.uid));
-    write::persist(ctx, steps).await?;
+    write::persist(ctx, writes).await?;
     Ok(Next::Settled)
 }
 

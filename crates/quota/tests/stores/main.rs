@@ -5,10 +5,10 @@ mod scripted;
 
 use holdfast_api::ledger::{BackupStore, BackupStoreSpec};
 use holdfast_quota::inventory::bucket::{Bucket, Credentials, Page, Pages};
-use holdfast_quota::inventory::listing::{Listing, Step};
+use holdfast_quota::inventory::listing::{Listing, PageOutcome};
 use holdfast_quota::inventory::reason::ListingError;
 use holdfast_quota_core::References;
-use holdfast_quota_core::inventory::{HeldReason, Outcome, evaluate, pending_release};
+use holdfast_quota_core::inventory::evaluate;
 use holdfast_quota_core::record::{Application, BackupEntry, Reason, Record, Size, Subject, Times};
 use holdfast_quota_core::scope::{base_uri, scope};
 use holdfast_quota_core::{ArtifactId, Change, Identity, Ledger, Location, State, StrategyKind};
@@ -151,20 +151,20 @@ fn begin(server: &Server, ledger: &Ledger, second: i64) -> Listing {
 }
 
 /// Runs a complete listing and applies its changes.
-async fn listing(server: &Server, ledger: &mut Ledger, second: i64) -> (Outcome, BTreeMap<String, i64>) {
+async fn listing(server: &Server, ledger: &mut Ledger, second: i64) -> (Vec<Change>, BTreeMap<String, i64>) {
     let bucket = server.bucket();
     let mut walk = begin(server, ledger, second);
-    while walk.step(&bucket).await.expect("a page") == Step::More {}
+    while walk.read_page(&bucket).await.expect("a page") == PageOutcome::More {}
     let complete = walk.finish(at(second + 1));
-    let outcome = evaluate(ledger, &complete, at(second + 2));
-    for change in &outcome.changes {
+    let changes = evaluate(ledger, &complete, at(second + 2));
+    for change in &changes {
         ledger.apply(change);
     }
     let unaccounted = complete.unaccounted.iter();
     let unaccounted = unaccounted
         .map(|(namespace, sum)| (namespace.clone(), sum.bytes))
         .collect();
-    (outcome, unaccounted)
+    (changes, unaccounted)
 }
 
 fn ledger(records: impl IntoIterator<Item = Record>) -> Ledger {
@@ -182,15 +182,14 @@ async fn unsized_artifacts_are_measured_and_other_data_is_unaccounted() {
     server.put("tenant-b/by-hand", 6);
     server.put("at-the-top", 1);
     let mut ledger = ledger([record("one", "tenant-a/one.db"), record("two", "tenant-a/two")]);
-    let (outcome, unaccounted) = listing(&server, &mut ledger, 100).await;
-    assert_eq!(outcome.held, None);
+    let (_, unaccounted) = listing(&server, &mut ledger, 100).await;
     assert_eq!(ledger.get("one").expect("there").size, Size::measured(100));
     assert_eq!(ledger.get("two").expect("there").size, Size::measured(42));
     assert_eq!(ledger.usage(TENANT).used_size(), 142);
     let expected = [("", 1), (TENANT, 5), ("tenant-b", 6)].map(|(name, bytes)| (name.to_owned(), bytes));
     assert_eq!(unaccounted, BTreeMap::from(expected));
     let (again, _) = listing(&server, &mut ledger, 200).await;
-    assert_eq!(again.changes, [], "unchanged records are not written");
+    assert_eq!(again, [], "unchanged records are not written");
 }
 
 #[tokio::test]
@@ -208,52 +207,6 @@ async fn pruned_artifact_is_released_after_two_listings() {
     let one = ledger.get("one").expect("there");
     assert_eq!((one.state, one.reason), (State::Released, Reason::NoLongerListed));
     assert_eq!(ledger.usage(TENANT).used_size(), 100);
-}
-
-#[tokio::test]
-async fn large_releases_require_approval() {
-    let server = Server::start().await;
-    server.put("tenant-a/large", 1000);
-    server.put("tenant-a/small", 10);
-    let mut half = ledger([
-        record("large", "tenant-a/large"),
-        record("small", "tenant-a/small"),
-    ]);
-    let many = (0..12).map(|number| record(&format!("r{number}"), &format!("tenant-a/many/{number}")));
-    let mut many = ledger(many.chain([record("large", "tenant-a/large")]));
-    for number in 0..12 {
-        server.put(&format!("tenant-a/many/{number}"), 1);
-    }
-    listing(&server, &mut many, 100).await;
-    listing(&server, &mut half, 100).await;
-    for number in 0..12 {
-        server.prune(&format!("tenant-a/many/{number}"));
-    }
-    for second in [200, 300] {
-        let (outcome, _) = listing(&server, &mut many, second).await;
-        let held = outcome.held.map(|held| (held.reason, held.names.len()));
-        assert_eq!(
-            held,
-            (second == 300).then_some((HeldReason::ArtifactThresholdExceeded, 12))
-        );
-    }
-    assert_eq!(many.usage(TENANT).used_count(), 13);
-    server.prune("tenant-a/large");
-    for second in [200, 300] {
-        let (outcome, _) = listing(&server, &mut half, second).await;
-        let held = outcome.held.map(|held| held.reason);
-        assert_eq!(
-            held,
-            (second == 300).then_some(HeldReason::PercentThresholdExceeded)
-        );
-    }
-    assert_eq!(half.usage(TENANT).used_size(), 1010);
-    // Approval and the CLI derive the pending release from the records alone.
-    let scope = scope(&server.store()).expect("a scope");
-    assert_eq!(
-        pending_release(&half, &scope).expect("a pending release").names,
-        ["large"]
-    );
 }
 
 /// A bucket that fails after a number of pages.
@@ -289,16 +242,16 @@ async fn interrupted_listing_resumes_after_last_page() {
         good: AtomicUsize::new(1),
     };
     let mut walk = begin(&server, &before, 100);
-    assert_eq!(walk.step(&failing).await, Ok(Step::More));
+    assert_eq!(walk.read_page(&failing).await, Ok(PageOutcome::More));
     let halfway = walk.progress();
     assert_eq!(halfway.objects, 1_000);
-    let error = walk.step(&failing).await.expect_err("the page fails");
+    let error = walk.read_page(&failing).await.expect_err("the page fails");
     assert_eq!(error.reason, holdfast_core::reasons::Reason::OperationFailed);
     assert!(error.message.contains("connection reset"), "{error}");
     assert_eq!(walk.progress(), halfway, "a failed page is not counted");
     assert_eq!(walk.last_key.as_deref(), Some("tenant-a/00999"));
     // Resuming counts no object twice.
-    assert_eq!(walk.step(&bucket).await, Ok(Step::End));
+    assert_eq!(walk.read_page(&bucket).await, Ok(PageOutcome::End));
     let complete = walk.finish(at(101));
     assert_eq!((complete.all.objects, complete.all.bytes), (1_501, 1_509));
     assert_eq!(complete.found.len(), 2);
@@ -310,7 +263,7 @@ async fn wrong_credentials_are_an_error_not_an_empty_bucket() {
     server.put("tenant-a/one.db", 10);
     let mut walk = begin(&server, &Ledger::default(), 100);
     let error = walk
-        .step(&server.bucket_with_secret("hunter2"))
+        .read_page(&server.bucket_with_secret("hunter2"))
         .await
         .expect_err("wrong credentials");
     assert_eq!(error.reason, holdfast_core::reasons::Reason::OperationFailed);
@@ -367,7 +320,10 @@ async fn missing_bucket_is_an_error() {
     let server = Server::start().await;
     std::fs::remove_dir_all(server.directory.join(BUCKET)).expect("removed");
     let mut walk = begin(&server, &Ledger::default(), 100);
-    let error = walk.step(&server.bucket()).await.expect_err("nothing to list");
+    let error = walk
+        .read_page(&server.bucket())
+        .await
+        .expect_err("nothing to list");
     assert_eq!(error.reason, holdfast_core::reasons::Reason::OperationFailed);
 }
 
@@ -433,7 +389,7 @@ async fn two_hundred_thousand_keys_are_listed_in_bounded_memory() {
     let mut first = 0;
     let mut peak = 0;
     loop {
-        let step = walk.step(&pages).await.expect("a page");
+        let step = walk.read_page(&pages).await.expect("a page");
         steps += 1;
         let requests = server.with(|script| script.pages);
         assert_eq!(
@@ -444,7 +400,7 @@ async fn two_hundred_thousand_keys_are_listed_in_bounded_memory() {
         if steps == 1 {
             first = peak;
         }
-        if step == Step::End {
+        if step == PageOutcome::End {
             break;
         }
     }
@@ -486,16 +442,19 @@ async fn invalid_responses_fail_the_listing() {
     };
     let mut looping = walk();
     let same = page("tenant-a/x", Some("t"));
-    assert_eq!(looping.step(&same).await, Ok(Step::More));
-    let error: ListingError = looping.step(&same).await.expect_err("a repeated token");
+    assert_eq!(looping.read_page(&same).await, Ok(PageOutcome::More));
+    let error: ListingError = looping.read_page(&same).await.expect_err("a repeated token");
     assert!(error.message.contains("repeated a continuation token"), "{error}");
     let error = walk()
-        .step(&page("tenant-b/x", None))
+        .read_page(&page("tenant-b/x", None))
         .await
         .expect_err("elsewhere");
     assert!(error.message.contains("spec.prefix"), "{error}");
     // The prefix's own directory marker is valid.
-    assert_eq!(walk().step(&page("tenant-a", None)).await, Ok(Step::End));
+    assert_eq!(
+        walk().read_page(&page("tenant-a", None)).await,
+        Ok(PageOutcome::End)
+    );
 }
 
 #[test]
@@ -521,9 +480,9 @@ async fn listing_never_deletes_records() {
     let server = Server::start().await;
     server.put("tenant-a/one.db", 10);
     let mut ledger = ledger([record("one", "tenant-a/one.db")]);
-    let (outcome, _) = listing(&server, &mut ledger, 100).await;
-    assert!(!outcome.changes.is_empty());
-    for change in outcome.changes {
+    let (changes, _) = listing(&server, &mut ledger, 100).await;
+    assert!(!changes.is_empty());
+    for change in changes {
         assert!(matches!(change, Change::Write(_)), "{change:?}");
     }
 }

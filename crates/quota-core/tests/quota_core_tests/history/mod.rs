@@ -14,7 +14,7 @@ use holdfast_quota_core::transitions::BackupFact;
 use proptest::prelude::*;
 use simulation::Simulation;
 use std::collections::BTreeSet;
-use steps::{Step, step};
+use steps::{HistoryStep, step};
 
 /// Coverage counters, which guard against vacuous runs.
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ struct Coverage {
     reasons: BTreeSet<Reason>,
 }
 
-fn run_history(steps: Vec<Step>, coverage: &mut Coverage) {
+fn run_history(steps: Vec<HistoryStep>, coverage: &mut Coverage) {
     let mut simulation = Simulation::default();
     for step in steps {
         simulation.step(step);
@@ -79,6 +79,7 @@ fn run_shard() {
     all.remove(&Reason::WrittenByNewerVersion);
     all.remove(&Reason::UnreferencedBucketData);
     // The tests in `snapshots` reach these.
+    all.remove(&Reason::SnapshotBinned);
     all.remove(&Reason::SnapshotPruned);
     all.retain(|reason| !super::snapshots::REASONS.contains(reason));
     assert_eq!(coverage.reasons, all, "the histories must reach every reason");
