@@ -2,7 +2,7 @@
 //! can mount only Secrets of its own namespace.
 //!
 //! The copy is refreshed before each Job and garbage-collected with the ClusterRepository. Jobs in tenant namespaces
-//! never use it; see [`crate::jobs::credentials::projection`].
+//! never use it; see [`super::projection`].
 
 use super::prerequisites::Credentials;
 use crate::cache::views::RepositoryView;

@@ -143,8 +143,7 @@ impl Credentials {
     ) -> Result<Self, StartError> {
         let mut all = Self::default();
         let [api, backend_api] =
-            crate::jobs::credentials::mirror::secret_namespaces(ctx, repository, namespace)
-                .map(|n| ctx.api::<Secret>(n));
+            super::mirror::secret_namespaces(ctx, repository, namespace).map(|n| ctx.api::<Secret>(n));
         let password = &repository.spec.encryption.password_secret_ref;
         let mut data = all.load(&api, &password.name, &[&password.key]).await?;
         let value = data.remove(&password.key).unwrap_or_default();

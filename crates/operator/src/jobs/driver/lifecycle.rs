@@ -40,7 +40,7 @@ pub async fn start_if(
     precondition: impl Future<Output = Result<bool, Error>>,
 ) -> Result<String, StartError> {
     crate::jobs::central::confine(ctx, &mut mover)?;
-    let slot = crate::jobs::driver::limits::acquire(ctx, &mover).await?;
+    let slot = super::limits::acquire(ctx, &mover).await?;
     let create = async {
         let _guard = acquire_lock(ctx, &mover).await?;
         if !precondition.await? {
@@ -77,7 +77,7 @@ pub async fn pod_template(ctx: &Context, mover: &Mover) -> Result<PodTemplateSpe
 /// Returns the concurrency limit or repository lock that would make [`start`] wait right now. Reserves nothing.
 pub async fn check_capacity(ctx: &Context, mover: &Mover) -> Result<(), StartError> {
     let check = async {
-        drop(crate::jobs::driver::limits::acquire(ctx, mover).await?);
+        drop(super::limits::acquire(ctx, mover).await?);
         acquire_lock(ctx, mover).await.map(drop)
     };
     Box::pin(check).await

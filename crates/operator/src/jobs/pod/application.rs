@@ -45,7 +45,7 @@ impl Template {
         let mut pod = self.pod.clone();
         for (name, stateful_set) in &self.claims {
             if is_from_claim_template(pvc, name, stateful_set) {
-                let mut volume = crate::jobs::pod::pvc(pvc, None);
+                let mut volume = super::pvc(pvc, None);
                 volume.name.clone_from(name);
                 pod.spec
                     .get_or_insert_default()
