@@ -1,11 +1,9 @@
 //! A rustic storage backend for object stores.
 //!
-//! A listing is complete or an error. No snapshot file is written after a source read error. `config` is
-//! written conditionally, so only one of two concurrent creations succeeds on servers that support
-//! `If-None-Match`.
+//! A listing is complete or an error. `config` is written conditionally, so only one of two concurrent creations
+//! succeeds on servers that support `If-None-Match`.
 
-use super::layout::{self, Contents};
-use super::source_errors::SourceErrors;
+use super::layout::{self, Contents, LOCKS};
 use super::tree_cache::TreeCache;
 use crate::{EngineError, ErrorClass, Location, backend::auth};
 use bytes::Bytes;
@@ -36,7 +34,6 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// Validates the settings without sending a request.
     pub(super) fn new(context: &str, at: &Location) -> Result<Self, EngineError> {
         let unusable = |why: String| {
             let advice = "Check the repository's spec.backend and the Secret and ConfigMap it references";
@@ -73,15 +70,57 @@ impl Client {
         }
     }
 
-    /// Lists object keys and sizes recursively.
-    fn list(&self, directory: &Path) -> Result<Vec<(Path, u64)>, Error> {
-        self.runtime.block_on(async {
-            let found = self.store.list(Some(directory));
-            found
-                .map_ok(|meta| (meta.location, meta.size))
-                .try_collect()
-                .await
+    /// Lists, recursively, the objects whose name is an id, each with the attribute that `select` returns.
+    fn list<T>(&self, directory: &Path, select: impl Fn(&ObjectMeta) -> T) -> RusticResult<Vec<(Id, T)>> {
+        let found = self.store.list(Some(directory)).try_filter_map(|meta| {
+            let id = meta.location.filename().and_then(|name| name.parse::<Id>().ok());
+            futures::future::ok(id.map(|id| (id, select(&meta))))
+        });
+        self.runtime
+            .block_on(found.try_collect())
+            .map_err(|cause| backend_error("Cannot list the prefix `{key}`.", directory, cause))
+    }
+
+    fn put(&self, key: &Path, payload: PutPayload, mode: PutMode) -> RusticResult<()> {
+        self.runtime
+            .block_on(self.store.put_opts(key, payload, PutOptions::from(mode)))
+            .map(drop)
+            .map_err(|cause| backend_error("The object `{key}` cannot be written.", key, cause))
+    }
+
+    fn delete(&self, key: &Path) -> RusticResult<()> {
+        match self.runtime.block_on(self.store.delete(key)) {
+            Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
+            Err(cause) => Err(backend_error("The object `{key}` cannot be removed.", key, cause)),
+        }
+    }
+
+    fn lock_key(&self, id: &Id) -> Path {
+        self.child(LOCKS).join(id.to_hex().as_str())
+    }
+
+    pub(super) fn list_locks(&self) -> RusticResult<Vec<(Id, Timestamp)>> {
+        self.list(&self.child(LOCKS), |meta| {
+            Timestamp::from_second(meta.last_modified.timestamp()).unwrap_or(Timestamp::MAX)
         })
+    }
+
+    pub(super) fn read_lock(&self, id: &Id) -> RusticResult<Option<Vec<u8>>> {
+        let key = self.lock_key(id);
+        let read = async { self.store.get(&key).await?.bytes().await };
+        match self.runtime.block_on(read) {
+            Ok(content) => Ok(Some(content.into())),
+            Err(Error::NotFound { .. }) => Ok(None),
+            Err(cause) => Err(backend_error("The object `{key}` cannot be read.", &key, cause)),
+        }
+    }
+
+    pub(super) fn write_lock(&self, id: &Id, content: Vec<u8>) -> RusticResult<()> {
+        self.put(&self.lock_key(id), content.into(), PutMode::Overwrite)
+    }
+
+    pub(super) fn remove_lock(&self, id: &Id) -> RusticResult<()> {
+        self.delete(&self.lock_key(id))
     }
 
     /// Classifies the contents of the prefix.
@@ -182,15 +221,13 @@ fn engine_error(context: &str, cause: &Error) -> EngineError {
 #[derive(Debug)]
 pub(super) struct StrictBucket {
     client: Arc<Client>,
-    source_errors: Arc<SourceErrors>,
     trees: TreeCache,
 }
 
 impl StrictBucket {
-    pub(super) fn new(client: Arc<Client>, source_errors: Arc<SourceErrors>) -> Self {
+    pub(super) fn new(client: Arc<Client>) -> Self {
         Self {
             client,
-            source_errors,
             trees: TreeCache::default(),
         }
     }
@@ -235,14 +272,7 @@ impl ReadBackend for StrictBucket {
                 self.client.child(tpe.dirname())
             }
         };
-        let found = self
-            .client
-            .list(&directory)
-            .map_err(|cause| backend_error("Cannot list the prefix `{key}`.", &directory, cause))?;
-        Ok(found
-            .into_iter()
-            .filter_map(|(key, length)| Some((key.filename()?.parse::<Id>().ok()?, short(length))))
-            .collect())
+        self.client.list(&directory, |meta| short(meta.size))
     }
 
     fn read_full(&self, tpe: FileType, id: &Id) -> RusticResult<Bytes> {
@@ -290,13 +320,6 @@ impl WriteBackend for StrictBucket {
     }
 
     fn write_bytes(&self, tpe: FileType, id: &Id, _cacheable: bool, content: BytesList) -> RusticResult<()> {
-        // The snapshot file is written last and commits the backup, so all source errors are known by now.
-        if tpe == FileType::Snapshot && self.source_errors.any() {
-            return Err(RusticError::new(
-                ErrorKind::InputOutput,
-                "Part of the source is unreadable; the snapshot was not saved.",
-            ));
-        }
         let key = self.client.key(tpe, id);
         let payload: PutPayload = content.into_vec().into_iter().collect();
         let mode = match tpe {
@@ -304,24 +327,10 @@ impl WriteBackend for StrictBucket {
             // Content-addressed, so overwriting is harmless.
             FileType::Index | FileType::Key | FileType::Snapshot | FileType::Pack => PutMode::Overwrite,
         };
-        let written =
-            self.client
-                .runtime
-                .block_on(self.client.store.put_opts(&key, payload, PutOptions::from(mode)));
-        written
-            .map(|_| ())
-            .map_err(|cause| backend_error("The object `{key}` cannot be written.", &key, cause))
+        self.client.put(&key, payload, mode)
     }
 
     fn remove(&self, tpe: FileType, id: &Id, _cacheable: bool) -> RusticResult<()> {
-        let key = self.client.key(tpe, id);
-        match self.client.runtime.block_on(self.client.store.delete(&key)) {
-            Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
-            Err(cause) => Err(backend_error(
-                "The object `{key}` cannot be removed.",
-                &key,
-                cause,
-            )),
-        }
+        self.client.delete(&self.client.key(tpe, id))
     }
 }

@@ -137,7 +137,7 @@ pub(super) fn info(id: String, file: &SnapshotFile) -> SnapshotInfo {
 
 /// The snapshot with Holdfast's pin added or removed; `None` if nothing changes. Delete protection without
 /// Holdfast's tag belongs to another client and is left alone.
-pub(super) fn pinned(id: SnapshotId, file: &SnapshotFile, on: bool) -> Option<SnapshotFile> {
+pub(super) fn with_pin(id: SnapshotId, file: &SnapshotFile, on: bool) -> Option<SnapshotFile> {
     let mut file = file.clone();
     let kept = file.delete == DeleteOption::Never;
     let tag = format!("{TAG_PIN}={PIN}");
@@ -167,7 +167,7 @@ mod tests {
     use rustic_core::ErrorKind;
 
     fn written(file: &SnapshotFile, on: bool) -> Option<SnapshotFile> {
-        pinned(SnapshotId::default(), file, on)
+        with_pin(SnapshotId::default(), file, on)
     }
 
     #[test]

@@ -1,20 +1,18 @@
 //! Lists the files in a Restic snapshot, with the paths that a restore would give them.
 
+use super::Connection;
 use super::tree::Root;
-use super::{Connection, unopened};
 use crate::files::{FileInfo, FileKind, Visitor};
 use crate::selection::Selectable as _;
+use rustic_core::RusticResult;
 use rustic_core::repofile::{Node, SnapshotFile, SnapshotId};
-use rustic_core::{Credentials, RusticResult};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
 impl Connection {
     pub(super) fn visit_files(&self, id: SnapshotId, visit: Visitor<'_>) -> RusticResult<()> {
         let file: SnapshotFile = self.opened.get_file(&id)?;
-        let indexed = unopened(self.storage.backend(&self.source_errors)?)?
-            .open(&Credentials::Masterkey(self.opened.key()))?
-            .to_indexed()?;
+        let indexed = self.indexed()?;
         // The target affects only `is_volume`, which a list does not need.
         let mut nodes = Root::find(&indexed, &file, Path::new(""))?.children;
         let mut directory = PathBuf::new();

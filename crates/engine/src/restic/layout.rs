@@ -11,8 +11,10 @@ use std::path::Path;
 /// Directories whose files must never be lost.
 const DATA_DIRECTORIES: [&str; 3] = ["data", "index", "snapshots"];
 
+pub(super) const LOCKS: &str = "locks";
+
 /// Entries that an interrupted creation leaves.
-const LEFTOVERS: [&str; 3] = ["keys", "locks", "config-tmp-"];
+const LEFTOVERS: [&str; 3] = ["keys", LOCKS, "config-tmp-"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Contents {

@@ -1,27 +1,26 @@
 //! A rustic storage backend for a local directory that never hides read errors.
 //!
 //! rustic's own backend skips unreadable entries, so an unmounted volume would look like an empty repository.
-//! This wrapper fails instead. It also syncs directories after writes, and does not write a snapshot file
-//! after a source read error.
+//! This wrapper fails instead. It also syncs directories after writes.
 
-use super::source_errors::SourceErrors;
+use super::layout::LOCKS;
 use bytes::Bytes;
+use jiff::Timestamp;
 use rustic_backend::LocalBackend;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 use std::fs;
-use std::io;
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 #[derive(Debug)]
 pub(super) struct StrictLocal {
     inner: LocalBackend,
     root: PathBuf,
-    source_errors: Arc<SourceErrors>,
 }
 
 impl StrictLocal {
-    pub(super) fn new(root: &Path, source_errors: Arc<SourceErrors>) -> RusticResult<Self> {
+    pub(super) fn new(root: &Path) -> RusticResult<Self> {
         let text = root.to_str().ok_or_else(|| {
             RusticError::new(
                 ErrorKind::InvalidInput,
@@ -31,7 +30,6 @@ impl StrictLocal {
         Ok(Self {
             inner: LocalBackend::new(text, [])?,
             root: root.to_owned(),
-            source_errors,
         })
     }
 
@@ -126,17 +124,12 @@ impl ReadBackend for StrictLocal {
 
 impl WriteBackend for StrictLocal {
     fn create(&self) -> RusticResult<()> {
-        self.inner.create()
+        self.inner.create()?;
+        // Otherwise the first client creates the directory, possibly as a user who excludes the movers.
+        create_lock_directory(&self.root).map(drop)
     }
 
     fn write_bytes(&self, tpe: FileType, id: &Id, cacheable: bool, content: BytesList) -> RusticResult<()> {
-        // The snapshot file is written last and commits the backup, so all source errors are known by now.
-        if tpe == FileType::Snapshot && self.source_errors.any() {
-            return Err(RusticError::new(
-                ErrorKind::InputOutput,
-                "Part of the source is unreadable; the snapshot was not saved.",
-            ));
-        }
         self.inner.write_bytes(tpe, id, cacheable, content)?;
         let directory = self.directory(tpe, id);
         sync_directory(&directory)
@@ -148,15 +141,83 @@ impl WriteBackend for StrictLocal {
             return self.inner.remove(tpe, id, cacheable);
         }
         // Already absent is fine: the caller's next listing detects a missing directory.
-        let path = self.directory(tpe, id).join(id.to_hex().as_str());
-        match fs::remove_file(&path) {
-            Ok(()) => Ok(()),
-            Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(cause) => Err(backend_error(
-                "The file `{path}` cannot be removed.",
-                &path,
-                cause,
-            )),
+        remove_file(&self.directory(tpe, id).join(id.to_hex().as_str()))
+    }
+}
+
+/// Turns "not found" into `None`.
+fn optional<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn remove_file(path: &Path) -> RusticResult<()> {
+    optional(fs::remove_file(path))
+        .map(drop)
+        .map_err(|cause| backend_error("The file `{path}` cannot be removed.", path, cause))
+}
+
+fn lock_path(root: &Path, id: &Id) -> PathBuf {
+    root.join(LOCKS).join(id.to_hex().as_str())
+}
+
+/// A repository that rustic created, or that was copied from a bucket, has no such directory.
+fn create_lock_directory(root: &Path) -> RusticResult<PathBuf> {
+    let directory = root.join(LOCKS);
+    match fs::create_dir(&directory) {
+        Err(cause) if cause.kind() != io::ErrorKind::AlreadyExists => Err(backend_error(
+            "The directory `{path}` cannot be created.",
+            &directory,
+            cause,
+        )),
+        Ok(()) | Err(_) => Ok(directory),
+    }
+}
+
+pub(super) fn list_locks(root: &Path) -> RusticResult<Vec<(Id, Timestamp)>> {
+    let directory = root.join(LOCKS);
+    let failed = |cause| backend_error("The directory `{path}` cannot be listed.", &directory, cause);
+    let mut found = Vec::new();
+    for entry in optional(fs::read_dir(&directory))
+        .map_err(failed)?
+        .into_iter()
+        .flatten()
+    {
+        let entry = entry.map_err(failed)?;
+        if let Ok(id) = entry.file_name().to_string_lossy().parse() {
+            // A file that has just been removed stays in the list, so that the caller looks for its replacement.
+            let modified = entry.metadata().and_then(|meta| meta.modified()).ok();
+            let modified = modified.and_then(|time| Timestamp::try_from(time).ok());
+            found.push((id, modified.unwrap_or_else(Timestamp::now)));
         }
     }
+    Ok(found)
+}
+
+pub(super) fn read_lock(root: &Path, id: &Id) -> RusticResult<Option<Vec<u8>>> {
+    let path = lock_path(root, id);
+    optional(fs::read(&path))
+        .map_err(|cause| backend_error("The file `{path}` cannot be read.", &path, cause))
+}
+
+pub(super) fn write_lock(root: &Path, id: &Id, content: &[u8]) -> RusticResult<()> {
+    let directory = create_lock_directory(root)?;
+    let path = lock_path(root, id);
+    let write = || -> io::Result<()> {
+        // Clients that run as other users must be able to read the file.
+        let mut file = tempfile::Builder::new()
+            .permissions(fs::Permissions::from_mode(0o664))
+            .tempfile_in(&directory)?;
+        file.write_all(content)?;
+        file.as_file().sync_all()?;
+        file.persist(&path)?;
+        Ok(())
+    };
+    write().map_err(|cause| backend_error("The file `{path}` cannot be written.", &path, cause))
+}
+
+pub(super) fn remove_lock(root: &Path, id: &Id) -> RusticResult<()> {
+    remove_file(&lock_path(root, id))
 }

@@ -3,22 +3,24 @@
 //! Pruning has two phases so that concurrent backups stay valid: unused packs are marked first, and a later
 //! run deletes them after a safety period.
 
-use super::Connection;
-use crate::{Effort, Reclaimed};
+use super::convert::failed;
+use super::lock::LockPurpose;
+use super::{Connection, Opened};
+use crate::{Effort, EngineError, Reclaimed};
 use jiff::Span;
 use rustic_core::repofile::IndexFile;
 use rustic_core::{FileType, Id, LimitOption, PruneOptions, RusticResult};
 use std::collections::BTreeMap;
 
 /// How long marked packs are kept.
-fn safety() -> Span {
+pub(super) fn safety_period() -> Span {
     Span::new().hours(23)
 }
 
 impl Connection {
     /// Pack files and their lengths.
     pub(super) fn packs(&self) -> RusticResult<BTreeMap<Id, u64>> {
-        let backend = self.storage.backend(&self.source_errors)?;
+        let backend = self.storage.backend()?;
         let packs = backend.list_with_size(FileType::Pack)?;
         Ok(packs
             .into_iter()
@@ -26,7 +28,6 @@ impl Connection {
             .collect())
     }
 
-    /// Bytes of all packs.
     pub(super) fn pack_bytes(&self) -> RusticResult<u64> {
         Ok(self.packs()?.values().sum())
     }
@@ -47,11 +48,16 @@ impl Connection {
     }
 
     /// Marks unused packs and deletes those whose safety period has passed.
-    pub(super) fn prune(&self, effort: Effort) -> RusticResult<Reclaimed> {
-        self.prune_after(effort, safety())
+    pub(super) fn prune(&self, effort: Effort, safety: Span) -> Result<Reclaimed, EngineError> {
+        const CONTEXT: &str = "cannot run maintenance";
+        self.with_lock(CONTEXT, LockPurpose::Prune, |writer| {
+            self.reopen(writer.clone())
+                .and_then(|writable| self.prune_locked(&writable, effort, safety))
+                .map_err(|e| failed(CONTEXT, &e))
+        })
     }
 
-    fn prune_after(&self, effort: Effort, safety: Span) -> RusticResult<Reclaimed> {
+    fn prune_locked(&self, writable: &Opened, effort: Effort, safety: Span) -> RusticResult<Reclaimed> {
         let before = self.packs()?;
         let already = self.marked()?;
         let mut options = PruneOptions::default().keep_delete(safety);
@@ -60,8 +66,8 @@ impl Connection {
             // rustic's default limit of 10% is less than one pack in a small repository.
             Effort::Full => options = options.max_repack(LimitOption::Unlimited),
         }
-        let plan = self.opened.prune_plan(&options)?;
-        self.opened.prune(&options, plan)?;
+        let plan = writable.prune_plan(&options)?;
+        writable.prune(&options, plan)?;
         let after = self.packs()?;
         let gone = before.iter().filter(|(id, _)| !after.contains_key(*id));
         let marked = self.marked()?;
@@ -134,12 +140,12 @@ mod tests {
         connection.delete(&[deleted]).unwrap();
         let data = root.join("data");
         let before = length_of_files(&data);
-        let marked = connection.prune_after(Effort::Full, safety()).unwrap();
+        let marked = connection.prune(Effort::Full, safety_period()).unwrap();
         assert!(marked.marked_bytes > 0 && marked.freed_bytes == 0, "{marked:?}");
         assert_eq!(length_of_files(&data), before, "only marked");
-        let again = connection.prune_after(Effort::Full, safety()).unwrap();
+        let again = connection.prune(Effort::Full, safety_period()).unwrap();
         assert_eq!(again, Reclaimed::default(), "marked once, freed later");
-        let freed = connection.prune_after(Effort::Full, Span::new()).unwrap();
+        let freed = connection.prune(Effort::Full, Span::new()).unwrap();
         assert_eq!((freed.freed_bytes, freed.marked_bytes), (marked.marked_bytes, 0));
         assert_eq!(length_of_files(&data), before - marked.marked_bytes);
         assert_intact(&connection);
@@ -169,11 +175,11 @@ mod tests {
         fs::remove_file(source.join("goes")).unwrap();
         take(&mut connection, &source, "two");
         connection.delete(&[deleted]).unwrap();
-        let quick = connection.prune_after(Effort::Quick, safety()).unwrap();
+        let quick = connection.prune(Effort::Quick, safety_period()).unwrap();
         assert!(quick.marked_bytes < 10_000, "at most the trees: {quick:?}");
-        let full = connection.prune_after(Effort::Full, safety()).unwrap();
+        let full = connection.prune(Effort::Full, safety_period()).unwrap();
         assert!(full.marked_bytes > 500_000, "the pack was rewritten: {full:?}");
-        let freed = connection.prune_after(Effort::Quick, Span::new()).unwrap();
+        let freed = connection.prune(Effort::Quick, Span::new()).unwrap();
         assert_eq!(freed.freed_bytes, quick.marked_bytes + full.marked_bytes);
         assert_intact(&connection);
     }

@@ -2,9 +2,8 @@
 
 use super::convert::failed;
 use super::tree::Indexed;
-use super::{Connection, catch_panic, parse_id, unopened};
+use super::{Connection, catch_panic, parse_id};
 use crate::{EngineError, SnapshotInfo, by_source};
-use rustic_core::Credentials;
 use rustic_core::repofile::SnapshotFile;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -47,13 +46,7 @@ impl Connection {
     }
 
     fn full_index(&self) -> Result<Indexed, EngineError> {
-        let index = || {
-            let key = Credentials::Masterkey(self.opened.key());
-            unopened(self.storage.backend(&self.source_errors)?)?
-                .open(&key)?
-                .to_indexed()
-        };
-        catch_panic(CONTEXT, || index().map_err(|e| failed(CONTEXT, &e)))
+        catch_panic(CONTEXT, || self.indexed().map_err(|e| failed(CONTEXT, &e)))
     }
 
     /// Gives each blob to the first of `snapshots` that has it. Returns nothing once the deadline has passed.

@@ -1,8 +1,9 @@
 //! The Restic engine, which reads and writes restic repositories in process with rustic_core.
 //!
-//! Nothing is cached on disk. The unique id is the id in the repository's config file. Concurrent pruning is
-//! safe only if it marks packs before deleting them (rustic without `instant_delete`).
+//! Nothing is cached on disk. The unique id is the id in the repository's config file. Operations that
+//! change the repository hold a restic lock. All others write nothing, so they work on read-only and full storage.
 
+mod backup;
 mod block;
 mod bucket;
 mod convert;
@@ -10,6 +11,7 @@ mod files;
 mod layout;
 mod listing;
 mod local;
+mod lock;
 mod maintenance;
 mod measure;
 mod memory_limit;
@@ -21,43 +23,38 @@ mod storage;
 mod tree;
 mod tree_cache;
 mod verify;
+mod writer;
 
 use crate::{
-    BackupOptions, BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, Listing, Location,
-    Maintainer, Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo,
-    request,
+    BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, Password,
+    ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, request,
 };
 use convert::failed;
-use jiff::Timestamp;
 use layout::Contents;
+use lock::LockPurpose;
 use rustic_core::repofile::{ConfigFile, IndexId, RepoFile, SnapshotFile, SnapshotId};
 use rustic_core::{
-    ConfigOptions, Credentials, Excludes, FileType, Id, IndexedIdsStatus, KeyOptions, LocalSource,
-    LocalSourceFilterOptions, LocalSourceSaveOptions, OpenStatus, ParentOptions, RepositoryBackends,
-    RepositoryOptions, RusticResult, WriteBackend,
+    ConfigOptions, Credentials, FileType, Id, KeyOptions, OpenStatus, RepositoryBackends, RepositoryOptions,
+    RusticResult, WriteBackend,
 };
-use source_errors::{SourceErrors, WatchedSource};
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::hash::{BuildHasher, RandomState};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use storage::Storage;
 
-/// The Restic engine.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Restic;
 
 type Opened = rustic_core::Repository<OpenStatus>;
-type Indexed = rustic_core::Repository<IndexedIdsStatus>;
 
 struct Connection {
     storage: Storage,
     unique_id: String,
     opened: Opened,
-    source_errors: Arc<SourceErrors>,
+    opened_at: Instant,
     backup_progress: ProgressCounter,
 }
 
@@ -108,8 +105,7 @@ impl Engine for Restic {
                     ));
                 }
             }
-            let source_errors = Arc::new(SourceErrors::default());
-            let backend = storage.backend(&source_errors).map_err(|e| failed(CONTEXT, &e))?;
+            let backend = storage.backend().map_err(|e| failed(CONTEXT, &e))?;
             if backend
                 .list(FileType::Key)
                 .map_err(|e| failed(CONTEXT, &e))?
@@ -126,7 +122,7 @@ impl Engine for Restic {
             let opened = unopened(backend)
                 .and_then(|r| r.open(&credentials))
                 .map_err(|e| open_failed(CONTEXT, &e))?;
-            let opened: Box<dyn Repository> = Box::new(connection(storage, opened, source_errors));
+            let opened: Box<dyn Repository> = Box::new(connection(storage, opened));
             Ok(opened)
         })
     }
@@ -136,13 +132,12 @@ impl Engine for Restic {
         catch_panic(CONTEXT, || {
             let storage = Storage::at(CONTEXT, at)?;
             let _lock = storage.prepare(CONTEXT)?;
-            let source_errors = Arc::new(SourceErrors::default());
-            let backend = storage.backend(&source_errors).map_err(|e| failed(CONTEXT, &e))?;
+            let backend = storage.backend().map_err(|e| failed(CONTEXT, &e))?;
             let credentials = Credentials::password(password.expose());
             let opened = unopened(backend)
                 .and_then(|r| r.init(&credentials, &KeyOptions::default(), &ConfigOptions::default()))
                 .map_err(|e| failed(CONTEXT, &e))?;
-            let opened: Box<dyn Repository> = Box::new(connection(storage, opened, source_errors));
+            let opened: Box<dyn Repository> = Box::new(connection(storage, opened));
             Ok(opened)
         })
     }
@@ -166,26 +161,25 @@ fn open_failed(context: &str, error: &rustic_core::RusticError) -> EngineError {
     failed(context, error)
 }
 
-fn connection(storage: Storage, opened: Opened, source_errors: Arc<SourceErrors>) -> Connection {
+fn connection(storage: Storage, opened: Opened) -> Connection {
     Connection {
         storage,
         unique_id: opened.config().id.to_hex().as_str().to_owned(),
         opened,
-        source_errors,
+        opened_at: Instant::now(),
         backup_progress: ProgressCounter::default(),
     }
 }
 
 #[cfg(test)]
 fn connection_for_tests(at: &Path, password: &Password) -> Connection {
-    let source_errors = Arc::new(SourceErrors::default());
     let storage = Storage::Directory(at.to_owned());
     let opened = storage
-        .backend(&source_errors)
+        .backend()
         .and_then(unopened)
         .and_then(|repository| repository.open(&Credentials::password(password.expose())));
     match opened {
-        Ok(opened) => connection(storage, opened, source_errors),
+        Ok(opened) => connection(storage, opened),
         Err(error) => panic!("{}", convert::reason(&error)),
     }
 }
@@ -205,7 +199,7 @@ fn parse_id(context: &str, id: &str) -> Result<SnapshotId, EngineError> {
 
 impl Connection {
     /// Re-reads the config to detect a replaced repository.
-    fn verify_identity(&self, context: &str) -> Result<(), EngineError> {
+    fn check_unique_id(&self, context: &str) -> Result<(), EngineError> {
         let replaced = |why: String| {
             EngineError::new(
                 ErrorClass::Replaced,
@@ -251,136 +245,54 @@ impl Connection {
         }
     }
 
-    /// Loads a fresh index, reusing the master key to skip key derivation.
-    fn indexed(&self) -> RusticResult<Indexed> {
-        let backends = RepositoryBackends::new(self.storage.backend(&self.source_errors)?, None);
+    /// Opens the repository through `backend`, reusing the master key to skip key derivation.
+    fn reopen(&self, backend: Arc<dyn WriteBackend>) -> RusticResult<Opened> {
+        let options = RepositoryOptions::default().no_cache(true);
         let bars = restore::Bars(self.backup_progress.clone(), Arc::default());
-        rustic_core::Repository::new_with_progress(
-            &RepositoryOptions::default().no_cache(true),
-            &backends,
-            bars,
-        )?
-        .open(&Credentials::Masterkey(self.opened.key()))?
-        .to_indexed_ids()
+        rustic_core::Repository::new_with_progress(&options, &RepositoryBackends::new(backend, None), bars)?
+            .open(&Credentials::Masterkey(self.opened.key()))
     }
 
-    fn take(
+    /// Loads the current index for reading.
+    fn indexed(&self) -> RusticResult<tree::Indexed> {
+        self.reopen(self.storage.backend()?)?.to_indexed()
+    }
+
+    /// Runs `read`, which loads the index and reads data. `is_complete` says whether all of the data was readable.
+    ///
+    /// # Errors
+    /// [`ErrorClass::Unreachable`] instead of damage that a concurrent prune may explain. A prune that moves data
+    /// removes the old index files before the old packs.
+    fn without_lock<T>(
         &self,
-        request: &BackupRequest,
-        index: &Indexed,
-        parent: Option<&String>,
-    ) -> Result<SnapshotFile, EngineError> {
-        let uid = &request.snapshot_uid;
-        let context = "the backup failed".to_owned();
-        let unreadable = |why: String| {
-            EngineError::new(
-                ErrorClass::SourceUnreadable,
-                &context,
+        context: &str,
+        read: impl FnOnce() -> Result<T, EngineError>,
+        is_complete: impl FnOnce(&T) -> bool,
+    ) -> Result<T, EngineError> {
+        let index_files = || {
+            let ids = self.opened.list::<IndexId>();
+            ids.map(BTreeSet::from_iter).map_err(|e| failed(context, &e))
+        };
+        let before = index_files()?;
+        let result = catch_panic(context, read);
+        let found_damage = match &result {
+            Ok(value) => !is_complete(value),
+            Err(error) => error.class() == ErrorClass::Damaged,
+        };
+        if found_damage && !before.is_subset(&index_files()?) {
+            let why = "the repository was pruned while the Job was reading it";
+            return Err(EngineError::new(
+                ErrorClass::Unreachable,
+                context,
                 why,
-                "No snapshot was saved. Check that the source volume is mounted and readable by the Job's \
-                 user",
-            )
-        };
-        let displayed = request.read_from.display();
-        fs::read_dir(&request.read_from).map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
-        let snapshot = convert::snapshot_file(request, Timestamp::now())?;
-        self.source_errors.clear();
-        let (excludes, filter) = exclusions(&context, request)?;
-        let save = LocalSourceSaveOptions::default();
-        let source = LocalSource::new(save, &excludes, &filter, &[&request.read_from])
-            .map_err(|e| unreadable(convert::reason(&e)))?;
-        let root_dir =
-            root_dir::read(request).map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
-        let source = WatchedSource {
-            root_dir: root_dir.map(|node| (request.read_from.clone(), node)),
-            inner: source,
-            source_errors: Arc::clone(&self.source_errors),
-        };
-        // Without a parent every file is read. rustic cannot do that for only some of the files.
-        let percent = u64::from(request.options.force_hash_percent.unwrap_or(0));
-        let parent = parent.filter(|_| RandomState::new().hash_one(uid) % 100 >= percent);
-        // Pass the parent snapshot explicitly, so that rustic does not read every snapshot to find it.
-        let parents = ParentOptions::default()
-            .force(parent.is_none())
-            .parents(parent.cloned().into_iter().collect::<Vec<_>>());
-        let options = rustic_core::BackupOptions::default()
-            .as_path(Some(PathBuf::from(&request.source.path)))
-            .no_scan(true)
-            .parent_opts(parents);
-        let done = index.archive(
-            &options,
-            &source,
-            snapshot,
-            std::slice::from_ref(&request.read_from),
-        );
-        if let Some(fault) = self.source_errors.summary() {
-            return Err(unreadable(fault));
+                "Try again when pruning has finished",
+            ));
         }
-        done.map_err(|e| failed(&context, &e))
+        result
     }
-}
 
-/// Translates the backup options to rustic's filters, rejecting options that Restic does not support.
-fn exclusions(
-    context: &str,
-    request: &BackupRequest,
-) -> Result<(Excludes, LocalSourceFilterOptions), EngineError> {
-    let BackupOptions {
-        ignore,
-        ignore_cache_dirs,
-        ignore_file_errors,
-        ignore_dir_errors,
-        ignore_unknown_types,
-        compressor,
-        never_compress,
-        force_hash_percent: _,
-        parallel_reads: _,
-    } = &request.options;
-    let other = compressor.as_deref().is_some_and(|name| name != "zstd") || !never_compress.is_empty();
-    if *ignore_file_errors || *ignore_dir_errors || ignore_unknown_types.is_some() || other {
-        let why = "the Restic engine cannot skip unreadable files and always compresses with zstd";
-        let advice =
-            "Remove spec.errorHandling and spec.compression from the policy, or use a Kopia repository";
-        return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
-    }
-    let root = escape_glob(&request.read_from.to_string_lossy());
-    let rules = ignore
-        .iter()
-        .flatten()
-        .map(|rule| exclude_glob(&root, &request::escape_braces(rule)));
-    let excludes = Excludes::default().globs(rules.collect::<Vec<_>>());
-    let markers = if *ignore_cache_dirs == Some(true) {
-        vec!["CACHEDIR.TAG"]
-    } else {
-        Vec::new()
-    };
-    let markers: Vec<String> = markers.into_iter().map(str::to_owned).collect();
-    Ok((
-        excludes,
-        LocalSourceFilterOptions::default().exclude_if_present(markers),
-    ))
-}
-
-/// Converts a `.gitignore` rule to a rustic glob. rustic matches absolute paths, so anchored rules get `root`
-/// as a prefix.
-fn exclude_glob(root: &str, rule: &str) -> String {
-    match rule.trim_end_matches('/').contains('/') {
-        true => format!("!{root}/{}", rule.trim_start_matches('/')),
-        false => format!("!{rule}"),
-    }
-}
-
-fn escape_glob(path: &str) -> String {
-    let special = |c: char| matches!(c, '*' | '?' | '[' | ']' | '{' | '}' | '\\' | '!' | '#');
-    let escaped = path
-        .chars()
-        .flat_map(|c| special(c).then_some('\\').into_iter().chain([c]));
-    escaped.collect()
-}
-
-impl Connection {
-    /// Saves the changed snapshot under a new id, verifies it, then deletes the old one.
-    fn rewrite(&self, context: &str, id: SnapshotId, on: bool) -> Result<(), EngineError> {
+    /// Saves the changed snapshot under a new id, checks that it is listed, then deletes the old one.
+    fn set_pin(&self, context: &str, writable: &Opened, id: SnapshotId, on: bool) -> Result<(), EngineError> {
         let Ok(old) = self.opened.get_file::<SnapshotFile>(&id) else {
             return match self.storage.may_exist(&hex(id)) {
                 true => Err(EngineError::new(
@@ -392,11 +304,11 @@ impl Connection {
                 false => Err(request::unknown_snapshot(context, &hex(id))),
             };
         };
-        let Some(new) = convert::pinned(id, &old, on) else {
+        let Some(new) = convert::with_pin(id, &old, on) else {
             return Ok(());
         };
         let wanted = convert::info(String::new(), &new);
-        self.opened
+        writable
             .save_snapshots(vec![new])
             .map_err(|e| failed(context, &e))?;
         self.storage.sync(context)?;
@@ -413,7 +325,7 @@ impl Connection {
             let advice = "Check the repository's storage; the operation is retried";
             return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
         }
-        self.opened
+        writable
             .delete_snapshots(&[id])
             .map_err(|e| failed(context, &e))?;
         self.storage.sync(context)
@@ -428,7 +340,7 @@ impl Repository for Connection {
     fn list(&self) -> Result<Listing, EngineError> {
         const CONTEXT: &str = "cannot list snapshots";
         catch_panic(CONTEXT, || {
-            self.verify_identity(CONTEXT)?;
+            self.check_unique_id(CONTEXT)?;
             listing::read_all(
                 || Ok(self.opened.list().map_err(|e| failed(CONTEXT, &e))?.collect()),
                 |id| self.read(id),
@@ -442,59 +354,12 @@ impl Repository for Connection {
         requests: &[BackupRequest],
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
-        const CONTEXT: &str = "the backup failed";
-        let mut newest: BTreeMap<(String, String), (Timestamp, String)> = BTreeMap::new();
-        let mut snapshots = self.list()?.snapshots;
-        for known in &snapshots {
-            let key = (known.source.hostname.clone(), known.source.path.clone());
-            let entry = (known.start, known.id.clone());
-            if newest.get(&key).is_none_or(|latest| *latest < entry) {
-                newest.insert(key, entry);
-            }
+        if requests.is_empty() {
+            return Ok(());
         }
-        let mut index: Option<Indexed> = None;
-        for (number, request) in requests.iter().enumerate() {
-            let key = (request.source.hostname.clone(), request.source.path.clone());
-            let (mut done, packed) = catch_panic(CONTEXT, || {
-                if crate::block::is_device(&request.read_from) {
-                    index = None;
-                    let file = self.take_device(request)?;
-                    return Ok((convert::info(hex(file.id), &file), None));
-                }
-                let was_empty = self
-                    .opened
-                    .list::<IndexId>()
-                    .is_ok_and(|mut all| all.next().is_none());
-                let ready = match index.take() {
-                    Some(ready) => ready,
-                    None => self.indexed().map_err(|e| failed(CONTEXT, &e))?,
-                };
-                let file = self.take(request, &ready, newest.get(&key).map(|(_, id)| id))?;
-                // The in-memory index omits newly added blobs, so reuse it only if there are none.
-                let added = file
-                    .summary
-                    .as_ref()
-                    .is_none_or(|s| s.data_blobs + s.tree_blobs > 0);
-                if !added {
-                    index = Some(ready);
-                }
-                // rustic deduplicates across sources, so its figure is right only if the repository had no data.
-                let summary = file.summary.as_ref().filter(|_| was_empty);
-                Ok((
-                    convert::info(hex(file.id), &file),
-                    summary.map(|s| s.data_added_packed),
-                ))
-            })?;
-            let earlier = snapshots.iter().filter(|known| known.source == done.source);
-            let added = packed.or_else(|| self.measure_added(earlier.max_by_key(|known| known.start), &done));
-            if let Some(sizes) = &mut done.sizes {
-                sizes.bytes_new = added;
-            }
-            newest.insert(key, (done.start, done.id.clone()));
-            taken(number, &done);
-            snapshots.push(done);
-        }
-        Ok(())
+        self.with_lock(backup::CONTEXT, LockPurpose::Backup, |writer| {
+            self.back_up_all(writer, requests, taken)
+        })
     }
 
     fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
@@ -504,9 +369,9 @@ impl Repository for Connection {
             parsed.insert(parse_id(CONTEXT, id)?);
         }
         let parsed: Vec<SnapshotId> = parsed.into_iter().collect();
-        catch_panic(CONTEXT, || {
-            self.opened
-                .delete_snapshots(&parsed)
+        self.with_lock(CONTEXT, LockPurpose::Delete, |writer| {
+            self.reopen(writer.clone())
+                .and_then(|writable| writable.delete_snapshots(&parsed))
                 .map_err(|e| failed(CONTEXT, &e))?;
             self.storage.sync(CONTEXT)
         })
@@ -514,9 +379,11 @@ impl Repository for Connection {
 
     fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot pin or unpin the snapshot";
-        self.verify_identity(CONTEXT)?;
         let parsed = parse_id(CONTEXT, id)?;
-        catch_panic(CONTEXT, || self.rewrite(CONTEXT, parsed, on))
+        self.with_lock(CONTEXT, LockPurpose::Pin, |writer| {
+            let writable = self.reopen(writer.clone()).map_err(|e| failed(CONTEXT, &e))?;
+            self.set_pin(CONTEXT, &writable, parsed, on)
+        })
     }
 
     fn restore(
@@ -528,7 +395,8 @@ impl Repository for Connection {
     ) -> Result<Restored, EngineError> {
         const CONTEXT: &str = "cannot restore the snapshot";
         let id = parse_id(CONTEXT, id)?;
-        catch_panic(CONTEXT, || self.restore_to(id, to, options, meter))
+        let restore = || self.restore_to(id, to, options, meter);
+        self.without_lock(CONTEXT, restore, |restored| restored.skipped.is_empty())
     }
 
     fn track_backups(&mut self, counter: ProgressCounter) {
@@ -556,13 +424,12 @@ impl Repository for Connection {
     }
 
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {
-        catch_panic(verify::CONTEXT, || self.find_damage(snapshots, read_percent))
+        let find_damage = || self.find_damage(snapshots, read_percent);
+        self.without_lock(verify::CONTEXT, find_damage, Vec::is_empty)
     }
 
     fn reclaim(&mut self, effort: Effort, _maintainer: Option<&str>) -> Result<Reclaimed, EngineError> {
-        const CONTEXT: &str = "cannot run maintenance";
-        self.verify_identity(CONTEXT)?;
-        catch_panic(CONTEXT, || self.prune(effort).map_err(|e| failed(CONTEXT, &e)))
+        self.prune(effort, maintenance::safety_period())
     }
 
     fn maintainer(&self) -> Result<Option<Maintainer>, EngineError> {
@@ -573,8 +440,8 @@ impl Repository for Connection {
         Ok(())
     }
 
-    fn measure(&self, snapshots: &[SnapshotInfo], timeout: std::time::Duration) -> BTreeMap<String, u64> {
-        self.measure_sources(snapshots, std::time::Instant::now() + timeout)
+    fn measure(&self, snapshots: &[SnapshotInfo], timeout: Duration) -> BTreeMap<String, u64> {
+        self.measure_sources(snapshots, Instant::now() + timeout)
     }
 
     fn stored_bytes(&self) -> Result<u64, EngineError> {

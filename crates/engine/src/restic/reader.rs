@@ -4,12 +4,12 @@
 
 use super::convert::failed;
 use super::tree::{Indexed, Root};
-use super::{Connection, catch_panic, files, parse_id, unopened};
+use super::{Connection, catch_panic, files, parse_id};
 use crate::files::{CONTEXT, DirectoryVisitor, Entry, FileKind, Reader};
 use crate::{EngineError, SnapshotInfo};
 use bytes::Bytes;
 use rustic_core::repofile::{BlobType, Node, SnapshotFile};
-use rustic_core::{BlobId, Credentials, Id, RusticResult, TreeId};
+use rustic_core::{BlobId, Id, RusticResult, TreeId};
 use std::ffi::OsString;
 use std::io::Write;
 use std::path::Path;
@@ -24,10 +24,7 @@ pub(super) struct Blobs(Indexed);
 
 impl Blobs {
     pub(super) fn open(connection: &Connection) -> RusticResult<Self> {
-        let indexed = unopened(connection.storage.backend(&connection.source_errors)?)?
-            .open(&Credentials::Masterkey(connection.opened.key()))?
-            .to_indexed()?;
-        Ok(Self(indexed))
+        connection.indexed().map(Self)
     }
 
     fn nodes(&self, directory: &Entry) -> Result<Vec<Node>, EngineError> {

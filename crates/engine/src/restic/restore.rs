@@ -1,4 +1,4 @@
-//! Restores a Restic snapshot into a directory and verifies the result.
+//! Restores a Restic snapshot into a directory and checks the result.
 //!
 //! Symlinks, special files and hard-linked files in the target are removed before they are replaced, so
 //! nothing is written through them. Afterwards, a missing file or a wrong type or size is an error, and
@@ -145,7 +145,7 @@ impl<'a> Reader<'a> {
     fn open(connection: &'a Connection, progress: &ProgressCounter) -> RusticResult<Self> {
         let budget = Arc::new(MemoryBudget::default());
         let storage = Throttled {
-            inner: connection.storage.backend(&connection.source_errors)?,
+            inner: connection.storage.backend()?,
             budget: Arc::clone(&budget),
         };
         let backends = RepositoryBackends::new(Arc::new(storage), None);
@@ -268,7 +268,7 @@ impl<'a> Reader<'a> {
                 node.map_err(|error| self.error(&path, &error))?;
             } else if let Err(error) = node.and_then(|node| self.read_contents(&node)) {
                 // An outage must not be reported as lost files.
-                self.connection.verify_identity(CONTEXT)?;
+                self.connection.check_unique_id(CONTEXT)?;
                 skipped.push(Skipped {
                     path,
                     reason: convert::reason(&error),
@@ -306,7 +306,7 @@ impl<'a> Reader<'a> {
         }
         // Packs also appear to be missing when the whole repository is unmounted.
         self.connection
-            .verify_identity(&context)
+            .check_unique_id(&context)
             .err()
             .unwrap_or_else(|| {
                 EngineError::new(

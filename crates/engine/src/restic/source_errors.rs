@@ -34,11 +34,6 @@ impl SourceErrors {
         self.entries().push(text);
     }
 
-    /// Empties the list for the next backup.
-    pub(super) fn clear(&self) {
-        self.entries().clear();
-    }
-
     /// The first errors and the number of remaining ones.
     pub(super) fn summary(&self) -> Option<String> {
         let entries = self.entries();
@@ -196,7 +191,14 @@ mod tests {
         assert_eq!((source_errors.any(), text.as_str()), (false, "x"));
         assert!(open("file/below").open().is_err());
         assert!(source_errors.any());
-        source_errors.clear();
+        // A directory opens, and reading it fails.
+        assert!(open("").open().unwrap().read(&mut [0]).is_err());
+        assert!(source_errors.summary().unwrap().contains("Is a directory"));
+    }
+
+    #[test]
+    fn summary_names_the_first_errors() {
+        let source_errors = SourceErrors::default();
         assert_eq!(source_errors.summary(), None);
         for n in 1..=7 {
             source_errors.push(format!("file {n}"));
@@ -205,9 +207,5 @@ mod tests {
             source_errors.summary().unwrap(),
             "file 1; file 2; file 3; file 4; file 5 (and 2 more)"
         );
-        source_errors.clear();
-        // A directory opens, and reading it fails.
-        assert!(open("").open().unwrap().read(&mut [0]).is_err());
-        assert!(source_errors.summary().unwrap().contains("directory"));
     }
 }

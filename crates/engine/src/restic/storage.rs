@@ -3,9 +3,9 @@
 use super::bucket::{Client, StrictBucket};
 use super::layout::{self, Contents};
 use super::local::{self, StrictLocal};
-use super::source_errors::SourceErrors;
 use crate::{EngineError, ErrorClass, Location};
-use rustic_core::{RusticResult, WriteBackend};
+use jiff::Timestamp;
+use rustic_core::{Id, RusticResult, WriteBackend};
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,12 +24,10 @@ impl Storage {
         })
     }
 
-    pub(super) fn backend(&self, source_errors: &Arc<SourceErrors>) -> RusticResult<Arc<dyn WriteBackend>> {
+    pub(super) fn backend(&self) -> RusticResult<Arc<dyn WriteBackend>> {
         Ok(match self {
-            Self::Directory(root) => Arc::new(StrictLocal::new(root, Arc::clone(source_errors))?),
-            Self::Bucket(client) => {
-                Arc::new(StrictBucket::new(Arc::clone(client), Arc::clone(source_errors)))
-            }
+            Self::Directory(root) => Arc::new(StrictLocal::new(root)?),
+            Self::Bucket(client) => Arc::new(StrictBucket::new(Arc::clone(client))),
         })
     }
 
@@ -68,6 +66,38 @@ impl Storage {
                 matches!(path.try_exists(), Ok(true) | Err(_))
             }
             Self::Bucket(client) => client.may_exist(snapshot),
+        }
+    }
+
+    /// The lock files and their modification times.
+    pub(super) fn list_locks(&self) -> RusticResult<Vec<(Id, Timestamp)>> {
+        match self {
+            Self::Directory(root) => local::list_locks(root),
+            Self::Bucket(client) => client.list_locks(),
+        }
+    }
+
+    /// `None` only if the file is known to be absent.
+    pub(super) fn read_lock(&self, id: &Id) -> RusticResult<Option<Vec<u8>>> {
+        match self {
+            Self::Directory(root) => local::read_lock(root, id),
+            Self::Bucket(client) => client.read_lock(id),
+        }
+    }
+
+    /// Other clients never see a partly written file.
+    pub(super) fn write_lock(&self, id: &Id, content: Vec<u8>) -> RusticResult<()> {
+        match self {
+            Self::Directory(root) => local::write_lock(root, id, &content),
+            Self::Bucket(client) => client.write_lock(id, content),
+        }
+    }
+
+    /// Succeeds if the file is absent.
+    pub(super) fn remove_lock(&self, id: &Id) -> RusticResult<()> {
+        match self {
+            Self::Directory(root) => local::remove_lock(root, id),
+            Self::Bucket(client) => client.remove_lock(id),
         }
     }
 

@@ -4,10 +4,10 @@
 
 use super::convert::{self, failed};
 use super::tree::Indexed;
-use super::{Connection, parse_id, unopened};
+use super::{Connection, parse_id};
 use crate::{Damage, EngineError, SnapshotInfo};
 use rustic_core::repofile::{BlobType, Node, SnapshotFile};
-use rustic_core::{Credentials, DataId, Id, RusticError, RusticResult, TreeId};
+use rustic_core::{DataId, Id, RusticError, RusticResult, TreeId};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 
@@ -52,7 +52,7 @@ impl Connection {
             }
         }
         // Packs and snapshots also appear to be missing when the whole repository is unmounted.
-        self.verify_identity(CONTEXT)?;
+        self.check_unique_id(CONTEXT)?;
         Ok(damage)
     }
 }
@@ -68,9 +68,7 @@ fn finding(error: Box<RusticError>) -> Finding {
 impl Verifier {
     fn new(connection: &Connection, read_percent: u8) -> RusticResult<Self> {
         // The index is read first, so that packs written meanwhile cannot appear to be missing.
-        let indexed = unopened(connection.storage.backend(&connection.source_errors)?)?
-            .open(&Credentials::Masterkey(connection.opened.key()))?
-            .to_indexed()?;
+        let indexed = connection.indexed()?;
         Ok(Self {
             indexed,
             packs: connection.packs()?,

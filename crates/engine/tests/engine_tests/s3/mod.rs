@@ -4,6 +4,7 @@
 
 mod prefetch;
 mod proxy;
+mod restic_locks;
 mod seaweed;
 mod workload_identity;
 

@@ -1,0 +1,125 @@
+//! Reads and writes restic's lock files: encrypted JSON, named after the SHA-256 hash of the stored bytes.
+
+use crate::restic::storage::Storage;
+use aes256ctr_poly1305aes::Aes256CtrPoly1305Aes;
+use aes256ctr_poly1305aes::aead::Aead;
+use jiff::Timestamp;
+use rustic_core::repofile::MasterKey;
+use rustic_core::{ErrorKind, Id, RusticError, RusticResult};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::error::Error;
+use std::fmt;
+
+const MOVER_USERNAME: &str = "holdfast-mover";
+const NONCE_BYTES: usize = 16;
+/// The first byte of a zstd-compressed file. Any other file is plain JSON.
+const COMPRESSED: u8 = 2;
+const MAX_JSON_BYTES: usize = 64 * 1024;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct LockFile {
+    pub(super) time: Timestamp,
+    pub(super) exclusive: bool,
+    pub(super) hostname: String,
+    pub(super) username: String,
+    pub(super) pid: u32,
+}
+
+impl LockFile {
+    /// A lock of this process, as of now.
+    pub(super) fn new(exclusive: bool) -> Self {
+        Self {
+            time: Timestamp::now(),
+            exclusive,
+            // The pod's name, which restic shows to a user who is locked out.
+            hostname: std::env::var("HOSTNAME").unwrap_or_default(),
+            username: MOVER_USERNAME.to_owned(),
+            pid: std::process::id(),
+        }
+    }
+
+    pub(super) fn is_from_mover(&self) -> bool {
+        self.username == MOVER_USERNAME
+    }
+}
+
+impl fmt::Display for LockFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "PID {} on {:?}, last refreshed at {:.0}",
+            self.pid, self.hostname, self.time
+        )
+    }
+}
+
+/// The `locks` directory of a repository.
+#[derive(Clone)]
+pub(in crate::restic) struct LockFiles {
+    storage: Storage,
+    key: aes256ctr_poly1305aes::Key,
+}
+
+impl LockFiles {
+    pub(in crate::restic) fn new(storage: Storage, key: MasterKey) -> Self {
+        let key = [key.encrypt, key.mac.k, key.mac.r]
+            .into_iter()
+            .flatten()
+            .collect();
+        Self { storage, key }
+    }
+
+    pub(super) fn list(&self) -> RusticResult<Vec<(Id, Timestamp)>> {
+        self.storage.list_locks()
+    }
+
+    pub(super) fn exists(&self, id: &Id) -> RusticResult<bool> {
+        Ok(self.storage.read_lock(id)?.is_some())
+    }
+
+    /// `None` if the file is gone or empty. restic also ignores an empty file, which an interrupted upload can leave.
+    pub(super) fn read(&self, id: &Id) -> Result<Option<LockFile>, Box<dyn Error>> {
+        let Some(stored) = self.storage.read_lock(id)?.filter(|stored| !stored.is_empty()) else {
+            return Ok(None);
+        };
+        let (nonce, encrypted) = stored
+            .split_at_checked(NONCE_BYTES)
+            .ok_or("the file is truncated")?;
+        let mut json = Aes256CtrPoly1305Aes::new(&self.key).decrypt(nonce.into(), encrypted)?;
+        if let [COMPRESSED, compressed @ ..] = &json[..] {
+            json = zstd::bulk::decompress(compressed, MAX_JSON_BYTES)?;
+        }
+        Ok(Some(serde_json::from_slice(&json)?))
+    }
+
+    pub(super) fn write(&self, file: &LockFile) -> RusticResult<Id> {
+        let stored = self.encrypt(file).map_err(|cause| {
+            RusticError::with_source(
+                ErrorKind::Cryptography,
+                "The lock file cannot be encrypted.",
+                cause,
+            )
+        })?;
+        let id = Id::new(Sha256::digest(&stored).into());
+        self.storage.write_lock(&id, stored)?;
+        Ok(id)
+    }
+
+    fn encrypt(&self, file: &LockFile) -> Result<Vec<u8>, Box<dyn Error + Send + Sync>> {
+        let nonce: [u8; NONCE_BYTES] = rand::random();
+        let json = serde_json::to_vec(file)?;
+        let encrypted = Aes256CtrPoly1305Aes::new(&self.key).encrypt(&nonce.into(), &json[..])?;
+        Ok([&nonce[..], &encrypted].concat())
+    }
+
+    /// Only logs a failure: the file becomes stale, and a later mover removes it.
+    pub(super) fn remove(&self, id: &Id) {
+        if let Err(cause) = self.storage.remove_lock(id) {
+            eprintln!(
+                "cannot remove a lock file: {}",
+                crate::restic::convert::reason(&cause)
+            );
+        }
+    }
+}

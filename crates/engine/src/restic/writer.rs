@@ -1,0 +1,131 @@
+//! The rustic backend through which the engine makes every change to an existing repository.
+//!
+//! rustic has no hook before it commits a backup or deletes a file, so this backend refuses the unsafe changes.
+
+use super::convert::failed;
+use super::lock::{Lock, LockError, LockFiles, LockPurpose, REFRESH_INTERVAL};
+use super::source_errors::SourceErrors;
+use super::{Connection, catch_panic};
+use crate::EngineError;
+use bytes::Bytes;
+use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
+use std::sync::Arc;
+
+impl Connection {
+    /// Locks the repository, runs `work` and unlocks. `work` must load the index itself, because another client may
+    /// prune until the lock is taken.
+    ///
+    /// # Errors
+    /// [`crate::ErrorClass::Replaced`] if the location has another repository. [`crate::ErrorClass::Unreachable`] if
+    /// another client keeps the repository locked, or if the lock is lost. Otherwise the error of the storage or `work`.
+    pub(super) fn with_lock<T>(
+        &self,
+        context: &str,
+        purpose: LockPurpose,
+        work: impl FnOnce(&Arc<Writer>) -> Result<T, EngineError>,
+    ) -> Result<T, EngineError> {
+        self.check_unique_id(context)?;
+        let backend = self.storage.backend().map_err(|e| failed(context, &e))?;
+        let files = LockFiles::new(self.storage.clone(), self.opened.key());
+        // All calls share the timeout, because the mover retries a failed batch in many smaller groups.
+        let deadline = self.opened_at + purpose.timeout();
+        let lock = Lock::acquire(&files, purpose, deadline).map_err(|e| e.in_context(context))?;
+        let writer = Arc::new(Writer::new(backend, lock.map(Arc::new)));
+        let work = || catch_panic(context, || work(&writer));
+        let Some(lock) = &writer.lock else {
+            return work();
+        };
+        let result = lock.refresh_during(REFRESH_INTERVAL, work);
+        // rustic does not always pass on the backend's error.
+        let result = result.map_err(|error| match lock.check_held() {
+            Ok(()) | Err(LockError::Storage(_)) => error,
+            Err(lost) => lost.in_context(context),
+        });
+        lock.release();
+        result
+    }
+}
+
+pub(super) struct Writer {
+    inner: Arc<dyn WriteBackend>,
+    /// `None` in the one case that [`Lock::acquire`] describes.
+    lock: Option<Arc<Lock>>,
+    pub(super) source_errors: Arc<SourceErrors>,
+}
+
+impl Writer {
+    pub(super) fn new(inner: Arc<dyn WriteBackend>, lock: Option<Arc<Lock>>) -> Self {
+        Self {
+            inner,
+            lock,
+            source_errors: Arc::default(),
+        }
+    }
+
+    fn require(&self, check: fn(&Lock) -> Result<(), LockError>) -> RusticResult<()> {
+        match self.lock.as_deref().map_or(Ok(()), check) {
+            Ok(()) => Ok(()),
+            Err(LockError::Storage(cause)) => Err(cause),
+            Err(lost) => Err(RusticError::with_source(
+                ErrorKind::Backend,
+                "The lock was lost.",
+                lost,
+            )),
+        }
+    }
+}
+
+impl WriteBackend for Writer {
+    fn write_bytes(&self, tpe: FileType, id: &Id, cacheable: bool, content: BytesList) -> RusticResult<()> {
+        match tpe {
+            // All clients share the config. The backup of a block volume changes it in memory only.
+            FileType::Config => return Ok(()),
+            // A pack has no effect until an index lists it, so it is not worth a request.
+            FileType::Pack => self.require(Lock::check_not_expired)?,
+            // The snapshot file is written last and commits the backup, so all source errors are known by now.
+            FileType::Snapshot if self.source_errors.any() => {
+                return Err(RusticError::new(
+                    ErrorKind::InputOutput,
+                    "Part of the source is unreadable; the snapshot was not saved.",
+                ));
+            }
+            // An index of pruned packs would also damage every later backup of the same data.
+            FileType::Index | FileType::Snapshot | FileType::Key => self.require(Lock::check_held)?,
+        }
+        self.inner.write_bytes(tpe, id, cacheable, content)
+    }
+
+    fn remove(&self, tpe: FileType, id: &Id, cacheable: bool) -> RusticResult<()> {
+        self.require(Lock::check_held)?;
+        self.inner.remove(tpe, id, cacheable)
+    }
+}
+
+impl ReadBackend for Writer {
+    fn location(&self) -> String {
+        self.inner.location()
+    }
+
+    fn list_with_size(&self, tpe: FileType) -> RusticResult<Vec<(Id, u32)>> {
+        self.inner.list_with_size(tpe)
+    }
+
+    fn read_full(&self, tpe: FileType, id: &Id) -> RusticResult<Bytes> {
+        self.inner.read_full(tpe, id)
+    }
+
+    fn read_partial(
+        &self,
+        tpe: FileType,
+        id: &Id,
+        cacheable: bool,
+        offset: u32,
+        length: u32,
+    ) -> RusticResult<Bytes> {
+        self.inner.read_partial(tpe, id, cacheable, offset, length)
+    }
+
+    fn warmup_path(&self, tpe: FileType, id: &Id) -> String {
+        self.inner.warmup_path(tpe, id)
+    }
+}
