@@ -103,6 +103,16 @@ const KNOWN: &[(ErrorClass, &[&str], &str, &str)] = &[
     ),
     (
         Unreachable,
+        &[
+            "authorizationheadermalformed",
+            "authorization header is malformed",
+            "redirect without location",
+        ],
+        "the server expects another region",
+        "Set spec.backend.s3.region to the bucket's region",
+    ),
+    (
+        Unreachable,
         &["no such host", "failed to lookup address"],
         "the cluster's DNS does not know the server's name",
         "Correct the host name",

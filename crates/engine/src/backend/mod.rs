@@ -5,6 +5,7 @@ pub(crate) mod auth;
 mod identity;
 pub(crate) mod lock;
 mod object_lock;
+mod region;
 mod s3;
 mod service;
 
@@ -132,6 +133,14 @@ impl Location {
         }
     }
 
+    /// Asks an S3 server for the bucket's region, unless one is configured.
+    pub(crate) fn with_region(&self) -> Self {
+        match self {
+            Self::Directory(_) | Self::Service(_) => self.clone(),
+            Self::S3(bucket) => Self::S3(bucket.with_region()),
+        }
+    }
+
     /// The client through which the Restic engine reaches remote storage. Sends no request.
     pub(crate) fn object_store(&self) -> Result<Box<dyn ObjectStore>, Error> {
         match self {
@@ -145,7 +154,7 @@ impl Location {
     pub(crate) fn any_object(&self) -> Result<Option<String>, Error> {
         match self {
             Self::Directory(_) => Err("a directory is not an object store".into()),
-            Self::S3(bucket) => bucket.any_key(),
+            Self::S3(bucket) => bucket.with_region().any_key(),
             Self::Service(_) => Err("only kopia can list the backend".into()),
         }
     }
@@ -160,7 +169,7 @@ impl Location {
     ) -> Result<(), Error> {
         match self {
             Self::Directory(_) | Self::Service(_) => Err("the backend has no object locks".into()),
-            Self::S3(bucket) => object_lock::extend(bucket, names, mode, until, timeout),
+            Self::S3(bucket) => object_lock::extend(&bucket.with_region(), names, mode, until, timeout),
         }
     }
 }

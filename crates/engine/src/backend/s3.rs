@@ -1,6 +1,6 @@
 //! The S3 backend: its credentials, kopia's arguments for it, and its client.
 
-use super::{KopiaStorage, MountedFiles, identity, path_flag};
+use super::{KopiaStorage, MountedFiles, identity, path_flag, region};
 use crate::{EngineError, Password};
 use holdfast_protocol::BACKEND_CA;
 use holdfast_protocol::backend::BucketAccess;
@@ -113,16 +113,23 @@ impl Bucket {
         })
     }
 
-    /// The region to sign requests for. Self-hosted servers accept any.
+    /// The bucket with the region that the server names, unless one is configured.
+    pub(super) fn with_region(&self) -> Self {
+        let mut bucket = self.clone();
+        bucket.access.region = bucket.access.region.or_else(|| region::discover(self));
+        bucket
+    }
+
     pub(super) fn signing_region(&self) -> &str {
         self.access.region.as_deref().unwrap_or("us-east-1")
     }
 
     pub(super) fn url(&self) -> String {
         let scheme = if self.access.disable_tls { "http" } else { "https" };
-        match &self.access.endpoint {
+        match self.access.endpoint.as_deref() {
+            // The global endpoint of AWS serves path-style requests only for us-east-1.
+            None | Some("s3.amazonaws.com") => format!("https://s3.{}.amazonaws.com", self.signing_region()),
             Some(endpoint) => format!("{scheme}://{endpoint}"),
-            None => format!("https://s3.{}.amazonaws.com", self.signing_region()),
         }
     }
 

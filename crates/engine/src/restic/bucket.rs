@@ -39,7 +39,10 @@ impl Client {
             let advice = "Check the repository's spec.backend and the Secret and ConfigMap it references";
             EngineError::new(ErrorClass::Failed, context, why, advice)
         };
-        let store = at.object_store().map_err(|cause| unusable(cause.to_string()))?;
+        let store = at
+            .with_region()
+            .object_store()
+            .map_err(|cause| unusable(cause.to_string()))?;
         let directory = Path::parse(at.prefix().trim_matches('/'))
             .map_err(|cause| unusable(format!("invalid prefix: {cause}")))?;
         let runtime = Builder::new_multi_thread()

@@ -362,6 +362,29 @@ fn private_ca_is_trusted_only_when_configured(engine: &dyn Engine) {
 }
 
 #[test]
+fn restic_discovers_the_region_and_explains_a_wrong_one() {
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let server = crate::network::http(|request| {
+        if request.contains("/home/s3/aws4_request") {
+            return (200, "<ListBucketResult/>".to_owned());
+        }
+        let error = "<Error><Code>AuthorizationHeaderMalformed</Code><Region>home</Region></Error>";
+        (400, error.to_owned())
+    });
+    let open = |region: Option<&str>| {
+        let mut at = bucket(server, "repository", "");
+        at.access.region = region.map(str::to_owned);
+        Restic.open(&Location::S3(at), &password()).err().unwrap()
+    };
+    assert_eq!(open(None).class(), ErrorClass::NotInitialized);
+    let wrong = open(Some("away"));
+    assert!(
+        wrong.plain().is_some_and(|text| text.contains("s3.region")),
+        "{wrong}"
+    );
+}
+
+#[test]
 fn damaged_snapshot_object_counts_as_present() {
     let fixture = Fixture::new();
     fs::create_dir(fixture.repository()).unwrap();
