@@ -32,6 +32,7 @@ const NOTICE_WAIT: u32 = 30;
 
 const EXAMPLES: &str = "URLs, and the environment variables that hold their credentials:
   s3://BUCKET/PREFIX                AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY
+  s3:ENDPOINT/BUCKET/PREFIX         The same, in the syntax of restic
   gs://BUCKET/PREFIX                KOPIA_GCS_CREDENTIALS
   azure://ACCOUNT/CONTAINER/PREFIX  AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN
   sftp://USER@HOST[:PORT]/PATH      KOPIA_SFTP_KEY_DATA, KOPIA_SFTP_KNOWN_HOSTS
