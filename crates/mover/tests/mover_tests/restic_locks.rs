@@ -82,7 +82,7 @@ fn operations_of_a_read_only_repository_write_no_lock() {
 #[ignore = "needs root"]
 fn full_repository_allows_restores_and_deletions() {
     let mut fixture = Fixture::empty();
-    let _volume = SmallVolume::at(fixture.path("repository")).unwrap();
+    let _volume = SmallVolume::at(fixture.path("repository"));
     let created = fixture.run(Operation::Bootstrap { create: true });
     fixture.unique_id.clone_from(&created.outcome().unique_id);
     let taken = fixture.back_up(0..1).remove(0);
