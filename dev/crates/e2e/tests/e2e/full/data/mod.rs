@@ -4,6 +4,7 @@
 mod application;
 mod false_success;
 mod files;
+mod migration;
 mod mover_pods;
 mod object_lock;
 
