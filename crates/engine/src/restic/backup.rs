@@ -157,7 +157,7 @@ fn exclusions(request: &BackupRequest) -> Result<(Excludes, LocalSourceFilterOpt
         let why = "the Restic engine cannot skip unreadable files and always compresses with zstd";
         let advice =
             "Remove spec.errorHandling and spec.compression from the policy, or use a Kopia repository";
-        return Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice));
+        return Err(EngineError::explained(ErrorClass::Failed, CONTEXT, why, advice));
     }
     let root = escape_glob(&request.read_from.to_string_lossy());
     let rules = ignore

@@ -281,7 +281,7 @@ impl Connection {
         };
         if found_damage && !before.is_subset(&index_files()?) {
             let why = "the repository was pruned while the Job was reading it";
-            return Err(EngineError::new(
+            return Err(EngineError::explained(
                 ErrorClass::Unreachable,
                 context,
                 why,
@@ -323,7 +323,7 @@ impl Connection {
         if !is_listed {
             let why = "the rewritten snapshot is not listed, so the original was kept";
             let advice = "Check the repository's storage; the operation is retried";
-            return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
+            return Err(EngineError::explained(ErrorClass::Failed, context, why, advice));
         }
         writable
             .delete_snapshots(&[id])

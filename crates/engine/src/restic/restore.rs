@@ -64,7 +64,7 @@ impl RusticProgress for Bytes {
 }
 
 fn conflict(path: &Path, why: &str) -> EngineError {
-    EngineError::new(
+    EngineError::explained(
         ErrorClass::TargetUnwritable,
         CONTEXT,
         format!("{} {why}", path.display()),

@@ -44,6 +44,7 @@ fn lock_of_a_killed_mover_delays_no_other_mover() {
     succeed(&fixture, batch(vec![member(&taken)]));
     let maintain = Operation::Maintain {
         effort: Effort::Full,
+        abandoned: None,
         ownership: Ownership {
             owner: "ours".to_owned(),
             take_over: false,

@@ -66,18 +66,24 @@ pub(super) enum LockError {
 impl LockError {
     /// Never [`ErrorClass::Failed`] for a lock's state, because the cause is temporary and concerns no single snapshot.
     pub(super) fn in_context(&self, context: &str) -> EngineError {
-        let advice = match self {
-            Self::Storage(cause) => return super::convert::failed(context, cause),
-            Self::Conflict(_) => {
+        let lost = |advice| EngineError::explained(ErrorClass::Unreachable, context, self, advice);
+        match self {
+            Self::Storage(cause) => super::convert::failed(context, cause),
+            // The holder's name is not for the tenants of a central repository.
+            Self::Conflict(_) => EngineError::new(
+                ErrorClass::Unreachable,
+                context,
+                self,
                 "Wait for the restic client that holds the lock. If that client has stopped, its lock expires after \
-                 30 minutes"
-            }
+                 30 minutes",
+            ),
             Self::Expired => {
-                "Check that the storage is writable and that the node was not paused, then try again"
+                lost("Check that the storage is writable and that the node was not paused, then try again")
             }
-            Self::Removed => "Try again, and do not run `restic unlock --remove-all` while a Job is running",
-        };
-        EngineError::new(ErrorClass::Unreachable, context, self, advice)
+            Self::Removed => {
+                lost("Try again, and do not run `restic unlock --remove-all` while a Job is running")
+            }
+        }
     }
 }
 
