@@ -1,10 +1,10 @@
-//! Tests that restic's lock files never keep a mover from its work.
+//! Tests that restic's lock files do not block backups, restores or deletions without need.
 
 use crate::restores::restore_item;
 use crate::support::{Fixture, batch, member, source};
 use crate::volumes::SmallVolume;
 use holdfast_protocol::restore::Existing;
-use holdfast_protocol::work::{Effort, Operation, Ownership};
+use holdfast_protocol::work::Operation;
 use std::fs;
 use std::process::Stdio;
 use std::time::Duration;
@@ -23,7 +23,7 @@ fn lock_count(fixture: &Fixture) -> usize {
 }
 
 #[test]
-fn lock_of_a_killed_mover_delays_no_other_mover() {
+fn lock_of_a_killed_mover_delays_no_backup_restore_or_deletion() {
     let fixture = Fixture::new();
     let sparse = fixture.path("source/sparse");
     fs::File::create(&sparse).unwrap().set_len(8 << 30).unwrap();
@@ -42,16 +42,6 @@ fn lock_of_a_killed_mover_delays_no_other_mover() {
     fixture.directory("target", 0o755);
     succeed(&fixture, Operation::Restore { item });
     succeed(&fixture, batch(vec![member(&taken)]));
-    let maintain = Operation::Maintain {
-        effort: Effort::Full,
-        abandoned: None,
-        ownership: Ownership {
-            owner: "ours".to_owned(),
-            take_over: false,
-            predecessors: Vec::new(),
-        },
-    };
-    succeed(&fixture, maintain);
     assert_eq!(lock_count(&fixture), 1, "only the killed mover's lock remains");
 }
 

@@ -201,8 +201,9 @@ fn check_conflicts(
         for (id, modified) in files.list()?.into_iter().filter(|(id, _)| seen.insert(*id)) {
             let (time, conflict) = match files.read(&id) {
                 Ok(Some(other)) => {
-                    // The operator and two-phase pruning coordinate movers, so a killed mover delays no other.
-                    let conflicts = !other.is_from_mover() && (other.exclusive || purpose.is_exclusive());
+                    // A mover's prune only marks the packs that a new backup might reuse. The prune that would delete
+                    // them waits for that backup, and then finds them in use.
+                    let conflicts = purpose.is_exclusive() || (other.exclusive && !other.is_from_mover());
                     (other.time, conflicts.then(|| other.to_string()))
                 }
                 Ok(None) => {

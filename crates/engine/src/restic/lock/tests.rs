@@ -26,12 +26,13 @@ fn minutes_ago(minutes: i64) -> Timestamp {
 }
 
 #[test]
-fn only_fresh_locks_of_other_clients_conflict_and_stale_locks_are_removed() {
+fn only_fresh_locks_conflict_and_stale_locks_are_removed() {
     for (username, exclusive, minutes, blocked) in [
         ("root", true, 29, &[Backup, Pin, Delete, Prune][..]),
         ("root", false, 29, &[Prune]),
         ("root", true, 31, &[]),
-        ("holdfast-mover", true, 0, &[]),
+        ("holdfast-mover", true, 0, &[Prune]),
+        ("holdfast-mover", false, 0, &[Prune]),
         ("holdfast-mover", false, 31, &[]),
     ] {
         for purpose in [Backup, Pin, Delete, Prune] {
