@@ -78,7 +78,8 @@ fn suspend(server: &str, proxy_url: &str, variables: &[(&str, &str)]) -> Result<
     let output = Command::new(env!("CARGO_BIN_EXE_kubectl-holdfast"))
         .args(["suspend", "p"])
         .env_clear()
-        .env("KUBECONFIG", file.path())
+        // kubectl ignores a file that does not exist.
+        .env("KUBECONFIG", format!("/absent:{}", file.path().display()))
         .envs(
             variables
                 .iter()

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
 use kube::Config;
 use kube::config::{ExecAuthCluster, Kubeconfig};
 use rustls::pki_types::CertificateDer;
@@ -17,20 +17,36 @@ const ADVICE: &str = "cannot load the cluster configuration: check --kubeconfig 
 /// # Errors
 /// If the kubeconfig is unreadable or lacks the context, or if the URL of the server or its proxy is invalid.
 pub fn load(path: Option<&Path>, context: Option<&str>) -> Result<Config> {
-    let mut config = match path.map_or_else(Kubeconfig::read, Kubeconfig::read_from) {
-        Err(_)
-            if path.is_none()
-                && context.is_none()
-                && let Ok(config) = Config::incluster() =>
+    let mut config = match read(path).context(ADVICE)? {
+        Some(file) => select(file, context).context(ADVICE)?,
+        None if context.is_none()
+            && let Ok(config) = Config::incluster() =>
         {
             config
         }
-        read => select(read.context(ADVICE)?, context).context(ADVICE)?,
+        None => return Err(anyhow!("no kubeconfig file exists").context(ADVICE)),
     };
     if config.proxy_url.is_none() {
         config.proxy_url = proxy::from_environment(&config.cluster_url, |name| std::env::var(name).ok())?;
     }
     Ok(config)
+}
+
+/// Reads `path`, or else the files in `KUBECONFIG` or `~/.kube/config`. Like kubectl, ignores those that do not exist,
+/// except `path`. Returns `None` if no file remains.
+fn read(path: Option<&Path>) -> Result<Option<Kubeconfig>> {
+    if let Some(path) = path {
+        return Ok(Some(Kubeconfig::read_from(path)?));
+    }
+    let paths = match std::env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
+        Some(list) => Vec::from_iter(std::env::split_paths(&list)),
+        None => Vec::from_iter(std::env::home_dir().map(|home| home.join(".kube/config"))),
+    };
+    let mut merged: Option<Kubeconfig> = None;
+    for path in paths.iter().filter(|path| path.try_exists().unwrap_or(true)) {
+        merged = Some(merged.unwrap_or_default().merge(Kubeconfig::read_from(path)?)?);
+    }
+    Ok(merged)
 }
 
 /// Replaces [`Config::from_custom_kubeconfig`], which compares `NO_PROXY` with the proxy instead of the server, and
