@@ -3,9 +3,9 @@
 
 use crate::views::SnapshotView;
 use holdfast_api::policy::Retention;
-use holdfast_api::shared::{DeletionPolicy, Origin};
+use holdfast_api::shared::Origin;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{SnapshotPolicy, conditions, names};
+use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::{Completed, Keep, ended};
 use jiff::{SignedDuration, Timestamp};
@@ -113,37 +113,4 @@ pub fn ended_at(view: &SnapshotView, now: Timestamp) -> Option<Timestamp> {
 pub fn is_recent_safety_backup(view: &SnapshotView, now: Timestamp) -> bool {
     view.is_safety_backup()
         && ended_at(view, now).is_some_and(|at| now.duration_since(at) < SAFETY_BACKUP_RETENTION)
-}
-
-/// The IDs of the remaining snapshots of the same source, newest first. Partial snapshots cannot replace a
-/// complete one.
-#[must_use]
-pub fn remaining_ids(pruned: &SnapshotView, snapshots: &[Arc<SnapshotView>], now: Timestamp) -> Vec<String> {
-    let Some(own) = group(pruned) else {
-        return Vec::new();
-    };
-    let mut remaining: Vec<Completed> = snapshots
-        .iter()
-        .filter(|s| counts(s))
-        .filter_map(|s| completed(s, now))
-        .filter(|s| s.group == own && (pruned.is_partial() || pruned.is_safety_backup() || !s.supplementary))
-        .collect();
-    remaining.sort_by(|a, b| b.ended_at.cmp(&a.ended_at).then(a.id.cmp(&b.id)));
-    remaining.dedup_by(|a, b| a.id == b.id);
-    remaining.into_iter().map(|s| s.id).collect()
-}
-
-/// Whether the policy is adopting existing snapshots, which pauses retention.
-#[must_use]
-pub fn is_adopting(policy: &SnapshotPolicy) -> bool {
-    let adoption = policy.status.as_ref().and_then(|s| s.adoption.as_ref());
-    adoption.is_some_and(|adoption| adoption.in_progress_since.is_some())
-}
-
-/// The deletion policy to write into a Snapshot that has none. An absent field already means Delete.
-#[must_use]
-pub fn missing_deletion_policy(policy: &SnapshotPolicy, view: &SnapshotView) -> Option<DeletionPolicy> {
-    let default = policy.spec.default_deletion_policy;
-    let keeps_data = matches!(default, DeletionPolicy::Retain | DeletionPolicy::Orphan);
-    (keeps_data && view.spec.deletion_policy.is_none()).then_some(default)
 }

@@ -151,7 +151,7 @@ pub enum Action {
         old: Mask,
     },
     /// The leader sends its next request.
-    Step {
+    ReconcileStep {
         refresh: bool,
     },
     /// The former leader sends its next request.
@@ -220,13 +220,13 @@ impl stateright::Model for Model {
         }
         self.push_user_actions(state, actions);
         if state.leader.reconcile.is_some() {
-            actions.push(Action::Step { refresh: false });
+            actions.push(Action::ReconcileStep { refresh: false });
             let acts = state
                 .leader
                 .reconcile
                 .is_some_and(|p| matches!(p.act, super::state::JobAction::Submit(_)));
             if acts && state.leader.cache.lags(state, 1) {
-                actions.push(Action::Step { refresh: true });
+                actions.push(Action::ReconcileStep { refresh: true });
             }
         } else {
             for old in VIEWS {
@@ -315,7 +315,7 @@ impl stateright::Model for Model {
                 state.budget.stale -= u8::from(old != 0);
                 self.begin(&mut state, old);
             }
-            Action::Step { refresh } => self.step(&mut state, false, refresh),
+            Action::ReconcileStep { refresh } => self.step(&mut state, false, refresh),
             Action::FormerStep => self.step(&mut state, true, false),
             Action::Crash => {
                 state.budget.crashes -= 1;

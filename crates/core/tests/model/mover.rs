@@ -42,7 +42,7 @@ impl Model {
             | Action::Threshold(..)
             | Action::Schedule(_)
             | Action::Begin { .. }
-            | Action::Step { .. }
+            | Action::ReconcileStep { .. }
             | Action::FormerStep
             | Action::Crash
             | Action::Failover { .. }

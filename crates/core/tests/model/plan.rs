@@ -5,54 +5,54 @@
 
 use super::facts::{self, batch_name, index_of, tick};
 use super::state::{
-    Cache, JobAction, JobName, MEMBERS, Phase, Reconcile, Recording, State, Step, bit, done, has,
+    Cache, JobAction, JobName, MEMBERS, Phase, Reconcile, ReconcileStep, Recording, State, bit, done, has,
     repository_of,
 };
 use holdfast_core::deletion::{AcknowledgementChange, DeletionPlan, HeldChange, LatchChange};
 
 /// The steps of a reconcile that applies a plan.
-pub const PLAN_STEPS: [Step; 26] = [
-    Step::Finish(0),
-    Step::Finish(1),
-    Step::Finish(2),
-    Step::Finish(3),
-    Step::Record(0),
-    Step::Record(1),
-    Step::Mark(0),
-    Step::Mark(1),
-    Step::Mark(2),
-    Step::Mark(3),
-    Step::Kept(0),
-    Step::Kept(1),
-    Step::Finalize(0),
-    Step::Finalize(1),
-    Step::Finalize(2),
-    Step::Finalize(3),
-    Step::JobAction,
-    Step::Lock,
-    Step::Assign(0),
-    Step::Assign(1),
-    Step::Assign(2),
-    Step::Assign(3),
-    Step::Confirm,
-    Step::Create,
-    Step::After(0),
-    Step::After(1),
+pub const PLAN_STEPS: [ReconcileStep; 26] = [
+    ReconcileStep::Finish(0),
+    ReconcileStep::Finish(1),
+    ReconcileStep::Finish(2),
+    ReconcileStep::Finish(3),
+    ReconcileStep::Record(0),
+    ReconcileStep::Record(1),
+    ReconcileStep::Mark(0),
+    ReconcileStep::Mark(1),
+    ReconcileStep::Mark(2),
+    ReconcileStep::Mark(3),
+    ReconcileStep::Kept(0),
+    ReconcileStep::Kept(1),
+    ReconcileStep::Finalize(0),
+    ReconcileStep::Finalize(1),
+    ReconcileStep::Finalize(2),
+    ReconcileStep::Finalize(3),
+    ReconcileStep::JobAction,
+    ReconcileStep::Lock,
+    ReconcileStep::Assign(0),
+    ReconcileStep::Assign(1),
+    ReconcileStep::Assign(2),
+    ReconcileStep::Assign(3),
+    ReconcileStep::Confirm,
+    ReconcileStep::Create,
+    ReconcileStep::After(0),
+    ReconcileStep::After(1),
 ];
 
 /// The steps of a reconcile that records a finished Job's result.
-pub const RESULT_STEPS: [Step; 11] = [
-    Step::SettleRepository,
-    Step::SettleMember(0),
-    Step::SettleRelease(0),
-    Step::SettleMember(1),
-    Step::SettleRelease(1),
-    Step::SettleMember(2),
-    Step::SettleRelease(2),
-    Step::SettleMember(3),
-    Step::SettleRelease(3),
-    Step::Reap,
-    Step::Unlock,
+pub const RESULT_STEPS: [ReconcileStep; 11] = [
+    ReconcileStep::SettleRepository,
+    ReconcileStep::SettleMember(0),
+    ReconcileStep::SettleRelease(0),
+    ReconcileStep::SettleMember(1),
+    ReconcileStep::SettleRelease(1),
+    ReconcileStep::SettleMember(2),
+    ReconcileStep::SettleRelease(2),
+    ReconcileStep::SettleMember(3),
+    ReconcileStep::SettleRelease(3),
+    ReconcileStep::Reap,
+    ReconcileStep::Unlock,
 ];
 
 /// Stores the parts of `plan` that later steps apply.
@@ -110,7 +110,7 @@ pub fn store_plan(reconcile: &mut Reconcile, plan: &DeletionPlan, state: &State,
 }
 
 /// Whether a step would send a request.
-pub fn has_work(reconcile: &Reconcile, cache: &Cache, step: Step) -> bool {
+pub fn has_work(reconcile: &Reconcile, cache: &Cache, step: ReconcileStep) -> bool {
     let submitted = match reconcile.act {
         JobAction::Submit(name) => name.members,
         JobAction::Nothing | JobAction::Withdraw(_) => 0,
@@ -121,22 +121,22 @@ pub fn has_work(reconcile: &Reconcile, cache: &Cache, step: Step) -> bool {
         object.deleting().map(|_| (job, object))
     };
     match step {
-        Step::Finish(member) => has(reconcile.finish, member),
-        Step::Kept(index) => {
+        ReconcileStep::Finish(member) => has(reconcile.finish, member),
+        ReconcileStep::Kept(index) => {
             let keeps = (0..MEMBERS).any(|m| has(reconcile.release, m) && repository_of(m) == index);
             keeps && !cache.repositories[index].scan_due
         }
-        Step::Record(index) => {
+        ReconcileStep::Record(index) => {
             reconcile.recordings[index] != Recording::Keep || reconcile.raise[index].is_some()
         }
-        Step::Mark(member) => has(reconcile.mark | reconcile.unassign, member),
-        Step::Finalize(member) => has(reconcile.release, member),
-        Step::JobAction => reconcile.act != JobAction::Nothing,
-        Step::Lock | Step::Create => submitted != 0,
-        Step::Confirm => submitted != 0 && reconcile.assigned != 0,
-        Step::Assign(member) => has(submitted, member),
-        Step::After(index) => has(reconcile.clear, index),
-        Step::SettleRepository => reconcile.settles.is_some_and(|job| {
+        ReconcileStep::Mark(member) => has(reconcile.mark | reconcile.unassign, member),
+        ReconcileStep::Finalize(member) => has(reconcile.release, member),
+        ReconcileStep::JobAction => reconcile.act != JobAction::Nothing,
+        ReconcileStep::Lock | ReconcileStep::Create => submitted != 0,
+        ReconcileStep::Confirm => submitted != 0 && reconcile.assigned != 0,
+        ReconcileStep::Assign(member) => has(submitted, member),
+        ReconcileStep::After(index) => has(reconcile.clear, index),
+        ReconcileStep::SettleRepository => reconcile.settles.is_some_and(|job| {
             let known = &cache.repositories[usize::from(job.name.repository)];
             if job.phase == Phase::Ended(None) {
                 known.counted != job.serial
@@ -144,16 +144,16 @@ pub fn has_work(reconcile: &Reconcile, cache: &Cache, step: Step) -> bool {
                 known.backoff != 0 || known.counted != 0
             }
         }),
-        Step::SettleMember(member) => settles(member).is_some_and(|(job, object)| match job.phase {
+        ReconcileStep::SettleMember(member) => settles(member).is_some_and(|(job, object)| match job.phase {
             // The outcome is written only if the object will remain. Snapshot 0 models the case without that write.
             Phase::Ended(Some(reported)) if has(reported, member) => member != 0 && !object.confirmed,
             Phase::Ended(_) | Phase::Waiting | Phase::Running => object.assignment == Some(job.name),
         }),
-        Step::SettleRelease(member) => settles(member).is_some_and(|(job, _)| match job.phase {
+        ReconcileStep::SettleRelease(member) => settles(member).is_some_and(|(job, _)| match job.phase {
             Phase::Ended(Some(reported)) => has(reported, member),
             Phase::Ended(None) | Phase::Waiting | Phase::Running => false,
         }),
-        Step::Reap => reconcile.settles.is_some(),
-        Step::Unlock => reconcile.unlock,
+        ReconcileStep::Reap => reconcile.settles.is_some(),
+        ReconcileStep::Unlock => reconcile.unlock,
     }
 }

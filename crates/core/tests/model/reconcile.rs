@@ -7,7 +7,9 @@ use super::facts::{queue, time};
 use super::model::Model;
 use super::oracle;
 use super::plan::{PLAN_STEPS, RESULT_STEPS, has_work, store_plan};
-use super::state::{JobAction, Lease, Mask, Phase, REPOSITORIES, Reconcile, Recording, State, Step, has};
+use super::state::{
+    JobAction, Lease, Mask, Phase, REPOSITORIES, Reconcile, ReconcileStep, Recording, State, has,
+};
 use super::watch::{OBJECTS_OLD, REPOSITORIES_OLD, SCHEDULE_OLD};
 
 impl Model {
@@ -39,7 +41,7 @@ impl Model {
             });
         }
         let mut reconcile = Reconcile {
-            step: Step::Record(0),
+            step: ReconcileStep::Record(0),
             now: clock,
             lock_current: true,
             repositories_current: cache.repositories_current,
@@ -79,7 +81,7 @@ impl Model {
         let Some(process) = state.process(former) else {
             return;
         };
-        let steps: &[Step] = if reconcile.settles.is_some() {
+        let steps: &[ReconcileStep] = if reconcile.settles.is_some() {
             &RESULT_STEPS
         } else {
             &PLAN_STEPS
@@ -93,21 +95,24 @@ impl Model {
             && match next {
                 None
                 | Some(
-                    Step::Mark(_) | Step::SettleRepository | Step::SettleMember(_) | Step::SettleRelease(_),
+                    ReconcileStep::Mark(_)
+                    | ReconcileStep::SettleRepository
+                    | ReconcileStep::SettleMember(_)
+                    | ReconcileStep::SettleRelease(_),
                 ) => false,
                 Some(
-                    Step::Finish(_)
-                    | Step::Record(_)
-                    | Step::Kept(_)
-                    | Step::Finalize(_)
-                    | Step::JobAction
-                    | Step::Lock
-                    | Step::Assign(_)
-                    | Step::Confirm
-                    | Step::Create
-                    | Step::After(_)
-                    | Step::Reap
-                    | Step::Unlock,
+                    ReconcileStep::Finish(_)
+                    | ReconcileStep::Record(_)
+                    | ReconcileStep::Kept(_)
+                    | ReconcileStep::Finalize(_)
+                    | ReconcileStep::JobAction
+                    | ReconcileStep::Lock
+                    | ReconcileStep::Assign(_)
+                    | ReconcileStep::Confirm
+                    | ReconcileStep::Create
+                    | ReconcileStep::After(_)
+                    | ReconcileStep::Reap
+                    | ReconcileStep::Unlock,
                 ) => true,
             };
         process.reconcile = match next {
@@ -130,17 +135,19 @@ impl Model {
         let process = *process;
         let mut skip = 0;
         let continues = match reconcile.step {
-            Step::Finish(member) => {
+            ReconcileStep::Finish(member) => {
                 super::writes::gone(state, member);
                 true
             }
-            Step::Kept(index) => self.write_repository(state, &mut reconcile, index, |r| r.scan_due = true),
-            Step::Record(index) => self.record(state, &mut reconcile, index),
-            Step::Mark(member) => {
+            ReconcileStep::Kept(index) => {
+                self.write_repository(state, &mut reconcile, index, |r| r.scan_due = true)
+            }
+            ReconcileStep::Record(index) => self.record(state, &mut reconcile, index),
+            ReconcileStep::Mark(member) => {
                 self.mark(state, &process, &mut reconcile, member);
                 true
             }
-            Step::Finalize(member) => {
+            ReconcileStep::Finalize(member) => {
                 let in_running_job = state
                     .jobs
                     .iter()
@@ -152,11 +159,11 @@ impl Model {
                 super::writes::gone(state, member);
                 true
             }
-            Step::JobAction => {
+            ReconcileStep::JobAction => {
                 self.act(state, former, &mut reconcile, refresh);
                 true
             }
-            Step::Lock => match reconcile.act {
+            ReconcileStep::Lock => match reconcile.act {
                 JobAction::Submit(name) if reconcile.lock_current => {
                     state.write_lease(Lease {
                         holder: process.term,
@@ -167,18 +174,18 @@ impl Model {
                 }
                 JobAction::Submit(_) | JobAction::Nothing | JobAction::Withdraw(_) => self.conflict(),
             },
-            Step::Assign(member) => {
+            ReconcileStep::Assign(member) => {
                 self.assign(state, &process, &mut reconcile, member);
                 true
             }
-            Step::Confirm => {
+            ReconcileStep::Confirm => {
                 self.confirm(state, former, &mut reconcile, refresh);
                 true
             }
-            Step::Create => self.create(state, former, &mut reconcile),
-            Step::After(index) => self.clear(state, former, &mut reconcile, index),
-            Step::SettleRepository => self.settle_repository(state, &mut reconcile),
-            Step::SettleMember(member) => {
+            ReconcileStep::Create => self.create(state, former, &mut reconcile),
+            ReconcileStep::After(index) => self.clear(state, former, &mut reconcile, index),
+            ReconcileStep::SettleRepository => self.settle_repository(state, &mut reconcile),
+            ReconcileStep::SettleMember(member) => {
                 if !self.settle_member(state, &process, &reconcile, member) {
                     reconcile.conflict = true;
                     // Skip the finalizer removal.
@@ -186,20 +193,20 @@ impl Model {
                 }
                 true
             }
-            Step::SettleRelease(member) => {
+            ReconcileStep::SettleRelease(member) => {
                 if reconcile.settles.is_some_and(|job| !has(job.gone, member)) {
                     state.violations.note(4);
                 }
                 super::writes::gone(state, member);
                 true
             }
-            Step::Reap => {
+            ReconcileStep::Reap => {
                 if let Some(job) = reconcile.settles {
                     state.remove_job(job.serial);
                 }
                 true
             }
-            Step::Unlock => {
+            ReconcileStep::Unlock => {
                 if reconcile.lock_current {
                     state.write_lease(Lease {
                         holder: process.term,
@@ -214,7 +221,7 @@ impl Model {
                 process.reconcile = None;
             }
         } else {
-            let steps: &[Step] = if reconcile.settles.is_some() {
+            let steps: &[ReconcileStep] = if reconcile.settles.is_some() {
                 &RESULT_STEPS
             } else {
                 &PLAN_STEPS

@@ -27,7 +27,7 @@ enum Job {
 
 /// A request of the controller. One that fails ends the reconcile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Step {
+enum BinAction {
     CreateEntry,
     AwaitEntry,
     RemoveFinalizer,
@@ -50,7 +50,7 @@ struct State {
     job: Option<Job>,
     cached_snapshot: Snapshot,
     cached_entry: Option<Entry>,
-    steps: Vec<Step>,
+    steps: Vec<BinAction>,
     has_data: bool,
     expired: bool,
     /// A user asked to undelete before the entry was assigned to a Job.
@@ -84,8 +84,8 @@ enum Bug {
 struct Bin(Option<Bug>);
 
 impl Bin {
-    fn plan(&self, state: &State) -> Vec<Step> {
-        use Step::*;
+    fn plan(&self, state: &State) -> Vec<BinAction> {
+        use BinAction::*;
         if state.cached_snapshot == Snapshot::Terminating {
             return match self.0 {
                 Some(Bug::FinalizerFirst) => vec![RemoveFinalizer, CreateEntry],
@@ -111,24 +111,24 @@ impl Bin {
     }
 
     /// Returns false if the request fails.
-    fn request(&self, state: &mut State, step: Step) -> bool {
+    fn request(&self, state: &mut State, step: BinAction) -> bool {
         match step {
-            Step::CreateEntry => state.entry = Some(state.entry.unwrap_or_default()),
-            Step::AwaitEntry => return state.cached_entry.is_some(),
-            Step::RemoveFinalizer if state.snapshot != Snapshot::Terminating => return false,
-            Step::RemoveFinalizer => state.snapshot = Snapshot::Gone,
-            Step::Confirm(seen) => return state.entry == Some(seen),
-            Step::CreateSnapshot => state.snapshot = Snapshot::Undeleted,
-            Step::AwaitSnapshot => return state.cached_snapshot == Snapshot::Undeleted,
-            Step::DeleteEntry => state.entry = None,
-            Step::Assign(seen) => match &mut state.entry {
+            BinAction::CreateEntry => state.entry = Some(state.entry.unwrap_or_default()),
+            BinAction::AwaitEntry => return state.cached_entry.is_some(),
+            BinAction::RemoveFinalizer if state.snapshot != Snapshot::Terminating => return false,
+            BinAction::RemoveFinalizer => state.snapshot = Snapshot::Gone,
+            BinAction::Confirm(seen) => return state.entry == Some(seen),
+            BinAction::CreateSnapshot => state.snapshot = Snapshot::Undeleted,
+            BinAction::AwaitSnapshot => return state.cached_snapshot == Snapshot::Undeleted,
+            BinAction::DeleteEntry => state.entry = None,
+            BinAction::Assign(seen) => match &mut state.entry {
                 Some(entry) if *entry == seen || self.0 == Some(Bug::UnconditionalAssignment) => {
                     entry.assigned = true
                 }
                 Some(_) | None => return false,
             },
-            Step::CreateJob => state.job = Some(Job::Waiting),
-            Step::DeleteJob => {
+            BinAction::CreateJob => state.job = Some(Job::Waiting),
+            BinAction::DeleteJob => {
                 // A running Job finishes its work, and its result is lost.
                 if state.job == Some(Job::Running) || (state.job == Some(Job::Done) && state.entry.is_some())
                 {

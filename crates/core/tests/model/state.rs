@@ -220,7 +220,7 @@ pub enum JobAction {
 
 /// The next request of a reconcile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Step {
+pub enum ReconcileStep {
     Finish(usize),
     Record(usize),
     Mark(usize),
@@ -243,7 +243,7 @@ pub enum Step {
 /// A reconcile in progress, with its outstanding writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Reconcile {
-    pub step: Step,
+    pub step: ReconcileStep,
     pub now: u8,
     /// The copy of the Lease is up to date.
     pub lock_current: bool,

@@ -4,7 +4,6 @@ use super::decide::BackupStep;
 use super::hooks;
 use super::observe::BackupInputs;
 use crate::cache::keys;
-use crate::cache::retention::missing_deletion_policy;
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::identity;
@@ -12,6 +11,7 @@ use crate::jobs::credentials::projection::Projection;
 use crate::jobs::pod::privileged;
 use crate::jobs::{self, Blocked, Mover, MoverJob, Owner, Progress, Source, StartError, backup, job_name};
 use crate::repository_state::backups;
+use crate::repository_state::prune::missing_deletion_policy;
 use crate::repository_state::snapshot_status::{update, update_conditions};
 use holdfast_api::conditions::{
     self, CREDENTIALS_AVAILABLE, MOVER_PERMITTED, SOURCE_PVC_AVAILABLE, SOURCE_STAGED, STATUS_LOST,

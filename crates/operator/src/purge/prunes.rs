@@ -6,10 +6,10 @@
 //! Kubernetes, the prune is re-evaluated against the snapshots that are kept now.
 
 use crate::cache::keys::{ObjectKey, QueueKey};
-use crate::cache::retention;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::deletion::member::Member;
+use crate::repository_state::prune::remaining_ids;
 use crate::repository_state::snapshot_status::{mark_vanished, pin_is_older_than, pin_result_lost_at};
 use holdfast_api::names;
 use holdfast_core::deletion::{DeleteReason, PrunedBy};
@@ -109,7 +109,7 @@ impl LastPolicy {
             self.snapshots = ctx.cache.snapshots_of_policy(&policy);
             self.key = Some(policy);
         }
-        retention::remaining_ids(view, &self.snapshots, ctx.clock.now())
+        remaining_ids(view, &self.snapshots, ctx.clock.now())
     }
 }
 

@@ -1,12 +1,16 @@
 //! Deletes Snapshot objects on the operator's own initiative, first recording the cause in the `pruned-by` annotation.
 //!
 //! Mass-deletion protection uses the annotation to distinguish these deletions from external ones
-//! (`docs/design/retention.md#prune-annotations`).
+//! (`docs/design/retention.md#prune-annotations`). Also has the preconditions of a prune that several features check.
 
+use crate::cache::retention::{completed, counts, group};
 use crate::cache::views::SnapshotView;
 use crate::context::Context;
+use holdfast_api::SnapshotPolicy;
 use holdfast_api::bin::Cause;
 use holdfast_api::names::{KEPT_SNAPSHOT_IDS, PRUNE_CAUSE, PRUNED_AT, PRUNED_BY};
+use holdfast_api::shared::DeletionPolicy;
+use holdfast_core::retention::Completed;
 use holdfast_runtime::write::WriteError;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -15,7 +19,6 @@ use std::sync::Arc;
 /// A Snapshot to prune.
 #[derive(Debug, Clone)]
 pub struct Prune {
-    /// The Snapshot.
     pub view: Arc<SnapshotView>,
     /// Comma-separated IDs of the snapshots kept in its place. The delete Job verifies that they exist.
     pub kept: String,
@@ -49,4 +52,37 @@ pub async fn delete(
     let patch = annotations(by, retention, ctx.clock.now());
     let annotated = ctx.writer.update(view, patch).await?;
     ctx.writer.delete_unchanged(&annotated).await
+}
+
+/// The IDs of the remaining snapshots of the same source, newest first. Partial snapshots cannot replace a
+/// complete one.
+#[must_use]
+pub fn remaining_ids(pruned: &SnapshotView, snapshots: &[Arc<SnapshotView>], now: Timestamp) -> Vec<String> {
+    let Some(own) = group(pruned) else {
+        return Vec::new();
+    };
+    let mut remaining: Vec<Completed> = snapshots
+        .iter()
+        .filter(|s| counts(s))
+        .filter_map(|s| completed(s, now))
+        .filter(|s| s.group == own && (pruned.is_partial() || pruned.is_safety_backup() || !s.supplementary))
+        .collect();
+    remaining.sort_by(|a, b| b.ended_at.cmp(&a.ended_at).then(a.id.cmp(&b.id)));
+    remaining.dedup_by(|a, b| a.id == b.id);
+    remaining.into_iter().map(|s| s.id).collect()
+}
+
+/// Whether the policy is adopting existing snapshots, which pauses retention.
+#[must_use]
+pub fn is_adopting(policy: &SnapshotPolicy) -> bool {
+    let adoption = policy.status.as_ref().and_then(|s| s.adoption.as_ref());
+    adoption.is_some_and(|adoption| adoption.in_progress_since.is_some())
+}
+
+/// The deletion policy to write into a Snapshot that has none. An absent field already means Delete.
+#[must_use]
+pub fn missing_deletion_policy(policy: &SnapshotPolicy, view: &SnapshotView) -> Option<DeletionPolicy> {
+    let default = policy.spec.default_deletion_policy;
+    let keeps_data = matches!(default, DeletionPolicy::Retain | DeletionPolicy::Orphan);
+    (keeps_data && view.spec.deletion_policy.is_none()).then_some(default)
 }

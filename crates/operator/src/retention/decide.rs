@@ -6,12 +6,11 @@ use super::shrink;
 use crate::cache::Cache;
 use crate::cache::keys::ObjectKey;
 use crate::cache::retention::{
-    completed, counts, ended_at, group, is_adopting, is_policy_managed, is_recent_safety_backup, keep,
-    missing_deletion_policy,
+    completed, counts, ended_at, group, is_policy_managed, is_recent_safety_backup, keep,
 };
 use crate::cache::views::SnapshotView;
 use crate::identity::{self, IdentityError, Resolved};
-use crate::repository_state::prune::Prune;
+use crate::repository_state::prune::{Prune, is_adopting, missing_deletion_policy};
 use crate::repository_state::snapshot_status::pin_status;
 use crate::targets::{self, Target};
 use holdfast_api::approval::Approval;

@@ -2,9 +2,9 @@
 
 use super::decide::{PolicyDecision, PolicyFacts, TargetFacts};
 use super::sources::Sources;
-use crate::cache::retention::is_adopting;
 use crate::context::{Context, Error};
 use crate::identity::Resolved;
+use crate::repository_state::prune::is_adopting;
 use holdfast_api::conditions::{self, IDENTITY_CHANGE_HELD, Kstatus, SOURCE_SHRANK};
 use holdfast_api::diff;
 use holdfast_api::policy::{PolicyResolved, ResolvedIdentity, SnapshotPolicyStatus};

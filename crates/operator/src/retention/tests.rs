@@ -240,7 +240,7 @@ fn ignores_vanished_snapshots() {
     assert_eq!(pruned, ["s0", "s1"]);
     assert_eq!(decision.prune[0].kept, "id3,id2");
     assert_eq!(
-        crate::cache::retention::remaining_ids(&all[0], &all, now()),
+        crate::repository_state::prune::remaining_ids(&all[0], &all, now()),
         ["id3", "id2", "id1", "id0"]
     );
 }

@@ -1,6 +1,6 @@
 //! Scenarios with a recycle bin whose recovery window is 20 seconds.
 
-use super::cluster::Step;
+use super::cluster::ScenarioStep;
 use super::scenarios::{Scenario, acknowledge, has_condition, held, job, running, step, with_steps};
 use super::setup::{Setup, UNDELETE, at, delete, repository_path, snapshot_path};
 use crate::fake_api::objects::Objects;
@@ -36,8 +36,8 @@ fn entry(objects: &Objects) -> Option<String> {
     paths.find(|path| path.contains("/deletedsnapshots/")).cloned()
 }
 
-fn undelete_when(when: fn(&Objects) -> bool) -> Vec<Step> {
-    vec![Step {
+fn undelete_when(when: fn(&Objects) -> bool) -> Vec<ScenarioStep> {
+    vec![ScenarioStep {
         when: Box::new(when),
         then: Box::new(|objects| objects.edit(&entry(objects).unwrap(), undelete)),
     }]

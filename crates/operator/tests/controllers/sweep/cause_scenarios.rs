@@ -78,7 +78,7 @@ pub fn all() -> Vec<Scenario> {
                 s.deleted(2);
             },
             || {
-                vec![super::cluster::Step {
+                vec![super::cluster::ScenarioStep {
                     when: Box::new(super::scenarios::running),
                     then: Box::new(|o| _ = o.remove(&repository_path("nas"))),
                 }]

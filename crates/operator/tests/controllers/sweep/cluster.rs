@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// A user action and the condition that triggers it.
-pub struct Step {
+pub struct ScenarioStep {
     pub when: Box<dyn Fn(&Objects) -> bool + Send>,
     pub then: Box<dyn Fn(&mut Objects) + Send>,
 }
@@ -44,7 +44,7 @@ struct Run {
 pub struct Cluster {
     pub model: Model,
     pub invariants: Invariants,
-    pub steps: VecDeque<Step>,
+    pub steps: VecDeque<ScenarioStep>,
     runs: BTreeMap<String, Run>,
     /// The last processed resource version.
     seen: u64,

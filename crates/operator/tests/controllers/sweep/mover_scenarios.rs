@@ -1,6 +1,6 @@
 //! Scenarios for failures of delete Jobs and movers.
 
-use super::cluster::Step;
+use super::cluster::ScenarioStep;
 use super::model::MoverFault;
 use super::scenarios::{Scenario, fails_with, job, running, scenario, skip, step, with_steps};
 use super::setup::{Setup, snapshot_path};
@@ -49,7 +49,7 @@ pub fn all() -> Vec<Scenario> {
         Scenario {
             exclusive_deletes: true,
             ..with_steps("a batch waits for a writer", with_writer, || {
-                vec![Step {
+                vec![ScenarioStep {
                     when: Box::new(|o| {
                         o.by_path.iter().any(|(path, lease)| {
                             path.contains("/leases/")
@@ -114,7 +114,7 @@ pub fn all() -> Vec<Scenario> {
                 "running Job is deleted",
                 |s| mover_fault(s, &[]),
                 || {
-                    vec![Step {
+                    vec![ScenarioStep {
                         when: Box::new(running),
                         then: Box::new(|o| {
                             let path = job(o).map(|(path, _)| path.clone());
@@ -130,7 +130,7 @@ pub fn all() -> Vec<Scenario> {
                 "finished Job is deleted",
                 |s| mover_fault(s, &[]),
                 || {
-                    vec![Step {
+                    vec![ScenarioStep {
                         when: Box::new(|o| job(o).is_some_and(|(_, j)| !j["status"]["conditions"].is_null())),
                         then: Box::new(|o| {
                             let path = job(o).map(|(path, _)| path.clone());
@@ -143,7 +143,7 @@ pub fn all() -> Vec<Scenario> {
         ),
         long(
             with_steps("password Secret is created late", without_secret, || {
-                vec![Step {
+                vec![ScenarioStep {
                     when: Box::new(fails_with("MissingCredentialsSecret")),
                     then: Box::new(|o| {
                         o.put(
@@ -157,7 +157,7 @@ pub fn all() -> Vec<Scenario> {
         ),
         long(
             with_steps("unmanaged Job has the same name", name_taken, || {
-                vec![Step {
+                vec![ScenarioStep {
                     when: Box::new(fails_with("NameConflict")),
                     then: Box::new(|o| _ = o.remove(&taken())),
                 }]

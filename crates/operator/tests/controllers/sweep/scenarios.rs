@@ -1,6 +1,6 @@
 //! The scenario type, shared helpers and the breaker scenarios.
 
-use super::cluster::Step;
+use super::cluster::ScenarioStep;
 use super::setup::{
     ALLOW, KEPT_SNAPSHOT_IDS, OP, SKIP, Setup, at, condition, delete, is_true, mark_pruned, repository_path,
     snapshot_path,
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 pub struct Scenario {
     pub name: &'static str,
     pub setup: fn(&mut Setup<'_>),
-    pub steps: fn() -> Vec<Step>,
+    pub steps: fn() -> Vec<ScenarioStep>,
     /// How long each operator process runs.
     pub seconds: u64,
     /// See [`super::cluster::Cluster::conflicts`].
@@ -28,7 +28,11 @@ pub struct Scenario {
 }
 
 /// Returns a scenario with user actions.
-pub const fn with_steps(name: &'static str, setup: fn(&mut Setup<'_>), steps: fn() -> Vec<Step>) -> Scenario {
+pub const fn with_steps(
+    name: &'static str,
+    setup: fn(&mut Setup<'_>),
+    steps: fn() -> Vec<ScenarioStep>,
+) -> Scenario {
     Scenario {
         name,
         setup,
@@ -51,8 +55,8 @@ pub fn step(
     when: impl Fn(&Objects) -> bool + Send + 'static,
     path: String,
     then: impl Fn(&mut Value) + Send + 'static,
-) -> Step {
-    Step {
+) -> ScenarioStep {
+    ScenarioStep {
         when: Box::new(when),
         then: Box::new(move |objects| objects.edit(&path, &then)),
     }
@@ -140,7 +144,7 @@ fn breaker() -> Vec<Scenario> {
         with_steps("future acknowledgement, then another wave", future, || {
             vec![
                 step(held(2), nas(), acknowledge(at(200))),
-                Step {
+                ScenarioStep {
                     when: Box::new(|o| gone("s0")(o) && gone("s1")(o) && job(o).is_none()),
                     then: Box::new(|o| {
                         for name in ["later0", "later1"] {
@@ -263,14 +267,14 @@ fn breaker() -> Vec<Scenario> {
             "compaction while the Job runs",
             |s| wave(s, 2, 10),
             || {
-                vec![Step {
+                vec![ScenarioStep {
                     when: Box::new(running),
                     then: Box::new(|o| o.compacted = o.version + 1),
                 }]
             },
         ),
         with_steps("wave starts while the Job runs", one_more, || {
-            vec![Step {
+            vec![ScenarioStep {
                 when: Box::new(running),
                 then: Box::new(|o| {
                     for (n, name) in ["late0", "late1", "late2"].iter().enumerate() {
