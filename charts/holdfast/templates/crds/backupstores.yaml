@@ -36,9 +36,6 @@ spec:
     - jsonPath: .status.lastCompleteListing.objects
       name: Objects
       type: integer
-    - jsonPath: .status.pendingRelease.records
-      name: Waiting
-      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -180,26 +177,6 @@ spec:
                 maxLength: 63
                 nullable: true
                 type: string
-              releaseThreshold:
-                description: >-
-                  The most quota that one listing frees per namespace without an administrator's
-                  approval. Missing backups do not count while a newer backup of the same
-                  application is listed.
-                nullable: true
-                properties:
-                  artifacts:
-                    description: Number of Artifacts. Defaults to 10.
-                    maximum: 1000000.0
-                    minimum: 0.0
-                    nullable: true
-                    type: integer
-                  percent:
-                    description: Percentage of the namespace's bytes in this store. Defaults to 50.
-                    maximum: 100.0
-                    minimum: 0.0
-                    nullable: true
-                    type: integer
-                type: object
               suspend:
                 default: false
                 description: Suspends listings.
@@ -223,21 +200,6 @@ spec:
             description: Results of listing the bucket.
             nullable: true
             properties:
-              approvedRelease:
-                description: Last release that an administrator approved.
-                nullable: true
-                properties:
-                  at:
-                    description: Time the release was applied.
-                    format: date-time
-                    type: string
-                  token:
-                    description: Token that was approved.
-                    type: string
-                required:
-                - at
-                - token
-                type: object
               conditions:
                 description: Ready, Reconciling, Stalled and Versioned conditions.
                 items:
@@ -338,40 +300,6 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
-              pendingRelease:
-                description: >-
-                  Artifacts missing from the bucket that stay charged until an administrator
-                  approves their release.
-                nullable: true
-                properties:
-                  bytes:
-                    description: Bytes charged for these Artifacts.
-                    format: int64
-                    minimum: 0.0
-                    type: integer
-                  reason:
-                    description: Machine-readable reason why approval is required.
-                    type: string
-                  records:
-                    description: Number of Artifacts.
-                    minimum: 0.0
-                    type: integer
-                  since:
-                    description: Time the release started waiting.
-                    format: date-time
-                    type: string
-                  token:
-                    description: >-
-                      Value for the `approve-release` annotation. Identifies exactly this set of
-                      Artifacts.
-                    type: string
-                required:
-                - bytes
-                - reason
-                - records
-                - since
-                - token
-                type: object
               progress:
                 description: Progress of the running listing.
                 nullable: true

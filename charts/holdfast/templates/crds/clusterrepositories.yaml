@@ -2524,11 +2524,6 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
-                  nextDeletionCheckAt:
-                    description: Time of the next scan that verifies that deleted snapshots are still absent.
-                    format: date-time
-                    nullable: true
-                    type: string
                   otherClusters:
                     description: >-
                       IDs of other clusters that have snapshots here, at most 16. Those snapshots are
@@ -2558,7 +2553,9 @@ spec:
                     - total
                     type: object
                   scanDue:
-                    description: Scan scheduled to rediscover data whose Snapshot objects were removed.
+                    description: >-
+                      Scan that the operator has scheduled, for example because Snapshots were
+                      deleted.
                     nullable: true
                     properties:
                       at:

@@ -747,27 +747,20 @@ spec:
                     nullable: true
                     type: string
                   lastHandledAt:
-                    description: Last scheduled time that was handled.
+                    description: >-
+                      Time the last run ended, even if it failed or was skipped. A full run that does
+                      not fail also counts as a quick run.
                     format: date-time
                     nullable: true
                     type: string
                   lastRunAt:
-                    description: Time the last run finished.
-                    format: date-time
-                    nullable: true
-                    type: string
-                  nextAttemptAt:
-                    description: Earliest time of the next retry.
+                    description: Time the last successful run finished.
                     format: date-time
                     nullable: true
                     type: string
                   nextScheduledAt:
-                    description: Scheduled time of the next run. In the past while the run waits.
+                    description: Time of the next scheduled run or retry. In the past while the run waits.
                     format: date-time
-                    nullable: true
-                    type: string
-                  observedSchedule:
-                    description: Cron expression, jitter and time zone used to compute `nextScheduledAt`.
                     nullable: true
                     type: string
                   pendingReclaimBytes:
@@ -839,27 +832,20 @@ spec:
                     nullable: true
                     type: string
                   lastHandledAt:
-                    description: Last scheduled time that was handled.
+                    description: >-
+                      Time the last run ended, even if it failed or was skipped. A full run that does
+                      not fail also counts as a quick run.
                     format: date-time
                     nullable: true
                     type: string
                   lastRunAt:
-                    description: Time the last run finished.
-                    format: date-time
-                    nullable: true
-                    type: string
-                  nextAttemptAt:
-                    description: Earliest time of the next retry.
+                    description: Time the last successful run finished.
                     format: date-time
                     nullable: true
                     type: string
                   nextScheduledAt:
-                    description: Scheduled time of the next run. In the past while the run waits.
+                    description: Time of the next scheduled run or retry. In the past while the run waits.
                     format: date-time
-                    nullable: true
-                    type: string
-                  observedSchedule:
-                    description: Cron expression, jitter and time zone used to compute `nextScheduledAt`.
                     nullable: true
                     type: string
                   pendingReclaimBytes:

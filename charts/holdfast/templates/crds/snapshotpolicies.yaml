@@ -1552,6 +1552,13 @@ spec:
                     description: Why the run could not complete or did not satisfy `successExpr`.
                     nullable: true
                     type: string
+                  failures:
+                    default: 0
+                    description: >-
+                      Consecutive runs that could not complete, including this run. Such a run is
+                      retried with backoff.
+                    minimum: 0.0
+                    type: integer
                   finishedAt:
                     description: Time the result was recorded.
                     format: date-time
@@ -1603,6 +1610,13 @@ spec:
                     description: Why the run could not complete or did not satisfy `successExpr`.
                     nullable: true
                     type: string
+                  failures:
+                    default: 0
+                    description: >-
+                      Consecutive runs that could not complete, including this run. Such a run is
+                      retried with backoff.
+                    minimum: 0.0
+                    type: integer
                   finishedAt:
                     description: Time the result was recorded.
                     format: date-time
@@ -1874,6 +1888,13 @@ spec:
                       description: Why the run could not complete or did not satisfy `successExpr`.
                       nullable: true
                       type: string
+                    failures:
+                      default: 0
+                      description: >-
+                        Consecutive runs that could not complete, including this run. Such a run is
+                        retried with backoff.
+                      minimum: 0.0
+                      type: integer
                     finishedAt:
                       description: Time the result was recorded.
                       format: date-time

@@ -128,7 +128,9 @@ spec:
                   object still deletes the data.
                 type: boolean
               policyRef:
-                description: SnapshotPolicy that defines the backup. Unset on discovered Snapshots.
+                description: >-
+                  SnapshotPolicy that defines the backup. Unset on discovered Snapshots.
+                  Immutable.
                 nullable: true
                 properties:
                   name:
@@ -199,6 +201,10 @@ spec:
                 spec.tags allows at most 10 tags; keys must have 1 to 63 bytes, contain no ':'
                 or '=' and not start with kopiur or holdfast; values must have at most 256 bytes
               rule: "!has(self.tags) || (size(self.tags) <= 10 && self.tags.all(k, size(k) > 0 && size(k) <= 63 && !k.contains(':') && !k.contains('=') && !k.startsWith('kopiur') && !k.startsWith('holdfast') && size(self.tags[k]) <= 256))"
+            - message: "spec.policyRef is immutable, because another policy could prune this backup: create a new Snapshot"
+              rule: >-
+                has(self.policyRef) == has(oldSelf.policyRef) && (!has(self.policyRef) ||
+                self.policyRef.name == oldSelf.policyRef.name)
           status:
             description: Observed state of a backup.
             nullable: true
