@@ -251,7 +251,6 @@ impl Cache {
             .collect()
     }
 
-    /// The Restores in a namespace.
     #[must_use]
     pub fn restores_in(&self, namespace: &str) -> Vec<Arc<Restore>> {
         let state = self.read();

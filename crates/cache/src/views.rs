@@ -365,7 +365,6 @@ pub struct RepositoryView {
 }
 
 impl RepositoryView {
-    /// From a Repository.
     #[must_use]
     pub fn namespaced(object: Repository) -> Self {
         let spec_errors = holdfast_api::validate::repository(&object.spec)
@@ -388,7 +387,6 @@ impl RepositoryView {
         }
     }
 
-    /// From a ClusterRepository.
     #[must_use]
     pub fn cluster(object: ClusterRepository) -> Self {
         let spec_errors = holdfast_api::validate::cluster_repository(&object.spec)

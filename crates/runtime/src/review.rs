@@ -36,7 +36,6 @@ pub struct Unavailable(pub String);
 
 /// Authenticates tokens.
 pub trait Reviewer: Send + Sync + 'static {
-    /// Reviews one token.
     fn review<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Verdict, Unavailable>>;
 }
 

@@ -68,7 +68,6 @@ pub struct Authority {
 pub struct Leaf {
     /// Certificate, PEM.
     pub certificate: String,
-    /// The private key.
     pub key: PrivateKey,
     /// Common name of the issuing CA.
     pub issuer: String,

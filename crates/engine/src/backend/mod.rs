@@ -25,7 +25,6 @@ type Error = Box<dyn std::error::Error>;
 /// Where a repository is stored, with the credentials for it.
 #[derive(Debug, Clone)]
 pub enum Location {
-    /// A directory.
     Directory(PathBuf),
     /// A prefix in an S3 bucket.
     S3(Bucket),

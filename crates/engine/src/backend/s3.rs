@@ -29,7 +29,6 @@ pub struct Bucket {
     pub keys: Option<S3Credentials>,
 }
 
-/// S3 credentials.
 #[derive(Debug, Clone)]
 pub struct S3Credentials {
     /// `AWS_ACCESS_KEY_ID`.

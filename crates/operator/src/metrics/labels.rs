@@ -52,7 +52,6 @@ label! {
 }
 
 label! {
-    /// The maintenance mode.
     MaintenanceMode {
         /// Inexpensive tasks only.
         Quick = "quick",

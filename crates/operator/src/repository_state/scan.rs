@@ -34,7 +34,6 @@ pub enum NextScan {
     None,
     /// Scan at this time.
     At(Timestamp),
-    /// Scan now.
     Now(ScanRequest),
 }
 

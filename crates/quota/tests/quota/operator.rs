@@ -273,11 +273,9 @@ pub fn permissive(group: &str, version: &str, kind: &str, plural: &str, scope: &
     })
 }
 
-/// A tenant.
 pub struct Tenant {
     /// The tenant's namespace and an admin client.
     pub fixture: Fixture,
-    /// The operator.
     pub operator: &'static TestOperator,
     _shared: Option<RwLockReadGuard<'static, ()>>,
     _exclusive: Option<RwLockWriteGuard<'static, ()>>,
@@ -312,7 +310,6 @@ impl Tenant {
         }
     }
 
-    /// The namespace.
     pub fn namespace(&self) -> &str {
         &self.fixture.namespace
     }
@@ -384,7 +381,6 @@ impl Tenant {
         self.backup(name, ETCD, Some(&uri), Some(mebibytes << 20)).await
     }
 
-    /// Deletes a Backup.
     pub async fn delete_backup(&self, name: &str) {
         self.backups()
             .delete(name, &DeleteParams::default())

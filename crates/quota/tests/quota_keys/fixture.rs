@@ -30,7 +30,6 @@ static CONTROLLER_MANAGER_LOCK: Mutex<()> = Mutex::const_new(());
 pub struct Fixture {
     /// A cluster-admin client.
     pub client: Client,
-    /// The namespace.
     pub namespace: String,
     program: String,
 }

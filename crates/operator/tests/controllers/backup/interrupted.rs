@@ -33,7 +33,6 @@ impl Fixture {
         });
     }
 
-    /// Expires the retry backoff.
     fn expire_retry_backoff(&self, name: &str) {
         self.server.edit(&snapshot_path(name), |s| {
             s["status"]["interrupted"]["nextAttemptAt"] = json!("2026-01-01T00:00:00Z");
