@@ -14,7 +14,7 @@ use crate::client::approval::{self, Review};
 use crate::client::connect::{Connection, RequestInfo, list};
 use crate::client::deletions::{Listing, argument};
 use crate::client::kinds::Kind;
-use crate::client::{objects, target};
+use crate::client::objects;
 use crate::terminal::output::Output;
 use crate::terminal::style::Style;
 use crate::terminal::{prompt, review};
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn review_shows_what_is_deleted_and_what_remains_of_each_pvc() {
-        let key = target::repository("repository/main", "a").unwrap();
+        let key = crate::client::target::repository("repository/main", "a").unwrap();
         let listing = listing();
         let review = Review::new(&key, None, &listing).unwrap();
         assert_eq!(

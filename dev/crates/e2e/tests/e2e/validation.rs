@@ -54,7 +54,7 @@ fn kinds() -> Vec<(Value, Vec<Unsupported>, Vec<Rule>)> {
         (
             objects::snapshot(NS, "s", "p"),
             unsupported::SNAPSHOT.to_vec(),
-            rules::SNAPSHOT.to_vec(),
+            new(rules::SNAPSHOT.to_vec()),
         ),
         (
             a_restore(),

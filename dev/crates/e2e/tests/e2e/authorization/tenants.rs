@@ -266,11 +266,13 @@ async fn snapshot_cannot_be_moved_to_another_policy() -> Result<()> {
         fixture.admin.create(snapshot("kept", json!({}))).await?;
         for policy in [json!({ "name": "other" }), Value::Null] {
             let change = json!({ "spec": { "policyRef": policy } });
-            rejected(
-                &change.to_string(),
-                tenant.patch("Snapshot", "kept", change).await,
-                &["policyRef is immutable"],
-            )?;
+            let response = tenant.patch("Snapshot", "kept", change).await;
+            ensure!(
+                response
+                    .as_ref()
+                    .is_err_and(|error| error.to_string().contains("policyRef is immutable")),
+                "policyRef {policy} was not rejected as immutable: {response:?}"
+            );
         }
         allowed(
             "a pin",
