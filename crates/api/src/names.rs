@@ -95,8 +95,9 @@ pub const POLICY_FINALIZER: &str = "kopiur.home-operations.com/policy-cleanup";
 /// Finalizer of a Snapshot whose `afterSnapshot` hooks still have to run.
 pub const HOOKS_FINALIZER: &str = "kopiur.home-operations.com/after-hooks";
 
-/// Label on the Snapshots created for a manual Snapshot's other sources and repositories. The value is its UID.
-pub const REQUESTED_BY_LABEL: &str = "kopiur.home-operations.com/requested-by";
+/// Label on a Snapshot: an opaque ID that the Snapshots of one run of a policy share. A Snapshot without it is a run
+/// of its own, whose ID is its UID (`docs/design/backups.md#runs`).
+pub const RUN_LABEL: &str = "kopiur.home-operations.com/run";
 
 /// Annotation on a verification Job: the source and repository that it checks.
 pub const VERIFICATION_TARGET: &str = "kopiur.home-operations.com/verification-target";

@@ -186,6 +186,12 @@ impl SnapshotView {
         self.metadata.labels.as_ref()?.get(key).map(String::as_str)
     }
 
+    /// The ID of the run that the Snapshot belongs to. See [`names::RUN_LABEL`].
+    #[must_use]
+    pub fn run(&self) -> &str {
+        self.label(names::RUN_LABEL).unwrap_or(self.uid())
+    }
+
     /// The repository recorded in the status when the backup started.
     #[must_use]
     pub fn recorded_repository(&self) -> Option<RepositoryKey> {

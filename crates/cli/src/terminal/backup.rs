@@ -77,14 +77,12 @@ pub async fn back_up(
     let mut finished = Vec::new();
     for snapshot in created {
         let namespace = snapshot.namespace();
-        let siblings = format!(
-            "{}={}",
-            names::REQUESTED_BY_LABEL,
-            snapshot.uid().unwrap_or_default()
-        );
+        let uid = snapshot.uid();
+        let run = format!("{}={}", names::RUN_LABEL, snapshot.uid().unwrap_or_default());
         finished.push(wait(connection, snapshot, deadline).await?);
         // The operator adds a Snapshot for each further source and repository of the policy.
-        for sibling in objects::list(connection, namespace.as_deref(), Some(&siblings)).await? {
+        let members: Vec<Snapshot> = objects::list(connection, namespace.as_deref(), Some(&run)).await?;
+        for sibling in members.into_iter().filter(|member| member.uid() != uid) {
             finished.push(wait(connection, sibling, deadline).await?);
         }
     }

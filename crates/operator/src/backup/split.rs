@@ -61,14 +61,16 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<bool, Start
     }
     let pvc = original.spec.pvc.as_ref().or(first.pvc.as_ref());
     let repository = original.spec.repository.as_ref().or(first.repository.as_ref());
-    ctx.writer
-        .update(view, json!({ "spec": { "pvc": pvc, "repository": repository } }))
-        .await?;
+    let patch = json!({
+        "metadata": { "labels": { names::RUN_LABEL: view.uid() } },
+        "spec": { "pvc": pvc, "repository": repository },
+    });
+    ctx.writer.update(view, patch).await?;
     let note = format!(
         "This Snapshot backs up {first}. Created {} more Snapshots for the policy's other sources and \
          repositories, with the label {}={}.",
         others.len(),
-        names::REQUESTED_BY_LABEL,
+        names::RUN_LABEL,
         view.uid()
     );
     ctx.events
@@ -91,7 +93,6 @@ fn copy(original: &Snapshot, target: &Target) -> Snapshot {
     let mut copy = Snapshot::new(&name, original.spec.clone());
     (copy.spec.pvc, copy.spec.repository) = (target.pvc.clone(), target.repository.clone());
     copy.metadata.namespace = original.namespace();
-    copy.labels_mut()
-        .insert(names::REQUESTED_BY_LABEL.to_owned(), uid);
+    copy.labels_mut().insert(names::RUN_LABEL.to_owned(), uid);
     copy
 }

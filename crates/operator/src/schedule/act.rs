@@ -54,9 +54,9 @@ pub async fn apply(
         let name = scheduled_name(&observed.schedule, &member.target, slot);
         match turn {
             Turn::Wait(_) => continue,
-            Turn::Run => create::snapshot(ctx, key, observed, &member.target, &name).await?,
+            Turn::Run => create::snapshot(ctx, key, observed, &member.target, &name, slot).await?,
             Turn::Replace => {
-                create::snapshot(ctx, key, observed, &member.target, &name).await?;
+                create::snapshot(ctx, key, observed, &member.target, &name, slot).await?;
                 replace::apply(ctx, observed, &member.children, &name).await?;
             }
         }

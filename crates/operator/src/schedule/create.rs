@@ -7,6 +7,7 @@ use super::act;
 use super::observe::ObservedSchedule;
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
+use crate::jobs::short_hash;
 use crate::targets::Target;
 use holdfast_api::shared::{Origin, PolicyRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase, SnapshotSpec};
@@ -14,6 +15,7 @@ use holdfast_api::{SnapshotSchedule, names};
 use holdfast_core::jobs::job_name as label_value;
 use holdfast_runtime::read;
 use holdfast_runtime::write::WriteError;
+use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
 use serde_json::json;
@@ -26,6 +28,7 @@ pub async fn snapshot(
     observed: &ObservedSchedule,
     target: &Target,
     name: &str,
+    slot: Timestamp,
 ) -> Result<(), Error> {
     let schedule = &observed.schedule;
     let policy = &target.policy;
@@ -42,6 +45,11 @@ pub async fn snapshot(
         repository: target.repository.clone(),
         ..SnapshotSpec::default()
     };
+    let run = format!(
+        "{}-{}",
+        slot.as_second(),
+        short_hash(&format!("{uid}/{policy_name}"))
+    );
     let mut snapshot = Snapshot::new(name, spec);
     snapshot.metadata.namespace = Some(key.namespace.clone());
     snapshot.metadata.finalizers = Some(vec![names::FINALIZER.to_owned()]);
@@ -52,6 +60,7 @@ pub async fn snapshot(
         ),
         (names::SCHEDULE_LABEL.to_owned(), label_value(&key.name)),
         (names::CONFIG_LABEL.to_owned(), label_value(&policy_name)),
+        (names::RUN_LABEL.to_owned(), run),
         (names::MANAGED_BY_LABEL.to_owned(), names::MANAGED_BY.to_owned()),
     ]));
     snapshot.metadata.owner_references = Some(vec![OwnerReference {
