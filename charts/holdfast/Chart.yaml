@@ -5,7 +5,7 @@ type: application
 version: 0.1.0
 appVersion: 0.1.0
 # The oldest tested Kubernetes version.
-kubeVersion: ">=1.34.0-0"
+kubeVersion: ">=1.32.0-0"
 keywords:
   - backup
   - restore

@@ -15,11 +15,11 @@ use crate::sh::{available, cmd, run, run_streaming, which};
 use crate::{conda, packages, paths};
 
 /// Supported Kubernetes minor versions, newest first.
-pub const MINORS: [&str; 4] = ["1.37", "1.36", "1.35", "1.34"];
-/// The default minor version: the only supported one that conda-forge provides prebuilt.
+pub const MINORS: [&str; 6] = ["1.37", "1.36", "1.35", "1.34", "1.33", "1.32"];
+/// The default minor version: the newest one that conda-forge provides prebuilt.
 pub const DEFAULT_MINOR: &str = "1.34";
 
-const PREBUILT_KUBERNETES: &str = "1.34.3";
+const PREBUILT_KUBERNETES: [&str; 3] = ["1.34.3", "1.33.4", "1.32.3"];
 const PREBUILT_HELM: &str = "4.2.0";
 const NEXTEST: &str = "0.9.132";
 const SEAWEEDFS: &str = "4.18";
@@ -44,6 +44,14 @@ pub struct Kubernetes {
     pub dir: PathBuf,
 }
 
+/// The version of Kubernetes `minor` that conda-forge provides, if any.
+pub fn prebuilt(minor: &str) -> Option<&'static str> {
+    let prefix = format!("{minor}.");
+    PREBUILT_KUBERNETES
+        .into_iter()
+        .find(|version| version.starts_with(&prefix))
+}
+
 /// Downloads or builds Kubernetes `minor`; `node` includes kubelet and kube-proxy.
 pub fn kubernetes(workspace: &Path, minor: &str, node: bool) -> Result<Kubernetes> {
     if !MINORS.contains(&minor) {
@@ -52,17 +60,22 @@ pub fn kubernetes(workspace: &Path, minor: &str, node: bool) -> Result<Kubernete
             MINORS.join(", ")
         );
     }
-    if minor == DEFAULT_MINOR {
+    if let Some(version) = prebuilt(minor) {
         let packages = ["kubernetes-server", "kubernetes-node", "kubernetes-client"];
         let binaries = [&CONTROL_PLANE[..], &NODE].concat();
-        if let Some(dir) = conda::fetch("kubernetes", PREBUILT_KUBERNETES, &packages, &binaries)? {
+        if let Some(dir) = conda::fetch("kubernetes", version, &packages, &binaries)? {
             return Ok(Kubernetes {
-                version: PREBUILT_KUBERNETES.to_owned(),
+                version: version.to_owned(),
                 dir,
             });
         }
     }
     let module = workspace.join("dev/kubernetes").join(minor);
+    if !module.exists() {
+        bail!(
+            "Kubernetes {minor} comes only from conda-forge: install micromamba, and check that it can download packages"
+        );
+    }
     let version = required(&module, "k8s.io/kubernetes")?;
     let package = "k8s.io/component-base/version";
     let numbers: Vec<&str> = version.split('.').collect();
@@ -85,7 +98,7 @@ pub fn kubernetes(workspace: &Path, minor: &str, node: bool) -> Result<Kubernete
 pub fn containerd(workspace: &Path, kubernetes: &str) -> Result<PathBuf> {
     const MODULE: &str = "github.com/containerd/containerd/v2";
     // Debian ships containerd 1.x, which newer kubelets no longer support.
-    if kubernetes.starts_with(DEFAULT_MINOR) && available("apt-get") {
+    if kubernetes < "1.35" && available("apt-get") {
         return packages::unpack("containerd", "usr/bin", &CONTAINERD);
     }
     let module = workspace.join("dev/containerd");
@@ -403,9 +416,10 @@ mod tests {
     }
 
     #[test]
-    fn every_minor_has_a_go_module() {
+    fn default_minor_and_those_without_packages_have_a_go_module() {
         let root = paths::workspace().expect("tests run in the checkout");
-        for minor in MINORS {
+        let built = MINORS.into_iter().filter(|minor| prebuilt(minor).is_none());
+        for minor in built.chain([DEFAULT_MINOR]) {
             let version =
                 required(&root.join("dev/kubernetes").join(minor), "k8s.io/kubernetes").expect("a version");
             assert!(version.starts_with(&format!("{minor}.")), "{version}");

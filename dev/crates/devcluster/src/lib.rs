@@ -64,7 +64,7 @@ pub struct Args {
 enum Action {
     /// Start the cluster unless it is already running.
     Up {
-        /// Kubernetes minor version: 1.34 (the default), 1.35, 1.36 or 1.37.
+        /// Kubernetes minor version, from 1.32 to 1.37. Defaults to 1.34.
         #[arg(long)]
         kubernetes: Option<String>,
         /// Only etcd, API server, controller manager and scheduler: no node, no pods.

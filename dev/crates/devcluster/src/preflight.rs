@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use crate::paths::{self, DATA_ROOT, RUN_ROOT};
 use crate::progress::print_line;
 use crate::sh::{available, cmd, succeeds};
-use crate::{DEFAULT_MINOR, packages};
+use crate::{DEFAULT_MINOR, binaries, packages};
 
 /// Free space required on each file system that holds build output, tools or cluster data.
 const MIN_FREE_GIB: u64 = 5;
@@ -37,8 +37,9 @@ pub fn check(workspace: &Path, minor: Option<&str>) -> Result<()> {
             "apt-get is unavailable: install the equivalents of {missing}"
         ));
     }
-    let prebuilt =
-        minor.is_none_or(|minor| minor == DEFAULT_MINOR) && available("micromamba") && available("apt-get");
+    let prebuilt = binaries::prebuilt(minor.unwrap_or(DEFAULT_MINOR)).is_some()
+        && available("micromamba")
+        && available("apt-get");
     if !prebuilt && !available("go") {
         problems.push("the cluster must be built from source: install Go 1.26 or newer".to_owned());
     }

@@ -38,7 +38,7 @@ impl Chart {
         if verb == "template" {
             command.arg("holdfast").args(["--namespace", "holdfast-system"]);
         }
-        command.arg(&self.path).arg("--kube-version=1.37.0");
+        command.arg(&self.path).arg("--kube-version=1.32.0");
         for setting in IMAGES.iter().chain(settings) {
             command.arg(format!("--set={setting}"));
         }
