@@ -91,6 +91,8 @@ pub struct SnapshotStatus {
     pub origin: Option<Origin>,
     /// The snapshot as stored in the repository.
     pub snapshot: Option<RecordedSnapshot>,
+    /// What the repository records about a discovered snapshot.
+    pub discovered: Option<Discovered>,
     /// Start and end of the backup.
     pub timing: Option<Timing>,
     /// Size and file counts of the backup.
@@ -158,6 +160,22 @@ pub struct RecordedSnapshot {
     pub identity: Option<Identity>,
     /// Description stored with the snapshot.
     pub description: Option<String>,
+}
+
+/// What the repository records about a discovered snapshot. Any client of the repository can write these values.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Discovered {
+    /// ID of the cluster that took the snapshot, unless that is this cluster.
+    pub other_cluster: Option<String>,
+    /// Requested size of the PVC that was backed up, such as `5Gi`.
+    pub capacity: Option<String>,
+    /// StorageClass of the PVC that was backed up.
+    pub storage_class_name: Option<String>,
+    /// A pod restarted between the hooks, so the backup is restored only by name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub inconsistent: bool,
 }
 
 /// Start and end of a backup or restore.

@@ -79,6 +79,18 @@ pub fn of_pvc(name: &str, pvc: &str, deleted: Option<(&str, &str)>) -> Snapshot 
     })
 }
 
+/// A discovered Snapshot `PVC-DAY` from the run of this day of December 2025.
+pub fn discovered(pvc: &str, day: u8, change: impl FnOnce(&mut Value)) -> Snapshot {
+    snapshot(&format!("{pvc}-{day}"), |s| {
+        s["metadata"]["labels"][names::RUN_LABEL] = json!(format!("run-{day}"));
+        s["spec"] = json!({});
+        s["status"]["phase"] = json!("Discovered");
+        s["status"]["snapshot"]["identity"]["sourcePath"] = json!(format!("/pvc/{pvc}"));
+        s["status"]["timing"]["startTime"] = json!(format!("2025-12-{day:02}T02:00:00Z"));
+        change(s);
+    })
+}
+
 /// PVC `data` has a remaining Snapshot and four entries, of which one is held. PVC `db` has only a held Snapshot.
 pub fn listing() -> Listing {
     Listing {

@@ -101,6 +101,8 @@ fn row(stored_bytes: Option<u64>, snapshot: SnapshotInfo) -> ListedSnapshot {
         pinned: snapshot.pinned,
         pin_is_ours: snapshot.pin_is_ours,
         partial: snapshot.sizes.is_some_and(|s| s.files_failed > 0),
-        inconsistent: BackupMetadata::from_tags(&snapshot.tags).is_some_and(|tag| tag.inconsistent),
+        metadata: BackupMetadata::from_tags(&snapshot.tags)
+            .map(Into::into)
+            .unwrap_or_default(),
     }
 }

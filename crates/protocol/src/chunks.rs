@@ -4,9 +4,11 @@
 //! [`Assembly`] returns the listing only if every chunk arrived and the digest matches the Job's termination
 //! message. An identical duplicate chunk is harmless; a differing one invalidates the scan.
 
+use crate::metadata::BackupMetadata;
 use crate::work::Source;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
@@ -44,9 +46,52 @@ pub struct ListedSnapshot {
     /// Whether unreadable entries were omitted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partial: bool,
-    /// Whether the backup is tagged because its application restarted between the hooks.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Empty for a snapshot that another tool took.
+    #[serde(default)]
+    pub metadata: ListedMetadata,
+}
+
+/// The part of a snapshot's [`BackupMetadata`] that is needed to choose a backup. A Restore reads the rest itself.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ListedMetadata {
+    /// Name of the source PVC.
+    pub pvc: Option<String>,
+    /// Requested size of the source PVC, as a Kubernetes quantity.
+    pub capacity: Option<String>,
+    /// StorageClass of the source PVC.
+    pub class: Option<String>,
+    /// ID of the run, which is a valid label value.
+    pub run: Option<String>,
+    /// The backup was taken before a rollback.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub safety: bool,
+    /// The application restarted between the hooks.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,
+}
+
+impl From<BackupMetadata> for ListedMetadata {
+    /// Drops malformed names, for which the API server would reject the snapshot's object.
+    fn from(tag: BackupMetadata) -> Self {
+        let is_name = |text: &str, limit: usize| {
+            let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
+            text.len() <= limit
+                && text.starts_with(is_alphanumeric)
+                && text.ends_with(is_alphanumeric)
+                && text.chars().all(|c| is_alphanumeric(c) || "-_.".contains(c))
+        };
+        let volume = tag.volume.unwrap_or_default();
+        Self {
+            pvc: tag.pvc.filter(|name| is_name(name, 253)),
+            capacity: volume.capacity,
+            class: volume.storage_class_name,
+            run: tag.run.filter(|id| is_name(id, 63)),
+            safety: tag.safety,
+            inconsistent: tag.inconsistent,
+        }
+    }
 }
 
 /// Path of one chunk on the operator's HTTPS port.
@@ -190,7 +235,7 @@ mod tests {
                 pinned: false,
                 pin_is_ours: false,
                 partial: false,
-                inconsistent: false,
+                metadata: Default::default(),
             })
             .collect()
     }
@@ -233,6 +278,22 @@ mod tests {
         assert_eq!(assembly.push(0, b"[ ]".to_vec()), Err(InvalidScan::Conflict(0)));
         assert_eq!(assembly.push(1, b"[]".to_vec()), Err(InvalidScan::Conflict(0)));
         assert_eq!(assembly.finish(0, 0, ""), Err(InvalidScan::Conflict(0)));
+    }
+
+    #[test]
+    fn malformed_names_are_not_listed() {
+        for (name, is_listed) in [("data-0", true), ("a/b", false), ("-a", false), ("", false)] {
+            let mut tag = BackupMetadata::new(name, Default::default(), false);
+            tag.run = Some(name.to_owned());
+            tag.safety = true;
+            let listed = ListedMetadata::from(tag);
+            assert_eq!(
+                [listed.pvc.is_some(), listed.run.is_some()],
+                [is_listed; 2],
+                "{name}"
+            );
+            assert!(listed.safety);
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The snapshot tag that records a backup's source PVC, the mover's user and the application's user.
 //!
-//! The format is Kopiur's, with the additional keys `pvc`, `application`, `owners`, `volume`, `safety` and
+//! The format is Kopiur's, with the additional keys `pvc`, `application`, `owners`, `volume`, `run`, `safety` and
 //! `inconsistent`. Any client of the repository can write the tag, so its values are untrusted.
 
 use serde::{Deserialize, Serialize};
@@ -94,6 +94,8 @@ pub struct BackupMetadata {
     pub owners: Vec<BackupUser>,
     /// The settings of the source PVC.
     pub volume: Option<SourceVolume>,
+    /// ID of the run of the policy, which the backups of its other PVCs share.
+    pub run: Option<String>,
     /// The backup was taken before a rollback, so only its ID selects it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub safety: bool,
@@ -115,6 +117,7 @@ impl BackupMetadata {
             application: None,
             owners: Vec::new(),
             volume: None,
+            run: None,
             safety: false,
             inconsistent: false,
         }

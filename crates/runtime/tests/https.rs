@@ -112,7 +112,7 @@ fn listing(n: usize) -> Vec<ListedSnapshot> {
             pinned: false,
             pin_is_ours: false,
             partial: false,
-            inconsistent: false,
+            metadata: Default::default(),
         })
         .collect()
 }

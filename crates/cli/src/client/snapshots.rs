@@ -1,7 +1,8 @@
 //! Reads the properties of a Snapshot from its spec, status and labels.
 
 use anyhow::{Context as _, Result};
-use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::shared::Identity;
+use holdfast_api::snapshot::{Discovered, SnapshotPhase};
 use holdfast_api::{Snapshot, conditions, names};
 use holdfast_cache::views::SnapshotView;
 use jiff::Timestamp;
@@ -17,7 +18,7 @@ pub fn policy(snapshot: &Snapshot) -> Option<&str> {
         .map(String::as_str)
 }
 
-/// The PVC that was backed up. For a snapshot found in a repository, the name comes from the recorded path.
+/// The PVC that was backed up. For a snapshot that another tool took, the name comes from the recorded path.
 pub fn pvc(snapshot: &Snapshot) -> Option<&str> {
     let resolved = snapshot.status.as_ref()?.resolved.as_ref();
     let recorded = resolved.and_then(|resolved| resolved.sources.first());
@@ -27,18 +28,29 @@ pub fn pvc(snapshot: &Snapshot) -> Option<&str> {
         .or_else(|| path(snapshot)?.strip_prefix("/pvc/")?.rsplit('/').next())
 }
 
+/// The username, hostname and path recorded in the repository.
+pub fn identity(snapshot: &Snapshot) -> Option<&Identity> {
+    snapshot.status.as_ref()?.snapshot.as_ref()?.identity.as_ref()
+}
+
 /// The source path recorded in the repository.
 pub fn path(snapshot: &Snapshot) -> Option<&str> {
-    Some(
-        &snapshot
-            .status
-            .as_ref()?
-            .snapshot
-            .as_ref()?
-            .identity
-            .as_ref()?
-            .source_path,
-    )
+    Some(&identity(snapshot)?.source_path)
+}
+
+/// The ID that the Snapshots of one run of a policy share. `None` for a Snapshot that is a run of its own.
+pub fn run(snapshot: &Snapshot) -> Option<&str> {
+    snapshot.labels().get(names::RUN_LABEL).map(String::as_str)
+}
+
+/// The logical size in bytes.
+pub fn size(snapshot: &Snapshot) -> Option<i64> {
+    Some(snapshot.status.as_ref()?.stats.as_ref()?.size_bytes)
+}
+
+/// What the repository records about a discovered snapshot.
+pub fn discovered(snapshot: &Snapshot) -> Option<&Discovered> {
+    snapshot.status.as_ref()?.discovered.as_ref()
 }
 
 /// The name of the repository, once the backup has started.
@@ -70,8 +82,26 @@ pub fn is_restore_point(snapshot: &Snapshot) -> bool {
         .status
         .as_ref()
         .is_some_and(|status| status.snapshot.is_some() && status.phase != Some(SnapshotPhase::Failed))
+        && !is_inconsistent(snapshot)
         && snapshot.metadata.deletion_timestamp.is_none()
         && !conditions::is_true(snapshot.conditions(), conditions::VANISHED)
+}
+
+/// Whether the backup was taken before a rollback, of data that the user wanted to discard.
+pub fn is_safety_backup(snapshot: &Snapshot) -> bool {
+    snapshot.annotations().contains_key(names::SAFETY_BACKUP)
+}
+
+/// Whether a pod restarted between the backup's hooks.
+pub fn is_inconsistent(snapshot: &Snapshot) -> bool {
+    let hooks = snapshot.status.as_ref().and_then(|status| status.hooks.as_ref());
+    hooks.is_some_and(|hooks| hooks.restarted_pod.is_some())
+        || discovered(snapshot).is_some_and(|recorded| recorded.inconsistent)
+}
+
+/// Whether a command may choose the backup when the user has not named it.
+pub fn is_default_candidate(snapshot: &Snapshot) -> bool {
+    is_restore_point(snapshot) && !is_safety_backup(snapshot)
 }
 
 /// Converts a Snapshot to the operator's cached representation.

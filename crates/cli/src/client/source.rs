@@ -1,8 +1,10 @@
 //! Selects the backup that `restore` and `ls` read, and builds the matching part of a Restore's spec.
 
-use anyhow::{Context as _, Result, bail, ensure};
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::mover::InheritSecurityContext;
-use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, names};
+use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy};
 use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
@@ -10,24 +12,25 @@ use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
 use crate::client::connect::Connection;
-use crate::client::{deletions, objects, snapshots, target};
+use crate::client::text::printable;
+use crate::client::{deletions, objects, recovery, snapshots, target};
 
 /// Flags that select a backup.
 #[derive(Debug, clap::Args)]
 pub struct Selection {
-    /// Name of a SnapshotPolicy, for its newest backup, or of a Snapshot, also one in the recycle bin. Write
-    /// snapshot/NAME if both exist.
-    source: String,
-    /// Use the policy's newest backup started by this time: 2026-03-01T12:00:00Z, 2026-03-01 for the end of that day
+    /// Name of a SnapshotPolicy or a PVC, for its newest backup, or of a Snapshot, also one in the recycle bin. Write
+    /// pvc/NAME or snapshot/NAME if a policy has the same name.
+    pub source: String,
+    /// Use the newest backup started by this time: 2026-03-01T12:00:00Z, 2026-03-01 for the end of that day
     /// in UTC, or an age such as 3h or 2d.
     #[arg(long, value_name = "TIME", value_parser = parse_at)]
     pub at: Option<Timestamp>,
     /// The PVC that was backed up, if the policy has several.
     #[arg(long)]
-    pvc: Option<String>,
+    pub pvc: Option<String>,
     /// The repository to read, if the policy has several. Defaults to the first.
     #[arg(long, value_name = "NAME")]
-    repository: Option<String>,
+    pub repository: Option<String>,
 }
 
 /// A selected backup.
@@ -47,6 +50,27 @@ pub struct Source {
     pub is_safety_backup: bool,
 }
 
+impl Source {
+    /// Selects one Snapshot. `policy` is its policy, if that exists.
+    pub fn of_snapshot(snapshot: &Snapshot, policy: Option<SnapshotPolicy>) -> Self {
+        let stored = snapshot
+            .status
+            .as_ref()
+            .and_then(|status| status.snapshot.as_ref());
+        Self {
+            spec: spec(
+                json!({ "snapshotRef": { "name": snapshot.name_any() } }),
+                policy.as_ref(),
+            ),
+            pvc: snapshots::pvc(snapshot).map(str::to_owned),
+            id: stored.map(|stored| stored.kopia_snapshot_id.clone()),
+            description: format!("Snapshot {}", snapshot.name_any()),
+            is_safety_backup: snapshots::is_safety_backup(snapshot),
+            policy,
+        }
+    }
+}
+
 impl Selection {
     /// Selects by name, without flags.
     pub fn named(source: &str) -> Self {
@@ -58,10 +82,15 @@ impl Selection {
         }
     }
 
-    /// Looks up the SnapshotPolicy or Snapshot.
+    /// Looks up the SnapshotPolicy, Snapshot or PVC, in that order.
+    ///
+    /// # Errors
+    /// Fails if nothing has the name, or if the flags do not select one backup.
     pub async fn resolve(&self, connection: &Connection) -> Result<Source> {
         let name = &self.source;
-        let namespace = &connection.namespace;
+        if let Some(pvc) = name.strip_prefix("pvc/") {
+            return self.of_pvc(connection, pvc).await;
+        }
         if name.contains('/') {
             if let Ok(name) = target::policy(name) {
                 return self.of_policy(&objects::get(connection, &name).await?);
@@ -70,43 +99,66 @@ impl Selection {
             return self.of_policy(&policy);
         }
         let name = &target::any_snapshot(name)?;
+        let source = if let Some(snapshot) = objects::find::<Snapshot>(connection, name).await? {
+            Source::of_snapshot(
+                &snapshot,
+                find_policy(connection, snapshots::policy(&snapshot)).await?,
+            )
+        } else if let Some(entry) = deletions::find_entry(connection, name).await? {
+            let policy = find_policy(connection, entry.spec.snapshot.policy.as_deref()).await?;
+            of_entry(&entry, policy.as_ref())
+        } else if self.source.contains('/') {
+            return Err(not_found(connection, name).await);
+        } else {
+            return self.of_pvc(connection, name).await;
+        };
         ensure!(
             self.at.is_none() && self.pvc.is_none() && self.repository.is_none(),
-            "--at, --pvc and --repository choose among a policy's backups, but {name} is not a SnapshotPolicy in \
-             namespace {namespace}"
+            "--at, --pvc and --repository choose among the backups of a policy or a PVC, but {name} is one backup"
         );
-        let Some(snapshot) = objects::find::<Snapshot>(connection, name).await? else {
-            let Some(entry) = deletions::find_entry(connection, name).await? else {
-                bail!(
-                    "there is no SnapshotPolicy, Snapshot or DeletedSnapshot {name} in namespace {namespace}. If you \
-                     mean a policy, {}. To list backups, run `kubectl holdfast snapshots`",
-                    objects::alternatives::<SnapshotPolicy>(connection, name).await
-                );
-            };
-            let policy = match &entry.spec.snapshot.policy {
-                Some(name) => objects::find(connection, name).await?,
-                None => None,
-            };
-            return Ok(of_entry(&entry, policy.as_ref()));
-        };
-        let policy: Option<SnapshotPolicy> = match snapshots::policy(&snapshot) {
-            Some(name) => objects::find(connection, name).await?,
-            None => None,
-        };
-        Ok(Source {
-            spec: spec(
-                json!({ "snapshotRef": { "name": snapshot.name_any() } }),
-                policy.as_ref(),
+        Ok(source)
+    }
+
+    /// Selects among the backups of a PVC, which need neither the PVC nor its policy. The name of a policy that is gone
+    /// also stands for its PVC.
+    async fn of_pvc(&self, connection: &Connection, name: &str) -> Result<Source> {
+        let mut all = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await?;
+        let is_pvc = self.pvc.is_none() && all.iter().any(|s| snapshots::pvc(s) == Some(name));
+        all.retain(|s| match is_pvc {
+            true => snapshots::pvc(s) == Some(name),
+            false => snapshots::identity(s).is_some_and(|identity| identity.username == name),
+        });
+        all.retain(|s| self.matches(s));
+        let pvcs = Vec::from_iter(BTreeSet::from_iter(all.iter().filter_map(snapshots::pvc)));
+        let pvc = match pvcs.as_slice() {
+            [] => return Err(not_found(connection, name).await),
+            [only] => only,
+            several => bail!(
+                "policy {name} backed up the PVCs {}: name one of them",
+                printable(&several.join(", "))
             ),
-            pvc: snapshots::pvc(&snapshot).map(str::to_owned),
-            id: snapshot
-                .status
-                .as_ref()
-                .and_then(|status| Some(status.snapshot.as_ref()?.kopia_snapshot_id.clone())),
-            description: format!("Snapshot {}", snapshot.name_any()),
-            is_safety_backup: snapshot.annotations().contains_key(names::SAFETY_BACKUP),
-            policy,
-        })
+        };
+        let choice = recovery::choose(&all, self.at).pop().with_context(|| {
+            format!(
+                "PVC {pvc} has no backup{}, other than safety backups and inconsistent ones. To list its backups, run \
+                 `kubectl holdfast snapshots`",
+                self.at.map(|at| format!(" as of {at:.0}")).unwrap_or_default()
+            )
+        })?;
+        let policy = find_policy(connection, snapshots::policy(choice.snapshot)).await?;
+        let mut source = Source::of_snapshot(choice.snapshot, policy);
+        source.description = format!("the backup of {:.0} ({})", choice.started, source.description);
+        for doubt in &choice.doubts {
+            super::warn(&printable(&format!("Using {}. {doubt}", source.description)));
+        }
+        Ok(source)
+    }
+
+    /// Whether `--pvc` and `--repository` allow the Snapshot.
+    pub fn matches(&self, snapshot: &Snapshot) -> bool {
+        let allows = |flag: &Option<String>, value| flag.is_none() || flag.as_deref() == value;
+        allows(&self.pvc, snapshots::pvc(snapshot))
+            && allows(&self.repository, snapshots::repository(snapshot))
     }
 
     fn of_policy(&self, policy: &SnapshotPolicy) -> Result<Source> {
@@ -157,6 +209,22 @@ impl Selection {
             policy: Some(policy.clone()),
         })
     }
+}
+
+async fn find_policy(connection: &Connection, name: Option<&str>) -> Result<Option<SnapshotPolicy>> {
+    match name {
+        Some(name) => objects::find(connection, name).await,
+        None => Ok(None),
+    }
+}
+
+async fn not_found(connection: &Connection, name: &str) -> anyhow::Error {
+    anyhow!(
+        "there is no SnapshotPolicy, Snapshot or DeletedSnapshot {name} in namespace {}, and no matching backup of a \
+         PVC with that name. If you mean a policy, {}. To list backups, run `kubectl holdfast snapshots`",
+        connection.namespace,
+        objects::alternatives::<SnapshotPolicy>(connection, name).await
+    )
 }
 
 /// Selects a snapshot in the recycle bin by its ID, because it has no Snapshot object.

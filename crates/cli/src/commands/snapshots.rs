@@ -7,7 +7,7 @@ use kube::ResourceExt as _;
 
 use crate::client::connect::Connection;
 use crate::client::objects::Scope;
-use crate::client::snapshots::{policy, pvc, repository, started};
+use crate::client::snapshots::{is_inconsistent, is_safety_backup, policy, pvc, repository, started};
 use crate::client::target;
 use crate::terminal::output::{self, Output, cell, table};
 use crate::terminal::style::bytes;
@@ -99,6 +99,12 @@ fn row(snapshot: &Snapshot) -> [String; 12] {
         if conditions::is_true(&status.conditions, flag) {
             state = format!("{state},{flag}");
         }
+    }
+    if is_safety_backup(snapshot) {
+        state.push_str(",SafetyBackup");
+    }
+    if is_inconsistent(snapshot) {
+        state.push_str(",Inconsistent");
     }
     // Retention honors a pin before a Job has stored it, and one that another client set.
     if snapshot.spec.pin || status.pinned == Some(true) {

@@ -156,6 +156,7 @@ reasons! {
         SourceShrank: Warning, Run(&["kubectl holdfast ls {this}  # check that no files were lost"]),
             "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps. A populator does not restore an empty newest backup until you confirm it.";
         PvcNotProtected: Warning, Run(&["kubectl holdfast protect --all -n {namespace}"]), "No SnapshotPolicy backs up the PVC. Only `kubectl holdfast doctor` and `status` report this.";
+        PvcRecoverable: Warning, Run(&["kubectl holdfast restore --all -n {namespace}"]), "A PVC does not exist, but it has backups. Only `kubectl holdfast doctor` and `status` report this.";
         AdoptionScanRequested: Normal, NoCommand, "The policy requested a repository scan to find snapshots to adopt.";
         UnmanagedSnapshots: Warning, NoCommand, "A PVC has restore points that no policy manages, so retention never prunes them.";
         SnapshotsAdopted: Normal, NoCommand, "The policy adopted existing snapshots of its source.";

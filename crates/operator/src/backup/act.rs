@@ -300,6 +300,7 @@ async fn start(
     let application = workloads.usual_user(pvc).await.map_err(Error::from)?;
     let settings = jobs::pod::security::as_application(application.as_ref(), view, &inputs.mover, repository);
     let mut metadata = jobs::pod::security::metadata(application.as_ref(), view, pvc, &settings, repository);
+    metadata.run = Some(view.run().to_owned());
     metadata.safety = view.is_safety_backup();
     metadata.inconsistent = view.restarted_pod().is_some();
     metadata.volume = inputs.source.volume(ctx, &view.key().namespace).await?;

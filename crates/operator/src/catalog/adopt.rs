@@ -217,7 +217,7 @@ fn candidates<'a>(inputs: &Inputs<'_>, mut of_source: Vec<&'a ListedSnapshot>) -
     {
         of_source.retain(|listed| listed.cluster.is_some());
     }
-    of_source.retain(|listed| !listed.inconsistent);
+    of_source.retain(|listed| !listed.metadata.inconsistent);
     of_source
 }
 

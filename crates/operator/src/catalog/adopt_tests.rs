@@ -97,7 +97,7 @@ fn listed(id: &str, days: i64) -> ListedSnapshot {
         pinned: false,
         pin_is_ours: false,
         partial: false,
-        inconsistent: false,
+        metadata: Default::default(),
     }
 }
 
@@ -537,10 +537,21 @@ fn partial_snapshot_does_not_displace_a_complete_one() {
 #[test]
 fn inconsistent_snapshot_is_not_adopted_and_displaces_no_other() {
     let mut newest = listed("restarted", 2);
-    newest.inconsistent = true;
+    newest.metadata.inconsistent = true;
     let keeps_one = adopter(|p| p["spec"]["retention"] = json!({ "keepLatest": 1 }));
     let listing = [newest, listed("good", 3), listed("older", 4)];
     assert_eq!(adopts(&listing, vec![keeps_one]), ["good"]);
+}
+
+#[test]
+fn adopted_safety_backup_displaces_no_other() {
+    let mut newest = listed("safety", 2);
+    newest.metadata.safety = true;
+    let keeps_one = adopter(|p| p["spec"]["retention"] = json!({ "keepLatest": 1 }));
+    let listing = [newest, listed("good", 3), listed("older", 4)];
+    let mut adopted = adopts(&listing, vec![keeps_one]);
+    adopted.sort();
+    assert_eq!(adopted, ["good", "safety"]);
 }
 
 #[test]

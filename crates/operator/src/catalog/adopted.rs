@@ -8,7 +8,7 @@ use super::discovered;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{RepositoryView, SnapshotSpecView, SnapshotStatusView, SnapshotView};
 use holdfast_api::shared::{Origin, PolicyRef};
-use holdfast_api::snapshot::{PinStatus, ResolvedSource, Snapshot, SnapshotPhase, SnapshotSpec};
+use holdfast_api::snapshot::{PinStatus, Snapshot, SnapshotPhase, SnapshotSpec};
 use holdfast_api::{conditions, names};
 use holdfast_core::jobs::job_name;
 use holdfast_core::reasons::Reason;
@@ -34,24 +34,12 @@ pub fn key(repository: &RepositoryView, adoptee: &Adoptee<'_>) -> ObjectKey {
 pub fn object(repository: &RepositoryView, adoptee: &Adoptee<'_>) -> Snapshot {
     let key = key(repository, adoptee);
     let policy = adoptee.policy.metadata.name.clone().unwrap_or_default();
-    let labels = [
-        (names::ORIGIN_LABEL, Origin::Adopted.as_str().to_owned()),
-        (names::CONFIG_LABEL, job_name(&policy)),
-        (
-            names::SNAPSHOT_ID_LABEL,
-            discovered::label(&adoptee.listed.snapshot_id),
-        ),
-        (names::REPOSITORY_UID_LABEL, repository.uid().to_owned()),
-        (names::MANAGED_BY_LABEL, names::MANAGED_BY.to_owned()),
-    ];
+    let mut metadata = discovered::metadata(repository, &key, adoptee.listed, Origin::Adopted);
+    let labels = metadata.labels.get_or_insert_default();
+    labels.insert(names::CONFIG_LABEL.to_owned(), job_name(&policy));
+    metadata.finalizers = Some(vec![names::FINALIZER.to_owned()]);
     Snapshot {
-        metadata: ObjectMeta {
-            name: Some(key.name),
-            namespace: Some(key.namespace),
-            labels: Some(labels.into_iter().map(|(k, v)| (k.to_owned(), v)).collect()),
-            finalizers: Some(vec![names::FINALIZER.to_owned()]),
-            ..ObjectMeta::default()
-        },
+        metadata,
         spec: SnapshotSpec {
             policy_ref: Some(PolicyRef {
                 name: policy,
@@ -98,15 +86,10 @@ fn recorded(
     now: Timestamp,
 ) -> SnapshotStatusView {
     let listed = adoptee.listed;
-    let mut status = discovered::listed_status(repository, listed);
-    status.timing.get_or_insert_default().end_time = Some(listed.start_time);
     let namespace = adoptee.policy.metadata.namespace.as_deref().unwrap_or_default();
     let pvc = adoptee.policy.spec.pvc_at(namespace, &listed.source.path);
-    let source = pvc.map(|pvc| ResolvedSource {
-        pvc: pvc.to_owned(),
-        source_path: listed.source.path.clone(),
-    });
-    status.resolved.get_or_insert_default().sources.extend(source);
+    let mut status = discovered::listed_status(repository, listed, pvc);
+    status.timing.get_or_insert_default().end_time = Some(listed.start_time);
     let mut list = Vec::new();
     if adoptee.listed.partial {
         let message = "The snapshot is incomplete: some files could not be read during the backup.";

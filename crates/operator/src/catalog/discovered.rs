@@ -8,7 +8,8 @@ use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{RepositoryView, SnapshotStatusView};
 use holdfast_api::shared::{DeletionPolicy, Identity, Origin};
 use holdfast_api::snapshot::{
-    DisplayValues, RecordedSnapshot, Resolved, Snapshot, SnapshotPhase, SnapshotSpec, Timing,
+    Discovered, DisplayValues, RecordedSnapshot, Resolved, ResolvedSource, Snapshot, SnapshotPhase,
+    SnapshotSpec, Timing,
 };
 use holdfast_api::{conditions, names};
 use holdfast_core::hash::hex_digest;
@@ -46,21 +47,35 @@ pub fn label(id: &str) -> String {
     kept.trim_matches(['-', '_', '.']).to_owned()
 }
 
+/// The metadata of a discovered or adopted Snapshot, with the run and the safety mark of the original Snapshot.
 #[must_use]
-pub fn object(repository: &RepositoryView, key: &ObjectKey, listed: &ListedSnapshot) -> Snapshot {
-    let labels = [
-        (names::ORIGIN_LABEL, Origin::Discovered.as_str().to_owned()),
+pub fn metadata(
+    repository: &RepositoryView,
+    key: &ObjectKey,
+    listed: &ListedSnapshot,
+    origin: Origin,
+) -> ObjectMeta {
+    let mut labels = vec![
+        (names::ORIGIN_LABEL, origin.as_str().to_owned()),
         (names::SNAPSHOT_ID_LABEL, label(&listed.snapshot_id)),
         (names::REPOSITORY_UID_LABEL, repository.uid().to_owned()),
         (names::MANAGED_BY_LABEL, names::MANAGED_BY.to_owned()),
     ];
+    labels.extend(listed.metadata.run.clone().map(|run| (names::RUN_LABEL, run)));
+    let safety = || [(names::SAFETY_BACKUP.to_owned(), "true".to_owned())].into();
+    ObjectMeta {
+        name: Some(key.name.clone()),
+        namespace: Some(key.namespace.clone()),
+        labels: Some(labels.into_iter().map(|(k, v)| (k.to_owned(), v)).collect()),
+        annotations: listed.metadata.safety.then(safety),
+        ..ObjectMeta::default()
+    }
+}
+
+#[must_use]
+pub fn object(repository: &RepositoryView, key: &ObjectKey, listed: &ListedSnapshot) -> Snapshot {
     Snapshot {
-        metadata: ObjectMeta {
-            name: Some(key.name.clone()),
-            namespace: Some(key.namespace.clone()),
-            labels: Some(labels.into_iter().map(|(k, v)| (k.to_owned(), v)).collect()),
-            ..ObjectMeta::default()
-        },
+        metadata: metadata(repository, key, listed, Origin::Discovered),
         spec: SnapshotSpec {
             deletion_policy: Some(DeletionPolicy::Retain),
             ..SnapshotSpec::default()
@@ -90,12 +105,27 @@ pub fn status(
                  object does not delete the data."
         ),
     };
-    let status = listed_status(repository, listed);
-    ready_patch(status, listed, Reason::Discovered, &message, generation, now)
+    let status = listed_status(repository, listed, listed.metadata.pvc.as_deref());
+    let mut patch = ready_patch(status, listed, Reason::Discovered, &message, generation, now);
+    patch["discovered"] = json!(Discovered {
+        other_cluster: foreign.map(str::to_owned),
+        capacity: listed.metadata.capacity.clone(),
+        storage_class_name: listed.metadata.class.clone(),
+        inconsistent: listed.metadata.inconsistent,
+    });
+    patch
 }
 
-/// The status fields that follow from the listing alone.
-pub fn listed_status(repository: &RepositoryView, listed: &ListedSnapshot) -> SnapshotStatusView {
+/// The status fields that follow from the listing. `pvc` is the PVC that was backed up.
+pub fn listed_status(
+    repository: &RepositoryView,
+    listed: &ListedSnapshot,
+    pvc: Option<&str>,
+) -> SnapshotStatusView {
+    let source = pvc.map(|pvc| ResolvedSource {
+        pvc: pvc.to_owned(),
+        source_path: listed.source.path.clone(),
+    });
     SnapshotStatusView {
         phase: Some(SnapshotPhase::Discovered),
         origin: Some(Origin::Discovered),
@@ -115,6 +145,7 @@ pub fn listed_status(repository: &RepositoryView, listed: &ListedSnapshot) -> Sn
         resolved: Some(Resolved {
             repository: Some(keys::reference_to(&repository.key)),
             unique_id: repository.unique_id().map(str::to_owned),
+            sources: source.into_iter().collect(),
             ..Resolved::default()
         }),
         ..SnapshotStatusView::default()

@@ -52,7 +52,7 @@ fn listed(id: &str, uid: Option<&str>) -> ListedSnapshot {
         pinned: false,
         pin_is_ours: false,
         partial: false,
-        inconsistent: false,
+        metadata: Default::default(),
     }
 }
 

@@ -170,7 +170,7 @@ mod tests {
             pinned: false,
             pin_is_ours: false,
             partial: false,
-            inconsistent: false,
+            metadata: Default::default(),
         }
     }
 

@@ -590,7 +590,7 @@ fn listed(id: &str, pinned: bool, ours: bool) -> ListedSnapshot {
         pinned,
         pin_is_ours: ours,
         partial: false,
-        inconsistent: false,
+        metadata: Default::default(),
     }
 }
 

@@ -63,7 +63,7 @@ fn listed(id: &str, start_time: Timestamp) -> ListedSnapshot {
         pinned: false,
         pin_is_ours: false,
         partial: false,
-        inconsistent: false,
+        metadata: Default::default(),
     }
 }
 

@@ -32,7 +32,7 @@ pub fn listed(name: &str) -> ListedSnapshot {
         pinned: false,
         pin_is_ours: false,
         partial: false,
-        inconsistent: false,
+        metadata: Default::default(),
     }
 }
 

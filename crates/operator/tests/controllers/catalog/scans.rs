@@ -31,7 +31,7 @@ fn listing(count: usize) -> Vec<ListedSnapshot> {
             pinned: false,
             pin_is_ours: false,
             partial: false,
-            inconsistent: false,
+            metadata: Default::default(),
         })
         .collect()
 }

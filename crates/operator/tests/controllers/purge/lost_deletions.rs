@@ -171,7 +171,7 @@ fn listed(id: &str) -> ListedSnapshot {
         pinned: false,
         pin_is_ours: false,
         partial: false,
-        inconsistent: false,
+        metadata: Default::default(),
     }
 }
 

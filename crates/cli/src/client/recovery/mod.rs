@@ -1,0 +1,218 @@
+//! Chooses the backup from which each PVC of a namespace is recovered, using only the Snapshots, because the policies
+//! may be lost (`docs/design/plugin.md#recovery`). Performs no I/O.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use holdfast_api::Snapshot;
+use holdfast_core::restore::much_larger;
+use jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt as _;
+
+use crate::client::policy_runs::{self, PolicyRun};
+use crate::client::snapshots;
+use crate::client::text::word;
+
+/// A PVC's backups have ended if they lag the namespace's by this much, and by two of their own intervals.
+const ENDED_AFTER: SignedDuration = SignedDuration::from_hours(48);
+/// A PVC's backups have also ended if they lack this many of their policy's newest runs. A disaster can interrupt one.
+const ENDED_AFTER_RUNS: usize = 2;
+
+/// The backup from which to recover one PVC.
+#[derive(Debug)]
+pub struct Choice<'a> {
+    pub pvc: &'a str,
+    pub snapshot: &'a Snapshot,
+    pub started: Timestamp,
+    /// A newer backup, whose run lacks other PVCs of the policy.
+    pub newer: Option<&'a Snapshot>,
+    /// The policy has other PVCs, and no recorded run covers them all.
+    pub lacks_common_run: bool,
+    pub doubts: Vec<Doubt<'a>>,
+}
+
+/// A reason for which the user may want another backup, or none.
+#[derive(Debug)]
+pub enum Doubt<'a> {
+    /// This earlier backup is much larger.
+    Shrank(&'a Snapshot),
+    /// The backups of other PVCs continued until this time.
+    Ended(Timestamp),
+    /// This is the newest backup that another policy or cluster took of a PVC with the same name.
+    OtherIdentity(&'a Snapshot),
+    /// The backup has this hostname, while those of other PVCs have the namespace's.
+    OtherHostname(&'a str),
+}
+
+impl fmt::Display for Doubt<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Shrank(larger) => write!(
+                f,
+                "The volume may have been emptied: {} is more than ten times as large.",
+                describe(larger)
+            ),
+            Self::Ended(others) => write!(
+                f,
+                "The PVC may have been retired: other PVCs were backed up until {others:.0}."
+            ),
+            Self::OtherIdentity(other) => {
+                let (username, hostname) = owner(other);
+                let cluster = cluster(other).map(|id| format!(" in cluster {id}"));
+                write!(
+                    f,
+                    "A PVC with this name was also backed up as {username}@{hostname}{}, last in {}.",
+                    cluster.unwrap_or_default(),
+                    describe(other)
+                )
+            }
+            Self::OtherHostname(hostname) => write!(
+                f,
+                "The PVC may belong to another namespace: its backups have the hostname {hostname}."
+            ),
+        }
+    }
+}
+
+/// The Snapshot as `snapshot/NAME of TIME`.
+pub fn describe(snapshot: &Snapshot) -> String {
+    format!("snapshot/{} of {:.0}", snapshot.name_any(), started(snapshot))
+}
+
+/// The name of the PVC that the Snapshot can bring back. Any client of the repository can choose that name, so one that
+/// is unsafe in a command does not count.
+pub fn recoverable_pvc(snapshot: &Snapshot) -> Option<&str> {
+    let pvc = snapshots::pvc(snapshot).and_then(word);
+    pvc.filter(|_| snapshots::is_default_candidate(snapshot))
+}
+
+/// Chooses a backup for each PVC that had one at `at`, sorted by PVC. The choice does not depend on which PVCs exist,
+/// so a recovery that is repeated continues with the same runs.
+pub fn choose(all: &[Snapshot], at: Option<Timestamp>) -> Vec<Choice<'_>> {
+    let runs = policy_runs::group(all.iter().filter(|s| recoverable_pvc(s).is_some()), at);
+    let mut by_pvc = BTreeMap::<&str, Vec<&Snapshot>>::new();
+    for (pvc, snapshot) in runs.iter().flat_map(|run| &run.snapshots) {
+        by_pvc.entry(pvc).or_default().push(snapshot);
+    }
+    let mut policies = BTreeMap::<_, Vec<History<'_>>>::new();
+    for history in by_pvc.iter().filter_map(|(pvc, found)| History::new(pvc, found)) {
+        policies.entry(owner(history.newest)).or_default().push(history);
+    }
+    let newest = policies.values().flatten().map(|history| history.newest);
+    let Some(last) = newest.max_by_key(|s| (has_own_hostname(s), started(s))) else {
+        return Vec::new();
+    };
+    let mut choices = Vec::from_iter(policies.values().flat_map(|pvcs| of_policy(pvcs, last)));
+    choices.sort_by_key(|choice| choice.pvc);
+    choices
+}
+
+/// Chooses one run for the PVCs of a policy. `last` is the namespace's newest backup.
+fn of_policy<'a>(pvcs: &[History<'a>], last: &Snapshot) -> Vec<Choice<'a>> {
+    let runs = policy_runs::group(
+        pvcs.iter().flat_map(|history| history.backups.iter().copied()),
+        None,
+    );
+    // A retired PVC must not take the others back to its last run.
+    let current = pvcs
+        .iter()
+        .filter(|history| !history.has_ended(&runs, started(last)));
+    let current = BTreeSet::from_iter(current.map(|history| history.pvc));
+    let common = runs.iter().find(|run| run.covers(&current));
+    let choices = pvcs.iter().map(|history| {
+        let is_current = current.contains(history.pvc);
+        let in_run = common.and_then(|run| run.snapshots.get(history.pvc).copied());
+        let snapshot = in_run.filter(|_| is_current).unwrap_or(history.newest);
+        let is_foreign = has_own_hostname(last) && !has_own_hostname(snapshot);
+        let doubts = [
+            history.much_larger_than(snapshot).map(Doubt::Shrank),
+            (!is_current).then(|| Doubt::Ended(started(last))),
+            history.other_identity.map(Doubt::OtherIdentity),
+            is_foreign.then(|| Doubt::OtherHostname(owner(snapshot).1)),
+        ];
+        Choice {
+            pvc: history.pvc,
+            snapshot,
+            started: started(snapshot),
+            newer: Some(history.newest).filter(|newest| snapshots::run(newest) != snapshots::run(snapshot)),
+            lacks_common_run: is_current && common.is_none(),
+            doubts: doubts.into_iter().flatten().collect(),
+        }
+    });
+    choices.collect()
+}
+
+/// The backups of one PVC under one identity.
+struct History<'a> {
+    pvc: &'a str,
+    newest: &'a Snapshot,
+    /// Newest first.
+    backups: Vec<&'a Snapshot>,
+    /// The newest of the PVC's other backups.
+    other_identity: Option<&'a Snapshot>,
+}
+
+impl<'a> History<'a> {
+    /// Prefers the identity of an existing policy, then one of this namespace, then the newest. `all` is newest first.
+    fn new(pvc: &'a str, all: &[&'a Snapshot]) -> Option<Self> {
+        let all = all.iter().copied();
+        let newest = all
+            .clone()
+            .min_by_key(|s| (snapshots::policy(s).is_none(), !has_own_hostname(s)))?;
+        // As for a Restore, another cluster's backups are this volume's history only if they precede this cluster's.
+        let is_same_cluster = |s: &&Snapshot| cluster(s) == cluster(newest);
+        let first = all.clone().filter(is_same_cluster).map(started).min()?;
+        let (backups, others): (Vec<_>, Vec<_>) =
+            all.partition(|s| owner(s) == owner(newest) && (is_same_cluster(s) || started(s) < first));
+        Some(Self {
+            pvc,
+            newest: backups.first()?,
+            backups,
+            other_identity: others.first().copied(),
+        })
+    }
+
+    /// `runs` are those of the PVC's policy, and `last` is the start of the namespace's newest backup.
+    fn has_ended(&self, runs: &[PolicyRun<'_>], last: Timestamp) -> bool {
+        let missed = runs.iter().take_while(|run| !run.covers([self.pvc]));
+        let missed = missed.flat_map(|run| run.snapshots.values().copied().filter_map(snapshots::run));
+        let newest = started(self.newest);
+        let mut earlier = self.backups.iter().skip(1);
+        let previous = earlier.find(|s| snapshots::repository(s) == snapshots::repository(self.newest));
+        let interval = previous.map_or(SignedDuration::ZERO, |s| newest.duration_since(started(s)));
+        BTreeSet::from_iter(missed).len() >= ENDED_AFTER_RUNS
+            || last.duration_since(newest) > ENDED_AFTER.max(interval * 2)
+    }
+
+    fn much_larger_than(&self, chosen: &Snapshot) -> Option<&'a Snapshot> {
+        let size = |snapshot: &Snapshot| u64::try_from(snapshots::size(snapshot)?).ok();
+        let earlier = self
+            .backups
+            .iter()
+            .copied()
+            .filter(|s| started(s) < started(chosen));
+        much_larger(size(chosen)?, earlier.filter_map(|s| Some((size(s)?, s))))
+    }
+}
+
+/// The username and the hostname, which by default are the names of the policy and the namespace.
+pub fn owner(snapshot: &Snapshot) -> (&str, &str) {
+    snapshots::identity(snapshot).map_or(("", ""), |identity| (&identity.username, &identity.hostname))
+}
+
+/// Whether the backup has a policy here, or the hostname `NAMESPACE` or `NAMESPACE.CLUSTER`.
+fn has_own_hostname(snapshot: &Snapshot) -> bool {
+    snapshots::policy(snapshot).is_some()
+        || owner(snapshot).1.split('.').next() == snapshot.metadata.namespace.as_deref()
+}
+
+fn cluster(snapshot: &Snapshot) -> Option<&str> {
+    snapshots::discovered(snapshot)?.other_cluster.as_deref()
+}
+
+fn started(snapshot: &Snapshot) -> Timestamp {
+    snapshots::started(snapshot).unwrap_or_default()
+}
