@@ -91,6 +91,8 @@ pub struct BinnedSnapshot {
     pub policy: Option<String>,
     /// Name of the PVC that was backed up.
     pub pvc: Option<String>,
+    /// The Snapshot's `run` label.
+    pub run: Option<String>,
     /// Repository or ClusterRepository that holds the data.
     pub repository: RepositoryRef,
     /// Unique ID of the physical repository.

@@ -148,8 +148,8 @@ impl Selection {
         let policy = find_policy(connection, snapshots::policy(choice.snapshot)).await?;
         let mut source = Source::of_snapshot(choice.snapshot, policy);
         source.description = format!("the backup of {:.0} ({})", choice.started, source.description);
-        for doubt in &choice.doubts {
-            super::warn(&printable(&format!("Using {}. {doubt}", source.description)));
+        for remark in choice.remarks() {
+            super::warn(&printable(&format!("Using {}. {remark}", source.description)));
         }
         Ok(source)
     }

@@ -157,6 +157,7 @@ pub fn undeleted(entry: &DeletedSnapshot, has_policy: bool, pruned_again: bool, 
             .as_ref()
             .map(|policy| (names::CONFIG_LABEL, job_name(&policy.name))),
     );
+    labels.extend(snapshot.run.clone().map(|run| (names::RUN_LABEL, run)));
     let object = Snapshot {
         metadata: ObjectMeta {
             name: Some(snapshot.name.clone()),

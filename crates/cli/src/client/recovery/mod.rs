@@ -28,10 +28,27 @@ pub struct Choice<'a> {
     pub snapshot: &'a Snapshot,
     pub started: Timestamp,
     /// A newer backup, whose run lacks other PVCs of the policy.
-    pub newer: Option<&'a Snapshot>,
+    newer: Option<&'a Snapshot>,
     /// The policy has other PVCs, and no recorded run covers them all.
-    pub lacks_common_run: bool,
+    lacks_common_run: bool,
     pub doubts: Vec<Doubt<'a>>,
+}
+
+impl Choice<'_> {
+    /// The doubts, and how the choice departs from the policy's newest run, as sentences.
+    pub fn remarks(&self) -> Vec<String> {
+        let mut remarks = Vec::from_iter(self.doubts.iter().map(Doubt::to_string));
+        if let Some(newer) = self.newer.map(describe) {
+            remarks.push(format!(
+                "The newer {newer} is from a run that lacks other PVCs of the policy."
+            ));
+        }
+        if self.lacks_common_run {
+            remarks
+                .push("No recorded run covers all PVCs of the policy, so their times can differ.".to_owned());
+        }
+        remarks
+    }
 }
 
 /// A reason for which the user may want another backup, or none.
