@@ -6,6 +6,13 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
+openshift: false
+
+proxy:
+  httpsProxy: ""
+  httpProxy: ""
+  noProxy: ""
+
 replicaCount: 2
 reconcileConcurrency: 0
 streamingLists: false

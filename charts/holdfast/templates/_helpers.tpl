@@ -47,6 +47,14 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | include "holdfast.
 {{- if and .Values.features.centralMovers.enabled (not .Values.admissionPolicies.enabled) }}
 {{- fail "features.centralMovers.enabled separates tenants only with the admission policies: set admissionPolicies.enabled: true, or leave the feature off" }}
 {{- end }}
+{{- range $name, $url := omit .Values.proxy "noProxy" }}
+{{- if contains "@" $url }}
+{{- fail (printf "proxy.%s contains credentials, which every tenant could read in its Jobs: remove them, and put the complete URL in the Secret holdfast-proxy (see docs/networks.md)" $name) }}
+{{- end }}
+{{- if and $url (not (regexMatch "^https?://[^/ ]+/?$" $url)) }}
+{{- fail (printf "proxy.%s is not the URL of an HTTP proxy: use the form http://HOST:PORT" $name) }}
+{{- end }}
+{{- end }}
 {{- with .Values.leaderElection }}
 {{- if ge (int .renewDeadlineSeconds) (int .leaseDurationSeconds) }}
 {{- fail "leaderElection.renewDeadlineSeconds must be less than leaderElection.leaseDurationSeconds: otherwise two leaders could write at once" }}
@@ -55,6 +63,24 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | include "holdfast.
 {{- fail "leaderElection.retryPeriodSeconds must be less than half of leaderElection.renewDeadlineSeconds: otherwise one slow request makes the leader lose its Lease" }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{- /*
+The proxy variables of the operator and the movers. Their HTTP clients prefer the uppercase names, so the Secret wins
+in the namespaces that have it. Workload identity uses the link-local addresses and fd00:ec2::23.
+*/}}
+{{- define "holdfast.proxyEnv" -}}
+{{- range $name, $url := dict "https_proxy" .httpsProxy "http_proxy" .httpProxy }}
+{{- if $url }}
+- name: {{ $name }}
+  value: {{ $url | quote }}
+{{- end }}
+- name: {{ upper $name }}
+  valueFrom:
+    secretKeyRef: {name: holdfast-proxy, key: {{ upper $name }}, optional: true}
+{{- end }}
+- name: no_proxy
+  value: {{ list "localhost,127.0.0.1,.svc,.cluster.local,169.254.0.0/16,fd00:ec2::23" .noProxy | compact | join "," | quote }}
 {{- end }}
 
 {{- /* The operator's username. */}}

@@ -49,7 +49,11 @@ spec:
       priorityClassName: {{ . }}
       {{- end }}
       securityContext:
+        {{- if .Values.openshift }}
+        {{- omit .Values.podSecurityContext "runAsUser" "runAsGroup" "fsGroup" | toYaml | nindent 8 }}
+        {{- else }}
         {{- toYaml .Values.podSecurityContext | nindent 8 }}
+        {{- end }}
       affinity:
         {{- with .Values.affinity }}
         {{- toYaml . | nindent 8 }}
@@ -177,6 +181,16 @@ spec:
             {{- if $certManager }}
             - name: HOLDFAST_TLS_DIR
               value: /etc/holdfast/tls
+            {{- end }}
+            {{- if .Values.openshift }}
+            - name: HOLDFAST_OPENSHIFT
+              value: "true"
+            {{- end }}
+            {{- if or .Values.proxy.httpsProxy .Values.proxy.httpProxy }}
+            {{- $proxyEnv := include "holdfast.proxyEnv" .Values.proxy | fromYamlArray }}
+            {{- toYaml $proxyEnv | nindent 12 }}
+            - name: HOLDFAST_MOVER_ENV
+              value: {{ toJson $proxyEnv | quote }}
             {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}

@@ -280,6 +280,12 @@ rules:
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [get, create, patch, delete]
+  {{- if .Values.openshift }}
+  # OpenShift requires this permission for an EndpointSlice with the address of a pod.
+  - apiGroups: [discovery.k8s.io]
+    resources: [endpointslices/restricted]
+    verbs: [create]
+  {{- end }}
   - apiGroups: [""]
     resources: [services]
     verbs: [get]

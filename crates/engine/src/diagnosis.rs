@@ -113,6 +113,12 @@ const KNOWN: &[(ErrorClass, &[&str], &str, &str)] = &[
     ),
     (
         Unreachable,
+        &["proxyconnect", "tunnel error: failed to create"],
+        "the Job cannot connect to the HTTP proxy",
+        "Check the proxy's URL in the Helm values and in the Secret holdfast-proxy, and that no NetworkPolicy blocks it",
+    ),
+    (
+        Unreachable,
         &["no such host", "failed to lookup address"],
         "the cluster's DNS does not know the server's name",
         "Correct the host name",
@@ -153,9 +159,18 @@ const KNOWN: &[(ErrorClass, &[&str], &str, &str)] = &[
     ),
     (
         Unreachable,
-        &["proxy authentication required"],
-        "the HTTP proxy rejects the Job's credentials (HTTP 407)",
-        "Correct the credentials in the proxy's URL, or add the server to NO_PROXY",
+        &["proxy authentication required", "proxy authorization required"],
+        "the HTTP proxy requires a valid login (HTTP 407)",
+        "Put the proxy's URL with a user and password in the key HTTPS_PROXY or HTTP_PROXY of the Secret holdfast-proxy \
+         in the Job's namespace, or add the server to the Helm value proxy.noProxy",
+    ),
+    (
+        Unreachable,
+        // Go reports a refused CONNECT request as the quoted URL and the proxy's status text.
+        &["tunnel error: unsuccessful", "\": forbidden", "\": unauthorized"],
+        "the HTTP proxy does not connect the Job to the server",
+        "Allow the server's host and port in the proxy and check the login in the Secret holdfast-proxy, or add the \
+         server to the Helm value proxy.noProxy",
     ),
     (
         RepositoryFull,

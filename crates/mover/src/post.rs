@@ -111,8 +111,9 @@ impl ResultsClient {
             if started.elapsed() + backoff > self.timeout {
                 let seconds = self.timeout.as_secs();
                 return Err(format!(
-                    "cannot post chunk {number} of the snapshot list within {seconds} s: {why}. Check that \
-                     the operator is running and that NetworkPolicies let the Job's pod reach it"
+                    "cannot send the snapshot list to the operator within {seconds} s: {why}. Check that the \
+                     operator is running, and that the NetworkPolicies of both namespaces allow the Job's pod to \
+                     connect to the operator's pods on TCP port 8443"
                 ));
             }
             log(&format!("posting chunk {number} failed ({why}); retrying"));

@@ -3,6 +3,7 @@
 
 use clap::{Parser, ValueEnum};
 use holdfast_quota::settings::{IMPORT_THRESHOLD, QuotaArgs, QuotaSettings};
+use k8s_openapi::api::core::v1::EnvVar;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -31,6 +32,12 @@ pub struct Settings {
     /// Names of the image pull Secrets of mover pods. The kubelet reads them from each pod's own namespace.
     #[arg(long, env = "HOLDFAST_MOVER_PULL_SECRETS", value_delimiter = ',')]
     pub mover_pull_secrets: Vec<String>,
+    /// Environment variables of movers, such as proxy settings, as JSON in the format of a container's `env`.
+    #[arg(long, env = "HOLDFAST_MOVER_ENV", value_parser = parse_env)]
+    pub mover_env: Option<Box<[EnvVar]>>,
+    /// Leaves the user IDs of mover pods to OpenShift.
+    #[arg(long, env = "HOLDFAST_OPENSHIFT", default_value_t = false, action = clap::ArgAction::Set)]
+    pub openshift: bool,
     /// Maximum number of concurrent delete Jobs in the cluster. 0 means unlimited.
     #[arg(long, env = "KOPIUR_MAX_CONCURRENT_DELETE_JOBS", default_value_t = 0)]
     pub max_concurrent_delete_jobs: u32,
@@ -110,6 +117,10 @@ pub struct Settings {
     /// Leader election.
     #[command(flatten)]
     pub leader: holdfast_runtime::leader::LeaderArgs,
+}
+
+fn parse_env(text: &str) -> serde_json::Result<Box<[EnvVar]>> {
+    serde_json::from_str(text)
 }
 
 fn parse_window(text: &str) -> Result<jiff::SignedDuration, &'static str> {

@@ -42,7 +42,7 @@ const STDERR_LIMIT: usize = 64 * 1024;
 /// Bytes of stderr kept for commands where every line matters.
 pub(super) const FULL_STDERR_LIMIT: usize = 8 * 1024 * 1024;
 
-const INHERITED: [&str; 9] = [
+const INHERITED: [&str; 10] = [
     "PATH",
     "TMPDIR",
     "SSL_CERT_FILE",
@@ -51,6 +51,7 @@ const INHERITED: [&str; 9] = [
     "HTTP_PROXY",
     "NO_PROXY",
     "https_proxy",
+    "http_proxy",
     "no_proxy",
 ];
 

@@ -278,7 +278,9 @@ fn nothing_is_sent_to_untrusted_endpoint() {
         ca: other.ca.clone(),
         ..server.endpoint()
     });
-    assert!(wrong_ca.contains("within 2 s"), "{wrong_ca}");
+    for text in ["within 2 s", "NetworkPolicies", "port 8443"] {
+        assert!(wrong_ca.contains(text), "{wrong_ca}");
+    }
     run(ResultsEndpoint {
         server_name: "elsewhere.svc".to_owned(),
         ..server.endpoint()

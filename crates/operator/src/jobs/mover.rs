@@ -76,6 +76,8 @@ pub struct Mover {
     pub(crate) container: Box<Container>,
     /// Names of image pull Secrets in the pod's namespace. They are never copied, because tenants could read a copy.
     pub(crate) pull_secrets: Vec<String>,
+    /// Whether OpenShift assigns the user and the `fsGroup`.
+    pub(crate) openshift: bool,
 }
 
 /// Why a Job cannot be built.
@@ -118,12 +120,14 @@ impl Mover {
         mover.container.image = Some(settings.mover_image.clone());
         mover.container.image_pull_policy = Some(settings.mover_pull_policy.clone());
         mover.pull_secrets.clone_from(&settings.mover_pull_secrets);
+        mover.openshift = settings.openshift;
+        mover.container.env = settings.mover_env.clone().map(Vec::from);
         if settings.connect_delay_seconds > 0 {
-            mover.container.env = Some(vec![EnvVar {
+            mover.container.env.get_or_insert_default().push(EnvVar {
                 name: TEST_CONNECT_DELAY.into(),
                 value: Some(settings.connect_delay_seconds.to_string()),
                 value_from: None,
-            }]);
+            });
         }
         mover
     }
@@ -167,6 +171,7 @@ impl Mover {
             overrides: None,
             container: Box::default(),
             pull_secrets: Vec::new(),
+            openshift: false,
         }
     }
 

@@ -3,6 +3,7 @@
 pub(super) mod application;
 pub(super) mod backend;
 pub mod colocation;
+mod openshift;
 pub mod privileged;
 pub mod security;
 
@@ -180,6 +181,8 @@ pub(crate) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
     let (mut pod_context, mut context) = security_contexts(&mover.settings, groups);
     if mover.privileged {
         privileged::elevate(mover, &mut context);
+    } else if mover.openshift {
+        openshift::omit_ids(mover, &mut pod_context, &mut context);
     }
     let mut container = Container {
         name: "mover".into(),

@@ -17,6 +17,11 @@ const INVALID: &[(&str, &str)] = &[
     ("deletions.pause=true", "pause"),
     ("deletions.paused=maybe", "paused"),
     ("admissionPolicies.enable=true", "enable"),
+    (
+        "proxy.httpsProxy=http://me:secret@proxy:3128",
+        "proxy.httpsProxy contains credentials",
+    ),
+    ("proxy.httpProxy=socks5://proxy:1080", "proxy.httpProxy"),
     ("logging.format=xml", "format"),
     ("monitoring.dashboard.enabled=true", "dashboard"),
     ("monitoring.serviceMonitor.interval=often", "interval"),
