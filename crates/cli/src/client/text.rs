@@ -9,6 +9,6 @@ pub fn printable(text: &str) -> String {
 pub fn word(text: &str) -> Option<&str> {
     let is_plain = text
         .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "-.:".contains(c));
+        .all(|c| c.is_ascii_alphanumeric() || "-.:_".contains(c));
     (is_plain && text.starts_with(|c: char| c.is_ascii_alphanumeric())).then_some(text)
 }

@@ -66,9 +66,10 @@ pub enum Remedy {
     CreateSecret,
     /// Add a key to a referenced Secret.
     AddSecretKey,
-    /// Correct the Secret that the repository's spec references at this JSON pointer, as the text says. `*` stands for
-    /// the kind of backend.
-    EditSecret(&'static str, &'static str),
+    /// Recreate the repository's password Secret, which may be immutable, with the correct password.
+    ReplacePassword,
+    /// Correct the Secret with the storage credentials, or the permissions on the storage.
+    EditCredentials,
     /// Let the operator access a referenced Secret.
     AllowSecret,
     /// Create the ConfigMap with the CA bundle.

@@ -123,9 +123,9 @@ reasons! {
         Connecting: Normal, NoCommand, "A Job is connecting to the repository or creating it.";
         Connected: Normal, NoCommand, "The repository is connected and ready to use.";
         Reachable: Normal, NoCommand, "The last health probe succeeded.";
-        InvalidPassword: Error, EditSecret("/encryption/passwordSecretRef", "correct the password"),
+        InvalidPassword: Error, ReplacePassword,
             "The repository password is wrong. Correct the Secret; the operator retries as soon as it changes.";
-        CredentialsRefused: Error, EditSecret("/backend/*/auth/secretRef", "correct the keys, or else the permissions on the storage"),
+        CredentialsRefused: Error, EditCredentials,
             "The storage rejected the credentials or denied access. Correct the Secret or the permissions. A backup fails after four consecutive attempts.";
         RepositoryNotInitialized: Error, Edit(Repository, "correct spec.engine or spec.backend, or set spec.create.enabled for a new repository"),
             "The storage location contains no repository. Set `spec.create.enabled: true` to create one. A previously connected repository is never recreated: restore its data, or create a new object.";

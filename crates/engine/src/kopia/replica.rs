@@ -7,7 +7,7 @@
 use super::classify::CommandPhase;
 use super::command::{Access, Call};
 use super::foreign_objects::is_kopia_blob;
-use super::{Connection, IDS_PER_CALL, Kopia, check_directory, layout, output};
+use super::{Connection, IDS_PER_CALL, Kopia, check_directory, layout, output, unique_id};
 use crate::{EngineError, ErrorClass, Listing, Location, Password, Repository, SYSTEM_DIRECTORIES};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -59,7 +59,7 @@ impl<'a> Replica<'a> {
     /// Inspects the location without writing to it.
     ///
     /// # Errors
-    /// If the location is unreadable, or holds another repository or unrelated objects.
+    /// If the location is unreadable, has another password, or holds another repository or unrelated objects.
     pub fn open(source: &'a Connection, at: &Location, password: &Password) -> Result<Self, EngineError> {
         let cache = source.settings.cache.clone().map(|cache| super::Cache {
             directory: None,
@@ -133,7 +133,8 @@ impl<'a> Replica<'a> {
         match connect() {
             Ok(()) => Ok(true),
             Err(error) if error.class() == ErrorClass::NotInitialized => Ok(false),
-            Err(error) if matches!(error.class(), ErrorClass::InvalidPassword | ErrorClass::Replaced) => {
+            Err(error) if error.class() == ErrorClass::InvalidPassword => Err(other_password(copy)),
+            Err(error) if error.class() == ErrorClass::Replaced => {
                 Err(occupied(&copy.at, "another repository"))
             }
             Err(error) => Err(error),
@@ -196,6 +197,22 @@ impl<'a> Replica<'a> {
         }
         self.repository.list()
     }
+}
+
+/// Explains why the source's password does not open `copy`. The unique ID is not encrypted.
+fn other_password(copy: &Connection) -> EngineError {
+    let content = match unique_id::read(&copy.at) {
+        Some(id) if id != copy.unique_id => return occupied(&copy.at, "another repository"),
+        Some(_) => "a copy with another password than the source",
+        None => "a copy with another password than the source, or an unrelated repository",
+    };
+    EngineError::new(
+        ErrorClass::Failed,
+        CONTEXT,
+        format!("{} contains {content}", copy.at),
+        "Nothing was changed. If you changed the source's password, connect kopia to the copy with the old password \
+         and run `kopia repository change-password`",
+    )
 }
 
 fn occupied(at: &Location, content: &str) -> EngineError {

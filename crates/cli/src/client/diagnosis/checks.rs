@@ -112,9 +112,7 @@ fn missing_password(missing: &MissingPassword) -> Finding {
          password: no other password opens the repository.",
         missing.namespace, missing.secret
     );
-    // The command is pasted into a shell. A key can have underscores.
-    let is_plain = word(&missing.key.replace('_', "-")).is_some();
-    let key = if is_plain { missing.key.as_str() } else { "KEY" };
+    let key = word(&missing.key).unwrap_or("KEY");
     Finding::new(
         Error,
         &missing.repository,

@@ -207,20 +207,8 @@ impl Problem<'_> {
                 let entry = format!(r#"{{"namespace":"{namespace}","names":["{name}"]}}"#);
                 upgrade(&format!("--set-json 'rbac.secrets=[ENTRIES,{entry}]'"), "ENTRIES are the current entries, from helm get values")
             }),
-            Remedy::EditSecret(pointer, note) => {
-                let spec = self.repository_spec();
-                let backend = spec["backend"].as_object().and_then(|kinds| kinds.keys().next());
-                let pointer = pointer.replace('*', backend.map_or("", String::as_str));
-                let reference = spec.pointer(&pointer).unwrap_or(&Value::Null);
-                let account = name(&spec["backend"]["s3"]["auth"]["workloadIdentity"]["serviceAccountName"]);
-                if let Some(account) = account.filter(|_| reference.is_null()) {
-                    let note = "check the role's trust policy and bucket permissions";
-                    return vec![format!("kubectl describe serviceaccount {account} -n {namespace}  # {note}")];
-                }
-                let namespace = name(&reference["namespace"]).unwrap_or(namespace);
-                let secret = name(&reference["name"]).unwrap_or("NAME");
-                vec![edit(&format!("secret {secret} -n {namespace}"), note)]
-            }
+            Remedy::ReplacePassword => vec![self.replace_password()],
+            Remedy::EditCredentials => vec![self.edit_credentials()],
             Remedy::CreateCaBundle => {
                 let reference = &self.repository_spec()["backend"]["s3"]["tls"]["caBundleRef"];
                 let key = name(&reference["key"]).unwrap_or("KEY");
@@ -293,6 +281,37 @@ impl Problem<'_> {
             ],
             Remedy::ResumeDeletions => resume_deletions(self.fixes.operator_namespace),
         }
+    }
+
+    /// An immutable Secret cannot be edited, so the command patches a local copy and recreates the Secret from it.
+    fn replace_password(&self) -> String {
+        let reference = &self.repository_spec()["encryption"]["passwordSecretRef"];
+        let namespace = name(&reference["namespace"]).unwrap_or(self.namespace);
+        let secret = name(&reference["name"]).unwrap_or("NAME");
+        let key = reference["key"].as_str().unwrap_or(names::PASSWORD_KEY);
+        let key = word(key).unwrap_or("KEY");
+        format!(
+            "kubectl create secret generic {secret} --from-file={key}=FILE --dry-run=client -o json \
+             | kubectl patch secret {secret} -n {namespace} --patch-file=/dev/stdin --dry-run=client -o json \
+             | kubectl replace --force -f -  # FILE has the correct password, which replaces the stored one"
+        )
+    }
+
+    fn edit_credentials(&self) -> String {
+        let backends = self.repository_spec()["backend"].as_object();
+        let auth = &backends
+            .and_then(|kinds| kinds.values().next())
+            .unwrap_or(&Value::Null)["auth"];
+        let reference = &auth["secretRef"];
+        let namespace = name(&reference["namespace"]).unwrap_or(self.namespace);
+        let account = name(&auth["workloadIdentity"]["serviceAccountName"]);
+        if let Some(account) = account.filter(|_| reference.is_null()) {
+            let note = "check the role's trust policy and bucket permissions";
+            return format!("kubectl describe serviceaccount {account} -n {namespace}  # {note}");
+        }
+        let secret = name(&reference["name"]).unwrap_or("NAME");
+        let note = "correct the keys, or else the permissions on the storage";
+        edit(&format!("secret {secret} -n {namespace}"), note)
     }
 
     fn fill(&self, template: &str) -> String {
@@ -657,7 +676,9 @@ mod tests {
         assert_eq!(
             finding("Snapshot", Reason::SnapshotFailed, "", spec, failed).commands,
             [
-                "kubectl edit secret password -n shop  # correct the password",
+                "kubectl create secret generic password --from-file=KOPIA_PASSWORD=FILE --dry-run=client -o json \
+                 | kubectl patch secret password -n shop --patch-file=/dev/stdin --dry-run=client -o json \
+                 | kubectl replace --force -f -  # FILE has the correct password, which replaces the stored one",
                 "kubectl holdfast backup snapshotpolicy.kopiur.home-operations.com/app -n shop  # takes a new backup"
             ]
         );
