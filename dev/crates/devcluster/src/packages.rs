@@ -115,6 +115,11 @@ pub fn rclone() -> Result<PathBuf> {
     binary("rclone", "usr/bin", "rclone")
 }
 
+/// Returns the HTTP proxy that tests put in front of the storage.
+pub fn tinyproxy() -> Result<PathBuf> {
+    binary("tinyproxy-bin", "usr/bin", "tinyproxy")
+}
+
 /// Returns the tool that tests Prometheus rules.
 pub fn promtool() -> Result<PathBuf> {
     binary("prometheus", "usr/bin", "promtool")

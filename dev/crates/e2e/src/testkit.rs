@@ -24,6 +24,9 @@ pub const CREDENTIALS: &str = "archive-credentials";
 /// BackupJob annotation that sets the archive size in bytes.
 pub const BYTES: &str = "standin.holdfast/bytes";
 
+/// A second name in the certificate of [`s3_behind_tls`], which the cluster's DNS does not resolve.
+pub const EXTERNAL_HOST: &str = "s3.corp.test";
+
 const PORT: u16 = 9000;
 
 /// Starts the S3 server in a new namespace and returns its `host:port`. It accepts [`KEYS`].
@@ -40,7 +43,7 @@ pub async fn s3_behind_tls(lab: &Lab, name: &str) -> Result<(String, String)> {
     let ca_key = KeyPair::generate()?;
     let trusted = ca.self_signed(&ca_key)?.pem();
     let key = KeyPair::generate()?;
-    let certificate = CertificateParams::new([host(name)])?
+    let certificate = CertificateParams::new([host(name), EXTERNAL_HOST.to_owned()])?
         .signed_by(&key, &Issuer::new(ca, ca_key))?
         .pem();
     let tls = [("TLS_CERTIFICATE", certificate), ("TLS_KEY", key.serialize_pem())];

@@ -16,6 +16,7 @@ mod manifests;
 mod pins;
 mod privileged_movers;
 mod quota;
+mod reader;
 mod recovery;
 mod restore;
 mod s3;

@@ -21,6 +21,7 @@ pub enum Need {
     Kopia,
     Restic,
     Weed,
+    Tinyproxy,
     Helm,
     Root,
     StorageServers,
@@ -50,7 +51,9 @@ impl Need {
             Self::Weed => unless(any(&["weed", "micromamba"]), "needs SeaweedFS or micromamba"),
             Self::Helm => unless(any(&["helm", "micromamba", "go"]), "needs helm, micromamba or Go"),
             Self::Root => unless(root, "needs root"),
-            Self::StorageServers | Self::Chromium => unless(can_install(), "needs root and apt-get"),
+            Self::StorageServers | Self::Chromium | Self::Tinyproxy => {
+                unless(can_install(), "needs root and apt-get")
+            }
             Self::Cozystack => unless(
                 std::env::var_os("HOLDFAST_E2E_COZYSTACK").is_some(),
                 "needs HOLDFAST_E2E_COZYSTACK",
@@ -70,6 +73,7 @@ impl Need {
     pub fn install(self, workspace: &Path) -> Result<Vec<PathBuf>> {
         Ok(match self {
             Self::Restic => vec![cluster::restic()?],
+            Self::Tinyproxy => vec![cluster::tinyproxy()?],
             Self::Weed => Vec::from_iter(cluster::weed()?),
             // The quota tests take their RBAC rules from the chart.
             Self::Helm | Self::ControlPlane => vec![cluster::helm(workspace)?],

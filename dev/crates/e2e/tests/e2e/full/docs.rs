@@ -1,14 +1,10 @@
 //! Runs the shell commands of the tutorial and applies every example.
 
+use crate::reader::checkout;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_e2e::Lab;
 use holdfast_e2e::scenario::{remove_namespace, shell};
-use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-fn checkout() -> Result<PathBuf> {
-    Ok(Path::new(&std::env::var("CARGO_MANIFEST_DIR")?).join("../../.."))
-}
 
 /// Runs a script in the checkout with kubectl and the plugin on `PATH`, and returns stdout and stderr.
 async fn run(lab: &Lab, script: &str) -> Result<String> {

@@ -6,6 +6,7 @@ mod central;
 mod console;
 mod data;
 mod docs;
+mod guides;
 mod lost_history;
 mod repositories;
 mod stateful_set;

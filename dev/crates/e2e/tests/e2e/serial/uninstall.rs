@@ -1,8 +1,9 @@
-//! Tests that deleting the CRDs keeps all backup data, and that after reinstalling, the snapshots are
+//! Tests that uninstalling or deleting the CRDs keeps all backup data, and that after reinstalling, the snapshots are
 //! discovered and adopted by the matching policy.
 //!
 //! Deleting CRDs affects the whole cluster, so the test is skipped if other Holdfast objects exist.
 
+use crate::reader::Reader;
 use anyhow::Result;
 use holdfast_api::shared::Origin;
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
@@ -172,7 +173,7 @@ fn revisions(all: &[Snapshot]) -> BTreeSet<Revision> {
         .collect()
 }
 
-/// Deletes all CRDs at once, ignoring the order in `docs/install.md`. The Snapshots are below the threshold
+/// Deletes all CRDs at once while the operator is running. The Snapshots are below the threshold
 /// and opt in to cascading, so nothing else protects them.
 async fn uninstall(scenario: &Scenario, api: &Api<CustomResourceDefinition>) -> Result<()> {
     let watch = Watch::start(&scenario.lab.client, &scenario.namespace).await?;
@@ -196,4 +197,35 @@ async fn uninstall(scenario: &Scenario, api: &Api<CustomResourceDefinition>) -> 
         assert!(note.contains("the Snapshot CRD is being deleted"), "{note}");
     }
     Ok(())
+}
+
+/// Follows `docs/install.md#uninstall`.
+#[tokio::test]
+#[ignore = "slow, needs cluster, local-cluster, helm"]
+async fn uninstalling_frees_all_objects_and_keeps_the_data() -> Result<()> {
+    let lab = Lab::for_test().await?;
+    let kept = Scenario::with_repository(&lab, "uninstall-kept", None).await?;
+    let deleted = Scenario::with_repository(&lab, "uninstall-deleted", None).await?;
+    for scenario in [&kept, &deleted] {
+        scenario.seeded("nightly", "Delete", 2).await?;
+    }
+    kept.back_up("manual", POLICY).await?;
+    let reader = Reader::new(kept.clone())?;
+    reader.save_values().await?;
+    let result = async {
+        reader.follow("install", "Uninstall").await?;
+        let script = format!(
+            "kubectl delete namespace {} --timeout=3m
+            kubectl delete kopiasched nightly -n shop --cascade=foreground --timeout=1m",
+            deleted.namespace
+        );
+        reader.run(&script).await
+    }
+    .await;
+    reader.reinstall().await?;
+    result?;
+    reader.run("kubectl wait kopiasnap/manual kopiasp/data -n shop --for=jsonpath={.metadata.finalizers[0]} --timeout=2m").await?;
+    kept.back_up("after", POLICY).await?;
+    assert_eq!(kept.count().await?, 4);
+    kept.end().await
 }
