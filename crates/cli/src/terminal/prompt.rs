@@ -22,8 +22,7 @@ pub fn confirm(question: &str, yes: bool) -> Result<()> {
                 .to_owned(),
         ));
     }
-    let stdin = std::io::stdin();
-    if !stdin.is_terminal() {
+    if !std::io::stdin().is_terminal() {
         return Err(failure(
             Code::NotConfirmed,
             "cannot ask for confirmation without a terminal, so nothing was changed: review the \
@@ -31,21 +30,47 @@ pub fn confirm(question: &str, yes: bool) -> Result<()> {
                 .to_owned(),
         ));
     }
-    let mut stderr = std::io::stderr();
-    write!(stderr, "{question} Type yes to continue: ").context("cannot write the prompt")?;
-    stderr.flush().context("cannot write the prompt")?;
-    let mut answer = String::new();
-    stdin
-        .lock()
-        .read_line(&mut answer)
-        .context("cannot read the confirmation from stdin")?;
-    if is_yes(&answer) {
+    if is_yes(&read_answer(&format!("{question} Type yes to continue: "))?) {
         return Ok(());
     }
     Err(failure(
         Code::NotConfirmed,
         "not confirmed: nothing was changed".to_owned(),
     ))
+}
+
+/// Whether a user can answer a question.
+pub fn is_possible() -> bool {
+    std::io::stdin().is_terminal() && !crate::terminal::transcript::is_recording()
+}
+
+/// Asks a question that the command continues after, whatever the answer. Fails with [`Code::NotConfirmed`] if the input
+/// ends.
+pub fn ask(question: &str) -> Result<bool> {
+    loop {
+        let answer = read_answer(&format!("{question} Type yes or no: "))?;
+        if answer.is_empty() {
+            return Err(failure(
+                Code::NotConfirmed,
+                "no answer: nothing was changed".to_owned(),
+            ));
+        }
+        if is_yes(&answer) || answer.trim().eq_ignore_ascii_case("no") {
+            return Ok(is_yes(&answer));
+        }
+    }
+}
+
+fn read_answer(prompt: &str) -> Result<String> {
+    let mut stderr = std::io::stderr();
+    write!(stderr, "{prompt}").context("cannot write the prompt")?;
+    stderr.flush().context("cannot write the prompt")?;
+    let mut answer = String::new();
+    std::io::stdin()
+        .lock()
+        .read_line(&mut answer)
+        .context("cannot read the answer from stdin")?;
+    Ok(answer)
 }
 
 fn is_yes(answer: &str) -> bool {

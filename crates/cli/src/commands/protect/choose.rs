@@ -1,4 +1,6 @@
-//! Chooses a new policy's copy method, user and retention. Performs no I/O.
+//! Chooses a new policy's copy method, user, schedule and retention. Performs no I/O.
+
+use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::policy::CopyMethod;
@@ -13,7 +15,8 @@ use serde_json::{Value, json};
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
 
-const PERIODS: [(&str, &str); 6] = [
+/// The periods of `--keep`, with their fields in `spec.retention`.
+pub const PERIODS: [(&str, &str); 6] = [
     ("latest", "keepLatest"),
     ("hourly", "keepHourly"),
     ("daily", "keepDaily"),
@@ -71,9 +74,9 @@ pub fn copy_method(
     Ok((CopyMethod::Snapshot, "a point-in-time VolumeSnapshot".to_owned()))
 }
 
-/// Whether containers mount the PVC and none of them is known to run as a user other than root.
-pub fn is_used_by_root(pods: &[Pod], pvc: &str) -> bool {
-    let mut users = Vec::new();
+/// Whether the containers that write to the PVC may run as root, or run as several users.
+pub fn may_need_root(pods: &[Pod], pvc: &str) -> bool {
+    let mut users = BTreeSet::new();
     for (pod, spec) in pods.iter().filter_map(|pod| Some((pod, pod.spec.as_ref()?))) {
         let is_pvc = |name: &str| {
             let mut volumes = spec.volumes.iter().flatten().filter(|volume| volume.name == name);
@@ -89,14 +92,33 @@ pub fn is_used_by_root(pods: &[Pod], pvc: &str) -> bool {
             if !mounts.any(|mount| is_pvc(&mount.name) && mount.read_only != Some(true)) {
                 continue;
             }
-            users.push(
-                container_user(spec, container, pod.status.as_ref())
-                    .uid
-                    .unwrap_or(0),
-            );
+            let own = container
+                .security_context
+                .as_ref()
+                .and_then(|own| own.run_as_non_root);
+            let non_root = own.or_else(|| spec.security_context.as_ref()?.run_as_non_root);
+            let uid = container_user(spec, container, pod.status.as_ref()).uid;
+            users.extend(uid.or((non_root != Some(true)).then_some(0)));
         }
     }
-    users.iter().max() == Some(&0)
+    users.contains(&0) || users.len() > 1
+}
+
+/// The fields of a schedule's `spec.schedule` for `--schedule` and `--timezone`. Fails if either is invalid.
+pub fn times(schedule: Option<&str>, timezone: Option<&str>) -> Result<Value> {
+    let mut times = json!({});
+    if let Some(schedule) = schedule {
+        cron::parse(schedule, "").context("--schedule is invalid")?;
+        times["cron"] = json!(schedule);
+    }
+    if let Some(zone) = timezone {
+        ensure!(
+            jiff::tz::TimeZone::get(zone).is_ok(),
+            "--timezone {zone} is not a time zone such as Europe/Berlin"
+        );
+        times["timezone"] = json!(zone);
+    }
+    Ok(times)
 }
 
 /// `spec.retention` for the values of `--keep`, or the default for the schedule, and its description.
@@ -165,16 +187,21 @@ mod tests {
     }
 
     #[test]
-    fn root_is_needed_only_if_no_writer_has_its_own_user() {
+    fn root_may_be_needed_unless_all_writers_share_another_user() {
         let pod = |user: Option<i64>| -> Pod {
             let container = json!({ "name": "app", "volumeMounts": [{ "name": "v", "mountPath": "/v" }] });
             let volume = json!({ "name": "v", "persistentVolumeClaim": { "claimName": "data" } });
             let spec = json!({ "securityContext": { "runAsUser": user }, "containers": [container], "volumes": [volume] });
             from_value(json!({ "metadata": {}, "spec": spec })).unwrap()
         };
-        assert!(is_used_by_root(&[pod(Some(0))], "data") && is_used_by_root(&[pod(None)], "data"));
-        assert!(!is_used_by_root(&[pod(None), pod(Some(999))], "data"));
-        assert!(!is_used_by_root(&[pod(Some(0))], "unused"));
+        assert!(may_need_root(&[pod(Some(0))], "data") && may_need_root(&[pod(None)], "data"));
+        assert!(may_need_root(&[pod(Some(1000)), pod(Some(999))], "data"));
+        assert!(!may_need_root(&[pod(Some(999)), pod(Some(999))], "data"));
+        let mut restricted = pod(None);
+        restricted.spec.as_mut().unwrap().security_context =
+            from_value(json!({ "runAsNonRoot": true })).unwrap();
+        assert!(!may_need_root(&[restricted], "data"));
+        assert!(!may_need_root(&[pod(Some(0))], "unused"));
     }
 
     #[test]

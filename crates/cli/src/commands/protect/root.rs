@@ -1,0 +1,129 @@
+//! Gets the namespace's consent to backups as root, with one question or one refusal.
+
+use anyhow::{Result, bail};
+use holdfast_api::{Snapshot, SnapshotPolicy, names};
+use holdfast_core::reasons::Reason;
+use k8s_openapi::api::core::v1::Namespace;
+use kube::api::{Patch, PatchParams};
+use kube::{Api, ResourceExt as _};
+use serde_json::json;
+
+use super::Args;
+use super::plan::PolicyPlan;
+use super::state::NamespaceState;
+use crate::client::connect::Connection;
+use crate::client::{MANAGER, objects, snapshots};
+use crate::terminal::prompt;
+
+/// The outcome of [`settle`].
+#[derive(Debug, PartialEq, Eq)]
+pub enum Consent {
+    /// The plans need no further consent.
+    Sufficient,
+    /// The user chose backups without root.
+    Declined,
+}
+
+/// If a plan requests root and the namespace does not allow it, asks the user and annotates the namespace.
+///
+/// # Errors
+/// With the remedies, if there is no terminal, the user may not annotate the namespace, or the user declines despite
+/// `--privileged`. A dry run asks nothing, and fails unless `--privileged` makes the choice.
+pub async fn settle(
+    connection: &Connection,
+    state: &NamespaceState,
+    plans: &[PolicyPlan],
+    args: &Args,
+) -> Result<Consent> {
+    let namespace = &state.namespace;
+    let as_root = plans.iter().filter(|plan| plan.requests_root);
+    let pvcs = Vec::from_iter(as_root.flat_map(|plan| plan.pvcs.clone())).join(", ");
+    if pvcs.is_empty() || state.allows_root {
+        return Ok(Consent::Sufficient);
+    }
+    let is_explicit = args.privileged.is_some();
+    let mut problem = format!("namespace {namespace} does not allow backups as root");
+    let mut alternative = "";
+    if !is_explicit {
+        problem.push_str(&format!(
+            ", but the application of PVC {pvcs} may write files as root or as several users"
+        ));
+        alternative = "\nIf one user other than root owns all files, as with PostgreSQL, add --privileged=false instead.";
+    }
+    if args.flags.dry_run.is_some() {
+        let annotate = format!(
+            "annotate the Namespace in Git with {}: \"true\"",
+            names::PRIVILEGED_MOVERS
+        );
+        if !is_explicit {
+            bail!("{problem}. To back up as root, add --privileged and {annotate}.{alternative}");
+        }
+        args.flags.say(&format!("Backups wait until you {annotate}.\n"))?;
+        return Ok(Consent::Sufficient);
+    }
+    if prompt::is_possible() && !args.yes && allow(connection, true).await.is_ok() {
+        args.flags.say(&format!(
+            "The {problem}. Without root, backups and restores work only if one other user owns all files. With root, \
+             every user of the namespace can run privileged backup Jobs, within its Pod Security Standard."
+        ))?;
+        if prompt::ask(&format!("Allow root in namespace {namespace}?"))? {
+            allow(connection, false).await?;
+            return Ok(Consent::Sufficient);
+        }
+        if !is_explicit {
+            return Ok(Consent::Declined);
+        }
+    }
+    bail!(
+        "{problem}. Nothing was changed. Have an administrator allow root (also in Git, if you use GitOps), and \
+         repeat the command:\n    {}{alternative}",
+        allow_command(namespace)
+    )
+}
+
+async fn allow(connection: &Connection, dry_run: bool) -> Result<()> {
+    let patch = json!({ "metadata": { "annotations": { names::PRIVILEGED_MOVERS: "true" } } });
+    let params = PatchParams {
+        dry_run,
+        ..PatchParams::apply(MANAGER)
+    };
+    Api::<Namespace>::all(connection.client.clone())
+        .patch(&connection.namespace, &params, &Patch::Merge(patch))
+        .await
+        .map(drop)
+        .map_err(|error| objects::failed("patch", "namespaces", None, error))
+}
+
+fn allow_command(namespace: &str) -> String {
+    format!(
+        "kubectl annotate namespace {namespace} {}=true --overwrite --field-manager={MANAGER}",
+        names::PRIVILEGED_MOVERS
+    )
+}
+
+/// The commands that switch to root those `policies` whose backups could not read a file.
+pub fn remedy_for_unreadable_files(state: &NamespaceState, policies: &[SnapshotPolicy]) -> Option<String> {
+    let namespace = &state.namespace;
+    let mut unreadable = state.inventory.typed::<Snapshot>();
+    unreadable.retain(|s| json!(s.status)["failure"]["kopiaErrorClass"] == Reason::SourceUnreadable.as_str());
+    let not_root = policies
+        .iter()
+        .filter(|policy| json!(policy.spec.mover)["privilegedMode"] != true);
+    let mut commands = Vec::from_iter(not_root.filter_map(|policy| {
+        let name = policy.name_any();
+        let failed = unreadable
+            .iter()
+            .find(|s| snapshots::policy(s) == Some(name.as_str()))?;
+        let pvc = snapshots::pvc(failed)?;
+        Some(format!(
+            "kubectl holdfast protect {pvc} --name {name} --privileged -n {namespace}"
+        ))
+    }));
+    if commands.is_empty() {
+        return None;
+    }
+    if !state.allows_root {
+        commands.insert(0, allow_command(namespace));
+    }
+    Some(format!("To back up as root:\n    {}", commands.join("\n    ")))
+}
