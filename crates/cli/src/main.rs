@@ -120,6 +120,9 @@ async fn dispatch(cli: &Cli) -> Result<String> {
     let style = Style::of(&std::io::stdout());
     let connect = || cli.connection.connect();
     match &cli.command {
+        Command::Init(args) if init::offline::applies(&cli.connection, args) => {
+            init::offline::preview(&cli.connection, args)
+        }
         Command::Init(args) => init::run(&connect()?, args).await,
         Command::Protect(args) => protect::run(&connect()?, args).await,
         Command::Status(args) => status::run(&connect()?, args, style).await,

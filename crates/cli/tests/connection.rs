@@ -136,3 +136,23 @@ fn socks_proxy_in_the_kubeconfig_overrides_the_environment() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn init_prints_manifests_without_a_kubeconfig() -> Result<()> {
+    let home = tempfile::tempdir()?;
+    let output = Command::new(env!("CARGO_BIN_EXE_kubectl-holdfast"))
+        .args("init s3://bucket/shop -n shop --dry-run -o json".split(' '))
+        .env_clear()
+        .env("HOME", home.path())
+        .envs([("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "key")])
+        .output()?;
+    ensure!(output.status.success(), "{output:?}");
+    let list: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+    for (index, name) in ["backups-password", "backups-credentials", "backups"]
+        .into_iter()
+        .enumerate()
+    {
+        assert_eq!(list["items"][index]["metadata"]["name"], name);
+    }
+    Ok(())
+}

@@ -99,6 +99,11 @@ impl Args {
             .collect()
     }
 
+    /// Whether the flags, a kubeconfig or the pod's ServiceAccount select a cluster.
+    pub fn is_configured(&self) -> bool {
+        self.context.is_some() || kubeconfig::selects_cluster(self.kubeconfig.as_deref())
+    }
+
     /// Reads the kubeconfig; nothing is sent yet.
     pub fn connect(&self) -> Result<Connection> {
         let mut config = kubeconfig::load(self.kubeconfig.as_deref(), self.context.as_deref())?;

@@ -32,6 +32,15 @@ pub fn load(path: Option<&Path>, context: Option<&str>) -> Result<Config> {
     Ok(config)
 }
 
+/// Whether there is a current context or a ServiceAccount. Also true for an unreadable file, which [`load`] reports.
+pub fn selects_cluster(path: Option<&Path>) -> bool {
+    match read(path) {
+        Ok(Some(file)) => file.current_context.is_some_and(|name| !name.is_empty()),
+        Ok(None) => Config::incluster().is_ok(),
+        Err(_) => true,
+    }
+}
+
 /// Reads `path`, or else the files in `KUBECONFIG` or `~/.kube/config`. Like kubectl, ignores those that do not exist,
 /// except `path`. Returns `None` if no file remains.
 fn read(path: Option<&Path>) -> Result<Option<Kubeconfig>> {

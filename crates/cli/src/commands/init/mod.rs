@@ -3,6 +3,7 @@
 //! The password has its own immutable Secret, which this command only ever creates
 //! (`docs/design/plugin.md#setup-commands`).
 
+pub mod offline;
 mod url;
 
 use std::collections::BTreeMap;
@@ -29,6 +30,9 @@ use crate::terminal::submit::{self, Flags};
 const DEFAULT_NAME: &str = "backups";
 /// Seconds after which the operator, which polls Secrets, has noticed a change.
 const NOTICE_WAIT: u32 = 30;
+
+const CLEAR_TEXT_WARNING: &str = "The Secrets are in clear text: encrypt them before you commit them. Keep a copy of the \
+    password outside the cluster, because the backups cannot be read without it.";
 
 const EXAMPLES: &str = "URLs, and the environment variables that hold their credentials:
   s3://BUCKET/PREFIX                AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY
@@ -115,15 +119,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let given = args.password_file.as_deref().map(read_password).transpose()?;
     let has_backups = args.existing || connected.is_some();
     let password = new_password(stored.as_deref(), given, has_backups, &reference.name, namespace)?;
-    let password = password.map(|password| {
-        let mut secret = secret(
-            namespace,
-            &reference.name,
-            json!({ reference.key.as_str(): password }),
-        );
-        secret["immutable"] = json!(true);
-        secret
-    });
+    let password = password.map(|password| password_secret(namespace, spec, &password));
     // The environment may hold a user's personal keys, which must not replace keys that work.
     let is_ready = old.as_ref().and_then(Run::outcome) == Some(true);
     let keys = match spec.backend.storage().secret() {
@@ -140,17 +136,14 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if flags.dry_run.is_some() {
         if password.is_none() {
             flags.say(&format!(
-                "Secret {} already holds the password, and is left out. Keep its manifest: if a GitOps tool prunes \
-                 the Secret, the backups cannot be read.",
+                "Secret {} already holds the password, and is left out. Keep its manifest in Git: a new namespace \
+                 or cluster cannot read the backups without it.",
                 reference.name
             ))?;
         }
         let mut all = Vec::from_iter(password.into_iter().chain(keys));
         if flags.output.is_structured() && !all.is_empty() {
-            flags.say(
-                "The Secrets are in clear text: encrypt them before you commit them. Keep a copy of the password \
-                 outside the cluster, because the backups cannot be read without it.",
-            )?;
+            flags.say(CLEAR_TEXT_WARNING)?;
         }
         all.push(manifest);
         return flags.preview_all(&all);
@@ -303,8 +296,25 @@ fn new_password(
     }
 }
 
+fn password_secret(namespace: &str, repository: &RepositorySpec, password: &str) -> Value {
+    let reference = &repository.encryption.password_secret_ref;
+    let mut secret = secret(
+        namespace,
+        &reference.name,
+        json!({ reference.key.as_str(): password }),
+    );
+    secret["immutable"] = json!(true);
+    secret
+}
+
+/// A Secret that Flux, Argo CD and Helm never prune, because the backups outlive the manifests.
 fn secret(namespace: &str, name: &str, values: Value) -> Value {
-    let metadata = json!({ "name": name, "namespace": namespace });
+    let annotations = json!({
+        "kustomize.toolkit.fluxcd.io/prune": "disabled",
+        "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+        "helm.sh/resource-policy": "keep",
+    });
+    let metadata = json!({ "name": name, "namespace": namespace, "annotations": annotations });
     json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": values })
 }
 
@@ -315,15 +325,10 @@ async fn credentials(
     from_environment: bool,
 ) -> Result<Option<Value>> {
     let name = &needed.reference.name;
-    let keys = needed.required_keys.iter().chain(needed.optional_keys);
-    let found: BTreeMap<&str, String> = keys
-        .filter_map(|key| Some((*key, std::env::var(key).ok()?)))
-        .filter(|(_, value)| from_environment && !value.is_empty())
-        .collect();
-    if !found.is_empty() && needed.required_keys.iter().all(|key| found.contains_key(key)) {
-        return Ok(Some(secret(&connection.namespace, name, json!(found))));
+    if from_environment && let Some(secret) = environment_credentials(&connection.namespace, &needed)? {
+        return Ok(Some(secret));
     }
-    if found.is_empty() && objects::find::<Secret>(connection, name).await?.is_some() {
+    if objects::find::<Secret>(connection, name).await?.is_some() {
         return Ok(None);
     }
     ensure!(
@@ -331,11 +336,32 @@ async fn credentials(
         "there is no Secret {name} in namespace {}: create it first",
         connection.namespace
     );
+    Err(missing_credentials(&needed))
+}
+
+/// The Secret with the credentials from the environment; `None` if it has none. Fails if they are incomplete.
+fn environment_credentials(namespace: &str, needed: &BackendSecret<'_>) -> Result<Option<Value>> {
+    let keys = needed.required_keys.iter().chain(needed.optional_keys);
+    let found: BTreeMap<&str, String> = keys
+        .filter_map(|key| Some((*key, std::env::var(key).ok()?)))
+        .filter(|(_, value)| !value.is_empty())
+        .collect();
+    if found.is_empty() {
+        return Ok(None);
+    }
+    ensure!(
+        needed.required_keys.iter().all(|key| found.contains_key(key)),
+        missing_credentials(needed)
+    );
+    Ok(Some(secret(namespace, &needed.reference.name, json!(found))))
+}
+
+fn missing_credentials(needed: &BackendSecret<'_>) -> anyhow::Error {
     let keys = match needed.required_keys {
         [] => needed.optional_keys.join(" or "),
         required => required.join(" and "),
     };
-    bail!("the storage needs credentials: set {keys} in the environment, or use --credentials-secret")
+    anyhow!("the storage needs credentials: set {keys} in the environment, or use --credentials-secret")
 }
 
 /// Creates the Secret, or replaces only its credentials, because a Secret that a user wrote can also hold the password.
