@@ -69,8 +69,9 @@ impl Approval {
     pub fn command(self, namespace: Option<&str>, object: &str, value: &str) -> String {
         let scope = namespace.map(|name| format!("-n {name} ")).unwrap_or_default();
         format!(
-            "kubectl {scope}annotate {object} {}=\"{value}\" --overwrite",
-            self.annotation()
+            "kubectl {scope}annotate {object} {}=\"{value}\" --overwrite --field-manager={}",
+            self.annotation(),
+            names::CLI_FIELD_MANAGER
         )
     }
 }

@@ -230,6 +230,7 @@ pub const TAG_CLUSTER: &str = "holdfast-cluster";
 /// Tag in a repository: UID of the Snapshot object.
 pub const TAG_SNAPSHOT: &str = "holdfast-snapshot";
 
+pub use holdfast_core::deletion::messages::CLI_FIELD_MANAGER;
 /// Field manager of specs and metadata.
 pub const FIELD_MANAGER: &str = "holdfast";
 /// Field manager of statuses.

@@ -26,8 +26,8 @@ pub mod workload;
 
 use std::sync::OnceLock;
 
-/// Field manager for the plugin's writes. Flux removes the fields of managers whose names start with `kubectl`.
-pub const MANAGER: &str = "holdfast-cli";
+/// Field manager for the plugin's writes.
+pub const MANAGER: &str = holdfast_api::names::CLI_FIELD_MANAGER;
 
 static WARNING_HANDLER: OnceLock<fn(&str)> = OnceLock::new();
 

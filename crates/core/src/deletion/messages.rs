@@ -18,6 +18,10 @@ pub struct AnnotationKeys<'a> {
     pub skip_snapshot_cleanup: &'a str,
 }
 
+/// Field manager of the plugin and of suggested commands. Flux removes the fields of managers whose names start with
+/// `kubectl`.
+pub const CLI_FIELD_MANAGER: &str = "holdfast-cli";
+
 /// Maximum number of namespaces listed in a message.
 const LISTED_NAMESPACES: usize = 8;
 
@@ -35,7 +39,7 @@ pub fn acknowledge_command(
         RepositoryKey::ClusterRepository { name } => (String::new(), format!("clusterrepository/{name}")),
     };
     format!(
-        "kubectl {scope}annotate {object} {}=\"{}\" --overwrite",
+        "kubectl {scope}annotate {object} {}=\"{}\" --overwrite --field-manager={CLI_FIELD_MANAGER}",
         keys.allow_mass_deletion,
         render(newest)
     )

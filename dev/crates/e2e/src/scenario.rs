@@ -6,6 +6,7 @@ use crate::seed::{self, Location, Member, Set};
 use crate::wait::{Poll, TIMEOUT, eventually, until};
 use crate::{count, objects, pods};
 use anyhow::{Context, Result};
+use holdfast_api::names::CLI_FIELD_MANAGER;
 use holdfast_api::repository::{Repository, RepositoryPhase};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
 use holdfast_api::{ClusterRepository, SnapshotSchedule, conditions};
@@ -342,9 +343,9 @@ pub fn approve_command(message: &str) -> Result<String> {
         .split_once("To delete all of them: ")
         .with_context(|| format!("no command in the message: {message}"))?;
     let (command, _) = rest
-        .split_once(" --overwrite")
+        .split_once(CLI_FIELD_MANAGER)
         .with_context(|| format!("no whole command in the message: {message}"))?;
-    Ok(format!("{command} --overwrite"))
+    Ok(format!("{command}{CLI_FIELD_MANAGER}"))
 }
 
 /// Runs a shell command with the cluster's kubeconfig and the directory `tools` first on `PATH`.

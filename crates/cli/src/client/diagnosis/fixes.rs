@@ -15,6 +15,7 @@ use kube::api::DynamicObject;
 use serde_json::Value;
 
 use super::Finding;
+use crate::client::MANAGER;
 use crate::client::inventory::Inventory;
 use crate::client::kinds::{Kind, kubectl_argument};
 use crate::client::operator::DEPLOYMENT;
@@ -123,7 +124,7 @@ fn secret_references<'a>(spec: &'a Value, found: &mut Vec<&'a Value>) {
 }
 
 fn annotate(object: &str, key: &str, value: &str, note: &str) -> String {
-    format!("kubectl annotate {object} {key}={value} --overwrite  # {note}")
+    format!("kubectl annotate {object} {key}={value} --overwrite --field-manager={MANAGER}  # {note}")
 }
 
 fn name(field: &Value) -> Option<&str> {

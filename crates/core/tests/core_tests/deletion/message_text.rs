@@ -13,12 +13,12 @@ pub const KEYS: AnnotationKeys<'static> = AnnotationKeys {
 fn approval_command_has_namespace_only_for_repository() {
     assert_eq!(
         acknowledge_command(KEYS, &nas(), t(0)),
-        "kubectl -n backup annotate kopiarepo/nas kopiur.home-operations.com/allow-mass-deletion=\"2027-01-15T08:00:00Z\" --overwrite"
+        "kubectl -n backup annotate kopiarepo/nas kopiur.home-operations.com/allow-mass-deletion=\"2027-01-15T08:00:00Z\" --overwrite --field-manager=holdfast-cli"
     );
     let cluster = RepositoryKey::ClusterRepository { name: "nas".into() };
     assert_eq!(
         acknowledge_command(KEYS, &cluster, t(0)),
-        "kubectl annotate clusterrepository/nas kopiur.home-operations.com/allow-mass-deletion=\"2027-01-15T08:00:00Z\" --overwrite"
+        "kubectl annotate clusterrepository/nas kopiur.home-operations.com/allow-mass-deletion=\"2027-01-15T08:00:00Z\" --overwrite --field-manager=holdfast-cli"
     );
 }
 
