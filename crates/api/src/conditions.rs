@@ -55,7 +55,7 @@ macro_rules! types {
 const REPOSITORIES: &str = "Repository, ClusterRepository";
 
 types! {
-    READY: "Ready", "all kinds", Some(false), None, "The object has reached its desired state.";
+    READY: "Ready", "all kinds", Some(false), None, "The object has reached its desired state, which can be `Suspended`.";
     RECONCILING: "Reconciling", "all kinds", None, None, "Reconciliation is in progress.";
     STALLED: "Stalled", "all kinds", Some(true), None, "Progress requires user action.";
     BOOTSTRAPPED: "Bootstrapped", REPOSITORIES, None, None, "The repository was connected or created, and its unique ID is known.";
@@ -122,6 +122,13 @@ pub fn get<'a>(conditions: &'a [Condition], kind: &str) -> Option<&'a Condition>
 #[must_use]
 pub fn is_true(conditions: &[Condition], kind: &str) -> bool {
     get(conditions, kind).is_some_and(|c| c.status == "True")
+}
+
+/// Whether the condition reports a suspended object. Such an object is in its desired state, so it is `Ready` and passes
+/// the health checks of GitOps tools.
+#[must_use]
+pub fn is_suspended(condition: &Condition) -> bool {
+    condition.type_ == READY && condition.status == "True" && condition.reason == Reason::Suspended
 }
 
 /// Sets one condition. Returns whether anything changed; `lastTransitionTime` moves only with the status.

@@ -13,8 +13,6 @@ pub enum State {
     Reconciling,
     /// A user has to act.
     Stalled,
-    /// None of them.
-    Suspended,
 }
 
 /// The conditions of one object during a status update.

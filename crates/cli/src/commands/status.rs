@@ -285,7 +285,7 @@ fn state(list: &[Condition]) -> String {
     let mut relevant = [conditions::READY, conditions::SOURCES_READY, conditions::VERIFIED]
         .into_iter()
         .filter_map(|kind| conditions::get(list, kind));
-    match relevant.find(|c| c.status == "False") {
+    match relevant.find(|c| c.status == "False" || conditions::is_suspended(c)) {
         Some(failing) => failing.reason.clone(),
         None if conditions::is_true(list, conditions::READY) => "Ready".to_owned(),
         None => "Unknown".to_owned(),

@@ -4,7 +4,7 @@ use super::{MAX_POLICIES, ScheduleWait, Timetable};
 use crate::reasons::Reason;
 use jiff::{SignedDuration, Timestamp};
 
-/// Returns the status, reason and message. Waiting for the previous backup is normal and counts as ready.
+/// Returns the status, reason and message. A schedule that is suspended or waits for the previous backup is ready.
 #[must_use]
 pub fn ready_condition(wait: Option<ScheduleWait>, missed: Option<Timestamp>) -> (bool, Reason, String) {
     let Some(wait) = wait else {
@@ -19,7 +19,7 @@ pub fn ready_condition(wait: Option<ScheduleWait>, missed: Option<Timestamp>) ->
     );
     let (ready, message) = match wait {
         ScheduleWait::Suspended => (
-            false,
+            true,
             "spec.schedule.suspend is true, so no backups start. Set it to false to resume.",
         ),
         ScheduleWait::PolicyNotReady => (

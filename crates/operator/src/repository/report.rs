@@ -107,12 +107,10 @@ fn fill(
     status.observed_generation = facts.view.metadata.generation;
     status.backend = Some(facts.view.storage().name().to_owned());
     status.allowed_namespace_count = facts.allowed_namespaces;
-    let state = if connected {
+    let state = if connected || (reason == RepositoryReason::Suspended && facts.view.spec.suspend) {
         State::Ready
     } else if reason.is_stalled() {
         State::Stalled
-    } else if reason == RepositoryReason::Suspended {
-        State::Suspended
     } else {
         State::Reconciling
     };

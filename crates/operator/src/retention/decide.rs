@@ -203,7 +203,7 @@ pub fn decide(facts: &PolicyFacts, now: Timestamp) -> PolicyDecision {
         .or_else(|| selection_problem.filter(|(reason, _)| *reason != Reason::SourcePvcMissing))
         .or_else(|| facts.targets.iter().find_map(TargetFacts::reported_problem))
     {
-        decision.ready = false;
+        decision.ready = reason == Reason::Suspended;
         decision.stalled = !matches!(reason, Reason::Suspended | Reason::RepositoryNotFound);
         decision.reason = reason;
         decision.message = message;

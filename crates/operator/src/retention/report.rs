@@ -143,7 +143,7 @@ fn set_conditions(list: &mut Vec<Condition>, facts: &PolicyFacts, decision: &Pol
     let generation = facts.policy.metadata.generation;
     Kstatus {
         ready: decision.ready,
-        reconciling: !decision.ready && !decision.stalled && decision.reason != Reason::Suspended,
+        reconciling: !decision.ready && !decision.stalled,
         stalled: decision.stalled,
     }
     .set(list, decision.reason, &decision.message, generation, now);

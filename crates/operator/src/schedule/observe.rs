@@ -19,6 +19,8 @@ pub struct ObservedSchedule {
     pub schedule: Arc<SnapshotSchedule>,
     /// The targets of the ready policies, in the same order as `facts.policies`.
     pub ready: Vec<ScheduledPolicy>,
+    /// Whether the schedule has policies, and each is suspended or has only suspended repositories.
+    pub policies_suspended: bool,
     /// The Snapshots that the schedule owns.
     pub children: Vec<Arc<SnapshotView>>,
     /// The effective time zone and jitter.
@@ -44,6 +46,7 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
     let uid = schedule.metadata.uid.clone().unwrap_or_default();
     let children = ctx.cache.snapshots_of_schedule(&uid);
     let policies = policies(ctx, key, &schedule);
+    let policies_suspended = !policies.is_empty() && policies.iter().all(|policy| is_suspended(ctx, policy));
     let effective = defaults::effective(ctx, &schedule, &policies);
     let created_at = schedule
         .metadata
@@ -95,6 +98,7 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
     ObservedSchedule {
         schedule,
         ready,
+        policies_suspended,
         children,
         effective,
         timetable,
@@ -124,6 +128,15 @@ fn policies(ctx: &Context, key: &ObjectKey, schedule: &SnapshotSchedule) -> Vec<
     };
     policies.retain(|p| p.metadata.deletion_timestamp.is_none());
     policies
+}
+
+fn is_suspended(ctx: &Context, policy: &Arc<SnapshotPolicy>) -> bool {
+    let has_suspended_repository = |target: &Target| {
+        let repository = target.repository_key().and_then(|key| ctx.cache.repository(&key));
+        repository.is_some_and(|view| view.spec.suspend)
+    };
+    let all = targets::of(&ctx.cache, policy);
+    policy.spec.suspend || (!all.is_empty() && all.iter().all(has_suspended_repository))
 }
 
 fn is_ready(policy: &SnapshotPolicy) -> bool {

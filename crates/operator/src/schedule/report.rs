@@ -89,12 +89,21 @@ pub async fn report(
     let next_slot = slot_of(observed, plan.next_slot);
     let (failures, succeeded) = history(&observed.children);
     let (mut ready, mut reason, mut message) = ready_condition(plan.wait, plan.missed);
-    if ready && let Some((state, problem)) = super::health::problem(observed, now) {
+    if ready
+        && !observed.facts.suspend
+        && let Some((state, problem)) = super::health::problem(observed, now)
+    {
         (ready, reason, message) = (false, state, problem);
     }
-    let stalled = !ready && !observed.facts.suspend;
     ctx.metrics
-        .schedule_stalled(&ObjectKey::of(&*observed.schedule), Some(stalled));
+        .schedule_stalled(&ObjectKey::of(&*observed.schedule), Some(!ready));
+    // The metric still reports the missing backups, but a deliberate pause must not fail a GitOps health check.
+    if !ready && observed.policies_suspended {
+        ready = true;
+        reason = Reason::Suspended;
+        message =
+            "No backups run, because the schedule's policies or their repositories are suspended.".into();
+    }
     write_status(ctx, observed, |status| {
         if let Some(slot) = plan.run {
             status.last_schedule = Some(slot_of(observed, slot));
@@ -119,10 +128,9 @@ pub async fn report(
 
         let list = &mut status.conditions;
         report_flags(list, observed, plan.wait, generation, now);
-        let reconciling = !ready && plan.wait != Some(ScheduleWait::Suspended);
         conditions::Kstatus {
             ready,
-            reconciling,
+            reconciling: !ready,
             stalled: false,
         }
         .set(list, reason, &message, generation, now);

@@ -71,7 +71,7 @@ pub fn suspended(status: &mut BackupStoreStatus, generation: Option<i64>, now: T
     status.next_listing_at = None;
     status.progress = None;
     let message = "bucket listing is paused because spec.suspend is true; earlier measurements still apply";
-    ready(status, false, Reason::Suspended, message, generation, now);
+    ready(status, true, Reason::Suspended, message, generation, now);
 }
 
 /// Records the progress of a running listing.

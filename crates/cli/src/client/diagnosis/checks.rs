@@ -332,11 +332,16 @@ fn of_object(
                 .command(format!("kubectl edit {argument}")),
         );
     }
+    let spec = &object.data["spec"];
+    let has_suspend_set = spec["suspend"] == true || spec["schedule"]["suspend"] == true;
     for condition in conditions {
-        let Some(severity) = severity(condition, now) else {
+        // An object that is paused along with another one has nothing to resume.
+        let suspended = (has_suspend_set && c::is_suspended(condition)).then_some(Warning);
+        let Some(severity) = suspended.or_else(|| severity(condition, now)) else {
             continue;
         };
-        let names_problem = condition.status == "True" && condition.type_ != c::STALLED;
+        let names_problem =
+            condition.status == "True" && condition.type_ != c::STALLED && condition.type_ != c::READY;
         let reason = if names_problem {
             &condition.type_
         } else {
@@ -444,7 +449,7 @@ mod tests {
             ),
             (
                 "Ready",
-                "False",
+                "True",
                 "Suspended",
                 "",
                 Some((
@@ -460,12 +465,14 @@ mod tests {
                 Some((Error, "kubectl holdfast logs")),
             ),
         ] {
+            let mut spec = policy.clone();
+            spec["suspend"] = json!(reason == "Suspended");
             let mut inventory = Inventory::default();
             inventory.insert(
                 "SnapshotPolicy",
                 "app",
                 1,
-                policy.clone(),
+                spec,
                 json!({ "conditions": [condition(kind, status, reason, message)] }),
             );
             match (of_objects(&inventory, "ops", now()).as_slice(), expected) {

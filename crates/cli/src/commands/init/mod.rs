@@ -81,7 +81,7 @@ impl Run for Repository {
 
     fn outcome(&self) -> Option<bool> {
         let ready = conditions::get(self.conditions(), conditions::READY)?;
-        if ready.status == "True" {
+        if ready.status == "True" && !conditions::is_suspended(ready) {
             return Some(true);
         }
         (self.spec.suspend || runs::obstacle(self.conditions()).is_some()).then_some(false)

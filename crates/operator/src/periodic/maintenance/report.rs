@@ -13,6 +13,7 @@ const READY: &[Reason] = &[
     Reason::Running,
     Reason::RepositoryBusy,
     Reason::MaintainedElsewhere,
+    Reason::Suspended,
 ];
 /// Reasons that only a user can resolve.
 const STALLED: &[Reason] = &[

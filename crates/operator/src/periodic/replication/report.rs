@@ -127,7 +127,7 @@ pub async fn write(
     let (phase, state, reason, message): (_, _, _, &str) = match (activity, &status.last_run) {
         (Activity::Idle(_), _) if replication.spec.suspend => (
             "Suspended",
-            State::Suspended,
+            State::Ready,
             Reason::Suspended,
             "Replication is paused because spec.suspend is set. Unset it to resume.",
         ),
@@ -137,6 +137,8 @@ pub async fn write(
                 Reason::InvalidSpec | Reason::InvalidSchedule | Reason::NamespaceNotAllowed
             ) {
                 ("Failed", State::Stalled, *reason, message)
+            } else if *reason == Reason::Suspended {
+                ("Suspended", State::Ready, *reason, message)
             } else {
                 ("Pending", State::Reconciling, *reason, message)
             }

@@ -44,8 +44,12 @@ fn identities_conflict(source: Storage<'_>, destination: Storage<'_>) -> bool {
 }
 
 pub fn check_ready(source: &RepositoryView) -> Result<(), Blocked> {
+    if source.spec.suspend {
+        let message = format!("Replication is paused because {} is suspended.", source.key);
+        return Err(Blocked::new(Reason::Suspended, message));
+    }
     let is_ready = source.status.phase == Some(RepositoryPhase::Ready);
-    if is_ready && access::is_initialized(source) && !source.spec.suspend {
+    if is_ready && access::is_initialized(source) {
         return Ok(());
     }
     Err(Blocked::new(
