@@ -155,6 +155,7 @@ reasons! {
         IdentityChangeHeld: Error, DecideIdentity, "A spec change would alter the snapshot identity. Backups keep the old identity until a user runs the command in the message.";
         SourceShrank: Warning, Run(&["kubectl holdfast ls {this}  # check that no files were lost"]),
             "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps. A populator does not restore an empty newest backup until you confirm it.";
+        PvcRecreated: Warning, NoCommand, "The PVC was created after its last backup, and was not restored from it. Only `kubectl holdfast doctor` and `status` report this.";
         PvcNotProtected: Warning, Run(&["kubectl holdfast protect --all -n {namespace}"]), "No SnapshotPolicy backs up the PVC. Only `kubectl holdfast doctor` and `status` report this.";
         PvcRecoverable: Warning, Run(&["kubectl holdfast restore --all -n {namespace}"]), "A PVC does not exist, but it has backups. Only `kubectl holdfast doctor` and `status` report this.";
         AdoptionScanRequested: Normal, NoCommand, "The policy requested a repository scan to find snapshots to adopt.";

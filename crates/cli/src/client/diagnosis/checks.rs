@@ -99,6 +99,7 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
         let finding = Finding::new(Error, &stopped.workload, reason, &reason.message());
         findings.insert(0, finding.command(stopped.command.clone()));
     }
+    findings.extend(super::recreated::findings(inventory));
     findings.extend(inventory.missing_passwords.iter().map(missing_password));
     findings.extend(unmanaged(inventory));
     findings.extend(unprotected(inventory));

@@ -3,6 +3,7 @@
 pub mod checks;
 mod fixes;
 pub mod manifests;
+mod recreated;
 
 use serde::Serialize;
 
