@@ -3,6 +3,7 @@
 //! Schemas are derived from the Rust types. The cross-field [`rules`] and the table of [`crate::unsupported`]
 //! fields are attached as CEL validations.
 
+mod bounds;
 pub mod rules;
 
 use crate::strategies::{Altinity, CNPG, Etcd, FoundationDB, Job, MariaDB, MongoDB, Velero};
@@ -14,6 +15,9 @@ use crate::{
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
 use serde_json::{Value, json};
+
+/// The description of a field whose every value a CEL rule rejects.
+const NOT_SUPPORTED: &str = "Not supported.";
 
 /// A CEL validation rule (`x-kubernetes-validations`) of a CRD.
 #[derive(Debug, Clone, Copy)]
@@ -183,7 +187,7 @@ fn with_validations(
         for field in fields {
             if let Some(node) = node(schema, &field.path()) {
                 *node = shape(field.shape);
-                node["description"] = json!("Not supported.");
+                node["description"] = json!(NOT_SUPPORTED);
             }
             let rule = json!({ "rule": format!("!has(self.{})", cel_name(field.field)), "message": field.message() });
             add_rule(schema, field.parent, rule);
@@ -191,16 +195,24 @@ fn with_validations(
         for r in rules {
             add_rule(schema, r.at, json!({ "rule": r.rule, "message": r.message }));
         }
-        bound_maps(schema);
         if crd.spec.group == crate::names::GROUP {
-            bound_scalars(&mut schema["properties"]["spec"]);
+            bounds::bound_scalars(&mut schema["properties"]["spec"]);
             shorten_repeated_descriptions(schema);
         }
         compact_security_contexts(schema);
+        if is_written_by_users(&crd) {
+            bounds::bound_input(&mut schema["properties"]["spec"], "spec");
+        }
         drop_unknown_formats(schema);
         unwrap_descriptions(schema);
     }
     serde_json::from_value(value).expect("a valid CRD")
+}
+
+/// The operator writes DeletedSnapshots and Artifacts, which must be able to record whatever a repository contains.
+fn is_written_by_users(crd: &CustomResourceDefinition) -> bool {
+    let kind = &crd.spec.names.kind;
+    kind == "BackupStore" || (crd.spec.group == crate::names::GROUP && kind != "DeletedSnapshot")
 }
 
 fn shape(shape: Shape) -> Value {
@@ -313,28 +325,6 @@ fn join_lines(text: &str) -> String {
     lines.join("\n")
 }
 
-/// RFC 3339 before the year 9000. The API server's `date-time` format also accepts times that `jiff` cannot represent.
-const TIME_PATTERN: &str = r"^[0-8][-0-9]{9}[Tt][:0-9]{8}(\.[0-9]{1,9})?([Zz]|[-+][01][0-9]:[0-5][0-9])$";
-
-/// Schema bounds are floating-point numbers, which are exact up to this value. Also the largest size in the ledger.
-const MAX_INT64: i64 = 1 << 53;
-
-/// Limits numbers and times to the range of their Rust types, so that an accepted spec can be decoded.
-fn bound_scalars(node: &mut Value) {
-    let Value::Object(map) = node else { return };
-    let bounds = match map.get("format").and_then(Value::as_str) {
-        Some("uint32") => vec![("maximum", json!(u32::MAX))],
-        Some("int32") => vec![("minimum", json!(i32::MIN)), ("maximum", json!(i32::MAX))],
-        Some("int64") => vec![("minimum", json!(-MAX_INT64)), ("maximum", json!(MAX_INT64))],
-        Some("date-time") => vec![("pattern", json!(TIME_PATTERN))],
-        _ => Vec::new(),
-    };
-    for (keyword, bound) in bounds {
-        map.entry(keyword).or_insert(bound);
-    }
-    map.values_mut().for_each(bound_scalars);
-}
-
 /// Removes the `uint*` formats, which the API server warns about. `minimum: 0` is equivalent.
 fn drop_unknown_formats(node: &mut Value) {
     match node {
@@ -350,19 +340,6 @@ fn drop_unknown_formats(node: &mut Value) {
         }
         Value::Array(list) => list.iter_mut().for_each(drop_unknown_formats),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
-    }
-}
-
-/// Bounds `spec.tags`, because the API server estimates a CEL rule's cost from the largest possible value.
-fn bound_maps(schema: &mut Value) {
-    if let Some(tags) = node(schema, "spec.tags").and_then(Value::as_object_mut) {
-        tags.insert("maxProperties".into(), json!(10));
-        if let Some(values) = tags
-            .get_mut("additionalProperties")
-            .and_then(Value::as_object_mut)
-        {
-            values.insert("maxLength".into(), json!(256));
-        }
     }
 }
 
@@ -413,7 +390,7 @@ mod tests {
         fn walk(node: &Value, path: &str) {
             let is_number = node["type"] == "integer" || node["type"] == "number";
             // A CEL rule rejects every value of an unsupported field.
-            if is_number && node["description"] != "Not supported." {
+            if is_number && node["description"] != NOT_SUPPORTED {
                 assert!(node["minimum"].is_number(), "{path} needs a minimum");
                 assert!(node["maximum"].is_number(), "{path} needs a maximum");
             }

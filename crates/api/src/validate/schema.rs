@@ -1,7 +1,7 @@
 //! Checks a spec in process against its CRD's CEL rules, enum values and minimums.
 //!
-//! Deserialization has already checked types and required fields. Upper bounds and transition rules (`oldSelf`)
-//! are left to the API server.
+//! Deserialization has already checked types and required fields. Upper bounds, patterns and transition rules
+//! (`oldSelf`) are left to the API server.
 
 use super::Violation;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;

@@ -714,6 +714,59 @@ async fn out_of_range_values_are_rejected() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+#[ignore = "needs cluster"]
+async fn references_must_be_names_and_input_is_bounded() -> Result<()> {
+    let lab = Lab::for_test().await?;
+    let repository = cluster_repository();
+    let policy = objects::policy(NS, "p", "r", "claim", Some(3));
+    let snapshot = objects::snapshot(NS, "s", "p");
+    let source = json!({ "fromPolicy": { "name": "p" } });
+    let restore = restore(NS, "r", source, json!({ "pvc": { "name": "claim" } }));
+    let long = "a".repeat(5000);
+    for (object, path, valid, invalid) in [
+        (&restore, "spec.source.fromPolicy.namespace", "shop", "x;$(id)"),
+        (&restore, "spec.source.fromPolicy.name", "a.b", "../secrets/a"),
+        (&restore, "spec.target.pvc.name", "data-0", "--all"),
+        (&restore, "spec.target.pvc.storageClassName", "", "`id`"),
+        (&snapshot, "spec.policyRef.name", "p", "p\n"),
+        (&policy, "spec.repository.name", "r", "r?watch=1"),
+        (&policy, "spec.volumeSnapshotClassName", "csi", "a b"),
+        (
+            &policy,
+            "spec.mover.inheritSecurityContextFrom.pvcConsumer.container",
+            "db",
+            "a.b",
+        ),
+        (
+            &repository,
+            "spec.encryption.passwordSecretRef.key",
+            "A_b.c",
+            "../a",
+        ),
+        (&repository, "spec.catalog.fallbackNamespace", "shop", "Shop"),
+        (&policy, "spec.mover.podAnnotations.note", "any text", &long),
+        (&policy, "spec.mover.nodeSelector.disk", "fast", &long[..64]),
+    ] {
+        assert_eq!(lab.rejection(with(object, path, json!(valid))).await?, None);
+        let reported = lab.rejection(with(object, path, json!(invalid))).await?;
+        let reported = reported.with_context(|| format!("{path}: {invalid} was accepted"))?;
+        assert!(reported.contains(path), "{path}: {reported}");
+    }
+    let labels = Value::from_iter((0..65).map(|n| (format!("label-{n}"), "a")));
+    for (path, value) in [
+        ("spec.mover.nodeSelector", labels),
+        (
+            "spec.mover.securityContext.capabilities.drop",
+            json!(vec!["ALL"; 65]),
+        ),
+    ] {
+        let reported = lab.rejection(with(&policy, path, value)).await?.context(path)?;
+        assert!(reported.contains(&format!("{path}: Too many")), "{reported}");
+    }
+    Ok(())
+}
+
 /// `docs/reference/manifests.md` shows the same messages.
 #[tokio::test]
 #[ignore = "needs cluster"]
