@@ -64,9 +64,14 @@ impl Approval {
         Some(value.as_str()).filter(|value| !value.is_empty())
     }
 
-    /// The kubectl command that grants the approval, for a condition's message. `object` is `kind/name`.
+    /// The kubectl command that grants the approval, for a condition's message. `object` is `kind/name`. A mover can
+    /// choose `value`, so a placeholder replaces any value other than [`NOW`] that a shell would interpret.
     #[must_use]
     pub fn command(self, namespace: Option<&str>, object: &str, value: &str) -> String {
+        let is_plain = value
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-+.:".contains(c));
+        let value = if is_plain || value == NOW { value } else { "VALUE" };
         let scope = namespace.map(|name| format!("-n {name} ")).unwrap_or_default();
         format!(
             "kubectl {scope}annotate {object} {}=\"{value}\" --overwrite --field-manager={}",
@@ -75,6 +80,9 @@ impl Approval {
         )
     }
 }
+
+/// A shell expression for the current time: an annotation value that differs on every use.
+pub const NOW: &str = "$(date -u +%FT%TZ)";
 
 /// An approval that an object waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -181,5 +189,19 @@ mod tests {
     fn resolved_conditions_need_no_approval() {
         assert_eq!(pending("JournalIncomplete", "False", Reason::Acknowledged), None);
         assert_eq!(Pending::of(&Value::Null, Timestamp::UNIX_EPOCH), None);
+    }
+
+    #[test]
+    fn forged_value_is_not_part_of_the_command() {
+        for (value, is_shown) in [
+            ("2026-01-02T03:04:05.6Z", true),
+            (NOW, true),
+            ("$(id)", false),
+            ("\";id;\"", false),
+        ] {
+            let command =
+                Approval::DestinationDeletion.command(Some("shop"), "repositoryreplication/copy", value);
+            assert_eq!(command.contains(value), is_shown, "{command}");
+        }
     }
 }

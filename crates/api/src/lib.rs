@@ -27,6 +27,7 @@ pub mod manifest;
 pub mod mover;
 pub mod names;
 pub mod policy;
+pub mod reference;
 pub mod replication;
 pub mod repository;
 pub mod restore;

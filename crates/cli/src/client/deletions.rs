@@ -4,6 +4,7 @@
 
 use anyhow::{Result, bail};
 use holdfast_api::bin::Cause;
+use holdfast_api::reference::is_name;
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_api::{DeletedSnapshot, Snapshot, conditions, names};
 use holdfast_cache::keys::resolve;
@@ -196,7 +197,16 @@ pub fn pvc_of(entry: &DeletedSnapshot) -> Option<&str> {
     let binned = &entry.spec.snapshot;
     // Kopiur records `namespace/name`.
     let recorded = binned.pvc.as_deref().and_then(|pvc| pvc.rsplit('/').next());
-    recorded.or(binned.identity.source_path.strip_prefix("/pvc/"))
+    recorded
+        .or_else(|| {
+            binned
+                .identity
+                .source_path
+                .strip_prefix("/pvc/")?
+                .rsplit('/')
+                .next()
+        })
+        .filter(|name| is_name(name))
 }
 
 /// The Snapshots and DeletedSnapshots of one or all namespaces.

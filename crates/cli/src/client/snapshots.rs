@@ -1,6 +1,7 @@
 //! Reads the properties of a Snapshot from its spec, status and labels.
 
 use anyhow::{Context as _, Result};
+use holdfast_api::reference::is_name;
 use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{Discovered, SnapshotPhase};
 use holdfast_api::{Snapshot, conditions, names};
@@ -26,6 +27,7 @@ pub fn pvc(snapshot: &Snapshot) -> Option<&str> {
     recorded
         .and_then(|source| source.pvc.rsplit('/').next())
         .or_else(|| path(snapshot)?.strip_prefix("/pvc/")?.rsplit('/').next())
+        .filter(|name| is_name(name))
 }
 
 /// The username, hostname and path recorded in the repository.

@@ -7,6 +7,7 @@ use axum::extract::{Query, Request};
 use axum::http::header::{self, HeaderValue};
 use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
+use holdfast_api::reference::is_name;
 use holdfast_protocol::browse::digest;
 
 use super::render::Page;
@@ -95,11 +96,6 @@ impl Params {
         );
         Ok(())
     }
-}
-
-fn is_name(text: &str) -> bool {
-    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    text.starts_with(is_plain) && text.chars().all(|c| is_plain(c) || c == '-' || c == '.')
 }
 
 /// Checks the Host, the Origin and the token, and reads the fields. The error is the text of the refusal.

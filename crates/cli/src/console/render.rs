@@ -92,7 +92,7 @@ pub fn is_deceptive(c: char) -> bool {
         || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Quotes one word for a POSIX shell.
+/// Quotes one word for a POSIX shell. Quotes do not hide control characters from the terminal, so they become spaces.
 pub fn shell(word: String) -> String {
     if !word.is_empty()
         && word
@@ -101,7 +101,10 @@ pub fn shell(word: String) -> String {
     {
         return word;
     }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    format!(
+        "'{}'",
+        crate::client::text::printable(&word).replace('\'', r"'\''")
+    )
 }
 
 /// Renders a page. `shared` is the object with the values that the layout needs.

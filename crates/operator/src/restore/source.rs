@@ -9,6 +9,7 @@ use crate::identity;
 use crate::repository_state::binned;
 use crate::targets::{self, Target};
 use holdfast_api::approval::Approval;
+use holdfast_api::reference::{is_name, name_or_placeholder};
 use holdfast_api::restore::{FromIdentity, FromPolicy, Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, LocalRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
@@ -100,7 +101,8 @@ pub async fn missing_consent(ctx: &Context, restore: &Restore) -> Result<Option<
         let others = allowed
             .split(',')
             .map(str::trim)
-            .filter(|name| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-'));
+            .filter(|name| is_name(name));
+        let from = name_or_placeholder(&from);
         let list = Vec::from_iter(others.chain([to.as_str()])).join(",");
         format!(
             "Namespace {from} does not allow restores into namespace {to}. Have an administrator annotate it (in Git, \
@@ -183,8 +185,9 @@ pub fn only_binned_message(restore: &Restore) -> String {
     let key = ObjectKey::of(restore);
     format!(
         "All snapshots of the source are in the recycle bin. The Restore continues when they are back: kubectl \
-         holdfast undelete policy/{policy} -n {}. To ignore them, run: {}",
-        namespace(restore),
+         holdfast undelete policy/{} -n {}. To ignore them, run: {}",
+        name_or_placeholder(policy),
+        name_or_placeholder(&namespace(restore)),
         Approval::EmptyRestore.command(
             Some(&key.namespace),
             &format!("kopiarestore/{}", key.name),

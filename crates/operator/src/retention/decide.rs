@@ -13,7 +13,7 @@ use crate::identity::{self, IdentityError, Resolved};
 use crate::repository_state::prune::{Prune, is_adopting, missing_deletion_policy};
 use crate::repository_state::snapshot_status::pin_status;
 use crate::targets::{self, Target};
-use holdfast_api::approval::Approval;
+use holdfast_api::approval::{Approval, NOW};
 use holdfast_api::bin::Cause;
 use holdfast_api::policy::SourceSizes;
 use holdfast_api::{SnapshotPolicy, conditions, names};
@@ -290,7 +290,7 @@ fn plan_prunes(
         // These are pruned once the controller has written their deletion policy.
         prunes.retain(|p| missing_deletion_policy(&facts.policy, &p.view).is_none());
     }
-    // Pinning changes the snapshot's ID, so a bin entry would record one that no longer exists.
+    // The Job may pin the snapshot, and a terminating Snapshot starts no Job that would unpin it again.
     decision
         .prune
         .retain(|p| pin_status(&p.view).is_none_or(|pin| pin.job.is_none()));
@@ -358,11 +358,7 @@ fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String>
         }
     };
     let object = format!("kopiasp/{}", policy.metadata.name.as_deref().unwrap_or_default());
-    let command = Approval::IdentityChange.command(
-        policy.metadata.namespace.as_deref(),
-        &object,
-        "$(date -u +%FT%TZ)",
-    );
+    let command = Approval::IdentityChange.command(policy.metadata.namespace.as_deref(), &object, NOW);
     Some(format!(
         "The requested snapshot identity (username@hostname) {}@{} differs from {}@{}, which this policy's \
          snapshots use. Backups keep the existing identity, because a change starts a separate history: \

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_api::approval::Approval;
+use holdfast_api::approval::{Approval, NOW};
 use holdfast_api::names::GROUP;
 use holdfast_api::{conditions as c, names};
 use holdfast_core::reasons::{Reason, Remedy, Target};
@@ -23,9 +23,6 @@ use crate::client::text::word;
 
 /// Starts the comment of a command that deletes backups or approves their deletion. Such a command is never first.
 pub const DELETES: &str = "DELETES DATA:";
-
-/// An annotation value that differs on every use.
-const NOW: &str = "$(date -u +%FT%TZ)";
 
 /// The facts that commands need beyond the object with the problem.
 pub struct Fixes<'a> {
