@@ -44,14 +44,21 @@ spec:
     - name: volumes
       expression: >-
         variables.pod.?volumes.orValue([])
-    # A container's setting overrides the pod's.
+    # A container's setting overrides the pod's. The SELinux options are those of the baseline Pod Security Standard.
     - name: unprivileged
       expression: >-
         variables.context.?runAsNonRoot.or(variables.podContext.?runAsNonRoot).orValue(false) == true
         && ['runAsUser', 'runAsGroup', 'fsGroup'].all(id,
         variables.context[?id].or(variables.podContext[?id]).orValue(1) != 0)
         && ['seccompProfile', 'appArmorProfile'].all(profile,
-        variables.context[?profile].or(variables.podContext[?profile]).?type.orValue('') != 'Unconfined')
+        variables.context[?profile].or(variables.podContext[?profile]).?type.orValue('RuntimeDefault') == 'RuntimeDefault')
+        && !object.spec.template.?metadata.?annotations.orValue({}).exists(key, key.startsWith('container.apparmor.security.'))
+        && [variables.context, variables.podContext].all(context,
+        context.?seLinuxOptions.?user.orValue('') == '' && context.?seLinuxOptions.?role.orValue('') == ''
+        && context.?seLinuxOptions.?type.orValue('')
+        in ['', 'container_t', 'container_init_t', 'container_kvm_t', 'container_engine_t'])
+        && variables.context.?procMount.orValue('Default') == 'Default'
+        && size(variables.podContext.?sysctls.orValue([])) == 0
         && variables.context.?privileged.orValue(false) == false
         && variables.context.?allowPrivilegeEscalation.orValue(true) == false
         && size(variables.context.?capabilities.?add.orValue([])) == 0
@@ -70,6 +77,25 @@ spec:
         + ': the operator may run only the mover image (Helm value image.mover), with its default command. If an upgrade'
         + ' renamed the image, complete or roll back the upgrade. Otherwise, exempt Holdfast Jobs from webhooks that'
         + ' modify them.'
+    # A variable such as LD_PRELOAD, or a volume over the image's files, would run other code. Only /restore has a mount
+    # below it, so it must start empty: the container runtime would follow a symlink there.
+    - expression: >-
+        !has(variables.container.envFrom)
+        && variables.container.?env.orValue([]).all(variable,
+        variable.name.matches('^((?i:(http|https|all|no)_proxy)|HOLDFAST_TEST_CONNECT_DELAY_SECONDS)$'))
+        && variables.container.?volumeMounts.orValue([]).all(mount,
+        mount.mountPath in ['/cache', '/destination', '/repository', '/restore/target', '/tmp', '/var/run/secrets/holdfast']
+        || mount.mountPath.matches('^/(data|etc/holdfast)/[-a-z0-9]+$')
+        || (mount.mountPath == '/restore'
+        && variables.volumes.exists(volume, volume.name == mount.name && has(volume.emptyDir))))
+        && variables.container.?volumeDevices.orValue([]).all(device, device.devicePath == '/dev/holdfast-volume')
+        && variables.container.?terminationMessagePath.orValue('/dev/termination-log') == '/dev/termination-log'
+      reason: Forbidden
+      message: movers may have only their own environment variables and mount paths
+      messageExpression: >-
+        request.userInfo.username + ' may not create ' + variables.workload
+        + ': movers may have only their own environment variables and mount paths. If a webhook adds others, make it'
+        + ' modify pods instead of Holdfast Jobs.'
     - expression: >-
         variables.pod.?serviceAccountName.orValue('') in ['holdfast-mover'
         {{- range .Values.features.workloadIdentity.serviceAccountNames }}, '{{ . }}'{{ end }}]

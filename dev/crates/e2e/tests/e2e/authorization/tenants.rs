@@ -111,6 +111,8 @@ async fn operator_can_create_only_confined_jobs() -> Result<()> {
             (context, "runAsNonRoot", json!(false)),
             (context, "capabilities", json!({ "add": ["CHOWN"] })),
             (container, "securityContext", json!({ "privileged": true })),
+            (context, "seLinuxOptions", json!({ "type": "spc_t" })),
+            ("/securityContext", "seLinuxOptions", json!({ "type": "spc_t" })),
             ("/securityContext", "runAsUser", json!(0)),
             (
                 "/securityContext",
@@ -188,6 +190,55 @@ async fn operator_can_create_only_confined_jobs() -> Result<()> {
             ("", "hostNetwork", json!(true), "host namespaces"),
         ] {
             rejected(field, create(parent, field, &value).await, &[message])?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+#[ignore = "needs cluster"]
+async fn operator_cannot_replace_the_code_of_a_mover() -> Result<()> {
+    with("own-code", async |fixture| {
+        let operator = fixture.operator.dry();
+        let mut valid = fixture.mover_job("mover").await?;
+        valid["spec"]["template"]["spec"]["volumes"] = json!([
+            { "name": "secret", "secret": { "secretName": "code" } },
+            { "name": "pvc", "persistentVolumeClaim": { "claimName": "links" } },
+            { "name": "empty", "emptyDir": {} },
+        ]);
+        let variable = |name: &str| ("env", json!([{ "name": name, "value": "/tmp/code" }]));
+        let mount = |name: &str, path: &str| ("volumeMounts", json!([{ "name": name, "mountPath": path }]));
+        for ((field, value), is_allowed) in [
+            (variable("HTTPS_PROXY"), true),
+            (variable("no_proxy"), true),
+            (variable("LD_PRELOAD"), false),
+            (variable("PATH"), false),
+            (("envFrom", json!([{ "secretRef": { "name": "code" } }])), false),
+            (mount("secret", "/etc/holdfast/secret"), true),
+            (mount("secret", "/usr/bin"), false),
+            (mount("secret", "/etc/ld.so.preload"), false),
+            (mount("secret", "/data/../usr/bin"), false),
+            (mount("empty", "/restore"), true),
+            (mount("pvc", "/restore"), false),
+            (
+                (
+                    "volumeDevices",
+                    json!([{ "name": "pvc", "devicePath": "/usr/bin/kopia" }]),
+                ),
+                false,
+            ),
+            (("terminationMessagePath", json!("/etc/ld.so.preload")), false),
+        ] {
+            let description = value.to_string();
+            let mut job = valid.clone();
+            job["spec"]["template"]["spec"]["containers"][0][field] = value;
+            let response = operator.create(job).await;
+            if is_allowed {
+                allowed(&description, response)?;
+            } else {
+                rejected(&description, response, &["environment variables and mount paths"])?;
+            }
         }
         Ok(())
     })
