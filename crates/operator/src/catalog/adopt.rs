@@ -286,7 +286,7 @@ pub fn cascade_was_scanned(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Opti
     let entry = inputs
         .journal
         .get(listed)
-        .filter(|entry| entry.cascade && has_adopter())?;
+        .filter(|entry| entry.cascade && entry.at.is_some() && has_adopter())?;
     let catalog = inputs.repository.status.catalog.as_ref();
     let last_scan = catalog.and_then(|catalog| catalog.last_scan_started_at);
     Some(last_scan.is_some_and(|started| entry.is_older(started)))

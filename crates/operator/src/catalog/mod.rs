@@ -145,6 +145,9 @@ async fn synchronize(
         let now = ctx.clock.now();
         status.storage_stats = Some(storage_stats(status, listing, now));
         record_scan(status, request, Ok(summary.clone()), now);
+        if plan.adopts_next {
+            scan::schedule(ctx, status, now);
+        }
         let catalog = status.catalog.get_or_insert_default();
         catalog.other_clusters.clone_from(&other_clusters);
         catalog.last_scan_started_at = Some(started);

@@ -114,6 +114,8 @@ pub struct CatalogPlan<'a> {
     pub without_namespace: usize,
     /// Number of snapshots left for the next scan.
     pub uncertain: usize,
+    /// Whether the next scan can return snapshots of a deleted schedule to their policy.
+    pub adopts_next: bool,
 }
 
 #[derive(Debug)]
@@ -178,7 +180,7 @@ pub fn plan<'a>(
     for listed in unowned {
         let id = listed.snapshot_id.as_str();
         if !adopted.contains(id) && adopt::cascade_was_scanned(&scan.adoption, listed) == Some(false) {
-            plan.uncertain += 1;
+            plan.adopts_next = true;
         }
         if adopted.contains(id) || index.is_recorded(id) {
             continue;

@@ -151,6 +151,7 @@ fn scan_within(
         not_shown,
         without_namespace,
         uncertain,
+        adopts_next: _,
     } = plan(&scan, place);
     let name = |view: &Arc<SnapshotView>| view.metadata.name.clone().unwrap();
     Found {

@@ -55,8 +55,16 @@ async fn policy_adopts_again_what_a_schedule_cascade_left() {
     fixture.reconcile().await;
     let found = [listed("id-a", long_ago())];
     let hours = |n| Timestamp::now() + SignedDuration::from_hours(n);
-    for (at, counts) in [(1, (1, 0)), (2, (0, 1))] {
+    for (at, counts, scans_again) in [(1, (1, 0), true), (2, (0, 1), false)] {
+        fixture.server.edit(&repository_path(), |r| {
+            r["status"]["catalog"]["scanDue"] = Value::Null
+        });
         fixture.scanned_at(hours(at), &found).await;
+        let status = &fixture.server.get(&repository_path()).unwrap()["status"];
+        let due: Option<Timestamp> =
+            serde_json::from_value(status["catalog"]["scanDue"]["at"].clone()).unwrap();
+        let soon = Timestamp::now() + SignedDuration::from_mins(1);
+        assert_eq!(due.is_some_and(|due| due < soon), scans_again, "{status}");
         assert_eq!(
             (
                 fixture.of_origin("discovered").len(),

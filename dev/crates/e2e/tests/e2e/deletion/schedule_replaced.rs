@@ -1,5 +1,5 @@
 //! Tests that recreating a SnapshotSchedule under the same name counts as deleting it: the old schedule's
-//! data is retained, and the new schedule's Snapshots can be deleted normally.
+//! data is retained and returns to its policy, and the new schedule's Snapshots can be deleted normally.
 
 use super::with;
 use anyhow::Result;
@@ -21,6 +21,7 @@ async fn recreated_schedule_retains_old_snapshots() -> Result<()> {
         assert!(events.iter().all(|e| e.type_.as_deref() == Some("Warning")));
         assert!(watch.all().is_empty(), "a delete Job existed");
         assert_eq!(scenario.count().await?, 3);
+        scenario.managed(3).await?;
 
         let new_members = seed::objects(&scenario.lab, &set, 1).await?;
         let taken = seed::snapshots(&scenario.lab, &set, &new_members).await?;

@@ -174,6 +174,14 @@ async fn slow_deletions_do_not_expire_until_approved() -> Result<()> {
 #[ignore = "slow, needs cluster"]
 async fn history_of_a_replaced_schedule_is_reported_and_adopted_again() -> Result<()> {
     with("bin-cascade", json!({}), async |scenario, _, editor| {
+        let policies = scenario
+            .lab
+            .api::<holdfast_api::SnapshotPolicy>(&scenario.namespace);
+        let adoption = |mode: &str| Patch::Merge(json!({ "spec": { "adoption": mode } }));
+        // Otherwise the policy could adopt the history before the plugin reports it.
+        policies
+            .patch(POLICY, &Default::default(), &adoption("Ignore"))
+            .await?;
         scenario.seeded("nightly", "Retain", 12).await?;
         scenario.delete_schedule("nightly").await?;
         scenario.schedule("nightly", "Retain").await?;
@@ -183,10 +191,9 @@ async fn history_of_a_replaced_schedule_is_reported_and_adopted_again() -> Resul
             .await?;
         editor.expect("status", 0, "UNMANAGED").await?;
 
-        assert_eq!(
-            count::scan(&scenario.lab, &scenario.namespace, REPOSITORY).await?,
-            12
-        );
+        policies
+            .patch(POLICY, &Default::default(), &adoption("Adopt"))
+            .await?;
         scenario.managed(12).await?;
         discovered(scenario, 0).await?;
         stored(scenario, 12).await
