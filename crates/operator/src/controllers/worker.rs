@@ -170,7 +170,7 @@ async fn collect_garbage(ctx: Arc<Context>, end: CancellationToken) {
     }
 }
 
-/// Reconciles a Snapshot's hooks and, unless it is being deleted, its backup and then its pin.
+/// Reconciles a Snapshot's hooks, its backup and then its pin. A terminating Snapshot starts no Job.
 pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let _slot = limits::ReleaseOnDrop(ctx, key);
     let view = ctx.cache.snapshot(key).filter(|_| ctx.cache.is_synced());
@@ -182,7 +182,7 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
         return Ok(next);
     }
     if view.metadata.deletion_timestamp.is_some() {
-        return Ok(Next::Settled);
+        return Box::pin(crate::pins::finish(ctx, &view)).await;
     }
     if view.annotation(holdfast_api::names::DELETE_NOW).is_some() {
         return Box::pin(crate::recycle_bin::delete_now(ctx, &view)).await;

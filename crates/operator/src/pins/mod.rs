@@ -14,7 +14,7 @@ use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::jobs::{self, Blocked, Inputs, MoverJob, Owner, Progress, StartError, backup};
 use crate::repository_state::snapshot_status::{
-    observed_pin, pin_status, set_pinned, update, update_conditions,
+    needs_pin_result, observed_pin, pin_status, set_pinned, update, update_conditions,
 };
 use holdfast_api::conditions::{self, PINNED};
 use holdfast_api::names;
@@ -42,6 +42,15 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Next, Error
             Err(StartError::Blocked(blocked)) => report_blocked(ctx, view, blocked, now).await,
             Err(StartError::Failed(error)) => Err(error),
         },
+    }
+}
+
+/// Completes the pin Job of a terminating Snapshot, so that the recycle bin gets the snapshot's new ID.
+pub async fn finish(ctx: &Context, view: &SnapshotView) -> Result<Next, Error> {
+    match Owner::of(view).find(ctx, Some(names::OP_PIN), None).await? {
+        Some(job) if needs_pin_result(view) => Box::pin(drive(ctx, view, &job, ctx.clock.now())).await,
+        Some(_) => Ok(POLL_INTERVAL.into()),
+        None => Ok(Next::Settled),
     }
 }
 

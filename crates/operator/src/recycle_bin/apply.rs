@@ -14,9 +14,11 @@ use crate::deletion::queue::Uncached;
 use crate::deletion::{
     BLOCKED_DELAY, CACHE_DELAY, RETRY_DELAY, Reconciler, facts, finalizers, preflight, settings,
 };
+use crate::jobs::Owner;
 use crate::metrics::DeletionOutcome;
 use crate::purge::BatchJob;
 use crate::repository_state::binned::{entry_of, policy_key};
+use crate::repository_state::snapshot_status::needs_pin_result;
 use holdfast_api::bin::Cause;
 use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, diff, names};
 use holdfast_core::deletion::{Decision, DeletionPlan, RetainReason, Rule, Verdict};
@@ -86,7 +88,9 @@ impl Reconciler<'_> {
         let window = settings(ctx).recovery_window(&observed.queue.repositories);
         let members: HashSet<&String> = uids.iter().collect();
         let entry = |decision: &Decision| {
-            let view = observed.snapshot(&decision.uid)?;
+            let view = observed
+                .snapshot(&decision.uid)
+                .filter(|view| !is_being_pinned(ctx, view))?;
             let repository = observed.repositories.get(decision.repository.as_ref()?)?;
             let cause = if decision.rule == Rule::PruneAnnotation {
                 super::prune_cause(view)
@@ -212,6 +216,15 @@ impl Reconciler<'_> {
     }
 }
 
+/// Whether a pin Job may be changing the snapshot's ID, which an entry could not follow.
+fn is_being_pinned(ctx: &Context, view: &SnapshotView) -> bool {
+    needs_pin_result(view)
+        && Owner::of(view)
+            .jobs(ctx)
+            .iter()
+            .any(|job| job.label(names::OP_LABEL) == Some(names::OP_PIN))
+}
+
 /// Pins the policy's Snapshots whose UID is in `pruned`. Returns false if a write conflicts or is rejected.
 async fn pin_displaced(ctx: &Context, policy: &ObjectKey, pruned: &BTreeSet<String>) -> Result<bool, Error> {
     for view in ctx.cache.snapshots_of_policy(policy) {
@@ -243,7 +256,9 @@ async fn store_entry(ctx: &Context, view: &SnapshotView, entry: &DeletedSnapshot
     if let Some(existing) = entry_of(&ctx.cache, &ctx.settings.namespace, view) {
         let old = &existing.spec.snapshot;
         let new = &entry.spec.snapshot;
-        if old.undelete == new.undelete && new.deleted_at.duration_since(old.deleted_at).abs() < MAX_ENTRY_AGE
+        if old.id == new.id
+            && old.undelete == new.undelete
+            && new.deleted_at.duration_since(old.deleted_at).abs() < MAX_ENTRY_AGE
         {
             return Ok(());
         }

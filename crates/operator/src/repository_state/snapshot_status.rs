@@ -95,6 +95,15 @@ pub fn pin_status(view: &SnapshotView) -> Option<&PinStatus> {
     view.status.as_ref()?.pin.as_ref()
 }
 
+/// Whether a terminating Snapshot still needs the result of a pin Job, if that Job exists. Once the Snapshot is assigned
+/// to a delete Job, that Job finds the new ID itself.
+#[must_use]
+pub fn needs_pin_result(view: &SnapshotView) -> bool {
+    let deletion = view.status.as_ref().and_then(|status| status.deletion.as_ref());
+    pin_status(view).is_some_and(|pin| pin.job.is_some())
+        && deletion.is_none_or(|deletion| deletion.job.is_none())
+}
+
 /// The pin state that was last read from the repository.
 #[must_use]
 pub fn observed_pin(view: &SnapshotView) -> Seen {

@@ -478,9 +478,9 @@ async fn delete_job_waits_for_pin_job_and_handles_changed_id() {
 
     // The pin changed the snapshot ID, but the new ID is not recorded.
     fixture.end(&path, &pin_result("a", "id-new", true, true), true);
+    fixture.reconcile().await;
     fixture.reconcile_snapshot("a").await;
     assert_eq!(status(&fixture, "a")["snapshot"]["kopiaSnapshotID"], "id-a");
-    fixture.reconcile().await;
     let (path, batch) = fixture.job().expect("deletion does not wait for the pin result");
     let text = &batch["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/job-spec"];
     let document: Value = serde_json::from_str(text.as_str().unwrap()).unwrap();
@@ -496,6 +496,34 @@ async fn delete_job_waits_for_pin_job_and_handles_changed_id() {
         fixture.server.get(&snapshot_path("a")).is_some(),
         "the snapshot still exists under its new ID"
     );
+}
+
+#[tokio::test]
+async fn snapshot_deleted_during_a_pin_job_enters_the_bin_with_its_new_id() {
+    let fixture = Fixture::new(10);
+    fixture.set_window("72h");
+    add_snapshot(&fixture, "a", request_pin);
+    let path = start_pin_job(&fixture, "a").await;
+    delete(&fixture, "a");
+    fixture.reconcile().await;
+    fixture.end(&path, &pin_result("a", "id-new", true, true), true);
+    fixture.reconcile().await;
+    assert!(fixture.entries().is_empty(), "the result is not recorded yet");
+    fixture.reconcile_snapshot("a").await;
+    fixture.reconcile().await;
+    assert_eq!(fixture.entries()[0].1["spec"]["snapshot"]["id"], "id-new");
+}
+
+#[tokio::test]
+async fn pin_job_that_was_never_created_does_not_delay_the_move_to_the_bin() {
+    let fixture = Fixture::new(10);
+    fixture.set_window("72h");
+    add_snapshot(&fixture, "a", request_pin);
+    fixture.reconcile_snapshot("a").await;
+    delete(&fixture, "a");
+    fixture.reconcile_snapshot("a").await;
+    fixture.reconcile().await;
+    assert_eq!(fixture.entries()[0].1["spec"]["snapshot"]["id"], "id-a");
 }
 
 #[tokio::test]

@@ -22,7 +22,7 @@ impl Fixture {
         });
     }
 
-    fn entries(&self) -> Vec<(String, Value)> {
+    pub fn entries(&self) -> Vec<(String, Value)> {
         let under = |namespace| {
             self.server
                 .under(&format!("{GROUP}/namespaces/{namespace}/deletedsnapshots"))
