@@ -1,6 +1,6 @@
 # Run with `cargo xtask test --only unit promtool`. Each check lists all firing alerts. Time starts at the Unix epoch.
 rule_files:
-  - backup-rules.yaml # charts/holdfast/alerts/backup.yaml under the key `groups`
+  - rules.yaml # backup.yaml and quota.yaml of charts/holdfast/alerts, under the key `groups`
 tests:
   - name: ScheduleStalled fires after an hour, also across a leader change, and resolves
     interval: 1m
@@ -92,3 +92,76 @@ tests:
       - eval_time: 22m
         expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
         exp_samples: []
+  - name: A large release of quota and shared data raise alerts
+    interval: 1m
+    input_series:
+      - series: cozystack_backup_store_bytes{store="s"}
+        values: 100x9 40x20
+      - series: cozystack_backup_store_listings_total{store="s", reason="Succeeded"}
+        values: 1x9 2x20
+      - series: cozystack_backup_quota_used_bytes{namespace="emptied"}
+        values: 60x9 5x20
+      - series: cozystack_backup_quota_used_bytes{namespace="pruned"}
+        values: 40x9 35x20
+      - series: cozystack_backup_quota_shared_artifacts{namespace="emptied"}
+        values: 0x30
+      - series: cozystack_backup_quota_shared_artifacts{namespace="pruned"}
+        values: 0x9 1x20
+    promql_expr_test:
+      - eval_time: 19m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples: []
+      - eval_time: 21m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="BackupsMissingFromStore", store="s"}', value: 1 }
+          - { labels: '{alertname="BackupUsageDropped", namespace="emptied"}', value: 1 }
+          - { labels: '{alertname="BackupDataShared", namespace="pruned"}', value: 1 }
+  - name: Without a BackupStore, falling usage raises no alert
+    interval: 1m
+    input_series:
+      - series: cozystack_backup_quota_used_bytes{namespace="a"}
+        values: 60x9 5x20
+    promql_expr_test:
+      - eval_time: 21m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples: []
+  - name: BackupStoreListingFailing fires only if no listing succeeds
+    interval: 1m
+    input_series:
+      - series: cozystack_backup_store_listings_total{store="down", reason="Failed"}
+        values: 0+1x400
+      - series: cozystack_backup_store_listings_total{store="flaky", reason="Failed"}
+        values: 0+1x400
+      - series: cozystack_backup_store_listings_total{store="flaky", reason="Succeeded"}
+        values: 0+1x400
+    promql_expr_test:
+      - eval_time: 370m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="BackupStoreListingFailing", store="down"}', value: 1 }
+  - name: A namespace can approach and reach both limits at once
+    interval: 1m
+    input_series:
+      - series: cozystack_backup_quota_used_bytes{namespace="a"}
+        values: 90x19 100x20
+      - series: cozystack_backup_quota_limit_bytes{namespace="a"}
+        values: 100x40
+      - series: cozystack_backup_quota_used_artifacts{namespace="a"}
+        values: 9x19 10x20
+      - series: cozystack_backup_quota_limit_artifacts{namespace="a"}
+        values: 10x40
+      - series: cozystack_backup_quota_waiting_snapshots{namespace="a"}
+        values: 0x19 1x20
+    promql_expr_test:
+      - eval_time: 16m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="BackupStorageNearLimit", namespace="a", limit="size"}', value: 1 }
+          - { labels: '{alertname="BackupStorageNearLimit", namespace="a", limit="count"}', value: 1 }
+      - eval_time: 36m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="BackupStorageOverLimit", namespace="a", limit="size"}', value: 1 }
+          - { labels: '{alertname="BackupStorageOverLimit", namespace="a", limit="count"}', value: 1 }
+          - { labels: '{alertname="SnapshotQuotaExceeded", namespace="a"}', value: 1 }

@@ -7,6 +7,7 @@
     for: 15m
     labels:
       severity: info
+      limit: size
     annotations:
       summary: Namespace {{ $labels.namespace }} uses at least 80% of its backup size quota
       description: Usage is at least 80% of backups.cozystack.io/size. If quota is enforced, BackupJobs are rejected
@@ -18,6 +19,7 @@
     for: 15m
     labels:
       severity: info
+      limit: count
     annotations:
       summary: Namespace {{ $labels.namespace }} uses at least 80% of its backup count quota
       description: Usage is at least 80% of backups.cozystack.io/count. If quota is enforced, BackupJobs are rejected
@@ -29,6 +31,7 @@
     for: 5m
     labels:
       severity: warning
+      limit: size
     annotations:
       summary: Namespace {{ $labels.namespace }} has reached its backup size quota
       description: A backup quota is used up. If quota is enforced, new BackupJobs are rejected (QuotaExceeded),
@@ -40,6 +43,7 @@
     for: 5m
     labels:
       severity: warning
+      limit: count
     annotations:
       summary: Namespace {{ $labels.namespace }} has reached its backup count quota
       description: A backup quota is used up. If quota is enforced, new BackupJobs are rejected (QuotaExceeded),

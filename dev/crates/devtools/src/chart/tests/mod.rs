@@ -152,8 +152,8 @@ fn alerts_fire_in_promtool() -> Result<()> {
     // The chart stores bare lists of groups, and promtool looks for rules next to the test file.
     let directory = tempfile::tempdir()?;
     fs::write(
-        directory.path().join("backup-rules.yaml"),
-        format!("groups:\n{}", alerts("backup")?),
+        directory.path().join("rules.yaml"),
+        format!("groups:\n{}{}", alerts("backup")?, alerts("quota")?),
     )?;
     let tests = directory.path().join("tests.yaml");
     fs::copy(paths::workspace()?.join("dev/alert-tests.yaml"), &tests)?;
