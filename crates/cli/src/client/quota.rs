@@ -82,19 +82,28 @@ impl Limit {
                 .is_some_and(|used| used - self.binned + returned > self.hard)
     }
 
+    /// Whether the limit is reached, or `added` more bytes or backups exceed it.
+    pub fn is_exceeded_by(&self, added: i64) -> bool {
+        let checked = self.used.map(|used| used - self.binned.min(self.hard));
+        self.is_reached() || checked.is_some_and(|checked| checked.saturating_add(added) > self.hard)
+    }
+
+    /// Formats a number of bytes or backups.
+    pub fn show(&self, amount: i64) -> String {
+        if self.resource == names::QUOTA_SIZE {
+            holdfast_core::units::bytes(amount)
+        } else {
+            amount.to_string()
+        }
+    }
+
     /// For example, `1.5 GiB of 10.0 GiB`.
     pub fn usage(&self) -> String {
-        let show = |n: i64| {
-            if self.resource == names::QUOTA_SIZE {
-                holdfast_core::units::bytes(n)
-            } else {
-                n.to_string()
-            }
-        };
         format!(
             "{} of {}",
-            self.used.map_or_else(|| "unknown".to_owned(), show),
-            show(self.hard)
+            self.used
+                .map_or_else(|| "unknown".to_owned(), |used| self.show(used)),
+            self.show(self.hard)
         )
     }
 }

@@ -7,6 +7,7 @@ use crate::client::connect::Connection;
 use crate::client::objects::{self, Scope};
 use crate::client::target;
 use crate::terminal::backup::{BackupOptions, back_up};
+use crate::terminal::quota;
 use crate::terminal::submit::Flags;
 
 const EXAMPLES: &str = "Examples:
@@ -48,5 +49,6 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         pin: args.pin,
         description: args.description.as_deref(),
     };
+    quota::warn_before_backups(connection, &policies).await;
     back_up(connection, &policies, &options, &args.flags).await
 }

@@ -4,6 +4,7 @@ pub mod backup;
 pub mod findings;
 pub mod output;
 pub mod prompt;
+pub mod quota;
 pub mod review;
 pub mod style;
 pub mod submit;

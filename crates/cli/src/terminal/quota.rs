@@ -1,0 +1,170 @@
+//! Warns before a command takes backups that can exceed their namespace's backup quota.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use holdfast_api::{Snapshot, SnapshotPolicy, names, workload};
+use holdfast_quota_core::amount;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+
+use crate::client::connect::Connection;
+use crate::client::quota::{self, Limit};
+use crate::client::{objects, snapshots};
+use crate::terminal::transcript;
+
+/// Prints a warning for each limit that backups of these policies can exceed. The policies need not exist yet. Only the
+/// operator enforces the quota, so a namespace that the user cannot read is skipped.
+pub async fn warn_before_backups(connection: &Connection, policies: &[SnapshotPolicy]) {
+    for namespace in BTreeSet::from_iter(policies.iter().filter_map(SnapshotPolicy::namespace)) {
+        for warning in warnings(connection, &namespace, policies)
+            .await
+            .unwrap_or_default()
+        {
+            transcript::warn(&warning);
+        }
+    }
+}
+
+async fn warnings(
+    connection: &Connection,
+    namespace: &str,
+    policies: &[SnapshotPolicy],
+) -> Result<Vec<String>> {
+    let namespace = Some(namespace);
+    let limits = quota::limits(connection, namespace).await?;
+    if limits.is_empty() {
+        return Ok(Vec::new());
+    }
+    let pvcs: Vec<PersistentVolumeClaim> = objects::list(connection, namespace, None).await?;
+    let earlier: Vec<Snapshot> = objects::list(connection, namespace, None).await?;
+    let mut growth = Growth::default();
+    for policy in policies
+        .iter()
+        .filter(|policy| policy.metadata.namespace.as_deref() == namespace)
+    {
+        for pvc in pvcs.iter().filter(|pvc| backs_up(policy, pvc)) {
+            growth.add(policy, pvc, &earlier);
+        }
+    }
+    Ok(limits.iter().filter_map(|limit| growth.warning(limit)).collect())
+}
+
+fn backs_up(policy: &SnapshotPolicy, pvc: &PersistentVolumeClaim) -> bool {
+    policy.reported_pvcs().contains(&pvc.name_any().as_str())
+        || workload::selectable(&pvc.metadata)
+            .is_some_and(|labels| policy.spec.selector_of(&labels).is_some())
+}
+
+/// An estimate of the usage that new backups add.
+#[derive(Debug, Default)]
+struct Growth {
+    bytes: i64,
+    count: i64,
+}
+
+impl Growth {
+    /// A backup adds as much as the previous one did. A first backup can be as large as its PVC, and starts a history
+    /// that is at least as long as the largest retention rule.
+    fn add(&mut self, policy: &SnapshotPolicy, pvc: &PersistentVolumeClaim, earlier: &[Snapshot]) {
+        let previous = earlier
+            .iter()
+            .filter(|one| {
+                snapshots::is_restore_point(one) && snapshots::pvc(one) == pvc.metadata.name.as_deref()
+            })
+            .max_by_key(|one| snapshots::started(one));
+        let rules = policy
+            .spec
+            .retention
+            .iter()
+            .flat_map(|retention| retention.counts());
+        let kept = rules.filter_map(|(_, count)| count).max();
+        let count = kept.filter(|_| previous.is_none()).map_or(1, i64::from);
+        let bytes = previous.map_or_else(|| capacity(pvc), changed_bytes).unwrap_or(0);
+        for _ in policy.spec.repository_refs() {
+            self.bytes = self.bytes.saturating_add(bytes);
+            self.count += count;
+        }
+    }
+
+    fn warning(&self, limit: &Limit) -> Option<String> {
+        let added = if limit.resource == names::QUOTA_SIZE {
+            self.bytes
+        } else {
+            self.count
+        };
+        if !limit.is_exceeded_by(added) {
+            return None;
+        }
+        let estimate = if limit.is_reached() {
+            String::new()
+        } else {
+            format!(", and backing up these PVCs can add {}", limit.show(added))
+        };
+        let Limit {
+            namespace, resource, ..
+        } = limit;
+        Some(format!(
+            "namespace {namespace} uses {} of its quota {resource}{estimate}. At the limit, a backup waits unless \
+             retention removes an older one in exchange. See `kubectl holdfast quota -n {namespace}`",
+            limit.usage()
+        ))
+    }
+}
+
+fn capacity(pvc: &PersistentVolumeClaim) -> Option<i64> {
+    let requests = pvc.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
+    amount::units(&requests.get("storage")?.0).ok()
+}
+
+/// `None` for a source's first backup, which does not show how fast the data changes.
+fn changed_bytes(snapshot: &Snapshot) -> Option<i64> {
+    let stats = snapshot.status.as_ref()?.stats.as_ref()?;
+    stats.bytes_new.filter(|_| !stats.first_of_source)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{policy, snapshot};
+    use names::{QUOTA_COUNT, QUOTA_SIZE};
+    use serde_json::json;
+
+    #[test]
+    fn warning_appears_only_if_the_estimate_does_not_fit() {
+        let mut policy = policy();
+        policy.spec.retention = serde_json::from_value(json!({ "keepLatest": 3, "keepDaily": 14 })).unwrap();
+        let earlier = [snapshot("a", |s| {
+            s["status"]["stats"] = json!({ "sizeBytes": 40, "bytesNew": 5 })
+        })];
+        let pvc = serde_json::from_value(json!({
+            "metadata": { "name": snapshots::pvc(&earlier[0]) },
+            "spec": { "resources": { "requests": { "storage": "50" } } },
+        }))
+        .unwrap();
+        for (resource, history, largest_quiet_usage) in [
+            (QUOTA_SIZE, &earlier[..0], 50),
+            (QUOTA_SIZE, &earlier[..], 95),
+            (QUOTA_COUNT, &earlier[..0], 86),
+            (QUOTA_COUNT, &earlier[..], 99),
+        ] {
+            let mut growth = Growth::default();
+            growth.add(&policy, &pvc, history);
+            let warning = |outside_bin: i64| {
+                growth.warning(&Limit {
+                    namespace: "a".into(),
+                    name: "quota".into(),
+                    resource,
+                    used: Some(outside_bin + 30),
+                    binned: 30,
+                    hard: 100,
+                })
+            };
+            assert_eq!(warning(largest_quiet_usage), None);
+            assert!(
+                warning(largest_quiet_usage + 1).is_some(),
+                "{resource}: {growth:?}"
+            );
+        }
+    }
+}
