@@ -115,7 +115,7 @@ impl Webhook {
     ) -> Self {
         let ctx = tenant.operator.ctx();
         let decisions = Arc::<DecisionCount>::default();
-        let (plans, _) = PlanNotifier::new();
+        let (plans, notices) = PlanNotifier::new();
         let admission = AdmissionWebhook::new(
             ctx.clone(),
             Arc::new(SlowServerLookup(KubeJobLookup(ctx.client.clone()))),
@@ -129,6 +129,14 @@ impl Webhook {
         tokio::spawn(admission::take_over(
             Arc::clone(&admission),
             ctx.client.clone(),
+            end.clone(),
+        ));
+        tokio::spawn(admission::notify_plans(
+            Arc::clone(&admission),
+            notices,
+            ctx.client.clone(),
+            ctx.events.clone(),
+            true,
             end.clone(),
         ));
         let certs = Certs::default();

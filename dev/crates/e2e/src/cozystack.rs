@@ -115,6 +115,11 @@ impl Tenant {
     pub async fn new(lab: &Lab, name: &str, hard: Value) -> Result<Self> {
         let namespace = format!("{name}-{}", suffix());
         lab.create(objects::namespace(&namespace, "tenant")).await?;
+        Self::limit(lab, namespace, hard).await
+    }
+
+    /// Gives an existing namespace these hard limits.
+    pub async fn limit(lab: &Lab, namespace: String, hard: Value) -> Result<Self> {
         lab.create(json!({
             "apiVersion": "v1", "kind": "ResourceQuota",
             "metadata": { "name": QUOTA, "namespace": namespace },

@@ -173,6 +173,7 @@ impl Cluster {
         let listed = |(n, bytes): &(i64, u64)| {
             json!({
                 "snapshotId": format!("id-s{n}"), "startTime": ago(60 - n), "sizeBytes": 9_000, "storedBytes": bytes, "cluster": "cluster",
+                "snapshotUid": format!("u-s{n}"),
                 "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
             })
         };
@@ -366,6 +367,35 @@ async fn scan_corrects_sizes_and_charges_rediscovered_data_once() {
     }
     assert_eq!(cluster.used().await, (5110, 3));
     assert_eq!(cluster.quota.usage("backup").retained(), 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn complete_snapshot_of_a_failed_job_is_discovered_and_charged() {
+    let cluster = Cluster::new(1, json!({ QUOTA_SIZE: "1000" })).await;
+    let fixture = &cluster.fixture;
+    assert_eq!(cluster.request("s1").await, "Running");
+    fixture.server.edit(&repository_path(), |r| {
+        r["status"]["catalog"]["scanDue"] = Value::Null
+    });
+    // The mover was killed after it had saved the snapshot.
+    fixture.end(&format!("{JOBS}/s1"), "", false);
+    fixture.reconcile_snapshot("s1").await;
+    assert_eq!(
+        fixture.server.get(&snapshot_path("s1")).unwrap()["status"]["phase"],
+        "Failed"
+    );
+    assert!(fixture.server.get(&repository_path()).unwrap()["status"]["catalog"]["scanDue"].is_object());
+
+    cluster.scan(&[(0, 100), (1, 5000)]).await;
+    let objects = fixture.server.under(snapshot_path("").trim_end_matches('/'));
+    assert!(
+        objects
+            .iter()
+            .any(|(_, s)| s["status"]["snapshot"]["kopiaSnapshotID"] == "id-s1"),
+        "{objects:?}"
+    );
+    assert_eq!(cluster.used().await, (5100, 2));
+    assert_eq!(cluster.request("next").await, "QuotaExceeded");
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,6 +5,7 @@ use super::operators::DRIVERS;
 use crate::operator::{Tenant, install_crd, permissive};
 use holdfast_api::names;
 use holdfast_devcluster::seaweed::BUCKET;
+use k8s_openapi::api::core::v1::ResourceQuota;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams};
 use kube::core::{ApiResource, GroupVersion, GroupVersionKind};
 use serde_json::{Value, json};
@@ -140,6 +141,56 @@ impl Cozystack {
         let labelled =
             json!({ "metadata": { "labels": { "apps.cozystack.io/application.kind": "Tenant" } } });
         self.apply(HELM_RELEASE, parent, &release, labelled).await;
+    }
+
+    /// Runs `kubectl holdfast quota` with the roles of the tenant's administrator, and returns its output on one line.
+    pub async fn quota_report(&self, namespace: &str) -> String {
+        for (chart, template) in [
+            ("cozystack-basics", "clusterroles"),
+            ("backup-controller", "tenant-clusterroles"),
+        ] {
+            let only = format!("--show-only=templates/{template}.yaml");
+            let args = [&only, r#"--set-json=_cluster={"root-host":"example.test"}"#];
+            for mut role in self.render(&format!("system/{chart}"), &args).await {
+                // The controller manager writes the rules of an aggregated role.
+                if role["aggregationRule"].is_object() {
+                    role.as_object_mut().expect("an object").remove("rules");
+                }
+                self.apply_rendered(&role).await;
+            }
+        }
+        let binding = json!({
+            "roleRef": { "apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cozy:tenant:admin" },
+            "subjects": [{ "kind": "User", "name": namespace }],
+        });
+        self.apply(
+            ("rbac.authorization.k8s.io/v1", "RoleBinding"),
+            namespace,
+            "admin",
+            binding,
+        )
+        .await;
+        let fixture = &self.tenant.fixture;
+        let quotas = Api::<ResourceQuota>::namespaced(fixture.as_user(namespace).await, namespace);
+        fixture
+            .until("the role to take effect", async || {
+                quotas.list(&ListParams::default()).await.is_ok()
+            })
+            .await;
+        let plugin = std::env::current_exe()
+            .expect("a path")
+            .with_file_name("../kubectl-holdfast");
+        let output = Command::new(plugin)
+            .args(["quota", "-n", namespace, "--as", namespace])
+            .env(
+                "KUBECONFIG",
+                std::env::var("HOLDFAST_E2E_CONTROL_PLANE").expect("checked"),
+            )
+            .output()
+            .await
+            .expect("the plugin is built");
+        assert!(output.status.success(), "{output:?}");
+        Vec::from_iter(String::from_utf8_lossy(&output.stdout).split_whitespace()).join(" ")
     }
 
     async fn render(&self, chart: &str, args: &[&str]) -> Vec<Value> {

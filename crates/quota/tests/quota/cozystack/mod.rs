@@ -1,11 +1,12 @@
 //! Tests backup quota against Cozystack's real controllers, default strategies and tenant chart, with SeaweedFS.
 //!
 //! `HOLDFAST_E2E_COZYSTACK` is a Cozystack source checkout and `HOLDFAST_E2E_COZYSTACK_CONTROLLERS`
-//! is a command that runs its backup strategy and tenant quota controllers in the foreground against
+//! is a command that runs its Plan, backup strategy and tenant quota controllers in the foreground against
 //! `$KUBECONFIG`. Needs `helm` and `weed` in `PATH`.
 
 mod installation;
 mod operators;
+mod tenants;
 
 use crate::fixture::{COUNT, Fixture, SIZE, rejection};
 use crate::webhook::Webhook;
@@ -20,10 +21,12 @@ use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use operators::{DRIVERS, Driver};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 const SECRET: &str = "test-secret";
+/// The name of a child tenant.
+const CHILD: &str = "dev";
 /// The tenant's declared quota, and the share that Cozystack allocates to each namespace of the pool.
 const DECLARED: &str = "tenant-quota";
 const ALLOCATED: &str = "tenant-quota-allocated";
@@ -48,15 +51,20 @@ struct Scenario {
     webhook: Webhook,
     bucket: AmazonS3,
     endpoint: String,
+    _server: Seaweed,
 }
 
 impl Scenario {
-    async fn new(cozystack: Cozystack, server: &Seaweed) -> Self {
+    /// `limits` is the Tenant's `resourceQuotas`.
+    async fn start(limits: Value) -> Self {
+        let cozystack = Box::pin(Cozystack::start(limits)).await;
+        let server = Seaweed::start(SECRET);
         cozystack.install_strategies().await;
         operators::deploy(&cozystack).await;
         let keys = json!({ "stringData": { "accessKey": "key-id", "secretKey": SECRET } });
         cozystack.apply(("v1", "Secret"), ROOT, "bucket", keys).await;
-        let webhook = Webhook::open(&cozystack.tenant, &[cozystack.tenant.namespace()]).await;
+        let namespace = cozystack.tenant.namespace();
+        let webhook = Webhook::open(&cozystack.tenant, &[namespace, &format!("{namespace}-{CHILD}")]).await;
         webhook.until(true).await;
         let endpoint = format!("http://{}", server.address);
         let bucket = AmazonS3Builder::new()
@@ -72,6 +80,7 @@ impl Scenario {
             webhook,
             bucket,
             endpoint,
+            _server: server,
         }
     }
 
@@ -110,6 +119,26 @@ impl Scenario {
 
     async fn objects(&self) -> Vec<ObjectMeta> {
         self.bucket.list(None).try_collect().await.expect("listed")
+    }
+
+    /// Deletes the objects whose keys contain `text`.
+    async fn delete_data(&self, text: &str) {
+        for object in self.objects().await {
+            if object.location.as_ref().contains(text) {
+                self.bucket.delete(&object.location).await.expect("deleted");
+            }
+        }
+    }
+
+    async fn end(self) {
+        if self.stores().get_opt(BUCKET).await.expect("read").is_some() {
+            self.stores()
+                .delete(BUCKET, &DeleteParams::default())
+                .await
+                .expect("deleted");
+        }
+        self.webhook.close().await;
+        self.cozystack.end().await;
     }
 
     /// Applies the BackupStore of the installation guide and waits for a new listing.
@@ -185,9 +214,7 @@ impl Scenario {
 #[tokio::test]
 #[ignore = "needs control-plane, cozystack, weed"]
 async fn every_driver_is_charged_its_bytes_and_tenant_limits_reject_the_next_run() {
-    let cozystack = Box::pin(Cozystack::start(json!({ COUNT: "8", SIZE: "1Gi" }))).await;
-    let server = Seaweed::start(SECRET);
-    let test = Box::pin(Scenario::new(cozystack, &server)).await;
+    let test = Box::pin(Scenario::start(json!({ COUNT: "8", SIZE: "1Gi" }))).await;
     for (driver, count) in DRIVERS.iter().zip(1..) {
         test.submit(driver, &driver.name()).await.expect("admitted");
         driver
@@ -211,14 +238,8 @@ async fn every_driver_is_charged_its_bytes_and_tenant_limits_reject_the_next_run
     test.assert_charged("BackupJob deleted while running", 9).await;
     test.assert_rejected_by(SIZE).await;
 
-    for object in test.objects().await {
-        if ["my-mariadb", "my-postgres"]
-            .iter()
-            .any(|name| object.location.as_ref().contains(name))
-        {
-            test.bucket.delete(&object.location).await.expect("pruned");
-        }
-    }
+    test.delete_data("my-mariadb").await;
+    test.delete_data("my-postgres").await;
     test.list().await;
     test.assert_charged("MariaDB and CNPG pruned", 7).await;
     test.webhook.until(true).await;
@@ -227,18 +248,11 @@ async fn every_driver_is_charged_its_bytes_and_tenant_limits_reject_the_next_run
     test.list().await;
     test.assert_charged("Backups deleted, data kept", 7).await;
 
-    for object in test.objects().await {
-        test.bucket.delete(&object.location).await.expect("deleted");
-    }
+    test.delete_data("").await;
     test.list().await;
     // The preset does not cover Altinity and Job, whose data may be in another bucket.
     test.assert_charged("bucket emptied", 2).await;
-    test.stores()
-        .delete(BUCKET, &DeleteParams::default())
-        .await
-        .expect("deleted");
-    test.webhook.close().await;
-    test.cozystack.end().await;
+    test.end().await;
 }
 
 #[tokio::test]

@@ -6,7 +6,6 @@ use holdfast_api::names;
 use holdfast_devcluster::seaweed::BUCKET;
 use kube::ResourceExt;
 use kube::api::{DynamicObject, ListParams, Patch, PatchParams};
-use object_store::aws::AmazonS3;
 use object_store::{ObjectStore, PutOptions};
 use serde_json::{Value, json};
 
@@ -124,6 +123,13 @@ pub async fn deploy(cozystack: &Cozystack) {
 }
 
 impl Driver {
+    pub fn of(strategy: &str) -> &'static Self {
+        DRIVERS
+            .iter()
+            .find(|driver| driver.strategy == strategy)
+            .expect(strategy)
+    }
+
     /// The name of the driver's application.
     pub fn name(&self) -> String {
         format!("my-{}", self.application.to_lowercase())
@@ -175,17 +181,28 @@ impl Driver {
     }
 
     /// Uploads the backup of a BackupJob and completes its run.
-    pub async fn complete(&self, cozystack: &Cozystack, bucket: &AmazonS3, job: &str) {
+    pub async fn complete(&self, cozystack: &Cozystack, bucket: &dyn ObjectStore, job: &str) {
+        self.complete_with(cozystack, bucket, job, SIZES).await;
+    }
+
+    /// Like [`Self::complete`], with these sizes in place of [`SIZES`].
+    pub async fn complete_with(
+        &self,
+        cozystack: &Cozystack,
+        bucket: &dyn ObjectStore,
+        job: &str,
+        sizes: [usize; 2],
+    ) {
         let run = self.started(cozystack, job).await;
-        let (keys, status) = self.output(cozystack.tenant.namespace(), &run);
-        for (key, size) in keys.into_iter().zip(SIZES) {
+        let (keys, status) = self.output(cozystack.tenant.namespace(), &run, sizes[0]);
+        for (key, size) in keys.into_iter().zip(sizes) {
             bucket
                 .put_opts(&key.into(), vec![1_u8; size].into(), PutOptions::default())
                 .await
                 .expect("uploaded");
         }
         if self.strategy == "Velero" {
-            crate::driver::data_upload(&cozystack.tenant, &run, "disk", 2 * SIZES[0]).await;
+            crate::driver::data_upload(&cozystack.tenant, &run, "disk", 2 * sizes[0]).await;
         }
         let api = cozystack
             .api(self.run, &run.namespace().expect("namespaced"))
@@ -202,7 +219,7 @@ impl Driver {
     }
 
     /// The object keys and the final status of a run.
-    fn output(&self, namespace: &str, run: &DynamicObject) -> (Vec<String>, Value) {
+    fn output(&self, namespace: &str, run: &DynamicObject, bytes: usize) -> (Vec<String>, Value) {
         let spec = |pointer| {
             run.data["spec"]
                 .pointer(pointer)
@@ -237,7 +254,7 @@ impl Driver {
             }
             "Etcd" => {
                 let key = format!("{}{name}.db", spec("/destination/s3/key"));
-                let artifact = json!({ "uri": format!("s3://{BUCKET}/{key}"), "sizeBytes": SIZES[0] });
+                let artifact = json!({ "uri": format!("s3://{BUCKET}/{key}"), "sizeBytes": bytes });
                 (vec![key], json!({ "phase": "Complete", "artifact": artifact }))
             }
             "FoundationDB" => {

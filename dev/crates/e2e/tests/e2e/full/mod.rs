@@ -8,6 +8,7 @@ mod data;
 mod docs;
 mod guides;
 mod lost_history;
+mod quota_and_bin;
 mod repositories;
 mod stateful_set;
 mod tenants;
