@@ -20,8 +20,8 @@ use holdfast_api::policy::CopyMethod;
 
 use crate::client::connect::Connection;
 use crate::terminal::backup::{BackupOptions, back_up};
-use crate::terminal::prompt;
 use crate::terminal::submit::Flags;
+use crate::terminal::{prompt, quota};
 use plan::PolicyPlan;
 use state::NamespaceState;
 use targets::Group;
@@ -121,9 +121,11 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
     if flags.dry_run.as_deref() != Some("client") {
         // A rejected schedule must not leave a policy that never runs.
+        let mut planned = Vec::new();
         for plan in &plans {
-            plan.write(connection, true).await?;
+            planned.push(plan.write(connection, true).await?);
         }
+        quota::warn_before_backups(connection, &planned).await;
     }
     if flags.dry_run.is_none() {
         confirm_pruning(&state, &plans, args)?;

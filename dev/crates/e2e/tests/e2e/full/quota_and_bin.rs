@@ -121,7 +121,7 @@ async fn policy_whose_retention_fits_is_not_blocked_by_its_binned_prunes() -> Re
         .lab
         .create(objects::pvc(&scenario.namespace, "more"))
         .await?;
-    let output = limited.plugin("protect more --dry-run").await?;
+    let output = limited.plugin("protect more --dry-run=server").await?;
     ensure!(output.contains("can add 1.0 GiB"), "{output}");
     limited.scenario.end().await
 }
