@@ -172,6 +172,10 @@ spec:
                       inconsistent.
                     nullable: true
                     type: string
+                  run:
+                    description: The Snapshot's `run` label.
+                    nullable: true
+                    type: string
                   safetyBackup:
                     description: The backup was taken before a rollback, of data that the user wanted to discard.
                     type: boolean

@@ -287,6 +287,26 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              discovered:
+                description: What the repository records about a discovered snapshot.
+                nullable: true
+                properties:
+                  capacity:
+                    description: Requested size of the PVC that was backed up, such as `5Gi`.
+                    nullable: true
+                    type: string
+                  inconsistent:
+                    description: A pod restarted between the hooks, so the backup is restored only by name.
+                    type: boolean
+                  otherCluster:
+                    description: ID of the cluster that took the snapshot, unless that is this cluster.
+                    nullable: true
+                    type: string
+                  storageClassName:
+                    description: StorageClass of the PVC that was backed up.
+                    nullable: true
+                    type: string
+                type: object
               display:
                 description: Values formatted for `kubectl get`. Do not parse them.
                 nullable: true
