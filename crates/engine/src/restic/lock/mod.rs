@@ -24,6 +24,12 @@ const STALE_AFTER: SignedDuration = SignedDuration::from_mins(30);
 /// The age at which the holder stops relying on its lock. The margin allows for clock skew and requests in flight.
 const EXPIRES_AFTER: SignedDuration = SignedDuration::from_secs(22 * 60 + 30);
 
+/// The age at which a backup stops waiting for a mover's prune. It is below [`STALE_AFTER`], so that backups run between
+/// the attempts of a maintenance Job that keeps being killed.
+const PRUNE_ABANDONED_AFTER: SignedDuration = SignedDuration::from_mins(15);
+/// For this last part of its wait, a prune keeps new backups out, so that it also runs on a repository that is never idle.
+const DRAIN_PERIOD: Duration = Duration::from_secs(5 * 60);
+
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The operation that a lock protects.
@@ -38,6 +44,17 @@ pub(super) enum LockPurpose {
 impl LockPurpose {
     fn is_exclusive(self) -> bool {
         self == Self::Prune
+    }
+
+    fn conflicts_with(self, other: &LockFile) -> bool {
+        let age = Timestamp::now().duration_since(other.time);
+        match self {
+            Self::Prune => true,
+            // A backup would reuse packs that the prune is marking as unused.
+            Self::Backup => other.exclusive && (!other.is_from_mover() || age < PRUNE_ABANDONED_AFTER),
+            // These operations refer to no new packs, and the operator does not run them during maintenance.
+            Self::Pin | Self::Delete => other.exclusive && !other.is_from_mover(),
+        }
     }
 
     /// How long the operation waits for other clients.
@@ -109,29 +126,28 @@ impl Lock {
         purpose: LockPurpose,
         deadline: Instant,
     ) -> Result<Option<Self>, LockError> {
-        let mut interval = Duration::from_secs(1);
-        loop {
-            match Self::try_acquire(files, purpose) {
-                Err(conflict @ LockError::Conflict(_)) if Instant::now() < deadline => {
-                    eprintln!("waiting: {conflict}");
-                    thread::sleep(interval);
-                    interval = MAX_POLL_INTERVAL.min(interval * 2);
-                }
-                result => return result,
-            }
-        }
+        retry_conflicts(deadline, || Self::try_acquire(files, purpose, deadline))
     }
 
-    fn try_acquire(files: &LockFiles, purpose: LockPurpose) -> Result<Option<Self>, LockError> {
+    fn try_acquire(
+        files: &LockFiles,
+        purpose: LockPurpose,
+        deadline: Instant,
+    ) -> Result<Option<Self>, LockError> {
+        let is_draining = purpose.is_exclusive() && Instant::now() + DRAIN_PERIOD >= deadline;
         let mut seen = BTreeSet::new();
-        check_conflicts(files, purpose, &mut seen)?;
+        if !is_draining {
+            check_conflicts(files, purpose, &mut seen)?;
+        }
         let (id, time) = match write(files, purpose) {
             Ok(written) => written,
             Err(_) if purpose == LockPurpose::Delete => return Ok(None),
             Err(cause) => return Err(cause.into()),
         };
         seen.insert(id);
-        check_conflicts(files, purpose, &mut seen).inspect_err(|_| files.remove(&id))?;
+        let keep_until = if is_draining { deadline } else { Instant::now() };
+        retry_conflicts(keep_until, || check_conflicts(files, purpose, &mut seen.clone()))
+            .inspect_err(|_| files.remove(&id))?;
         Ok(Some(Self {
             files: files.clone(),
             purpose,
@@ -185,6 +201,20 @@ impl Lock {
     }
 }
 
+fn retry_conflicts<T>(deadline: Instant, attempt: impl Fn() -> Result<T, LockError>) -> Result<T, LockError> {
+    let mut interval = Duration::from_secs(1);
+    loop {
+        match attempt() {
+            Err(conflict @ LockError::Conflict(_)) if Instant::now() < deadline => {
+                eprintln!("waiting: {conflict}");
+                thread::sleep(interval);
+                interval = MAX_POLL_INTERVAL.min(interval * 2);
+            }
+            result => return result,
+        }
+    }
+}
+
 fn write(files: &LockFiles, purpose: LockPurpose) -> RusticResult<(Id, Timestamp)> {
     let file = LockFile::new(purpose.is_exclusive());
     Ok((files.write(&file)?, file.time))
@@ -200,12 +230,10 @@ fn check_conflicts(
     while std::mem::take(&mut list_again) {
         for (id, modified) in files.list()?.into_iter().filter(|(id, _)| seen.insert(*id)) {
             let (time, conflict) = match files.read(&id) {
-                Ok(Some(other)) => {
-                    // A mover's prune only marks the packs that a new backup might reuse. The prune that would delete
-                    // them waits for that backup, and then finds them in use.
-                    let conflicts = purpose.is_exclusive() || (other.exclusive && !other.is_from_mover());
-                    (other.time, conflicts.then(|| other.to_string()))
-                }
+                Ok(Some(other)) => (
+                    other.time,
+                    purpose.conflicts_with(&other).then(|| other.to_string()),
+                ),
                 Ok(None) => {
                     // A refresh may have replaced the file.
                     list_again = true;

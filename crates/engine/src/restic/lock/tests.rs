@@ -31,7 +31,8 @@ fn only_fresh_locks_conflict_and_stale_locks_are_removed() {
         ("root", true, 29, &[Backup, Pin, Delete, Prune][..]),
         ("root", false, 29, &[Prune]),
         ("root", true, 31, &[]),
-        ("holdfast-mover", true, 0, &[Prune]),
+        ("holdfast-mover", true, 14, &[Backup, Prune]),
+        ("holdfast-mover", true, 16, &[Prune]),
         ("holdfast-mover", false, 0, &[Prune]),
         ("holdfast-mover", false, 31, &[]),
     ] {
@@ -56,6 +57,23 @@ fn only_fresh_locks_conflict_and_stale_locks_are_removed() {
             );
         }
     }
+}
+
+#[test]
+fn prune_keeps_new_backups_out_at_the_end_of_its_wait() {
+    let (_root, files) = repository();
+    let running = acquire(&files, Backup).unwrap();
+    thread::scope(|scope| {
+        let prune = scope.spawn(|| Lock::acquire(&files, Prune, Instant::now() + DRAIN_PERIOD));
+        while files.list().unwrap().len() < 2 && !prune.is_finished() {
+            thread::yield_now();
+        }
+        assert!(matches!(acquire(&files, Backup), Err(LockError::Conflict(_))));
+        assert!(!prune.is_finished());
+        running.release();
+        prune.join().unwrap().unwrap().unwrap().release();
+    });
+    acquire(&files, Backup).unwrap();
 }
 
 #[test]
