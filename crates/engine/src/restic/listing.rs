@@ -7,6 +7,9 @@ use crate::{Listing, SnapshotInfo};
 use rayon::prelude::*;
 use std::collections::BTreeSet;
 
+/// Snapshot files are small, so the storage's latency and not the CPU limits a listing.
+const CONCURRENT_READS: usize = 16;
+
 /// Reads every listed snapshot, and lists again whenever one disappeared before it was read.
 pub(super) fn read_all<I, E>(
     mut list: impl FnMut() -> Result<Vec<I>, E>,
@@ -20,7 +23,13 @@ where
     let mut unread = list()?;
     let mut seen: BTreeSet<I> = unread.iter().copied().collect();
     while !unread.is_empty() {
-        let rows: Vec<_> = unread.par_iter().map(|id| (*id, read(*id))).collect();
+        let read_unread = || unread.par_iter().map(|id| (*id, read(*id))).collect();
+        let pool = rayon::ThreadPoolBuilder::new().num_threads(CONCURRENT_READS.min(unread.len()));
+        let rows: Vec<_> = match pool.build() {
+            Ok(pool) => pool.install(read_unread),
+            // The container may limit the number of threads.
+            Err(_) => read_unread(),
+        };
         let mut dropped = BTreeSet::new();
         for (id, row) in rows {
             match row {

@@ -27,7 +27,7 @@ mod writer;
 
 use crate::{
     BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, Password,
-    ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, request,
+    ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, Source, request,
 };
 use convert::failed;
 use layout::Contents;
@@ -56,6 +56,8 @@ struct Connection {
     opened: Opened,
     opened_at: Instant,
     backup_progress: ProgressCounter,
+    /// The listing before a backup. Snapshot files never change, so later listings download only the new files.
+    known: Listing,
 }
 
 /// Turns a panic inside rustic into an error.
@@ -168,6 +170,7 @@ fn connection(storage: Storage, opened: Opened) -> Connection {
         opened,
         opened_at: Instant::now(),
         backup_progress: ProgressCounter::default(),
+        known: Listing::default(),
     }
 }
 
@@ -239,6 +242,9 @@ impl Connection {
 
     /// Reads one snapshot: `None` if it was deleted meanwhile, `Err(id)` if it is unreadable.
     fn read(&self, id: SnapshotId) -> Option<Result<SnapshotInfo, String>> {
+        if let Some(info) = self.known.find(&hex(id)) {
+            return Some(Ok(info.clone()));
+        }
         match self.opened.get_file::<SnapshotFile>(&id) {
             Ok(file) => Some(Ok(convert::info(hex(id), &file))),
             Err(_) => self.storage.may_exist(&hex(id)).then(|| Err(hex(id))),
@@ -347,6 +353,11 @@ impl Repository for Connection {
                 hex,
             )
         })
+    }
+
+    fn list_before_backup(&mut self, _first: &Source) -> Result<Listing, EngineError> {
+        self.known = self.list()?;
+        Ok(self.known.clone())
     }
 
     fn back_up(

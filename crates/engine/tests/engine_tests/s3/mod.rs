@@ -385,6 +385,32 @@ fn restic_discovers_the_region_and_explains_a_wrong_one() {
 }
 
 #[test]
+fn restic_backup_downloads_each_snapshot_file_once() {
+    let fixture = Fixture::new();
+    let mut local = Restic.create(&fixture.repository(), &password()).unwrap();
+    // rustic itself reads the parent snapshot again.
+    let oldest = back_up(&fixture, local.as_mut(), &["oldest", "parent"]).remove(0);
+    let (requests, paths) = std::sync::mpsc::channel();
+    let record = move |path: &str| {
+        requests.send(path.to_owned()).unwrap();
+        None
+    };
+    let server = serve_with_errors(fixture.repository().parent().unwrap(), Arc::new(record));
+    let location = Location::S3(bucket(server, "repository", ""));
+    let mut repository = Restic.open(&location, &password()).unwrap();
+    repository.list_before_backup(&oldest.source).unwrap();
+    back_up(&fixture, repository.as_mut(), &["new"]);
+    assert_eq!(repository.list_after_backup().unwrap().snapshots.len(), 3);
+    assert_eq!(
+        paths.try_iter().filter(|path| path.contains(&oldest.id)).count(),
+        1
+    );
+
+    local.delete(std::slice::from_ref(&oldest.id)).unwrap();
+    assert!(!repository.list().unwrap().contains(&oldest.id));
+}
+
+#[test]
 fn damaged_snapshot_object_counts_as_present() {
     let fixture = Fixture::new();
     fs::create_dir(fixture.repository()).unwrap();
