@@ -594,7 +594,7 @@ impl Repository for Connection {
         for (number, request) in requests.iter().enumerate() {
             validate(request)?;
             if self.settings.central {
-                policy::check_independent(&self.session, &request.source)?;
+                policy::reserve_path(&self.session, &request.source)?;
             }
             let is_device = crate::block::is_device(&request.read_from);
             // Requests for the same source may have different options.

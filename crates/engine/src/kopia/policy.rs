@@ -19,6 +19,8 @@ const ALL: u64 = 2_147_483_647;
 
 const SOURCES_PER_CALL: usize = 100;
 
+const SET_CONTEXT: &str = "cannot set the kopia policy of the source";
+
 const INHERIT: &str = "inherit";
 
 /// Makes the source inherit its ignore rules.
@@ -274,10 +276,34 @@ pub(super) fn expiring(session: &Session, sources: &[Source]) -> Result<Vec<Sour
     }
 }
 
-/// Fails if a path above or below `source` has a policy for the same `user@host`. kopia would apply parts of each
-/// policy to the other's backups. Call this before [`apply`], so that the source that came first keeps working.
-pub(super) fn check_independent(session: &Session, source: &Source) -> Result<(), EngineError> {
-    const CONTEXT: &str = "cannot set the kopia policy of the source";
+/// Gives `source` a policy of its own, unless a path above or below it has one for the same `user@host`. kopia would apply
+/// parts of each policy to the other's backups.
+///
+/// # Errors
+/// If the path overlaps another. The source that came first keeps working. Two that start together may both fail, but
+/// leave no policy, so the next attempt of one of them succeeds.
+pub(super) fn reserve_path(session: &Session, source: &Source) -> Result<(), EngineError> {
+    let paths = paths_with_policies(session, source)?;
+    reject_overlap(source, &paths)?;
+    if paths.contains(&source.path) {
+        return Ok(());
+    }
+    let name = source.to_string();
+    let create = ["policy", "set", &name].into_iter().chain(KEEP_ALL);
+    session.run_checked(&Call::new(SET_CONTEXT, Access::ReadWrite, create))?;
+    let result = reject_overlap(source, &paths_with_policies(session, source)?);
+    if result.is_err() {
+        session.run_checked(&Call::new(
+            SET_CONTEXT,
+            Access::ReadWrite,
+            ["policy", "delete", &name],
+        ))?;
+    }
+    result
+}
+
+/// The paths that have a policy for the `user@host` of `source`.
+fn paths_with_policies(session: &Session, source: &Source) -> Result<Vec<String>, EngineError> {
     #[derive(Deserialize)]
     struct Row {
         labels: Labels,
@@ -296,16 +322,27 @@ pub(super) fn check_independent(session: &Session, source: &Source) -> Result<()
         &user,
         &host,
     ];
-    let listed = session.run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments))?;
-    let rows: Vec<Row> = output::parse(CONTEXT, &listed.stdout)?;
-    let mut paths = rows.into_iter().map(|row| row.labels.path);
-    let Some(path) = paths.find(|path| is_below(path, &source.path) || is_below(&source.path, path)) else {
+    let listed = session.run_checked(&Call::new(SET_CONTEXT, Access::ReadOnly, arguments))?;
+    let rows: Vec<Row> = output::parse(SET_CONTEXT, &listed.stdout)?;
+    Ok(rows.into_iter().map(|row| row.labels.path).collect())
+}
+
+fn reject_overlap(source: &Source, paths: &[String]) -> Result<(), EngineError> {
+    let Some(path) = paths
+        .iter()
+        .find(|path| is_below(path, &source.path) || is_below(&source.path, path))
+    else {
         return Ok(());
     };
     let why =
         format!("{source} overlaps the path {path} of the same identity, and kopia would mix their settings");
     let advice = "No snapshot was saved. Choose another sourcePathOverride or spec.identity.username";
-    Err(EngineError::explained(ErrorClass::Failed, CONTEXT, why, advice))
+    Err(EngineError::explained(
+        ErrorClass::Failed,
+        SET_CONTEXT,
+        why,
+        advice,
+    ))
 }
 
 fn is_below(path: &str, parent: &str) -> bool {
@@ -340,7 +377,6 @@ pub(super) fn apply(
     options: &BackupOptions,
     current: Current,
 ) -> Result<Files, EngineError> {
-    const CONTEXT: &str = "cannot set the kopia policy of the source";
     let name = source.to_string();
     let Current { own, inherited } = current;
     let changes = own.changes(&inherited, options);
@@ -349,8 +385,8 @@ pub(super) fn apply(
     }
     let arguments = ["policy".to_owned(), "set".to_owned(), name.clone()];
     let arguments = arguments.into_iter().chain(changes).map(OsString::from);
-    session.run_checked(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
-    let now = effective(session, CONTEXT, std::slice::from_ref(&name))?;
+    session.run_checked(&Call::new(SET_CONTEXT, Access::ReadWrite, arguments))?;
+    let now = effective(session, SET_CONTEXT, std::slice::from_ref(&name))?;
     let unapplied: Vec<String> = now
         .iter()
         .flat_map(|now| now.unapplied(&inherited, options))
@@ -360,7 +396,7 @@ pub(super) fn apply(
     }
     Err(EngineError::new(
         ErrorClass::Failed,
-        CONTEXT,
+        SET_CONTEXT,
         format!(
             "the effective policy of {name} still lacks {}",
             unapplied.join(" ")

@@ -77,6 +77,20 @@ fn policy_above_or_below_a_source_cannot_change_its_backups() {
     assert_eq!(manifests(&fixture).len(), 3);
 }
 
+#[test]
+#[ignore = "needs kopia"]
+fn first_backup_that_races_with_an_overlapping_source_does_not_block_it() {
+    let fixture = fixture();
+    let mut other = source();
+    other.path = "/pvc".to_owned();
+    // The other source's policy appears at the same instant as this one's.
+    let script = format!(r#"case "$*" in *'policy set'*) set -- "$@" '{other}'; esac"#);
+    let items = vec![fixture.item("racing")];
+    let run = fixture.run_wrapped(&script, Operation::Backup { items });
+    assert!(run.cause().contains("overlaps the path /pvc "), "{}", run.message);
+    assert_eq!(back_up(&fixture, &other.path, None).code, Some(0));
+}
+
 /// The kernel must have Landlock. Runs as a privileged mover, which file permissions do not stop.
 #[test]
 #[ignore = "needs kopia, root"]
