@@ -247,8 +247,8 @@ pub trait Repository: Send {
     /// proof, and after an error any subset may be gone.
     fn delete(&self, ids: &[String]) -> Result<(), EngineError>;
 
-    /// Adds or removes Holdfast's pin, leaving other pins alone. A change gives the snapshot a new id, and
-    /// after a crash both ids may exist. Confirm with [`Repository::list`].
+    /// Adds or removes Holdfast's pin, leaving other pins alone. Changing a pin gives the snapshot a new ID. After a
+    /// crash, the old and the new ID can both exist, so check the result with [`Repository::list`].
     ///
     /// # Errors
     /// [`ErrorClass::Failed`] if the snapshot does not exist.

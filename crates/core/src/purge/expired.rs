@@ -27,7 +27,7 @@ pub struct ExpiredEntry {
     /// The number of failed attempts.
     pub attempts: u32,
     pub next_attempt_at: Option<Timestamp>,
-    /// Every delete Job with this entry crashed, so it gets its own Job ([`super::split`]).
+    /// Whether the entry gets a delete Job of its own, because every batch that contained it crashed ([`super::split`]).
     pub isolated: bool,
     /// Bytes that this entry adds to the job spec.
     pub document_bytes: usize,

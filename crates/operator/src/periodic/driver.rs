@@ -27,7 +27,7 @@ pub(super) trait PeriodicJob {
     const OPERATION: &'static str;
     /// The Job is named `<object>-<abbreviation>-<hash>`.
     const ABBREVIATION: &'static str;
-    /// How often a running Job or an obstacle is checked.
+    /// How often a running Job or a blocked task is checked.
     const POLL: SignedDuration = SignedDuration::from_secs(15);
 
     fn object(&self) -> &Self::Object;
@@ -130,14 +130,14 @@ async fn advance<P: PeriodicJob>(ctx: &Context, periodic: &P, job: &MoverJob) ->
 
 async fn start_first_due<P: PeriodicJob>(ctx: &Context, periodic: &P) -> Result<Activity, StartError> {
     let runs = due_runs(periodic.tasks(ctx).await?, ctx.clock.now());
-    let mut first_obstacle = None;
+    let mut first_blocked = None;
     for (task, recurrence) in runs.due {
         match Box::pin(start(ctx, periodic, task, recurrence.request)).await {
-            Err(StartError::Blocked(blocked)) => first_obstacle = first_obstacle.or(Some(blocked)),
+            Err(StartError::Blocked(blocked)) => first_blocked = first_blocked.or(Some(blocked)),
             result => return result,
         }
     }
-    Ok(first_obstacle.map_or(Activity::Idle(runs.next_at), Activity::Blocked))
+    Ok(first_blocked.map_or(Activity::Idle(runs.next_at), Activity::Blocked))
 }
 
 async fn start<P: PeriodicJob>(

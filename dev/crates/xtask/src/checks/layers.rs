@@ -139,7 +139,7 @@ fn violations(file: &str, source: &str) -> Vec<String> {
     })
 }
 
-/// Returns a message for each path in `source` that `is_forbidden` in the file's module.
+/// Returns one message for each Rust path in `source` that `is_forbidden` rejects.
 fn forbidden_paths(file: &str, source: &str, is_forbidden: impl Fn(&[&str], &str) -> bool) -> Vec<String> {
     let module = file.trim_end_matches(".rs").trim_end_matches("/mod");
     let module: Vec<&str> = module.split('/').collect();

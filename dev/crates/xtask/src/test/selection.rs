@@ -13,7 +13,7 @@ use super::{Args, Engine};
 use crate::{cluster, sh};
 
 /// The modules, at any depth, whose tests belong to [`Stage::Model`].
-const MODEL_MODULES: [&str; 5] = ["model", "sweep", "differential", "properties", "history"];
+const MODEL_MODULES: [&str; 4] = ["model", "sweep", "differential", "properties"];
 
 /// A prerequisite of a test, written in kebab case. CONTRIBUTING.md describes each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -171,7 +171,7 @@ mod tests {
         for (name, declaration, stage) in [
             ("sweep", "needs kopia, root", Stage::Unit),
             ("deletion::sweep::test", "", Stage::Model),
-            ("history::test", "needs control-plane", Stage::ControlPlane),
+            ("model::test", "needs control-plane", Stage::ControlPlane),
             ("test", "slow, needs cluster, csi", Stage::E2e),
             ("test", "needs cluster, two-nodes", Stage::TwoNodes),
         ] {
