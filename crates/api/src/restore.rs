@@ -42,6 +42,10 @@ pub struct RestoreSpec {
     pub repository: Option<RepositoryRef>,
     /// How files are written. By default, the restore fails if the target is not empty.
     pub options: Option<RestoreOptions>,
+    /// Run the checks that precede a restore, and write nothing. The Restore completes if they pass. Requires
+    /// `target.pvcRef`, which may be in use. A block or ReadWriteOncePod volume is checked only if no pod uses it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
     /// Behaviour if no snapshot matches.
     pub policy: Option<RestorePolicy>,
     /// Retry limit and deadline of the Job.
@@ -222,7 +226,7 @@ pub struct RestoreOptions {
     pub ignore_permission_errors: bool,
     /// Do not restore file ownership.
     pub skip_owners: Option<bool>,
-    /// Write sparse files. Defaults to true unless restoring over existing files.
+    /// Write sparse files. Defaults to true. Has no effect if the restore merges files into existing data.
     pub write_sparse_files: Option<bool>,
     /// Write each file under a temporary name and rename it, also in an empty target. Must be true. Kopia only.
     pub write_files_atomically: Option<bool>,
@@ -309,8 +313,11 @@ pub struct RestoreStatus {
     pub timing: Option<Timing>,
     /// Job that runs the restore.
     pub job: Option<JobStatus>,
-    /// Permission problems that earlier Jobs found before writing. They determine the next Job's user and groups.
-    pub access: Option<AccessFindings>,
+    /// The user and group of the Job. User 0 keeps the owners of the files, and any other user gets all files.
+    pub user: Option<RecordedUser>,
+    /// The Restore failed before it changed the target.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub target_unchanged: bool,
     /// Number of Jobs that were replaced, for example because the repository was unreachable.
     pub attempts: Option<u32>,
     /// Earliest time of the next retry.
@@ -370,7 +377,11 @@ pub struct ResolvedRestore {
     pub backup_user: Option<RecordedUser>,
     /// The user and groups of the pod that used the source PVC, if the snapshot records them.
     pub application_user: Option<RecordedUser>,
-    /// Up to two of the most common owners of the files, if the snapshot records them.
+    /// How the application got access to the files, if the snapshot records it: OneUser, Root or ByOwner.
+    pub application_access: Option<String>,
+    /// What the backup did not store although the policy did not exclude it, such as hard links.
+    pub omitted: Option<String>,
+    /// The most common owners and groups of the files to restore, if they are known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub owners: Vec<RecordedUser>,
     /// The settings of the PVC that was backed up, if the snapshot records them.
@@ -396,25 +407,6 @@ pub struct RecordedVolume {
     pub access_modes: Vec<String>,
     /// Volume mode.
     pub volume_mode: Option<String>,
-}
-
-/// Permission problems that a restore Job found before it wrote anything.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct AccessFindings {
-    /// The application's user cannot read the repository, so the repository's user restores the files.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub repository_unreadable: bool,
-    /// The existing target PVC is empty, so the Job sets `fsGroup`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub target_empty: bool,
-    /// No user or group that the Job may take can write to the target. The Job sets `fsGroup` unless that could take
-    /// access away from the application.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub needs_fs_group: bool,
-    /// The owner of a target directory that the Job could not write to.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub target_owner: Option<RecordedUser>,
 }
 
 /// A user and its groups.

@@ -216,6 +216,9 @@ pub struct Stats {
     /// Files and directories that could not be read and are not in the snapshot, as the policy's `errorHandling` allows.
     #[serde(default)]
     pub files_failed: i64,
+    /// Only root can restore the files so that the application keeps its access to them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restore_needs_root: bool,
 }
 
 /// Formatted copies of status fields, because a CRD's printer columns cannot format values.

@@ -2,9 +2,10 @@
 
 use crate::names;
 use crate::restore::RecordedUser;
+use holdfast_core::restore::FileAccess;
 use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaim, PodSpec, PodStatus};
 use kube::core::ObjectMeta;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the user and groups of a container of `pod`. The container's security context overrides the pod's.
 ///
@@ -25,6 +26,62 @@ pub fn container_user(pod: &PodSpec, container: &Container, status: Option<&PodS
         fs_group: shared.fs_group,
         supplemental_groups: shared.supplemental_groups.unwrap_or_default(),
     }
+}
+
+/// Returns how the containers that mount `pvc` for writing get access to its files, or `None` if there are none.
+#[must_use]
+pub fn file_access<'a>(
+    pods: impl IntoIterator<Item = (&'a PodSpec, Option<&'a PodStatus>)>,
+    pvc: &str,
+) -> Option<FileAccess> {
+    let mut users = BTreeSet::new();
+    let mut has_root = false;
+    for (pod, status) in pods {
+        let regular = pod.containers.iter().map(|container| (container, false));
+        let init = pod.init_containers.iter().flatten();
+        let init = init.map(|container| (container, container.restart_policy.is_none()));
+        for (container, is_init) in regular
+            .chain(init)
+            .filter(|(container, _)| writes(pod, container, pvc))
+        {
+            match container_user(pod, container, status).uid {
+                Some(uid) if uid > 0 => users.extend([uid]),
+                // An init container that only changes owners needs no access to the contents.
+                Some(_) | None if is_init || !is_confined_root(pod, container) => has_root = true,
+                Some(_) | None => return Some(FileAccess::ByOwner),
+            }
+        }
+    }
+    match users.len() {
+        0 | 1 if has_root => Some(FileAccess::Root),
+        0 => None,
+        1 => Some(FileAccess::OneUser),
+        _ => Some(FileAccess::ByOwner),
+    }
+}
+
+fn writes(pod: &PodSpec, container: &Container, pvc: &str) -> bool {
+    pod.volumes.iter().flatten().any(|volume| {
+        let mut claims = volume.persistent_volume_claim.iter();
+        let mut mounts = container.volume_mounts.iter().flatten();
+        claims.any(|claim| claim.claim_name == pvc && claim.read_only != Some(true))
+            && mounts.any(|mount| mount.name == volume.name && mount.read_only != Some(true))
+    })
+}
+
+/// Whether the container may run as root, but without the capability that overrides file permissions.
+fn is_confined_root(pod: &PodSpec, container: &Container) -> bool {
+    let own = container.security_context.clone().unwrap_or_default();
+    let shared = pod.security_context.as_ref().and_then(|pod| pod.run_as_non_root);
+    let capabilities = own.capabilities.unwrap_or_default();
+    let has_override = |list: Option<Vec<String>>| {
+        let mut all = list.into_iter().flatten().map(|name| name.to_uppercase());
+        all.any(|name| matches!(name.trim_start_matches("CAP_"), "ALL" | "DAC_OVERRIDE"))
+    };
+    own.run_as_non_root.or(shared) != Some(true)
+        && own.privileged != Some(true)
+        && has_override(capabilities.drop)
+        && !has_override(capabilities.add)
 }
 
 /// Whether the PVC has `volumeMode: Block`.

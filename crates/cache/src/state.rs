@@ -106,6 +106,8 @@ pub struct NamespaceView {
     /// The namespace has a deletion timestamp.
     pub terminating: bool,
     pub labels: BTreeMap<String, String>,
+    /// The namespace has the annotation that allows root movers.
+    pub allows_root: bool,
 }
 
 impl NamespaceView {
@@ -115,6 +117,11 @@ impl NamespaceView {
         Self {
             terminating: metadata.deletion_timestamp.is_some(),
             labels: metadata.labels.clone().unwrap_or_default(),
+            allows_root: metadata
+                .annotations
+                .iter()
+                .flatten()
+                .any(|(key, value)| key == names::PRIVILEGED_MOVERS && value == "true"),
         }
     }
 }

@@ -381,6 +381,7 @@ fn namespace_label_change_requeues_the_policies_of_that_namespace() {
     let cache = cache();
     let requeues_policy = |namespace: &str, backup: &str| {
         let view = NamespaceView {
+            allows_root: false,
             terminating: false,
             labels: BTreeMap::from([("backup".to_owned(), backup.to_owned())]),
         };

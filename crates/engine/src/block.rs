@@ -242,7 +242,7 @@ impl<'a> Writer<'a> {
         }
         if self.existing[..length] != self.pending[..] {
             if !self.is_marked {
-                self.meter.start_writing();
+                self.meter.start_writing().map_err(io::Error::other)?;
                 file.write_all_at(&UNFINISHED[..self.head.len()], 0)?;
                 file.sync_data()?;
                 self.is_marked = true;

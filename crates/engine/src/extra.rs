@@ -17,6 +17,7 @@ pub(crate) struct Extra<'a> {
     to: &'a Path,
     /// Relative to `to`.
     paths: BTreeSet<PathBuf>,
+    keeps_files: bool,
 }
 
 impl<'a> Extra<'a> {
@@ -25,6 +26,7 @@ impl<'a> Extra<'a> {
         let mut extra = Self {
             to,
             paths: BTreeSet::new(),
+            keeps_files: !options.delete_first,
         };
         if to.exists() {
             extra.add_entries(Path::new(""))?;
@@ -63,7 +65,7 @@ impl<'a> Extra<'a> {
             .symlink_metadata()
             .is_ok_and(|found| match kind {
                 FileKind::Directory => found.is_dir(),
-                FileKind::File(_) => found.is_file(),
+                FileKind::File(_) => found.is_file() && self.keeps_files,
                 FileKind::Symlink => found.is_symlink(),
                 FileKind::Special => !found.is_dir(),
             });
@@ -83,7 +85,7 @@ impl<'a> Extra<'a> {
             let _writable = Writable::nearest(path.parent().unwrap_or(self.to));
             match remove(&path) {
                 Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
-                    let context = format!("cannot delete {}, which is not in the snapshot", path.display());
+                    let context = format!("cannot delete {} from the target", path.display());
                     let advice = "Delete it yourself, or set spec.mover.privilegedMode";
                     return Err(EngineError::new(
                         ErrorClass::TargetUnwritable,

@@ -30,6 +30,8 @@ pub struct FileInfo {
     pub access: (u32, u32, u32),
     /// Modification time, if recorded.
     pub modified: Option<Timestamp>,
+    /// The device and inode of a file whose names the engine restores as hard links.
+    pub hard_link: Option<(u64, u64)>,
 }
 
 /// A directory entry that a [`Reader`] can read.
@@ -69,6 +71,7 @@ impl Entry {
             kind: FileKind::Directory,
             access: (0, 0, 0o755),
             modified: None,
+            hard_link: None,
         };
         Self::new(OsString::new(), info, 0, object.into())
     }

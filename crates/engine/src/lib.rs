@@ -20,6 +20,7 @@ mod request;
 pub mod restic;
 mod restore;
 mod selection;
+pub mod survey;
 
 pub use backend::{Bucket, Location, S3Credentials, Service};
 pub use error::{EngineError, ErrorClass};

@@ -17,11 +17,13 @@ pub struct RestoreOptions {
     /// Delete files that are not in the snapshot, except the [system directories](crate::SYSTEM_DIRECTORIES).
     /// Incompatible with [`Existing::Keep`].
     pub delete_extra: bool,
+    /// With `delete_extra`, also delete the regular files that the snapshot replaces, so that their room is free.
+    pub delete_first: bool,
     /// A file in the target's root that `delete_extra` keeps.
     pub marker: Option<PathBuf>,
     /// Restore owners and groups.
     pub owners: bool,
-    /// Write runs of zeros as holes. Only for an empty target, since holes do not overwrite old data.
+    /// Write runs of zeros as holes. Only for an empty target or with `delete_first`, since holes do not overwrite old data.
     pub sparse: bool,
     /// Makes Kopia stop at the first permission error. Restic always continues and reports it.
     pub strict_metadata: bool,
@@ -64,6 +66,7 @@ impl Default for RestoreOptions {
         Self {
             existing: Existing::Replace,
             delete_extra: false,
+            delete_first: false,
             marker: None,
             owners: true,
             sparse: false,
@@ -87,6 +90,7 @@ struct Counters {
     total: AtomicU64,
     done: AtomicU64,
     writing: AtomicBool,
+    is_dry_run: bool,
     before_writing: Option<Callback>,
 }
 
@@ -104,6 +108,16 @@ impl ProgressCounter {
     pub fn before_writing(callback: impl Fn() + Send + Sync + RefUnwindSafe + UnwindSafe + 'static) -> Self {
         Self(Arc::new(Counters {
             before_writing: Some(Callback(Box::new(callback))),
+            ..Counters::default()
+        }))
+    }
+
+    /// Counters that make a restore of files fail where it would first modify the target.
+    /// [`Self::has_started_writing`] then tells whether its checks passed.
+    #[must_use]
+    pub fn dry_run() -> Self {
+        Self(Arc::new(Counters {
+            is_dry_run: true,
             ..Counters::default()
         }))
     }
@@ -126,12 +140,16 @@ impl ProgressCounter {
         self.0.writing.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn start_writing(&self) {
+    pub(crate) fn start_writing(&self) -> Result<(), EngineError> {
         if !self.0.writing.swap(true, Ordering::Relaxed)
             && let Some(Callback(callback)) = &self.0.before_writing
         {
             callback();
         }
+        if self.0.is_dry_run {
+            return Err(EngineError::not_restored("this is a dry run"));
+        }
+        Ok(())
     }
 
     pub(crate) fn add_total(&self, bytes: u64) {

@@ -95,7 +95,7 @@ impl Selection {
                 (true, ..) => selected.push((path, entry)),
             }
         }
-        progress.start_writing();
+        progress.start_writing()?;
         let mut total = Restored {
             mismatches: Some(Vec::new()),
             ..Restored::default()

@@ -1,16 +1,13 @@
 //! Checks whether the Job's user has the permissions that a restore or a backup needs.
-//!
-//! The operator cannot see file permissions. It uses the reported problem to choose another user or other groups.
 
-use crate::marker::Marker;
+use crate::restore::rejected;
 use crate::run::{Failed, failure};
-use holdfast_engine::files::{FileInfo, FileKind};
-use holdfast_engine::{Repository, SYSTEM_DIRECTORIES, SnapshotInfo};
+use holdfast_engine::SYSTEM_DIRECTORIES;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
-use holdfast_protocol::restore::{AccessProblem, Existing, RestoreItem, RestoreResult};
+use holdfast_protocol::restore::Rejection;
 use holdfast_protocol::work::BackupItem;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
-use std::collections::HashSet;
+use rustix::thread::{CapabilitySet, capabilities};
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
@@ -20,8 +17,9 @@ use std::path::{Path, PathBuf};
 /// The permissions to list a directory and to look at its entries.
 pub(crate) const LIST: Access = Access::READ_OK.union(Access::EXEC_OK);
 
-/// Other errors are left to the engine, which reports them with more context.
-fn is_denied(path: &Path, access: Access) -> bool {
+/// Other errors are left to the engine, which reports them with more context. The kernel checks permissions before
+/// it notices a read-only mount, so a dry run gets the same answer as the restore.
+pub(crate) fn is_denied(path: &Path, access: Access) -> bool {
     accessat(CWD, path, access, AtFlags::EACCESS) == Err(rustix::io::Errno::ACCESS)
 }
 
@@ -31,23 +29,23 @@ pub(crate) fn is_writable(directory: &Path) -> bool {
 }
 
 /// The engines make the user's own read-only directories writable.
-fn can_restore_into(directory: &Path) -> bool {
+pub(crate) fn can_restore_into(directory: &Path) -> bool {
     is_writable(directory) || is_own(directory)
 }
 
-fn is_own(path: &Path) -> bool {
+/// Whether the sticky bit of `directory` keeps the Job's user from removing the entries of other users.
+pub(crate) fn protects_entries(directory: &Path) -> bool {
+    fs::metadata(directory).is_ok_and(|found| found.mode() & 0o1000 != 0)
+        && !is_own(directory)
+        && !capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::FOWNER))
+}
+
+pub(crate) fn is_own(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|found| found.uid() == rustix::process::geteuid().as_raw())
 }
 
-fn is_system_directory(name: &OsStr) -> bool {
+pub(crate) fn is_system_directory(name: &OsStr) -> bool {
     SYSTEM_DIRECTORIES.iter().any(|system| name == *system)
-}
-
-fn no_access(problem: AccessProblem, message: String) -> Failed {
-    Failed {
-        failure: failure(FailureClass::OperationFailed, message),
-        result: Box::new(OperationResult::Restore(RestoreResult::NoAccess(problem))),
-    }
 }
 
 /// The files under `root` that the Job's user cannot read, and the directories for which it lacks `of_directory`.
@@ -94,11 +92,12 @@ pub(crate) fn check_repository(root: &Path) -> Result<(), Failed> {
         return Ok(());
     };
     let message = format!(
-        "the Job's user cannot read the repository's {}. Nothing was written. Make the repository \
-         readable for its group, or set spec.mover.securityContext.runAsUser",
+        "user {} cannot read the repository's {}. Nothing was written. Run `chmod -R g+rX` on the repository, or \
+         restore as its owner with --user (spec.mover.securityContext.runAsUser)",
+        rustix::process::geteuid().as_raw(),
         path.display()
     );
-    Err(no_access(AccessProblem::Repository, message))
+    Err(rejected(Rejection::SourceUnusable, message))
 }
 
 /// Runs a backup. If the backup fails and the operator may choose another user, reports who has the missing permissions:
@@ -158,118 +157,27 @@ pub(crate) fn list_target(to: &Path) -> Result<Vec<OsString>, Failed> {
         fs::read_dir(to).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
     names.map_err(|cause| {
         if cause.kind() == io::ErrorKind::PermissionDenied {
-            return unwritable(to, false);
+            return unwritable(to, Path::new(""));
         }
         unmounted(to, &cause)
     })
 }
 
-/// Fails if an empty target is not writable or lacks the requested group. An `fsGroup` can change both.
-pub(crate) fn check_empty_target(item: &RestoreItem) -> Result<(), Failed> {
-    let to = Path::new(&item.to);
-    let lacks = |group| fs::metadata(to).is_ok_and(|root| root.gid() != group);
-    if !can_restore_into(to) || item.checks.empty_target_group.is_some_and(lacks) {
-        return Err(unwritable(to, true));
-    }
-    Ok(())
-}
-
-/// Fails if the restore has to create, replace or delete an entry in a directory that the Job's user cannot write to. The
-/// function lists the snapshot only if the target has such directories.
-/// `renames` means that every file is replaced by renaming.
-pub(crate) fn check_directories(
-    repository: &dyn Repository,
-    snapshot: &SnapshotInfo,
-    item: &RestoreItem,
-    renames: bool,
-) -> Result<(), Failed> {
-    let to = Path::new(&item.to);
-    let scope = Marker::of(item);
-    let (locked, unlisted) = locked_directories(to, &scope);
-    // The restore can neither find nor delete the extra files of a directory that it cannot list.
-    if let Some(directory) = unlisted.filter(|_| item.options.delete_extra) {
-        return Err(unwritable(&to.join(directory), false));
-    }
-    if locked.is_empty() {
-        return Ok(());
-    }
-    let parents: HashSet<&Path> = locked.iter().flat_map(|path| path.ancestors()).collect();
-    let needs_directory = |path: &Path, info: FileInfo| match (path.symlink_metadata(), info.kind) {
-        (Err(_), _) => true,
-        (Ok(_), _) if item.options.existing != Existing::Replace => false,
-        (Ok(found), FileKind::Directory) => !found.is_dir(),
-        (Ok(found), FileKind::File(size)) => {
-            let is_same =
-                found.len() == size && info.modified.is_some_and(|at| at.as_second() == found.mtime());
-            renames || (!is_same && is_denied(path, Access::WRITE_OK))
-        }
-        (Ok(_), FileKind::Symlink | FileKind::Special) => true,
-    };
-    let mut extra = HashSet::new();
-    for directory in locked.iter().filter(|_| item.options.delete_extra) {
-        let entries = fs::read_dir(to.join(directory)).into_iter().flatten().flatten();
-        let paths = entries.map(|entry| directory.join(entry.file_name()));
-        extra.extend(paths.filter(|path| scope.overlaps(path) && !is_system_directory(path.as_os_str())));
-    }
-    let mut blocked = None;
-    let walked = repository.walk_files(snapshot, &mut |path, info| {
-        extra.remove(path);
-        if let Some(parent) = path.parent().filter(|parent| locked.contains(*parent))
-            && scope.overlaps(path)
-            && needs_directory(&to.join(path), info)
-        {
-            blocked.get_or_insert_with(|| to.join(parent));
-        }
-        blocked.is_none() && parents.contains(path)
-    });
-    // The restore reports an unreadable snapshot with more context.
-    let undeletable = extra
-        .iter()
-        .min()
-        .and_then(|path| path.parent())
-        .filter(|_| walked.is_ok());
-    let blocked = blocked.or(undeletable.map(|parent| to.join(parent)));
-    blocked.map_or(Ok(()), |directory| Err(unwritable(&directory, false)))
-}
-
-/// Relative paths of the directories in or above `scope` that the Job's user cannot write to, and of one directory in
-/// `scope` that belongs to another user and cannot be listed.
-fn locked_directories(to: &Path, scope: &Marker) -> (HashSet<PathBuf>, Option<PathBuf>) {
-    let mut locked = HashSet::new();
-    let mut unlisted = None;
-    let mut pending = vec![PathBuf::new()];
-    while let Some(directory) = pending.pop() {
-        for entry in fs::read_dir(to.join(&directory)).into_iter().flatten().flatten() {
-            let path = directory.join(entry.file_name());
-            let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
-            if is_directory && scope.overlaps(&path) && !is_system_directory(path.as_os_str()) {
-                pending.push(path);
-            }
-        }
-        let path = to.join(&directory);
-        if scope.includes(&directory) && is_denied(&path, LIST) && !is_own(&path) {
-            unlisted.get_or_insert_with(|| directory.clone());
-        }
-        if !can_restore_into(&path) {
-            locked.insert(directory);
-        }
-    }
-    (locked, unlisted)
-}
-
-fn unwritable(directory: &Path, empty: bool) -> Failed {
-    let (uid, gid) = match fs::metadata(directory) {
-        Ok(found) => (found.uid(), found.gid()),
-        Err(cause) => return unmounted(directory, &cause),
+/// The rejection for `path`, which is relative to the target `to`. The operator adds the remedy.
+pub(crate) fn unwritable(to: &Path, path: &Path) -> Failed {
+    let found = match to.join(path).symlink_metadata() {
+        Ok(found) => found,
+        Err(cause) => return unmounted(&to.join(path), &cause),
     };
     let message = format!(
-        "user {} cannot restore into the target's directory {}, which belongs to {uid}:{gid}. Nothing was \
-         written. Set spec.mover.privilegedMode, or restore into a new PVC. To let the kubelet change the group \
-         and mode of every file in the volume instead, set spec.mover.podSecurityContext.fsGroup",
+        "user {} may not change /{} (owner {}:{}, mode {:04o}) in the target volume. Nothing was written",
         rustix::process::geteuid().as_raw(),
-        directory.display()
+        path.display(),
+        found.uid(),
+        found.gid(),
+        found.mode() & 0o7777
     );
-    no_access(AccessProblem::Target { empty, uid, gid }, message)
+    rejected(Rejection::TargetDenied, message)
 }
 
 fn unmounted(path: &Path, cause: &io::Error) -> Failed {

@@ -5,18 +5,14 @@
 //! of the same sources that disappear during the run are reported too.
 
 use crate::run::{Failed, failure, log};
-use holdfast_engine::{BackupRequest, Listing, Repository, SYSTEM_DIRECTORIES, SnapshotInfo, TAG_OMITTED};
-use holdfast_protocol::metadata::{BackupMetadata, BackupUser, OWNERS_LIMIT};
+use holdfast_core::restore::{FileAccess, Users};
+use holdfast_engine::survey::Survey;
+use holdfast_engine::{BackupRequest, Listing, Repository, SnapshotInfo, TAG_OMITTED};
+use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::outcome::{FailureClass, MISSING_LIMIT, OperationResult, TakenSnapshot};
-use holdfast_protocol::work::{BackupItem, short_id};
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fs;
-use std::os::unix::fs::MetadataExt as _;
+use holdfast_protocol::work::{BackupItem, EngineKind, short_id};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-
-/// The number of entries whose owners are looked up.
-const OWNER_SAMPLE: usize = 1000;
 
 /// Takes the snapshots that do not exist yet, in item order.
 ///
@@ -28,6 +24,7 @@ const OWNER_SAMPLE: usize = 1000;
 /// first failed item, with the earlier snapshots as the partial result.
 pub(crate) fn run(
     repository: &mut dyn Repository,
+    engine: EngineKind,
     cluster: &str,
     items: &[BackupItem],
 ) -> Result<OperationResult, Failed> {
@@ -62,7 +59,7 @@ pub(crate) fn run(
                 ));
                 report(&item.uid, info, false, number == 0, &mut taken, &mut first);
             }
-            None => todo.push((number, request(cluster, item)?)),
+            None => todo.push((number, request(engine, cluster, item)?)),
         }
     }
     let requests: Vec<BackupRequest> = todo.iter().map(|(_, r)| r.clone()).collect();
@@ -123,7 +120,7 @@ pub(crate) fn run(
     match done {
         Ok(()) => Ok(result),
         Err(error) => Err(Failed {
-            failure: crate::unreadable::explain(&error, items),
+            failure: crate::unreadable::explain(&error, items, engine),
             result: Box::new(result),
         }),
     }
@@ -161,41 +158,23 @@ fn reject_duplicates(items: &[BackupItem]) -> Result<(), Failed> {
     }
 }
 
-/// The most common owners among the files nearest to `root`, the most common first. Directories do not count, because
-/// the kubelet creates those of `subPath` mounts as root.
-pub(crate) fn owners(root: &Path) -> Vec<BackupUser> {
-    let mut pending = VecDeque::from([root.to_owned()]);
-    let mut budget = OWNER_SAMPLE;
-    let mut found = BTreeMap::new();
-    while let Some(directory) = pending.pop_front() {
-        // The engine reports what is unreadable.
-        for entry in fs::read_dir(directory)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .take(budget)
-        {
-            budget -= 1;
-            let Ok(file) = entry.metadata() else { continue };
-            if !file.is_dir() {
-                found.entry(file.uid()).or_insert((0_usize, file.gid())).0 += 1;
-            } else if !SYSTEM_DIRECTORIES.iter().any(|name| entry.file_name() == *name) {
-                pending.push_back(entry.path());
-            }
-        }
-    }
-    let mut found = Vec::from_iter(found);
-    found.sort_by_key(|(_, (count, _))| Reverse(*count));
-    let owners = found.into_iter().map(|(uid, (_, gid))| BackupUser {
-        uid: uid.try_into().ok(),
-        gid: gid.try_into().ok(),
-        ..BackupUser::default()
-    });
-    owners.take(OWNERS_LIMIT).collect()
+/// Whether a restore that names no user would wait for root movers to be allowed.
+fn restore_needs_root(tag: BackupMetadata) -> bool {
+    let users = Users {
+        owners: tag
+            .owners
+            .iter()
+            .map(|owner| owner.uid.unwrap_or(0).into())
+            .collect(),
+        application: tag.application.and_then(|user| user.uid).map(i64::from),
+        access: tag.access.as_deref().and_then(FileAccess::parse),
+        backup: tag.user.uid.unwrap_or(0).into(),
+    };
+    users.choose(false).is_none()
 }
 
 /// Fails if the source is half restored. A safety backup may be, because no restore selects it by time.
-fn request(cluster: &str, item: &BackupItem) -> Result<BackupRequest, Failed> {
+fn request(engine: EngineKind, cluster: &str, item: &BackupItem) -> Result<BackupRequest, Failed> {
     let root = Path::new(&item.read_from);
     let mut tags = item.tags.clone();
     let metadata = BackupMetadata::from_tags(&tags);
@@ -203,7 +182,9 @@ fn request(cluster: &str, item: &BackupItem) -> Result<BackupRequest, Failed> {
         crate::marker::check_source(root)?;
     }
     if let Some(mut metadata) = metadata {
-        metadata.owners = owners(root);
+        let survey = Survey::of(root, item.options.ignore.as_deref().unwrap_or_default(), engine);
+        metadata.owners = survey.owners.most_common();
+        metadata.unallocated = Some(survey.unallocated);
         tags.extend([metadata.tag()]);
     }
     Ok(BackupRequest {
@@ -239,6 +220,7 @@ fn report(
         files_unchanged: sizes.files_unchanged,
         files_failed: sizes.files_failed,
         omitted: info.tags.get(TAG_OMITTED).cloned(),
+        restore_needs_root: BackupMetadata::from_tags(&info.tags).is_some_and(restore_needs_root),
     };
     log(&serde_json::json!({ "taken": snapshot }).to_string());
     *taken += 1;
@@ -354,7 +336,12 @@ mod tests {
             options: Default::default(),
             default_user: None,
         };
-        let Ok(result) = run(&mut repository, "cluster", &[item("one"), item("two")]) else {
+        let Ok(result) = run(
+            &mut repository,
+            EngineKind::Restic,
+            "cluster",
+            &[item("one"), item("two")],
+        ) else {
             panic!("a success");
         };
         let OperationResult::BackedUp { taken, vanished, .. } = result else {

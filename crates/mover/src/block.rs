@@ -37,7 +37,7 @@ pub(crate) fn applies(snapshot: &SnapshotInfo, item: &RestoreItem) -> Result<boo
     }
 }
 
-/// Checks the target and writes the image.
+/// Checks the target and, unless this is a dry run, writes the image.
 pub(crate) fn restore(
     repository: &dyn Repository,
     snapshot: &SnapshotInfo,
@@ -65,6 +65,9 @@ pub(crate) fn restore(
         let message = "the target block volume is not empty: it has data, or a part of an interrupted restore. \
             Nothing was written. Create a new Restore with spec.options.overwriteFiles";
         return Err(rejected(Rejection::TargetNotEmpty, message.to_owned()));
+    }
+    if item.dry_run {
+        return Ok(Restored::default());
     }
     log(&format!(
         "restoring {} of snapshot {} onto the block volume",

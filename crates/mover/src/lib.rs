@@ -17,6 +17,7 @@ mod marker;
 mod pin;
 mod plan;
 mod post;
+mod preflight;
 mod privileged;
 mod replicate;
 mod resolve;

@@ -131,6 +131,10 @@ impl Marker {
         &self.name
     }
 
+    pub(crate) fn exists(&self) -> bool {
+        self.root.join(&self.name).symlink_metadata().is_ok()
+    }
+
     /// Whether the relative `path` is one of the restored paths, or is inside or above one.
     pub(crate) fn overlaps(&self, path: &Path) -> bool {
         self.paths

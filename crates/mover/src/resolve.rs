@@ -1,8 +1,11 @@
 //! The resolve operation: selects the snapshot that a Restore asks for, without writing anything.
 
+use crate::browse::tree;
 use crate::run::{Failed, failure, log};
-use holdfast_core::restore::{Candidate, Choice, SearchScope, choose, much_larger, other_names};
-use holdfast_engine::{Listing, Repository, SnapshotInfo};
+use holdfast_core::restore::{Candidate, Choice, FileAccess, SearchScope, choose, much_larger, other_names};
+use holdfast_engine::files::FileKind;
+use holdfast_engine::survey::Owners;
+use holdfast_engine::{EngineError, Listing, Repository, SnapshotInfo, TAG_OMITTED};
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{
@@ -12,13 +15,57 @@ use holdfast_protocol::work::short_id;
 
 /// Maximum paths reported for an ambiguous query.
 const MAX_PATHS: usize = 10;
+/// Maximum bytes of the summary of omissions, so that the result fits a termination message.
+const OMITTED_LENGTH: usize = 400;
 
 pub(crate) fn run(
     repository: &dyn Repository,
     cluster: &str,
     wanted: &SnapshotQuery,
 ) -> Result<OperationResult, Failed> {
-    resolve_in(&repository.list()?, cluster, wanted)
+    let listing = repository.list()?;
+    let mut result = resolve_in(&listing, cluster, wanted)?;
+    if let OperationResult::Restore(RestoreResult::Resolved { found: Some(found), .. }) = &mut result
+        && let Some(snapshot) = listing.find(&found.snapshot_id)
+        && !wanted.selection.is_empty()
+        // The restore reports an unreadable directory, or skips it if asked to.
+        && let Ok(owners) = owners_of(repository, snapshot, &wanted.selection)
+    {
+        found.owners = owners.most_common();
+    }
+    Ok(result)
+}
+
+/// The owners of the selected paths and their contents.
+fn owners_of(
+    repository: &dyn Repository,
+    snapshot: &SnapshotInfo,
+    selection: &[String],
+) -> Result<Owners, EngineError> {
+    let selection = Vec::from_iter(selection.iter().map(|path| tree::relative(path)));
+    let mut owners = Owners::default();
+    repository.walk_files(snapshot, &mut |path, info| {
+        let is_selected = selection.iter().any(|selected| path.starts_with(selected));
+        if is_selected && matches!(info.kind, FileKind::File(_) | FileKind::Directory) {
+            let (uid, gid, _) = info.access;
+            owners.add(uid, gid, info.kind == FileKind::Directory);
+        }
+        is_selected || selection.iter().any(|selected| selected.starts_with(path))
+    })?;
+    Ok(owners)
+}
+
+/// What the backup did not store. The tag is untrusted, and the plugin prints the result.
+fn omitted(info: &SnapshotInfo) -> Option<String> {
+    let failed = info
+        .sizes
+        .map(|sizes| sizes.files_failed)
+        .filter(|count| *count > 0);
+    let unreadable = failed.map(|count| format!("unreadable files and directories ({count})"));
+    let parts = Vec::from_iter(unreadable.into_iter().chain(info.tags.get(TAG_OMITTED).cloned()));
+    let text = parts.join("; ").replace(char::is_control, " ");
+    let start = text.char_indices().take_while(|(at, _)| *at < OMITTED_LENGTH);
+    (!text.is_empty()).then(|| start.map(|(_, character)| character).collect())
 }
 
 pub(crate) fn resolve_in(
@@ -39,6 +86,11 @@ pub(crate) fn resolve_in(
                 .and_then(|tag| tag.application.clone().map(Box::new)),
             volume: metadata.as_ref().and_then(|tag| tag.volume.clone().map(Box::new)),
             size_bytes: info.sizes.map(|s| s.size_bytes),
+            application_access: metadata
+                .as_ref()
+                .and_then(|tag| tag.access.clone())
+                .filter(|name| FileAccess::parse(name).is_some()),
+            omitted: omitted(info),
             owners: metadata.iter().flat_map(|tag| tag.owners.clone()).collect(),
             larger_snapshot_time: larger_snapshot_time(listing, info).filter(|_| wants_newest),
             other_cluster: info.cluster.clone().filter(|c| c != cluster),
@@ -56,7 +108,7 @@ pub(crate) fn resolve_in(
             all_readable(listing)?;
         }
         return Ok(report(RestoreResult::Resolved {
-            found: found.map(describe),
+            found: found.map(describe).map(Box::new),
             of_identity: all.len() as u64,
             oldest: None,
             paths: Vec::new(),
@@ -89,7 +141,7 @@ pub(crate) fn resolve_in(
     };
     Ok(report(match choose(&candidates, &wanted) {
         Choice::Found(found) => RestoreResult::Resolved {
-            found: listing.find(&found.id).map(describe),
+            found: listing.find(&found.id).map(describe).map(Box::new),
             of_identity: 1,
             oldest: None,
             paths: Vec::new(),

@@ -9,13 +9,14 @@ use crate::block;
 use crate::browse::tree;
 use crate::marker::Marker;
 use crate::post::ResultsClient;
+use crate::preflight::{self, Method};
 use crate::resolve::all_readable;
 use crate::run::{Failed, failure, failure_of, log};
 use crate::settings::Settings;
 use holdfast_core::units;
 use holdfast_engine::{
-    Attribute, Listing, Mismatch, ProgressCounter, Repository, RestoreOptions, Restored, SYSTEM_DIRECTORIES,
-    Skipped, SnapshotInfo,
+    Attribute, EngineError, Listing, Mismatch, ProgressCounter, Repository, RestoreOptions, Restored,
+    SYSTEM_DIRECTORIES, Skipped, SnapshotInfo,
 };
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
 use holdfast_protocol::restore::{
@@ -39,7 +40,7 @@ const RESTIC_PARTS: [&str; 3] = ["config", "keys", "snapshots"];
 /// restore is complete.
 ///
 /// # Errors
-/// With [`RestoreResult::Rejected`] or [`RestoreResult::NoAccess`] if nothing was written, with
+/// With [`RestoreResult::Rejected`] if nothing was written, with
 /// [`RestoreResult::Incomplete`] if a retry could destroy data, and with [`RestoreResult::Restored`] if only metadata
 /// is missing. A failure without a result can be retried.
 pub(crate) fn run(
@@ -49,69 +50,69 @@ pub(crate) fn run(
     endpoint: Option<&ResultsEndpoint>,
     settings: &Settings,
 ) -> Result<OperationResult, Failed> {
-    let to = Path::new(&item.to);
     let snapshots = repository.list()?;
-    let id = pick(&snapshots, item)?;
+    let snapshot = pick(&snapshots, item).map_err(|failed| before_writing(failed, item))?;
+    drop(snapshots);
     let client = endpoint.map(|endpoint| ResultsClient::new(endpoint, settings));
-    if let Some(snapshot) = snapshots.find(&id)
-        && block::applies(snapshot, item)?
-    {
+    if block::applies(&snapshot, item)? {
         let meter = ProgressCounter::default();
         let restored = with_progress(&meter, client, || {
-            block::restore(repository, snapshot, item, &meter)
+            block::restore(repository, &snapshot, item, &meter)
         })?;
-        return to_result(id, restored, false);
+        if item.dry_run {
+            return Ok(OperationResult::Restore(RestoreResult::Checked));
+        }
+        return to_result(snapshot.id, restored, false);
     }
+    restore_files(repository, &snapshot, item, engine, client)
+}
+
+fn restore_files(
+    repository: &dyn Repository,
+    snapshot: &SnapshotInfo,
+    item: &RestoreItem,
+    engine: EngineKind,
+    client: Option<Result<ResultsClient, String>>,
+) -> Result<OperationResult, Failed> {
+    let to = Path::new(&item.to);
+    let id = &snapshot.id;
+    let refuse = |failed| before_writing(failed, item);
     // kopia renames complete files into place unless it writes to an empty target.
     let renames = engine == EngineKind::Kopia;
-    let prepared = prepare(to, item, renames)?;
+    let prepared = prepare(to, item, renames).map_err(refuse)?;
+    let resumed = prepared.earlier.is_some();
+    let method = if resumed && !item.options.delete_extra {
+        Method::Overwrite
+    } else {
+        preflight::check(repository, snapshot, item, engine).map_err(refuse)?
+    };
     let mut marker = Marker::of(item);
-    if let Some(snapshot) = snapshots.find(&id).filter(|_| !item.options.ignore_errors) {
-        access::check_directories(repository, snapshot, item, renames)?;
-    }
-    if let Some(snapshot) = snapshots
-        .find(&id)
-        .filter(|_| item.options.existing == Existing::Keep && !renames)
-    {
+    if item.options.existing == Existing::Keep && !renames {
         match marker.record_missing(repository, snapshot, prepared.earlier.as_ref()) {
             // The engine skips the unreadable directories. Without the record, the restore is not resumed.
-            Err(_) if item.options.ignore_errors && prepared.earlier.is_none() => {}
+            Err(_) if item.options.ignore_errors && !resumed => {}
             recorded => recorded?,
         }
     }
-    drop(snapshots);
-    let resumed = prepared.earlier.is_some();
-    let options = engine_options(item, resumed);
-    log(&format!("restoring snapshot {id} into {}", to.display()));
-    let meter = ProgressCounter::before_writing({
+    let options = engine_options(item, resumed, method);
+    let meter = if item.dry_run {
+        ProgressCounter::dry_run()
+    } else {
+        log(&format!("restoring snapshot {id} into {}", to.display()));
         let marker = marker.clone();
-        move || marker.create()
-    });
-    let restored = with_progress(&meter, client, || repository.restore(&id, to, &options, &meter));
-    let restored = match restored {
+        ProgressCounter::before_writing(move || marker.create())
+    };
+    let restored = match with_progress(&meter, client, || repository.restore(id, to, &options, &meter)) {
         Ok(restored) => restored,
         Err(error) if !meter.has_started_writing() => {
             let is_rejected = error.class() == holdfast_engine::ErrorClass::Failed && !item.paths.is_empty();
             let advice = is_rejected
-                .then(|| locate_missing(repository, &id, item))
+                .then(|| locate_missing(repository, id, item))
                 .flatten();
-            return Err(advice.unwrap_or_else(|| error.into()));
+            return Err(refuse(advice.unwrap_or_else(|| error.into())));
         }
-        Err(error) => {
-            // Overwriting again could destroy what the application has written in the meantime.
-            let can_resume = item.paths.is_empty()
-                && match item.options.existing {
-                    Existing::Reject => true,
-                    Existing::Keep => renames || marker.is_resumable(),
-                    Existing::Replace => false,
-                };
-            if can_resume {
-                return Err(error.into());
-            }
-            return Err(incomplete(failure_of(&error).map(|why| {
-                format!("{why}. The target may be partly overwritten, so the restore is not retried")
-            })));
-        }
+        Err(_) if item.dry_run => return Ok(OperationResult::Restore(RestoreResult::Checked)),
+        Err(error) => return Err(while_writing(error, item, renames || marker.is_resumable())),
     };
     // A skipped file keeps the contents that an earlier attempt left.
     let is_complete = restored.skipped.is_empty();
@@ -123,7 +124,45 @@ pub(crate) fn run(
             other.remove();
         }
     }
-    to_result(id, restored, item.options.strict_metadata)
+    to_result(id.clone(), restored, item.options.strict_metadata)
+}
+
+/// Classifies a failure before this attempt's first write. It is a rejection unless the repository is unavailable, or an
+/// earlier attempt has written.
+fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
+    if failed.failure.class != FailureClass::OperationFailed {
+        return failed;
+    }
+    if Marker::of(item).exists() {
+        return incomplete(
+            failed
+                .failure
+                .map(|why| format!("{why}. An earlier attempt has written a part of the files")),
+        );
+    }
+    if *failed.result == OperationResult::None {
+        let why = Rejection::SourceUnusable;
+        *failed.result = OperationResult::Restore(RestoreResult::Rejected { why });
+    }
+    failed
+}
+
+/// Classifies a failure after the first write. `knows_own_files` means that another attempt would not keep an incomplete
+/// file of this one.
+fn while_writing(error: EngineError, item: &RestoreItem, knows_own_files: bool) -> Failed {
+    // Overwriting again could destroy what the application has written in the meantime.
+    let can_resume = match item.options.existing {
+        Existing::Reject => true,
+        Existing::Keep => knows_own_files,
+        Existing::Replace => false,
+    };
+    if can_resume && item.paths.is_empty() {
+        return error.into();
+    }
+    incomplete(
+        failure_of(&error)
+            .map(|why| format!("{why}. The target may be partly overwritten, so the restore is not retried")),
+    )
 }
 
 /// If the snapshot `id` lacks a selected path that another snapshot of the source has, an error that names the newest.
@@ -142,7 +181,8 @@ fn locate_missing(repository: &dyn Repository, id: &str, item: &RestoreItem) -> 
     Some(failure(FailureClass::OperationFailed, message).into())
 }
 
-fn engine_options(item: &RestoreItem, resumed: bool) -> RestoreOptions {
+fn engine_options(item: &RestoreItem, resumed: bool, method: Method) -> RestoreOptions {
+    let delete_first = method == Method::DeleteFirst;
     RestoreOptions {
         existing: match item.options.existing {
             // The target holds only files from an earlier attempt.
@@ -150,9 +190,10 @@ fn engine_options(item: &RestoreItem, resumed: bool) -> RestoreOptions {
             Existing::Reject | Existing::Replace | Existing::Keep => item.options.existing,
         },
         delete_extra: item.options.delete_extra,
+        delete_first,
         marker: Some(Marker::of(item).name().into()),
         owners: item.options.owners,
-        sparse: item.options.sparse && item.options.existing == Existing::Reject,
+        sparse: item.options.sparse && (delete_first || item.options.existing == Existing::Reject),
         strict_metadata: item.options.strict_metadata,
         ignore_errors: item.options.ignore_errors,
         parallel: item.options.parallel,
@@ -272,10 +313,10 @@ pub(crate) fn rejected(why: Rejection, message: String) -> Failed {
     }
 }
 
-/// The current id of the snapshot to restore.
-fn pick(listing: &Listing, item: &RestoreItem) -> Result<String, Failed> {
-    if let Some(id) = find(listing, item) {
-        return Ok(id);
+/// The snapshot to restore, under its current id.
+fn pick(listing: &Listing, item: &RestoreItem) -> Result<SnapshotInfo, Failed> {
+    if let Some(snapshot) = find(listing, item).and_then(|id| listing.find(&id)) {
+        return Ok(snapshot.clone());
     }
     all_readable(listing)?;
     let message = format!(
@@ -367,9 +408,6 @@ fn prepare(to: &Path, item: &RestoreItem, renames: bool) -> Result<Prepared, Fai
         );
         return Err(rejected(Rejection::TargetNotEmpty, message));
     }
-    if first.is_none() {
-        access::check_empty_target(item)?;
-    }
     Ok(Prepared { others, earlier })
 }
 
@@ -439,7 +477,8 @@ mod tests {
 
     fn item(id: &str, start: Option<i64>) -> RestoreItem {
         RestoreItem {
-            checks: Default::default(),
+            check_repository: false,
+            dry_run: false,
             uid: "uid".to_owned(),
             snapshot_id: id.to_owned(),
             source: Source {
@@ -538,6 +577,7 @@ mod tests {
             let wanted = SnapshotQuery {
                 binned: Vec::new(),
                 failed: Vec::new(),
+                selection: Vec::new(),
                 username: username.to_owned(),
                 hostname: "n".to_owned(),
                 path: Some("/a".to_owned()),
@@ -582,6 +622,7 @@ mod tests {
         let wanted = |id: Option<&str>| SnapshotQuery {
             binned: Vec::new(),
             failed: Vec::new(),
+            selection: Vec::new(),
             username: "p".to_owned(),
             hostname: "n".to_owned(),
             path: Some("/a".to_owned()),
@@ -607,7 +648,9 @@ mod tests {
             "the unreadable snapshot may be newer"
         );
         let picked = |listing: &Listing, id: &str| {
-            pick(listing, &item(id, None)).map_err(|failed| (failed.failure.class, failed.result))
+            pick(listing, &item(id, None))
+                .map(|found| found.id)
+                .map_err(|failed| (failed.failure.class, failed.result))
         };
         let why = Rejection::SnapshotNotFound;
         let gone = (

@@ -104,9 +104,8 @@ pub(crate) fn confirmed(outcome: &Outcome) -> bool {
     };
     let is_final = matches!(
         outcome.result,
-        OperationResult::Restore(
-            RestoreResult::Restored { .. } | RestoreResult::Incomplete | RestoreResult::NoAccess(_)
-        ) | OperationResult::Verified(_)
+        OperationResult::Restore(RestoreResult::Restored { .. } | RestoreResult::Incomplete)
+            | OperationResult::Verified(_)
             | OperationResult::NeedsUser { .. }
     );
     (outcome.error.is_none() && batch) || is_final
@@ -151,7 +150,7 @@ fn try_perform(
     ));
     std::thread::sleep(settings.connect_delay);
     if let (Operation::Restore { item }, Location::Directory(directory)) = (&spec.operation, &at)
-        && item.checks.repository
+        && item.check_repository
     {
         access::check_repository(directory)?;
     }
@@ -232,7 +231,7 @@ fn dispatch(
         .collect();
     match &spec.operation {
         Operation::Bootstrap { create: _ } => bootstrap::run(repository, spec, created),
-        Operation::Backup { items } => backup::run(repository, &spec.cluster, items),
+        Operation::Backup { items } => backup::run(repository, spec.repository.engine, &spec.cluster, items),
         Operation::DeleteBatch {
             members,
             kept,

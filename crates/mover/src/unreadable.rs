@@ -1,11 +1,11 @@
 //! Explains a backup that file permissions made fail: who owns the files, and which setting lets the Job read them.
 
 use crate::access;
-use crate::backup::owners;
 use crate::run::{failure, failure_of};
+use holdfast_engine::survey::Survey;
 use holdfast_engine::{EngineError, ErrorClass};
 use holdfast_protocol::outcome::Failure;
-use holdfast_protocol::work::BackupItem;
+use holdfast_protocol::work::{BackupItem, EngineKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
@@ -22,7 +22,7 @@ struct Denied {
 }
 
 /// Replaces the engine's message if it is about permissions in the source. The log keeps the original.
-pub(crate) fn explain(error: &EngineError, items: &[BackupItem]) -> Failure {
+pub(crate) fn explain(error: &EngineError, items: &[BackupItem], engine: EngineKind) -> Failure {
     let reported = failure_of(error);
     let is_denied = error.class() == ErrorClass::SourceUnreadable
         && error.why().to_lowercase().contains("permission denied");
@@ -35,7 +35,9 @@ pub(crate) fn explain(error: &EngineError, items: &[BackupItem]) -> Failure {
         return reported;
     }
     let user = rustix::process::geteuid().as_raw();
-    let owns_files = owners(root)
+    let owns_files = Survey::of(root, &[], engine)
+        .owners
+        .most_common()
         .iter()
         .any(|owner| owner.uid.is_some_and(|uid| uid.unsigned_abs() == user));
     failure(reported.class, message(&denied, user, owns_files))

@@ -11,8 +11,8 @@ const TAG: &str = "kopiur-meta";
 const SCHEMA: u32 = 1;
 /// Maximum number of supplemental groups per user, so that a result fits [`crate::MESSAGE_LIMIT`].
 pub const GROUPS_LIMIT: usize = 16;
-/// Maximum number of recorded owners. Two show that one user cannot reproduce them.
-pub const OWNERS_LIMIT: usize = 2;
+/// Maximum number of recorded owners. Three users show that root is needed, and the other entries add groups.
+pub const OWNERS_LIMIT: usize = 6;
 
 /// The user and groups that a backup or an application ran with.
 #[skip_serializing_none]
@@ -89,7 +89,11 @@ pub struct BackupMetadata {
     pub pvc: Option<String>,
     /// The user and groups of the pod that used the source PVC.
     pub application: Option<BackupUser>,
-    /// The most common owners in a sample of the files, the most common first. Set by the mover.
+    /// How the application gets access to the files: `OneUser`, `Root` or `ByOwner`.
+    pub access: Option<String>,
+    /// The bytes of the files that need no room if they are restored as sparse files. Set by the mover.
+    pub unallocated: Option<u64>,
+    /// The owners and groups of the files, the most common first. Set by the mover.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub owners: Vec<BackupUser>,
     /// The settings of the source PVC.
@@ -115,6 +119,8 @@ impl BackupMetadata {
             user,
             pvc: Some(pvc.to_owned()),
             application: None,
+            access: None,
+            unallocated: None,
             owners: Vec::new(),
             volume: None,
             run: None,
@@ -136,7 +142,10 @@ impl BackupMetadata {
         let valid = metadata.user.is_valid()
             && metadata.application.iter().all(BackupUser::is_valid)
             && metadata.owners.len() <= OWNERS_LIMIT
-            && metadata.owners.iter().all(BackupUser::is_valid)
+            && metadata
+                .owners
+                .iter()
+                .all(|owner| owner.is_valid() && owner.supplemental_groups.is_empty())
             && metadata.volume.iter().all(SourceVolume::is_valid);
         (valid && metadata.schema == SCHEMA).then_some(metadata)
     }

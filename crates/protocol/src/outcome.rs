@@ -256,6 +256,9 @@ pub struct TakenSnapshot {
     pub files_failed: u64,
     /// Summary of the source data that the engine did not store although the policy does not exclude it.
     pub omitted: Option<String>,
+    /// Only root can restore the files so that the application keeps its access to them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restore_needs_root: bool,
 }
 
 /// Why a termination message could not be decoded.

@@ -44,6 +44,9 @@ pub struct SnapshotQuery {
     /// Shortened IDs of snapshots whose backup failed after storing them. These are not selected either.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed: Vec<String>,
+    /// If not empty, the result has only the owners of these paths, which are relative to the snapshot's root.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub selection: Vec<String>,
 }
 
 /// Limits which other identities a result may reveal.
@@ -79,38 +82,12 @@ pub struct RestoreItem {
     pub paths: Vec<String>,
     /// How files are written.
     pub options: WriteOptions,
-    /// Optional permission checks before anything is written.
-    #[serde(default)]
-    pub checks: AccessChecks,
-}
-
-/// Checks whose failure makes the operator start a Job with another user or other groups.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct AccessChecks {
     /// Require every file of a repository on a volume to be readable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub repository: bool,
-    /// Require the root directory of an empty target to have this group.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub empty_target_group: Option<u32>,
-}
-
-/// Why the Job's user and groups do not suit a restore.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub enum AccessProblem {
-    /// [`AccessChecks::repository`] failed.
-    Repository,
-    /// A directory of the target is not writable, or [`AccessChecks::empty_target_group`] failed.
-    Target {
-        /// Whether the whole target is empty.
-        empty: bool,
-        /// The directory's owner.
-        uid: u32,
-        /// The directory's group.
-        gid: u32,
-    },
+    pub check_repository: bool,
+    /// Stop before the first write. The result is [`RestoreResult::Checked`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 /// How files are written.
@@ -123,7 +100,7 @@ pub struct WriteOptions {
     pub delete_extra: bool,
     /// Restore owners and groups.
     pub owners: bool,
-    /// Write runs of zeros as holes. Applies only to an empty target.
+    /// Write runs of zeros as holes. Applies only if no existing file is overwritten.
     pub sparse: bool,
     /// Fail if any metadata cannot be restored.
     pub strict_metadata: bool,
@@ -164,7 +141,7 @@ pub enum RestoreResult {
     Resolved {
         /// The matching snapshot, if any.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        found: Option<ResolvedSnapshot>,
+        found: Option<Box<ResolvedSnapshot>>,
         /// Number of snapshots of the identity, regardless of time.
         of_identity: u64,
         /// If no snapshot matches: the start of the oldest one that another time or offset would select.
@@ -195,8 +172,8 @@ pub enum RestoreResult {
     /// The target may be partly written and the restore must not be repeated automatically. The outcome's error
     /// says why.
     Incomplete,
-    /// Nothing was written, but a Job with another user or other groups may succeed.
-    NoAccess(AccessProblem),
+    /// A dry run passed all checks.
+    Checked,
     /// Nothing was written.
     Rejected {
         /// The reason for the rejection.
@@ -213,8 +190,12 @@ pub enum Rejection {
     TargetNotEmpty,
     /// The target holds a repository.
     TargetIsRepository,
-    /// The target has the wrong volume mode, or is a block volume that is too small or cannot be used as requested.
+    /// The target has the wrong volume mode, has too little room, or cannot be used as requested.
     TargetUnsuitable,
+    /// The Job's user may not write to the target.
+    TargetDenied,
+    /// The snapshot cannot be read, or cannot be restored as requested.
+    SourceUnusable,
     /// Written by a newer mover.
     #[serde(other)]
     Unknown,
@@ -237,7 +218,11 @@ pub struct ResolvedSnapshot {
     pub backup_user: Option<Box<crate::metadata::BackupUser>>,
     /// The user and groups of the pod that used the source PVC, if recorded.
     pub application_user: Option<Box<crate::metadata::BackupUser>>,
-    /// The most common owners of the files, if recorded.
+    /// [`crate::metadata::BackupMetadata::access`], if recorded.
+    pub application_access: Option<String>,
+    /// What the backup did not store although the policy did not exclude it.
+    pub omitted: Option<String>,
+    /// The most common owners and groups of the files, if they are known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub owners: Vec<crate::metadata::BackupUser>,
     /// The settings of the source PVC, if recorded.

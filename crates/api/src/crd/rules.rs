@@ -458,6 +458,8 @@ pub const RESTORE: &[Rule] = rules! {
     "spec" {
         "!has(self.target.browse) || !(has(self.selection) || has(self.options))"
             => "spec.target.browse writes no files: remove spec.selection and spec.options",
+        "!has(self.dryRun) || !self.dryRun || has(self.target.pvcRef)"
+            => "spec.dryRun checks an existing PVC: set spec.target.pvcRef, or remove the field",
         "!has(self.source.identity) || has(self.repository)"
             => "spec.repository is required with source.identity: name the repository",
         "!has(self.source.snapshotRef) || !has(self.repository)"

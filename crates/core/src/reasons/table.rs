@@ -241,7 +241,9 @@ reasons! {
         IdentityNotAllowed: Error, CHOOSE_BACKUP, "The snapshot belongs to another namespace. In a ClusterRepository, the hostname identifies the owner.";
         RestoreNotAllowed: Error, Run(&["kubectl describe {this}  # shows the annotation that an administrator has to set"]),
             "The source is in another namespace, which does not allow restores into this one. Have an administrator run the command in the message.";
-        TargetNotUsable: Error, NewRestore, "The target already exists, contains data, stores a repository, has the wrong volume mode, is not writable, or is a block volume that is too small, so nothing was written. Restore to another PVC, or set the option that the message names.";
+        RestoreNeedsRoot: Error, Run(&["kubectl describe {this}  # shows how to allow root, or to name a user"]),
+            "Only root can keep the owners of the files or write to the target, so nothing is written. Have an administrator run the command in the message, or name a user who gets all files.";
+        TargetNotUsable: Error, NewRestore, "The target already exists, contains data, stores a repository, has the wrong volume mode, has a conflicting file or has too little room, so nothing was written. Restore to another PVC, or set the option that the message names.";
         TargetAlreadyBound: Normal, NoCommand, "The PVC that refers to this Restore was already bound, so nothing was written to it.";
         WaitingForConsumer: Normal, NoCommand, "No unbound PVC names the Restore in `spec.dataSourceRef`, or no pod uses a `WaitForFirstConsumer` PVC yet.";
         WaitingForVolume: Transient, CHECK_EVENTS, "The volume is not provisioned or bound yet, or a pod still uses the block volume that the Restore would overwrite.";

@@ -8,11 +8,13 @@ mod choose;
 mod missing;
 mod other_identities;
 mod reason;
+mod user;
 
 pub use choose::{Candidate, Choice, Wanted, choose, much_larger};
 pub use missing::{Missing, OnMissing, missing};
 pub use other_identities::{SearchScope, other_names};
 pub use reason::{ReasonClass, RestoreReason};
+pub use user::{FileAccess, Users};
 
 /// Whether `namespace` may restore snapshots with this hostname. A Repository's namespace owns all its
 /// snapshots; in a ClusterRepository the hostname identifies the owner

@@ -51,8 +51,10 @@ crate::causes! {
         TargetExists => TargetNotUsable,
         TargetNotEmpty => TargetNotUsable,
         TargetIsRepository => TargetNotUsable,
-        /// The target has the wrong volume mode, is not writable, or is a block volume that cannot take the snapshot.
+        /// The target has the wrong volume mode, has too little room, or has a conflicting file.
         TargetUnsuitable => TargetNotUsable,
+        /// The Job's user may not write to the target.
+        TargetDenied => RestoreNeedsRoot,
         RepositoryReplaced => RepositoryReplaced,
         MetadataNotRestored => MetadataNotRestored,
         RestoreFailed => OperationFailed,
@@ -98,6 +100,7 @@ impl RestoreReason {
             | Self::TargetNotEmpty
             | Self::TargetIsRepository
             | Self::TargetUnsuitable
+            | Self::TargetDenied
             | Self::RepositoryReplaced
             | Self::MetadataNotRestored
             | Self::RestoreFailed

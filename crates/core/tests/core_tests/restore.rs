@@ -301,3 +301,39 @@ proptest! {
         prop_assert!(pvc_size_for(bytes) >= bytes && pvc_size_for(bytes) >= 1 << 30);
     }
 }
+
+#[test]
+fn user_keeps_the_applications_access_or_the_restore_waits_for_root() {
+    use holdfast_core::restore::FileAccess::{ByOwner, OneUser, Root};
+    use holdfast_core::restore::Users;
+    const BACKUP: i64 = 7;
+    // The last columns are the choices without and with root movers.
+    for (owners, application, access, without_root, with_root) in [
+        (&[5][..], Some(5), Some(OneUser), Some(5), 5),
+        (&[], Some(5), Some(OneUser), Some(5), 5),
+        (&[5, 0, 6], Some(5), Some(OneUser), Some(5), 0),
+        (&[6], Some(5), Some(OneUser), Some(6), 0),
+        (&[5, 5], Some(0), Some(Root), Some(5), 0),
+        (&[0, 5], Some(0), Some(Root), Some(5), 0),
+        (&[0], Some(0), Some(Root), Some(BACKUP), 0),
+        (&[0, 5, 6], Some(0), Some(Root), None, 0),
+        (&[0, 6], Some(5), Some(Root), None, 0),
+        (&[0], Some(0), Some(ByOwner), None, 0),
+        (&[], Some(0), Some(ByOwner), None, 0),
+        (&[5, 6], Some(5), Some(ByOwner), None, 0),
+        (&[5], None, None, Some(5), 0),
+        (&[0], None, None, None, 0),
+        (&[], None, None, Some(BACKUP), 0),
+    ] {
+        let mut users = Users {
+            owners: owners.to_vec(),
+            application,
+            access,
+            backup: BACKUP,
+        };
+        assert_eq!(users.choose(false), without_root, "{users:?}");
+        assert_eq!(users.choose(true), Some(with_root), "{users:?}");
+        users.backup = 0;
+        assert_ne!(users.choose(false), Some(0), "{users:?}");
+    }
+}

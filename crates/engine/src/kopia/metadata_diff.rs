@@ -86,6 +86,7 @@ impl Entry {
             },
             access: self.access(),
             modified: self.mtime,
+            hard_link: None,
         }
     }
 

@@ -34,7 +34,7 @@ mod restore;
 mod sandbox;
 mod server;
 mod source_check;
-mod source_scan;
+pub(crate) mod source_scan;
 #[cfg(test)]
 mod transcript_tests;
 mod unique_id;
@@ -673,8 +673,10 @@ impl Repository for Connection {
         visit: crate::files::Visitor<'_>,
     ) -> Result<(), EngineError> {
         let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
-        self.walk(root, |path, entry| Ok(visit(path, entry.info())))
-            .map_err(|error| crate::files::failed(error.why()))
+        // A snapshot of a single file has no directory.
+        root.map_or(Ok(()), |_| {
+            self.walk_all(root, |path, info| Ok(visit(path, info)))
+        })
     }
 
     fn reader(&self) -> Result<Box<dyn crate::files::Reader + '_>, EngineError> {

@@ -7,7 +7,7 @@ use super::command::{Access, Call, FULL_STDERR_LIMIT};
 use super::{Connection, cache, output};
 use crate::error::DAMAGED_ADVICE;
 use crate::extra::Extra;
-use crate::files::FileKind;
+use crate::files::{FileInfo, FileKind};
 use crate::selection::{Selectable, Selection, make_writable, set_access};
 use crate::{
     EngineError, ErrorClass, Existing, Mismatch, ProgressCounter, Repository, RestoreOptions, Restored,
@@ -24,9 +24,6 @@ const CONTEXT: &str = "cannot restore the snapshot";
 
 /// Bounds the memory used for skipped entries whose messages were lost.
 const MAX_UNNAMED: usize = 100_000;
-
-/// The default of `snapshot restore --parallel`.
-const DEFAULT_PARALLEL: u32 = 8;
 
 /// Flags of `snapshot restore`.
 fn flags(options: &RestoreOptions) -> Vec<&'static str> {
@@ -94,18 +91,6 @@ fn directory_symlinks(to: &Path) -> Result<HashSet<PathBuf>, EngineError> {
         }
     }
     Ok(found)
-}
-
-/// The size above which a file is deleted before it is restored. kopia writes each file next to the one that it
-/// replaces, several at a time, so the volume needs room for both.
-fn largest_replaceable_file(to: &Path, options: &RestoreOptions) -> u64 {
-    match rustix::fs::statvfs(to) {
-        Ok(volume) if !options.atomic => {
-            let writers = u64::from(options.parallel.unwrap_or(DEFAULT_PARALLEL).max(1));
-            volume.f_bavail.saturating_mul(volume.f_frsize) / (2 * writers)
-        }
-        Ok(_) | Err(_) => u64::MAX,
-    }
 }
 
 /// Parses the file count from `Restored 2 files, 2 directories and 0 symbolic links (200 KB).`
@@ -248,8 +233,8 @@ impl Connection {
         if conflict.is_some() && root.is_some() {
             conflict = None;
             let parents = parents(links.iter());
-            self.walk_all(root, |path, kind| {
-                if kind != FileKind::Symlink && links.contains(path) {
+            self.walk_all(root, |path, info| {
+                if info.kind != FileKind::Symlink && links.contains(path) {
                     conflict = Some(path.to_owned());
                 }
                 Ok(parents.contains(path))
@@ -279,30 +264,24 @@ impl Connection {
         progress: &ProgressCounter,
     ) -> Result<(), EngineError> {
         if !options.delete_extra || root.is_none() {
-            progress.start_writing();
+            progress.start_writing()?;
             return Ok(());
         }
         let mut extra = Extra::new(to, is_volume, options)?;
-        let limit = largest_replaceable_file(to, options);
-        self.walk_all(root, |path, kind| match kind {
-            FileKind::File(size) if size > limit => Ok(false),
-            FileKind::File(_) | FileKind::Directory | FileKind::Symlink | FileKind::Special => {
-                extra.keep(path, kind)
-            }
-        })?;
-        progress.start_writing();
+        self.walk_all(root, |path, info| extra.keep(path, info.kind))?;
+        progress.start_writing()?;
         extra.delete()
     }
 
     /// Walks a snapshot of any size. An unreadable directory is reported as an outage or as damage.
-    fn walk_all(
+    pub(super) fn walk_all(
         &self,
         root: Option<&str>,
-        mut visit: impl FnMut(&Path, FileKind) -> Result<bool, EngineError>,
+        mut visit: impl FnMut(&Path, FileInfo) -> Result<bool, EngineError>,
     ) -> Result<(), EngineError> {
         let mut is_rejected = false;
         let walked = self.walk_within(root, None, |path, entry| {
-            visit(path, entry.info().kind).inspect_err(|_| is_rejected = true)
+            visit(path, entry.info()).inspect_err(|_| is_rejected = true)
         });
         match walked {
             Ok(()) => Ok(()),
@@ -539,6 +518,7 @@ mod tests {
         let options = RestoreOptions {
             existing: Existing::Keep,
             delete_extra: false,
+            delete_first: false,
             marker: None,
             owners: false,
             sparse: true,

@@ -210,7 +210,7 @@ fn invalid_names(paths: &[String]) -> EngineError {
 }
 
 /// The given rules, followed by those of the directory's ignore files, as kopia reads them.
-fn rules(directory: &Path, given: &[String], file_names: &[String]) -> Gitignore {
+pub(crate) fn rules(directory: &Path, given: &[String], file_names: &[String]) -> Gitignore {
     let files = file_names
         .iter()
         .map(|name| directory.join(name))

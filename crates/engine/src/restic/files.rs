@@ -42,9 +42,11 @@ pub(super) fn info(node: &Node) -> FileInfo {
     } else {
         FileKind::Special
     };
+    let is_linked = node.is_file() && node.meta.links > 1 && node.meta.device_id != 0 && node.meta.inode != 0;
     FileInfo {
         kind,
         access: node.access(),
         modified: node.meta.mtime,
+        hard_link: is_linked.then_some((node.meta.device_id, node.meta.inode)),
     }
 }

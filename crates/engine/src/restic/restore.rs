@@ -178,18 +178,18 @@ impl<'a> Reader<'a> {
                 let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
                 extra.keep(&path, files::info(&node).kind)?;
             }
-            progress.start_writing();
+            progress.start_writing()?;
             extra.delete()?;
         }
         match options.existing {
             Existing::Replace => {
-                progress.start_writing();
+                progress.start_writing()?;
                 remove_conflicts(nodes.clone(), to, |node, path| self.has_contents(node, path))?;
             }
             Existing::Reject => check_no_conflicts(nodes.clone(), to)?,
             Existing::Keep => untouched.extend(existing_files(nodes.clone(), to)?),
         }
-        progress.start_writing();
+        progress.start_writing()?;
         self.write(Walk::new(&self.indexed, root, &untouched), to, options)?;
         if let Some(directory) = &root.directory {
             root_dir::set(directory, to, options);

@@ -82,6 +82,7 @@ fn session() -> Operation {
             others: None,
             binned: Vec::new(),
             failed: Vec::new(),
+            selection: Vec::new(),
         },
         session: Session {
             token_hash: digest(b"token"),

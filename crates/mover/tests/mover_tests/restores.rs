@@ -23,6 +23,7 @@ pub fn wanted(offset: u32) -> Operation {
         wanted: SnapshotQuery {
             binned: Vec::new(),
             failed: Vec::new(),
+            selection: Vec::new(),
             username: source.username,
             hostname: source.hostname,
             path: None,
@@ -37,7 +38,7 @@ pub fn wanted(offset: u32) -> Operation {
 impl Fixture {
     fn found(&self, offset: u32) -> Option<ResolvedSnapshot> {
         match result(&self.run(wanted(offset))) {
-            RestoreResult::Resolved { found, .. } => found.clone(),
+            RestoreResult::Resolved { found, .. } => found.as_deref().cloned(),
             other => panic!("not resolved: {other:?}"),
         }
     }
@@ -45,7 +46,8 @@ impl Fixture {
 
 pub fn restore_item(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing) -> RestoreItem {
     RestoreItem {
-        checks: Default::default(),
+        check_repository: false,
+        dry_run: false,
         uid: "restore-uid".to_owned(),
         snapshot_id: taken.snapshot_id.clone(),
         source: source(),
@@ -181,7 +183,7 @@ fn backup_tagged_as_inconsistent_is_never_the_newest_snapshot() {
 
 #[test]
 #[ignore = "needs root"]
-fn backup_records_the_most_common_owners() {
+fn lookup_reports_the_owners_of_the_backup_or_of_the_selected_paths() {
     let fixture = Fixture::new();
     fs::write(fixture.path("source/of-root"), "").unwrap();
     for name in ["source/a", "source/sub/b"] {
@@ -194,6 +196,15 @@ fn backup_records_the_most_common_owners() {
     assert_eq!(
         serde_json::json!(fixture.found(0).unwrap().owners),
         serde_json::json!([{ "uid": 999, "gid": 998 }, { "uid": 0, "gid": 0 }])
+    );
+    let Operation::Resolve { mut wanted } = wanted(0) else {
+        panic!("expected a resolve operation");
+    };
+    wanted.selection = vec!["/sub".to_owned()];
+    let run = fixture.run(Operation::Resolve { wanted });
+    assert_eq!(
+        serde_json::json!(result(&run))["resolved"]["found"]["owners"],
+        serde_json::json!([{ "uid": 999, "gid": 998 }])
     );
 }
 

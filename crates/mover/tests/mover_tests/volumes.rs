@@ -3,10 +3,10 @@
 use crate::restores::{restore_item, result};
 use crate::support::{Fixture, Run, batch, member};
 use holdfast_protocol::outcome::{FailureClass, OperationResult, TakenSnapshot};
-use holdfast_protocol::restore::{AccessProblem, Existing, Rejection, RestoreItem, RestoreResult};
+use holdfast_protocol::restore::{Existing, Rejection, RestoreItem, RestoreResult};
 use holdfast_protocol::work::{Effort, EngineKind, Operation, Ownership};
 use std::fs;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -38,10 +38,14 @@ on_both_engines!(
     unwritable_directory_is_reported_before_writing,
     overwrites_another_users_file_in_a_writable_directory,
     unreadable_repository_is_reported_before_writing,
-    empty_target_without_the_applications_group_is_reported,
+    hard_links_are_restored_or_refused_before_deleting,
+    sparse_files_are_rolled_back_sparsely,
+    merge_that_does_not_fit_is_refused,
+    directory_in_place_of_a_file_is_refused,
+    dry_run_changes_nothing,
     skip_existing_is_rejected_until_an_unfinished_restore_is_replaced,
     half_restored_volume_is_backed_up_only_if_the_restore_was_of_selected_paths,
-    undeletable_extra_file_fails_restore,
+    undeletable_extra_file_is_reported_before_deleting,
     safety_backup_holds_every_file_or_fails,
     unreadable_extra_directory_is_reported_before_deleting,
     failed_backup_names_the_user_that_has_the_permissions,
@@ -103,31 +107,13 @@ fn restores_root_owner_and_mode(fixture: &Fixture, _: &TakenSnapshot) {
     );
 }
 
-fn undeletable_extra_file_fails_restore(fixture: &Fixture, taken: &TakenSnapshot) {
+fn undeletable_extra_file_is_reported_before_deleting(fixture: &Fixture, taken: &TakenSnapshot) {
     fixture.directory("target/wal", 0o755);
     fs::write(fixture.path("target/wal/newer"), "").unwrap();
-    let run = fixture.run_as(1000, replacing(fixture, taken, true));
-    assert!(
-        matches!(result(&run), RestoreResult::NoAccess(_)),
-        "{}",
-        run.message
-    );
-    assert!(!fixture.path("target/a").exists());
-    // The check before writing does not consider the sticky bit.
-    fixture.directory("target/wal", 0o1777);
-    let run = fixture.run_as(1000, replacing(fixture, taken, true));
-    // Exit code 0 stops the Job from overwriting the target again.
-    assert_eq!((run.code, result(&run)), (Some(0), &RestoreResult::Incomplete));
-    assert!(
-        run.class() == Some(FailureClass::OperationFailed) && run.message.contains("target/wal"),
-        "{}",
-        run.message
-    );
-    assert_eq!(
-        markers(fixture, "target"),
-        1,
-        "deleting extra files must not remove the marker"
-    );
+    for mode in [0o755, 0o1777] {
+        fixture.directory("target/wal", mode);
+        assert_refused(fixture, rollback(fixture, taken), Rejection::TargetDenied);
+    }
 }
 
 fn unreadable_extra_directory_is_reported_before_deleting(fixture: &Fixture, taken: &TakenSnapshot) {
@@ -137,13 +123,7 @@ fn unreadable_extra_directory_is_reported_before_deleting(fixture: &Fixture, tak
     chown(fixture.path("target/private"), Some(7), Some(8)).unwrap();
     let mut item = named(fixture, taken, "r", Existing::Replace, &[]);
     item.options.delete_extra = true;
-    let problem = AccessProblem::Target {
-        empty: false,
-        uid: 7,
-        gid: 8,
-    };
-    let run = fail_without_writing(fixture, item.clone());
-    assert_eq!(result(&run), &RestoreResult::NoAccess(problem));
+    assert_refused(fixture, item.clone(), Rejection::TargetDenied);
     item.paths = vec!["sub".to_owned()];
     succeed(fixture, item);
 }
@@ -294,8 +274,12 @@ fn rollback_fits_a_volume_that_is_three_quarters_full(fixture: &Fixture, _: &Tak
 
 fn skip_existing_is_completed_after_the_volume_filled_up(fixture: &Fixture, _: &TakenSnapshot) {
     let (_volume, taken) = SmallVolume::mount(fixture);
-    fs::write(fixture.path("target/filler"), vec![8; 2 << 20]).unwrap();
     let item = named(fixture, &taken, "r", Existing::Keep, &[]);
+    // The application fills the volume after the first attempt has passed its checks.
+    let marker = fixture.path("target/.holdfast-restore-r");
+    fs::write(&marker, r#"{"missing":[]}"#).unwrap();
+    chown(marker, Some(1000), None).unwrap();
+    fs::write(fixture.path("target/filler"), vec![8; 2 << 20]).unwrap();
     let run = fixture.run_as(1000, Operation::Restore { item: item.clone() });
     assert_eq!(run.code, Some(1), "the Job retries: {}", run.message);
     fs::write(fixture.path("target/filler"), "kept").unwrap();
@@ -383,15 +367,10 @@ fn fail_without_writing(fixture: &Fixture, item: RestoreItem) -> Run {
 fn unwritable_directory_is_reported_before_writing(fixture: &Fixture, taken: &TakenSnapshot) {
     fixture.directory("target/sub", 0o755);
     chown(fixture.path("target/sub"), Some(7), Some(8)).unwrap();
-    let run = fail_without_writing(fixture, named(fixture, taken, "r", Existing::Replace, &[]));
-    let problem = AccessProblem::Target {
-        empty: false,
-        uid: 7,
-        gid: 8,
-    };
-    assert_eq!(
-        (run.code, result(&run)),
-        (Some(0), &RestoreResult::NoAccess(problem))
+    assert_refused(
+        fixture,
+        named(fixture, taken, "r", Existing::Replace, &[]),
+        Rejection::TargetDenied,
     );
     succeed(fixture, named(fixture, taken, "r", Existing::Replace, &["a"]));
 }
@@ -413,38 +392,110 @@ fn overwrites_another_users_file_in_a_writable_directory(fixture: &Fixture, take
 
 fn unreadable_repository_is_reported_before_writing(fixture: &Fixture, taken: &TakenSnapshot) {
     let mut item = named(fixture, taken, "r", Existing::Replace, &[]);
-    item.checks.repository = true;
+    item.check_repository = true;
     succeed(fixture, item.clone());
     let files = crate::privileged::walk(&fixture.path("repository"));
     let of_backup = files
         .iter()
         .find(|path| path.is_file() && fs::metadata(path).unwrap().uid() == 1050);
     fs::set_permissions(of_backup.unwrap(), fs::Permissions::from_mode(0o600)).unwrap();
-    let run = fail_without_writing(fixture, item);
-    assert_eq!(result(&run), &RestoreResult::NoAccess(AccessProblem::Repository));
+    assert_refused(fixture, item, Rejection::SourceUnusable);
 }
 
-fn empty_target_without_the_applications_group_is_reported(fixture: &Fixture, taken: &TakenSnapshot) {
-    let problem = RestoreResult::NoAccess(AccessProblem::Target {
-        empty: true,
-        uid: 0,
-        gid: 0,
-    });
-    for (mode, group) in [(0o755, None), (0o777, Some(2000))] {
-        fixture.directory("target", mode);
-        let mut item = named(fixture, taken, "r", Existing::Reject, &[]);
-        item.checks.empty_target_group = group;
-        assert_eq!(result(&fail_without_writing(fixture, item)), &problem);
+fn rollback(fixture: &Fixture, taken: &TakenSnapshot) -> RestoreItem {
+    let mut item = named(fixture, taken, "r", Existing::Replace, &[]);
+    item.options.delete_extra = true;
+    item
+}
+
+/// Asserts that both the dry run and the restore are refused.
+#[track_caller]
+fn assert_refused(fixture: &Fixture, mut item: RestoreItem, why: Rejection) {
+    for dry_run in [true, false] {
+        item.dry_run = dry_run;
+        let run = fail_without_writing(fixture, item.clone());
+        assert_eq!(result(&run), &RestoreResult::Rejected { why }, "{}", run.message);
     }
+}
+
+/// Backs up the target itself, with the tag that the operator sets.
+fn back_up_target(fixture: &Fixture) -> TakenSnapshot {
+    let mut item = fixture.item("target");
+    item.read_from = fixture.path("target").display().to_string();
+    item.tags
+        .insert("kopiur-meta".to_owned(), r#"{"schema":1}"#.to_owned());
+    fixture
+        .run_as(1000, Operation::Backup { items: vec![item] })
+        .taken()
+        .remove(0)
+}
+
+fn hard_links_are_restored_or_refused_before_deleting(fixture: &Fixture, _: &TakenSnapshot) {
+    let _volume = SmallVolume::at(fixture.path("target"));
+    fs::write(fixture.path("target/one"), vec![7; 3 << 20]).unwrap();
+    fs::hard_link(fixture.path("target/one"), fixture.path("target/two")).unwrap();
+    let item = rollback(fixture, &back_up_target(fixture));
+    match fixture.engine {
+        EngineKind::Kopia => assert_refused(fixture, item, Rejection::TargetUnsuitable),
+        EngineKind::Restic => succeed(fixture, item),
+    }
+    assert_eq!(fs::metadata(fixture.path("target/one")).unwrap().nlink(), 2);
+    assert!(fs::read(fixture.path("target/two")).unwrap() == vec![7; 3 << 20]);
+}
+
+fn sparse_files_are_rolled_back_sparsely(fixture: &Fixture, _: &TakenSnapshot) {
+    let _volume = SmallVolume::at(fixture.path("target"));
+    let path = fixture.path("target/disk");
+    let file = fs::File::create(&path).unwrap();
+    file.write_all_at(b"end", 10 << 20).unwrap();
+    let original = fs::read(&path).unwrap();
+    let taken = back_up_target(fixture);
+    file.write_all_at(b"fills a hole", 5 << 20).unwrap();
+    succeed(fixture, rollback(fixture, &taken));
+    assert!(fs::read(&path).unwrap() == original);
+}
+
+fn merge_that_does_not_fit_is_refused(fixture: &Fixture, _: &TakenSnapshot) {
+    let (_volume, taken) = SmallVolume::mount(fixture);
+    fs::write(fixture.path("target/filler"), vec![8; 2 << 20]).unwrap();
+    let item = named(fixture, &taken, "r", Existing::Replace, &["large"]);
+    assert_refused(fixture, item, Rejection::TargetUnsuitable);
+    succeed(fixture, rollback(fixture, &taken));
+}
+
+fn directory_in_place_of_a_file_is_refused(fixture: &Fixture, taken: &TakenSnapshot) {
+    fixture.directory("target/a", 0o777);
+    assert_refused(
+        fixture,
+        named(fixture, taken, "r", Existing::Replace, &[]),
+        Rejection::TargetUnsuitable,
+    );
+}
+
+fn dry_run_changes_nothing(fixture: &Fixture, taken: &TakenSnapshot) {
+    fs::write(fixture.path("target/extra"), "").unwrap();
+    let mut item = rollback(fixture, taken);
+    item.dry_run = true;
+    let run = fixture.run_as(1000, Operation::Restore { item: item.clone() });
+    assert_eq!((run.code, result(&run)), (Some(0), &RestoreResult::Checked));
+    let names = fs::read_dir(fixture.path("target"))
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name());
+    assert_eq!(Vec::from_iter(names), ["extra"]);
+    item.paths = vec!["absent".to_owned()];
+    assert_refused(fixture, item, Rejection::SourceUnusable);
 }
 
 /// Leaves a damaged `a` and the marker of a failed restore in the target.
 fn interrupt_restore(fixture: &Fixture, taken: &TakenSnapshot) {
-    fixture.directory("target/extra", 0o1777);
-    fs::write(fixture.path("target/extra/undeletable"), "").unwrap();
+    // The checks do not foresee that a mount point cannot be deleted.
+    fixture.directory("target/extra", 0o777);
+    let mount = SmallVolume::at(fixture.path("target/extra"));
     let run = fixture.run_as(1000, replacing(fixture, taken, true));
-    assert_eq!(result(&run), &RestoreResult::Incomplete, "{}", run.message);
-    fs::remove_dir_all(fixture.path("target/extra")).unwrap();
+    // Exit code 0 stops the Job from overwriting the target again.
+    assert_eq!((run.code, result(&run)), (Some(0), &RestoreResult::Incomplete));
+    drop(mount);
+    fs::remove_dir(fixture.path("target/extra")).unwrap();
     fs::write(fixture.path("target/a"), [0; 1000]).unwrap();
     chown(fixture.path("target/a"), Some(1000), None).unwrap();
 }

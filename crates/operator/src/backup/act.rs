@@ -301,6 +301,8 @@ async fn start(
     let settings = jobs::pod::security::as_application(application.as_ref(), view, &inputs.mover, repository);
     let mut metadata = jobs::pod::security::metadata(application.as_ref(), view, pvc, &settings, repository);
     metadata.run = Some(view.run().to_owned());
+    let access = workloads.file_access(pvc).await.map_err(Error::from)?;
+    metadata.access = access.map(|access| access.as_str().to_owned());
     metadata.safety = view.is_safety_backup();
     metadata.inconsistent = view.restarted_pod().is_some();
     metadata.volume = inputs.source.volume(ctx, &view.key().namespace).await?;

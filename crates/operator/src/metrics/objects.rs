@@ -203,7 +203,7 @@ impl BackupMetrics {
             namespace: key.namespace.clone(),
             name: key.name.clone(),
         };
-        let restore = restore.filter(|restore| restore.spec.target.browse.is_none());
+        let restore = restore.filter(|restore| restore.spec.target.browse.is_none() && !restore.spec.dry_run);
         let phase = restore.and_then(|restore| restore.status.as_ref()?.phase);
         let phase = phase.map(|phase| format!("{phase:?}"));
         self.objects

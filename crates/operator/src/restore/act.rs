@@ -3,14 +3,14 @@
 use super::decide::RestoreStep;
 use super::observe::RestoreFacts;
 use super::pvcs::Pvc;
-use super::{credentials, finish, job, pvcs, report, session, user};
+use super::{checks, credentials, finish, job, pvcs, report, session, user};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
-use crate::jobs::pod::{colocation, privileged};
+use crate::jobs::pod::colocation;
 use crate::jobs::{self, Mover, MoverJob, Owner, StartError, Workloads};
 use holdfast_api::restore::{
-    AccessFindings, PvcIdentity, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus,
+    PvcIdentity, RecordedUser, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus,
 };
 use holdfast_api::snapshot::Timing;
 use holdfast_api::{conditions, names};
@@ -72,7 +72,6 @@ pub async fn apply(
         }
         RestoreStep::Running(job) => monitor(ctx, facts, &job, now).await,
         RestoreStep::Retry(reason, cause, next) => retry(ctx, facts, reason, &cause, next, now).await,
-        RestoreStep::ChangeUser(findings) => change_user(ctx, facts, findings, now).await,
         RestoreStep::Written(written) => finish::written(ctx, facts, &written, now).await,
         RestoreStep::Rebind(volume, pvc) => finish::rebind(ctx, facts, &volume, &pvc, now).await,
     }
@@ -95,8 +94,10 @@ async fn report_blocked(
     report::write(ctx, facts, |s| report::set_phase(s, facts, reason, message, now)).await?;
     let status = facts.view.status.as_ref();
     let previous = status.and_then(|s| conditions::get(&s.conditions, conditions::READY));
-    if reason == RestoreReason::Blocked(Reason::PrivilegedMoverNotPermitted)
-        && previous.is_none_or(|c| c.reason != reason.reason())
+    if matches!(
+        reason,
+        RestoreReason::Blocked(Reason::PrivilegedMoverNotPermitted | Reason::RestoreNeedsRoot)
+    ) && previous.is_none_or(|c| c.reason != reason.reason())
     {
         ctx.events
             .warn(&facts.view, reason.reason(), message, "AnnotateNamespace")
@@ -233,7 +234,9 @@ async fn start(
     let existing = target
         .clone()
         .filter(|_| facts.view.spec.target.pvc_ref.is_some());
-    let replaced = existing.as_ref().filter(|_| facts.view.spec.selection.is_none());
+    let replaced = existing
+        .as_ref()
+        .filter(|_| facts.view.spec.selection.is_none() && !facts.view.spec.dry_run);
     if let Some(snapshot) = replaced.and_then(|pvc| running_backup(ctx, facts, pvc)) {
         let message = format!(
             "Waiting for Snapshot {snapshot} to finish reading the target PVC, because it would store a half-restored volume."
@@ -242,7 +245,9 @@ async fn start(
     }
     let mut mover = job::mover(ctx, &facts.view, repository, operation, target.clone());
     if let Some(pvc) = target.as_ref().filter(|_| facts.targets_block_volume()) {
-        if let Some(pod) = jobs::volumes::block::pod_using(ctx, &mover.key().namespace, pvc).await? {
+        if !facts.view.spec.dry_run
+            && let Some(pod) = jobs::volumes::block::pod_using(ctx, &mover.key().namespace, pvc).await?
+        {
             let message = format!(
                 "Waiting for pod {pod} to stop using PVC {pvc}, because a block volume that is restored while in use \
                  is corrupted. Stop the virtual machine or scale the workload to zero."
@@ -252,17 +257,27 @@ async fn start(
         jobs::volumes::block::write_device(&mut mover, existing.is_none());
     }
     let workloads = Workloads::of(&ctx.client, &ObjectKey::of(&*facts.view).namespace);
-    let user = match set_user(ctx, facts, &workloads, &mut mover).await {
+    let user = match user::apply(ctx, facts, &workloads, &mut mover).await {
         Ok(user) => user,
         Err(StartError::Blocked(blocked)) => {
             return report_blocked(ctx, facts, blocked.reason.into(), &blocked.message, now).await;
         }
         Err(StartError::Failed(error)) => return Err(error),
     };
+    if target.is_some() && checks::skips_target(facts, &workloads).await? {
+        return finish::end(
+            ctx,
+            facts,
+            RestoreReason::RestoreSucceeded,
+            checks::TARGET_SKIPPED,
+            now,
+        )
+        .await;
+    }
     let key = mover.key();
     let status = facts.view.status.clone().unwrap_or_default();
     if status.job.is_none_or(|job| job.name != key.name) {
-        report::write(ctx, facts, |s| set_started(s, facts, &mover, target, &user, now)).await?;
+        report::write(ctx, facts, |s| set_started(s, facts, &mover, target, user, now)).await?;
         return Ok(Next::Settled);
     }
     let id = job::progress_id(&facts.view);
@@ -298,31 +313,12 @@ fn running_backup(ctx: &Context, facts: &RestoreFacts, pvc: &str) -> Option<Stri
     })
 }
 
-/// Sets the Job's user and groups. For a Job that writes files, returns a description of them.
-async fn set_user(
-    ctx: &Context,
-    facts: &RestoreFacts,
-    workloads: &Workloads,
-    mover: &mut Mover,
-) -> Result<String, StartError> {
-    if mover.target.is_none() {
-        return Ok(String::new());
-    }
-    let settings = jobs::pod::security::restore_settings(workloads, &facts.view).await?;
-    if settings.needs_consent() {
-        let key = ObjectKey::of(&*facts.view);
-        privileged::check(ctx, "Restore", &key, Reason::PrivilegedMoverNotPermitted).await?;
-    }
-    mover.apply_inherited(&settings);
-    Ok(user::apply(workloads, &facts.view, &settings, mover).await?)
-}
-
 fn set_started(
     status: &mut RestoreStatus,
     facts: &RestoreFacts,
     mover: &Mover,
     target: Option<String>,
-    user: &str,
+    user: Option<RecordedUser>,
     now: Timestamp,
 ) {
     let key = mover.key();
@@ -339,7 +335,14 @@ fn set_started(
     if facts.rebinds() {
         status.target.get_or_insert_default().pvc_prime = Some(facts.prime());
     }
-    let message = format!("Job {key} is restoring to PVC {pvc}. {user}");
+    let uid = user.as_ref().and_then(|user| user.uid).unwrap_or_default();
+    status.user = user;
+    let action = if facts.view.spec.dry_run {
+        "checking"
+    } else {
+        "restoring to"
+    };
+    let message = format!("Job {key} is {action} PVC {pvc} as user {uid}.");
     report::set_phase(status, facts, RestoreReason::Restoring, &message, now);
 }
 
@@ -421,26 +424,6 @@ async fn retry(
     .await?;
     delete_job(ctx, facts).await?;
     Ok(next.duration_since(now).into())
-}
-
-/// Deletes a Job that wrote nothing for lack of permissions. The next Job starts without a delay.
-async fn change_user(
-    ctx: &Context,
-    facts: &RestoreFacts,
-    findings: AccessFindings,
-    now: Timestamp,
-) -> Result<Next, Error> {
-    cleanup(ctx, facts).await?;
-    report::write(ctx, facts, |status| {
-        end_attempt(status);
-        status.access = Some(findings);
-        let message =
-            "Checked the volumes' permissions. Starting the restore with a matching user and groups.";
-        report::set_phase(status, facts, RestoreReason::Restoring, message, now);
-    })
-    .await?;
-    delete_job(ctx, facts).await?;
-    Ok(Next::Settled)
 }
 
 /// Gives the next Job and its prime PVC new names.

@@ -3,13 +3,13 @@
 use super::observe::{Populate, RestoreFacts, Target, wait_start};
 use super::pvcs::Pvc;
 use super::source::{self, Query, Source};
-use super::{job, user};
+use super::{checks, job, user};
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
 use holdfast_api::approval::Approval;
 use holdfast_api::repository::Engine;
-use holdfast_api::restore::{AccessFindings, OnMissingSnapshot, Resolution, ResolvedRestore, RestorePhase};
+use holdfast_api::restore::{OnMissingSnapshot, Resolution, ResolvedRestore, RestorePhase};
 use holdfast_api::shared::duration;
 use holdfast_core::backoff;
 use holdfast_core::restore::{Missing, OnMissing, RestoreReason, may_restore, missing};
@@ -53,8 +53,6 @@ pub enum RestoreStep {
     Running(Box<MoverJob>),
     /// Retry with a new Job at the given time, or after the default backoff.
     Retry(RestoreReason, String, Option<Timestamp>),
-    /// Record what the Job could not access, and replace it with one that has another user or other groups.
-    ChangeUser(AccessFindings),
     /// Record the statistics of the finished Job.
     Written(Box<Written>),
     /// Rebind the named PersistentVolume from the prime PVC to this PVC.
@@ -292,8 +290,12 @@ fn query_result(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
     // The restore Job also finds a known snapshot whose ID has changed.
     if let Some(mut known) = query.known.clone().filter(|_| !facts.browses()) {
         if let Some(found) = found {
-            (known.backup_user, known.application_user) = (found.backup_user, found.application_user);
-            (known.owners, known.volume) = (found.owners, found.volume);
+            known.backup_user = found.backup_user;
+            known.application_user = found.application_user;
+            known.application_access = found.application_access;
+            known.omitted = found.omitted;
+            known.owners = found.owners;
+            known.volume = found.volume;
         }
         return RestoreStep::Select(known);
     }
@@ -409,6 +411,8 @@ fn no_snapshot(
             backup_user: None,
             application_user: None,
             volume: None,
+            application_access: None,
+            omitted: None,
             owners: Vec::new(),
             larger_snapshot_time: None,
             pinned_at: now,
@@ -455,11 +459,9 @@ fn write(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreStep {
     };
     match job_result(job) {
         // A rejection is final, so the Job's retries are not awaited.
-        Some((RestoreResult::Rejected { why }, error)) => rejected(why, error.unwrap_or_default(), resolved),
-        Some((RestoreResult::NoAccess(problem), error)) => match user::next_findings(&facts.view, problem) {
-            Some(findings) => RestoreStep::ChangeUser(findings),
-            None => RestoreStep::Fail(RestoreReason::TargetUnsuitable, error.unwrap_or_default()),
-        },
+        Some((RestoreResult::Rejected { why }, error)) => {
+            rejected(facts, why, error.unwrap_or_default(), resolved)
+        }
         _ if !job.is_finished() => {
             // The Job owns the prime PVC and therefore has to exist first.
             if let Target::Populate(Populate { prime: None, .. }) = facts.target {
@@ -483,6 +485,9 @@ fn write(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreStep {
             not_set,
             failed,
         })),
+        Some((RestoreResult::Checked, _)) => {
+            RestoreStep::Finish(RestoreReason::RestoreSucceeded, checks::PASSED.into())
+        }
         Some((RestoreResult::Incomplete, error)) => {
             RestoreStep::Fail(RestoreReason::RestoreFailed, error.unwrap_or_default())
         }
@@ -520,7 +525,12 @@ fn start_restore(facts: &RestoreFacts, resolved: &ResolvedRestore, view: Arc<Rep
     RestoreStep::StartRestore(view, job::target(&facts.view))
 }
 
-fn rejected(cause: Rejection, message: String, resolved: &ResolvedRestore) -> RestoreStep {
+fn rejected(
+    facts: &RestoreFacts,
+    cause: Rejection,
+    message: String,
+    resolved: &ResolvedRestore,
+) -> RestoreStep {
     match cause {
         // `onMissingSnapshot: Continue` does not apply, because the snapshot did exist.
         Rejection::SnapshotNotFound => {
@@ -534,7 +544,17 @@ fn rejected(cause: Rejection, message: String, resolved: &ResolvedRestore) -> Re
         Rejection::TargetNotEmpty => RestoreStep::Fail(RestoreReason::TargetNotEmpty, message),
         Rejection::TargetIsRepository => RestoreStep::Fail(RestoreReason::TargetIsRepository, message),
         Rejection::TargetUnsuitable => RestoreStep::Fail(RestoreReason::TargetUnsuitable, message),
-        Rejection::Unknown => RestoreStep::Fail(RestoreReason::RestoreFailed, message),
+        Rejection::TargetDenied => {
+            let message = format!(
+                "{}. {}",
+                message.trim_end_matches('.'),
+                user::denied_remedy(facts)
+            );
+            RestoreStep::Fail(RestoreReason::TargetDenied, message)
+        }
+        Rejection::SourceUnusable | Rejection::Unknown => {
+            RestoreStep::Fail(RestoreReason::RestoreFailed, message)
+        }
     }
 }
 
@@ -736,9 +756,8 @@ pub(super) fn done_message(facts: &RestoreFacts) -> String {
     let shrank = larger.map_or_else(String::new, |time| {
         format!(" The snapshot of {time} is more than ten times as large. Check that no data is missing.")
     });
-    let fallback = user::fallbacks(&facts.view);
     format!(
-        "Restored {restored} ({}).{shrank}{caveat}{fallback}",
+        "Restored {restored} ({}).{shrank}{caveat}",
         holdfast_core::units::bytes(progress.bytes_restored)
     )
 }

@@ -177,6 +177,7 @@ pub async fn end(
             class: reason.reason().to_string(),
             message: message.to_owned(),
         });
+        status.target_unchanged = failed && super::checks::is_target_unchanged(facts);
         status.next_attempt_at = None;
         mark_attempted(status, facts);
         if !failed
@@ -211,8 +212,8 @@ async fn publish_result(
     message: &str,
     now: Timestamp,
 ) {
-    // Looking inside a backup does not count as a restore.
-    if facts.browses() {
+    // Neither looking inside a backup nor a dry run counts as a restore.
+    if facts.browses() || facts.view.spec.dry_run {
         return;
     }
     let failed = reason.class() == ReasonClass::Failed;

@@ -13,7 +13,7 @@ use holdfast_api::shared::Identity;
 use holdfast_api::{Restore, names};
 use holdfast_protocol::RESTORE_DIR;
 use holdfast_protocol::metadata::BackupUser;
-use holdfast_protocol::restore::{AccessChecks, Existing, ResolvedSnapshot, RestoreItem, WriteOptions};
+use holdfast_protocol::restore::{Existing, ResolvedSnapshot, RestoreItem, WriteOptions};
 use holdfast_protocol::work::{Operation, Source};
 use jiff::Timestamp;
 
@@ -142,6 +142,7 @@ pub fn mover(
         target: _,
         selection: _,
         options: _,
+        dry_run: _,
         credential_projection: _,
     } = &restore.spec;
     mover.configure(settings.as_ref(), failure_policy.as_ref(), DEADLINE_SECONDS);
@@ -175,7 +176,7 @@ pub fn runs_once(restore: &Restore) -> bool {
         .failure_policy
         .as_ref()
         .and_then(|policy| policy.backoff_limit);
-    spec.target.pvc_ref.is_some() && destructive && retries.unwrap_or(0) == 0
+    spec.target.pvc_ref.is_some() && !spec.dry_run && destructive && retries.unwrap_or(0) == 0
 }
 
 /// Whether the namespace must allow privileged movers.
@@ -213,7 +214,8 @@ pub fn item(restore: &Restore, resolved: &ResolvedRestore) -> RestoreItem {
             .map(|s| s.paths)
             .unwrap_or_default(),
         options: write_options(restore.spec.options.as_ref()),
-        checks: AccessChecks::default(),
+        check_repository: false,
+        dry_run: restore.spec.dry_run,
     }
 }
 
@@ -301,6 +303,8 @@ pub fn resolved(
             access_modes: volume.access_modes,
             volume_mode: volume.volume_mode,
         }),
+        application_access: found.application_access.clone(),
+        omitted: found.omitted.clone(),
         owners: found.owners.iter().map(recorded_user).collect(),
         larger_snapshot_time: found.larger_snapshot_time,
         pinned_at: now,

@@ -10,6 +10,7 @@
 
 mod act;
 mod central;
+mod checks;
 mod credentials;
 mod decide;
 mod finish;

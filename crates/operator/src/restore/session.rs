@@ -35,9 +35,15 @@ pub fn operation(
     ctx: &Context,
     restore: &Restore,
     view: &RepositoryView,
-    wanted: SnapshotQuery,
+    mut wanted: SnapshotQuery,
 ) -> Operation {
     let Some(token_hash) = token_hash(restore) else {
+        wanted.selection = restore
+            .spec
+            .selection
+            .clone()
+            .map(|selection| selection.paths)
+            .unwrap_or_default();
         return Operation::Resolve { wanted };
     };
     let named = SourceIdentity {

@@ -156,6 +156,7 @@ pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<
         others: None,
         binned: Vec::new(),
         failed: Vec::new(),
+        selection: Vec::new(),
     };
     let reference = restore.spec.repository.as_ref();
     let repository = reference.and_then(|r| keys::resolve(r, &namespace));
@@ -261,6 +262,7 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
     let wanted = SnapshotQuery {
         binned: binned.collect(),
         failed: failed_ids(&ctx.cache, &key),
+        selection: Vec::new(),
         username,
         hostname,
         path: Some(path),
@@ -297,9 +299,10 @@ fn query_for_user(restore: &Restore, namespace: &str, source: &Source) -> Option
     let Source::Known(known) = source else {
         return None;
     };
-    let mover = restore.spec.mover.as_ref();
+    let spec = &restore.spec;
+    let mover = spec.mover.as_ref();
     let is_root = mover.is_some_and(|m| m.requests_privileges() && m.inherit_security_context_from.is_none());
-    if is_root && restore.spec.target.pvc.is_none() && restore.spec.target.browse.is_none() {
+    if is_root && !spec.dry_run && spec.target.pvc.is_none() && spec.target.browse.is_none() {
         return None;
     }
     let identity = known.identity.clone()?;
@@ -313,6 +316,7 @@ fn query_for_user(restore: &Restore, namespace: &str, source: &Source) -> Option
         others: None,
         binned: Vec::new(),
         failed: Vec::new(),
+        selection: Vec::new(),
     };
     let repository = keys::resolve(known.repository.as_ref()?, namespace);
     Some(Source::Query(Box::new(Query {
@@ -533,6 +537,8 @@ async fn snapshot(ctx: &Context, key: &ObjectKey, now: Timestamp) -> Result<Sour
         backup_user: None,
         application_user: None,
         volume: None,
+        application_access: None,
+        omitted: None,
         owners: Vec::new(),
         larger_snapshot_time: None,
         pinned_at: now,

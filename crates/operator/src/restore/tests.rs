@@ -73,6 +73,7 @@ fn query() -> Source {
         wanted: SnapshotQuery {
             binned: Vec::new(),
             failed: Vec::new(),
+            selection: Vec::new(),
             username: "p".into(),
             hostname: "a".into(),
             path: Some("/pvc/c".into()),
@@ -164,10 +165,12 @@ fn snapshot_is_recorded_before_data_is_written() {
     let mut found = fresh.clone();
     found.job = Some(ended(
         OperationResult::Restore(RestoreResult::Resolved {
-            found: Some(ResolvedSnapshot {
+            found: Some(Box::new(ResolvedSnapshot {
                 backup_user: None,
                 application_user: None,
                 volume: None,
+                application_access: None,
+                omitted: None,
                 owners: Vec::new(),
                 larger_snapshot_time: None,
                 snapshot_id: "s".into(),
@@ -179,7 +182,7 @@ fn snapshot_is_recorded_before_data_is_written() {
                 start_time: at(0),
                 size_bytes: Some(7),
                 other_cluster: None,
-            }),
+            })),
             of_identity: 1,
             oldest: None,
             paths: Vec::new(),

@@ -9,6 +9,7 @@ mod cleanup;
 pub mod decide;
 mod metrics;
 mod report;
+mod restorable;
 mod shrink;
 mod sources;
 #[cfg(test)]

@@ -49,6 +49,7 @@ pub async fn update(
     status.resolved = identities.next();
     status.resolved_in_other_repositories = identities.collect();
     set_conditions(&mut status.conditions, facts, decision, now);
+    super::restorable::set_condition(ctx, facts, &mut status.conditions, now);
     sources.set_condition(&mut status.conditions, policy.metadata.generation, now);
     let Some(patch) = diff::merge_patch(&before, &status) else {
         return Ok(());

@@ -419,6 +419,7 @@ fn stats(taken: &TakenSnapshot) -> Stats {
         files_modified: signed(taken.files_modified),
         files_unchanged: signed(taken.files_unchanged),
         files_failed: signed(taken.files_failed),
+        restore_needs_root: taken.restore_needs_root,
     }
 }
 

@@ -4,7 +4,8 @@
 
 use holdfast_api::names;
 use holdfast_api::restore::RecordedUser;
-use holdfast_api::workload::{container_user, is_from_claim_template};
+use holdfast_api::workload::{container_user, file_access, is_from_claim_template};
+use holdfast_core::restore::FileAccess;
 use holdfast_runtime::read;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodTemplateSpec, Volume};
@@ -98,11 +99,19 @@ impl Workloads {
         Ok(writer(self.pods().await?, pvc))
     }
 
-    /// The `fsGroup` of the application that writes to `pvc`, if its pod is running and has therefore mounted the volume.
-    pub(crate) async fn mounted_fs_group(&self, pvc: &str) -> Result<Option<i64>, kube::Error> {
-        let mut all = consumers(self.pods().await?, pvc).into_iter();
-        let running = all.find(|found| !found.read_only && phase(found.pod) == "Running");
-        Ok(running.and_then(|found| user_of(found.pod, found.container).fs_group))
+    /// How the application gets access to the files of `pvc`, also if it is stopped. `None` if there is no application.
+    pub async fn file_access(&self, pvc: &str) -> Result<Option<FileAccess>, kube::Error> {
+        let of = |pods: &[Pod]| {
+            file_access(
+                pods.iter()
+                    .filter_map(|pod| Some((pod.spec.as_ref()?, pod.status.as_ref()))),
+                pvc,
+            )
+        };
+        match of(self.pods().await?) {
+            Some(access) => Ok(Some(access)),
+            None => Ok(of(&self.planned_pods(pvc).await?)),
+        }
     }
 
     /// The pods that the Deployments and StatefulSets would create, also those that are scaled to zero.

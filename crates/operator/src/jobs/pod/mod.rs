@@ -13,6 +13,7 @@ use crate::jobs::volumes::cache_volume;
 use crate::jobs::{BuildError, Mover};
 use holdfast_api::mover::MoverDefaults;
 use holdfast_api::names;
+use holdfast_protocol::work::Operation;
 use holdfast_protocol::{
     CACHE_DIR, JOB_SPEC_ANNOTATION, RESTORE_DIR, SECRET_DIR, TOKEN_AUDIENCE, TOKEN_PATH, WORK_PATH,
 };
@@ -325,7 +326,10 @@ fn data_mounts(mover: &Mover, groups: &Groups) -> Result<Vec<Mount>, BuildError>
         // kopia needs a writable parent directory.
         let (parent, _) = RESTORE_DIR.rsplit_once('/').unwrap_or_default();
         mounts.push(Mount::new("beside-target", parent, cache_volume::empty_dir(None)));
-        mounts.push(Mount::new("target", RESTORE_DIR, volume));
+        let target = Mount::new("target", RESTORE_DIR, volume);
+        // Only the mount is read-only, because a read-only filesystem would hide missing write permissions.
+        let is_dry_run = matches!(&mover.document.operation, Operation::Restore { item } if item.dry_run);
+        mounts.push(if is_dry_run { target.read_only() } else { target });
     }
     Ok(mounts)
 }

@@ -5,8 +5,9 @@
 //! nor the operator can grant it. Repository files keep their
 //! usual owner.
 
+use crate::cache::NamespaceView;
 use crate::cache::keys::ObjectKey;
-use crate::context::Context;
+use crate::context::{Context, Error};
 use crate::jobs::mover::MOVER_UID;
 use crate::jobs::{Mover, StartError, blocked};
 use holdfast_api::backend::Location;
@@ -23,14 +24,29 @@ const BACKUP_CAPABILITIES: &[&str] = &["DAC_OVERRIDE"];
 /// Omits MKNOD, so that tenants cannot create device nodes. They are reported as not restored.
 const RESTORE_CAPABILITIES: &[&str] = &["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "SETFCAP"];
 
+/// Whether the namespace allows privileged movers.
+pub async fn is_allowed(ctx: &Context, namespace: &str) -> Result<bool, Error> {
+    let api: Api<PartialObjectMeta<Namespace>> = Api::all(ctx.client.clone());
+    let found = find(&api, namespace).await?;
+    Ok(found.is_some_and(|found| NamespaceView::of(&found.metadata).allows_root))
+}
+
+/// The command that allows privileged movers in the namespaces.
+#[must_use]
+pub fn allow_command(namespaces: &[&str]) -> String {
+    format!(
+        "kubectl annotate namespace {} {}=true --overwrite --field-manager={}",
+        namespaces.join(" "),
+        names::PRIVILEGED_MOVERS,
+        names::CLI_FIELD_MANAGER
+    )
+}
+
 /// Blocks with `reason` unless the namespace of the requesting object allows privileged movers.
 pub async fn check(ctx: &Context, kind: &str, key: &ObjectKey, reason: Reason) -> Result<(), StartError> {
     let namespace = &key.namespace;
     let annotation = names::PRIVILEGED_MOVERS;
-    let api: Api<PartialObjectMeta<Namespace>> = Api::all(ctx.client.clone());
-    let found = find(&api, namespace).await?;
-    let annotations = found.and_then(|n| n.metadata.annotations).unwrap_or_default();
-    if annotations.get(annotation).is_some_and(|value| value == "true") {
+    if is_allowed(ctx, namespace).await? {
         return Ok(());
     }
     let message = format!(

@@ -320,7 +320,7 @@ pub(crate) fn groups_of(user: &RecordedUser) -> impl Iterator<Item = i64> {
 }
 
 /// The user of the backup Job, unless that was the default user, which says nothing about the application.
-pub(crate) fn backup_user(restore: &Restore) -> Option<&RecordedUser> {
+fn backup_user(restore: &Restore) -> Option<&RecordedUser> {
     let user = restore.status.as_ref()?.resolved.as_ref()?.backup_user.as_ref();
     user.filter(|user| user.uid != Some(MOVER_UID))
 }

@@ -199,5 +199,8 @@ fn is_ahead(restore: &Restore, pvc: &str, snapshot: &str) -> bool {
         None | Some(RestorePhase::Pending | RestorePhase::Resolving | RestorePhase::Restoring) => true,
         Some(RestorePhase::Completed | RestorePhase::Failed | RestorePhase::Unknown) => false,
     };
-    is_target && is_unfinished && source.snapshot_ref.iter().all(|wanted| wanted.name != snapshot)
+    is_target
+        && !restore.spec.dry_run
+        && is_unfinished
+        && source.snapshot_ref.iter().all(|wanted| wanted.name != snapshot)
 }

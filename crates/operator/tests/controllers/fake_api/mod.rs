@@ -460,10 +460,7 @@ fn observe(path: &str, object: &Value) -> Option<Observed> {
         ),
         "namespaces" => Observed::Namespace(
             parts[parts.len() - 1].to_owned(),
-            NamespaceView {
-                terminating: !object["metadata"]["deletionTimestamp"].is_null(),
-                labels: serde_json::from_value(object["metadata"]["labels"].clone()).unwrap_or_default(),
-            },
+            NamespaceView::of(&serde_json::from_value(object["metadata"].clone()).unwrap()),
         ),
         _ => return None,
     })

@@ -189,6 +189,8 @@ async fn own_identity_is_restored_from_another_cluster_without_annotation() {
         backup_user: None,
         application_user: None,
         volume: None,
+        application_access: None,
+        omitted: None,
         owners: Vec::new(),
         larger_snapshot_time: None,
         snapshot_id: "s".into(),
@@ -202,7 +204,7 @@ async fn own_identity_is_restored_from_another_cluster_without_annotation() {
         unique_id: None,
         error: None,
         result: OperationResult::Restore(RestoreResult::Resolved {
-            found: Some(found),
+            found: Some(found.into()),
             of_identity: 1,
             oldest: None,
             paths: Vec::new(),

@@ -2,6 +2,8 @@
 
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use crate::jobs::pod_fields::{merge, policy_path, restore_path, work};
+use holdfast_api::names;
+use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::jobs::release_pvcs;
 use serde_json::{Value, json};
 
@@ -59,28 +61,13 @@ fn ready(fixture: &Fixture) -> (String, String) {
 #[tokio::test]
 async fn restore_into_a_used_pvc_applies_no_fs_group_to_any_volume() {
     let fixture = with_application();
-    fixture.restore_of(json!({}));
+    fixture.restore_of(json!({ "selection": { "paths": ["a"] } }));
     let job = fixture.writing_job().await;
     assert_eq!(ids(&job), json!([1000, 1001, null, [1002, 7, 65532]]));
     let volumes = job["spec"]["template"]["spec"]["volumes"].as_array().unwrap();
     let volume = |name: &str| volumes.iter().find(|volume| volume["name"] == name).unwrap();
     assert_eq!(volume("repository")["persistentVolumeClaim"]["readOnly"], true);
     assert_eq!(volume("secret")["secret"]["defaultMode"], 0o444);
-}
-
-#[tokio::test]
-async fn empty_target_needs_the_fs_group_only_before_the_application_mounts_it() {
-    for (phase, group) in [("Pending", json!(1002)), ("Running", Value::Null)] {
-        let fixture = with_application();
-        fixture
-            .server
-            .edit(POD, |pod| pod["status"]["phase"] = json!(phase));
-        fixture.restore_of(json!({}));
-        let job = fixture.writing_job().await;
-        let checks = &work(&job)["operation"]["restore"]["item"]["checks"];
-        assert_eq!(checks["repository"], true, "{phase}: {checks}");
-        assert_eq!(checks["emptyTargetGroup"], group, "{phase}: {checks}");
-    }
 }
 
 #[tokio::test]
@@ -129,33 +116,150 @@ async fn restore_does_not_inherit_the_default_user_from_a_backup_of_an_applicati
     assert_eq!(ids(&job)[0], 1234);
 }
 
-#[tokio::test]
-async fn unreadable_repository_is_restored_as_the_repository_user_with_a_warning() {
-    let fixture = with_application();
-    fixture.restore_of(json!({ "options": { "overwriteFiles": true } }));
-    fixture.writing_job().await;
-    let job = finish(&fixture, json!({ "noAccess": "repository" })).await;
-    assert_eq!(ids(&job.unwrap()), json!([65532, 65532, null, [1001, 1002, 7]]));
+fn allow_root(fixture: &Fixture) {
+    fixture.server.edit("/api/v1/namespaces/backup", |namespace| {
+        namespace["metadata"]["annotations"] = json!({ names::PRIVILEGED_MOVERS: "true" });
+    });
+}
+
+/// Selects a snapshot with these recorded fields, and returns the Job that writes it, if any.
+async fn select(fixture: &Fixture, recorded: Value) -> Option<Value> {
+    fixture.reconcile_restore().await;
+    let mut found = json!({
+        "snapshotId": "s", "startTime": "2026-01-01T00:00:00Z",
+        "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
+    });
+    merge(&mut found, &recorded);
     finish(
-        &fixture,
-        json!({ "restored": { "snapshot_id": "s1", "bytes": 1, "files": 1 } }),
+        fixture,
+        json!({ "resolved": { "of_identity": 1, "found": found } }),
     )
-    .await;
-    let (reason, message) = ready(&fixture);
-    assert_eq!(reason, "RestoreSucceeded", "{message}");
-    assert!(message.contains("cannot read the repository"), "{message}");
+    .await
 }
 
 #[tokio::test]
-async fn empty_pvc_gets_the_fs_group_once() {
-    let fixture = with_application();
+async fn restore_of_several_owners_waits_until_root_is_allowed_or_a_user_is_named() {
+    let recorded =
+        json!({ "applicationAccess": "Root", "owners": [{ "uid": 1000 }, { "uid": 0 }, { "uid": 1883 }] });
+    let fixture = Fixture::new(10);
     fixture.restore_of(json!({}));
-    fixture.writing_job().await;
-    let problem = json!({ "noAccess": { "target": { "empty": true, "uid": 0, "gid": 0 } } });
-    let job = finish(&fixture, problem.clone()).await;
-    assert_eq!(ids(&job.unwrap()), json!([1000, 1001, 1002, [7, 65532]]));
-    assert_eq!(finish(&fixture, problem).await, None);
-    assert_eq!(ready(&fixture).0, "TargetNotUsable");
+    assert_eq!(select(&fixture, recorded.clone()).await, None);
+    let (reason, message) = ready(&fixture);
+    assert_eq!(reason, "RestoreNeedsRoot");
+    assert!(
+        message.contains("annotate namespace backup ") && message.contains("--user 1000"),
+        "{message}"
+    );
+    allow_root(&fixture);
+    fixture.reconcile_restore().await;
+    let job = fixture.server.get(&format!("{JOBS}/back-restore")).unwrap();
+    assert_eq!(ids(&job), json!([0, null, null, null]));
+
+    let named = Fixture::new(10);
+    allow_root(&named);
+    named.restore_of(json!({ "mover": { "securityContext": { "runAsUser": 5 } } }));
+    assert_eq!(ids(&select(&named, recorded).await.unwrap())[0], 5);
+}
+
+#[tokio::test]
+async fn snapshot_tag_never_grants_user_or_group_0() {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(json!({}));
+    let root = json!({ "uid": 0, "gid": 0, "fsGroup": 0, "supplementalGroups": [0] });
+    let recorded = json!({ "applicationUser": root, "backupUser": root, "owners": [{ "uid": 5, "gid": 0 }] });
+    assert_eq!(
+        ids(&select(&fixture, recorded).await.unwrap()),
+        json!([5, 5, null, [65532]])
+    );
+}
+
+#[tokio::test]
+async fn backup_records_how_the_application_gets_access() {
+    let root = |capabilities| json!({ "runAsUser": 0, "capabilities": capabilities });
+    for (sidecar, expected) in [
+        (json!({}), "OneUser"),
+        (json!({ "runAsUser": 5 }), "ByOwner"),
+        (root(json!({})), "Root"),
+        (root(json!({ "drop": ["ALL"] })), "ByOwner"),
+        (root(json!({ "drop": ["ALL"], "add": ["DAC_OVERRIDE"] })), "Root"),
+    ] {
+        let fixture = with_application();
+        fixture.server.edit(POD, |pod| {
+            let containers = pod["spec"]["containers"].as_array_mut().unwrap();
+            containers.push(containers[0].clone());
+            containers[1]["securityContext"] = sidecar.clone();
+        });
+        let backup = work(&fixture.backup_job(json!({}), json!({})).await);
+        let tag = &backup["operation"]["backup"]["items"][0]["tags"]["kopiur-meta"];
+        let tag: Value = serde_json::from_str(tag.as_str().unwrap()).unwrap();
+        assert_eq!(tag["access"], expected, "{sidecar}");
+    }
+}
+
+#[tokio::test]
+async fn only_a_refusal_reports_an_unchanged_target_and_no_other_job_follows() {
+    for (result, reason, unchanged) in [
+        (
+            json!({ "rejected": { "why": "TargetDenied" } }),
+            "RestoreNeedsRoot",
+            json!(true),
+        ),
+        (json!("incomplete"), "OperationFailed", Value::Null),
+    ] {
+        let fixture = Fixture::new(10);
+        fixture.restore_of(json!({ "options": { "enableFileDeletion": true } }));
+        fixture.writing_job().await;
+        assert_eq!(finish(&fixture, result).await, None);
+        assert_eq!(ready(&fixture).0, reason);
+        assert_eq!(
+            fixture.server.get(&restore_path()).unwrap()["status"]["targetUnchanged"],
+            unchanged
+        );
+    }
+}
+
+#[tokio::test]
+async fn dry_run_cannot_change_a_pvc_in_use() {
+    let fixture = with_application();
+    fixture.restore_of(json!({ "dryRun": true, "mover": { "podSecurityContext": { "fsGroup": 9 } } }));
+    let job = fixture.writing_job().await;
+    assert_eq!(ids(&job)[2], Value::Null);
+    let mounts = job["spec"]["template"]["spec"]["containers"][0]["volumeMounts"]
+        .as_array()
+        .unwrap();
+    assert!(
+        mounts
+            .iter()
+            .any(|mount| mount["name"] == "target" && mount["readOnly"] == true)
+    );
+    finish(&fixture, json!("checked")).await;
+    assert_eq!(ready(&fixture).0, "RestoreSucceeded");
+}
+
+#[tokio::test]
+async fn policy_reports_a_backup_that_needs_root_until_the_namespace_allows_it() {
+    let fixture = Fixture::new(10);
+    fixture.backup_job(json!({}), json!({})).await;
+    fixture.complete_backup("a").await;
+    fixture.server.edit(&snapshot_path("a"), |snapshot| {
+        snapshot["status"]["stats"]["restoreNeedsRoot"] = json!(true);
+    });
+    let reconciled = async || {
+        for _ in 0..3 {
+            let key = ObjectKey::new("backup", "p");
+            holdfast_operator::retention::reconcile(&fixture.ctx, &key)
+                .await
+                .unwrap();
+        }
+        fixture.server.get(&policy_path()).unwrap()
+    };
+    fixture.assert_cause(&reconciled().await, "Restorable", "RestoreNeedsRoot", "PVC data");
+    allow_root(&fixture);
+    assert!(
+        !reconciled().await["status"]["conditions"]
+            .to_string()
+            .contains("Restorable")
+    );
 }
 
 #[tokio::test]

@@ -378,6 +378,7 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
         of_restore("spec.source.fromPolicy", json!({ "name": "p" })),
         of_restore("spec.target.populator", json!({})),
 of_restore("spec", json!({ "source": { "snapshotRef": { "name": "s" } }, "target": { "browse": {} }, "options": {} })),
+        of_restore("spec", json!({ "source": { "snapshotRef": { "name": "s" } }, "target": { "populator": {} }, "dryRun": true })),
         of_restore(
             "spec.source",
             json!({ "identity": { "username": "u", "hostname": "h" } }),

@@ -1,0 +1,149 @@
+//! Scans a source before its backup for what a restore has to know in advance: who owns the files, and how much room
+//! their holes save. Read errors are left for the engine to report.
+
+use crate::SYSTEM_DIRECTORIES;
+use crate::kopia::source_scan;
+use holdfast_protocol::metadata::{BackupUser, OWNERS_LIMIT};
+use holdfast_protocol::work::EngineKind;
+use ignore::gitignore::Gitignore;
+use rayon::prelude::*;
+use rustix::fs::{Mode, OFlags, SeekFrom, seek};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+/// The unit of allocation, in bytes, of common filesystems. Network filesystems report their transfer size instead.
+pub const BLOCK: u64 = 4096;
+/// Restic leaves a hole only for a chunk that has nothing but zeros, so it fills up to 512 KiB at each end of a hole.
+const RESTIC_HOLE_MARGIN: u64 = 1 << 20;
+
+/// The bytes that a file of `size` bytes occupies if it has no holes.
+#[must_use]
+pub fn dense_size(size: u64) -> u64 {
+    size.div_ceil(BLOCK).saturating_mul(BLOCK)
+}
+
+/// The bytes that an existing file occupies.
+#[must_use]
+pub fn allocated(file: &Metadata) -> u64 {
+    file.blocks().saturating_mul(512)
+}
+
+/// Counts the entries of each owner and group.
+#[derive(Debug, Default)]
+pub struct Owners(BTreeMap<(u32, u32), u64>);
+
+impl Owners {
+    /// Counts an entry. Root's directories do not count, because the kubelet creates `subPath` directories and mount
+    /// points as root.
+    pub fn add(&mut self, uid: u32, gid: u32, is_directory: bool) {
+        if uid != 0 || !is_directory {
+            *self.0.entry((uid, gid)).or_default() += 1;
+        }
+    }
+
+    /// At most [`OWNERS_LIMIT`] entries: first each user with its most common group, then further groups.
+    #[must_use]
+    pub fn most_common(&self) -> Vec<BackupUser> {
+        let mut all = Vec::from_iter(&self.0);
+        all.sort_by_key(|(_, count)| Reverse(**count));
+        let mut seen = BTreeSet::new();
+        let (users, groups): (Vec<_>, Vec<_>) = all.into_iter().partition(|((uid, _), _)| seen.insert(*uid));
+        let owners = users
+            .into_iter()
+            .chain(groups)
+            .map(|(&(uid, gid), _)| BackupUser {
+                uid: uid.try_into().ok(),
+                gid: gid.try_into().ok(),
+                ..BackupUser::default()
+            });
+        owners.take(OWNERS_LIMIT).collect()
+    }
+}
+
+/// The result of a scan.
+#[derive(Debug, Default)]
+pub struct Survey {
+    pub owners: Owners,
+    /// The bytes by which a sparse restore by this engine is smaller than the [`dense_size`] of the files.
+    pub unallocated: u64,
+}
+
+impl Survey {
+    /// Scans the entries under `root`, except the system directories and the matches of the `ignore` rules.
+    #[must_use]
+    pub fn of(root: &Path, ignore: &[String], engine: EngineKind) -> Self {
+        let mut ignore = ignore.to_vec();
+        ignore.extend(SYSTEM_DIRECTORIES.map(|name| format!("/{name}")));
+        let rules = source_scan::rules(root, &ignore, &[]);
+        let mut survey = Self::default();
+        // One level at a time, because recursion could overflow the stack.
+        let mut level = vec![root.to_owned()];
+        while !level.is_empty() {
+            let scanned: Vec<_> = level
+                .par_drain(..)
+                .map(|path| Self::directory(&path, &rules, engine))
+                .collect();
+            for (found, subdirectories) in scanned {
+                survey.unallocated = survey.unallocated.saturating_add(found.unallocated);
+                for (owner, count) in found.owners.0 {
+                    *survey.owners.0.entry(owner).or_default() += count;
+                }
+                level.extend(subdirectories);
+            }
+        }
+        survey
+    }
+
+    fn directory(path: &Path, rules: &Gitignore, engine: EngineKind) -> (Self, Vec<PathBuf>) {
+        let mut survey = Self::default();
+        let mut subdirectories = Vec::new();
+        for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+            let path = entry.path();
+            let Ok(found) = entry.metadata() else { continue };
+            // The owner of a symlink or a socket does not affect access to the data.
+            if !(found.is_dir() || found.is_file()) || rules.matched(&path, found.is_dir()).is_ignore() {
+                continue;
+            }
+            survey.owners.add(found.uid(), found.gid(), found.is_dir());
+            if found.is_dir() {
+                subdirectories.push(path);
+            } else {
+                survey.unallocated = survey
+                    .unallocated
+                    .saturating_add(unallocated(&path, &found, engine));
+            }
+        }
+        (survey, subdirectories)
+    }
+}
+
+/// Includes what the filesystem saves by compression, which it would save again.
+fn unallocated(path: &Path, file: &Metadata, engine: EngineKind) -> u64 {
+    let saved = dense_size(file.len()).saturating_sub(allocated(file));
+    match engine {
+        EngineKind::Kopia => saved,
+        EngineKind::Restic if saved == 0 => 0,
+        EngineKind::Restic => saved.saturating_sub(filled_by_restic(path, file.len())) / file.nlink().max(1),
+    }
+}
+
+/// The bytes of a file's holes that a Restic restore writes as zeros.
+fn filled_by_restic(path: &Path, size: u64) -> u64 {
+    // The application may have put a symlink or a named pipe in its place.
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK;
+    let Ok(file) = rustix::fs::open(path, flags, Mode::empty()) else {
+        return size;
+    };
+    let mut filled = 0;
+    let mut offset = 0;
+    while let Ok(hole) = seek(&file, SeekFrom::Hole(offset))
+        && hole < size
+    {
+        offset = seek(&file, SeekFrom::Data(hole)).unwrap_or(size).max(hole + 1);
+        filled += RESTIC_HOLE_MARGIN.min(offset - hole);
+    }
+    filled
+}

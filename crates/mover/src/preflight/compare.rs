@@ -1,0 +1,222 @@
+//! Predicts what an engine does with each entry of a snapshot and of the target, and whether the Job's user may do it.
+//!
+//! Symlinks are never followed. An entry that disappears is skipped, because the application may be running.
+
+use super::room::Room;
+use crate::access;
+use crate::marker::Marker;
+use crate::restore::rejected;
+use crate::run::Failed;
+use holdfast_engine::files::{FileInfo, FileKind};
+use holdfast_engine::survey::{BLOCK, dense_size};
+use holdfast_protocol::restore::{Existing, Rejection, RestoreItem, WriteOptions};
+use holdfast_protocol::work::EngineKind;
+use rustix::fs::Access;
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+/// The default of `kopia snapshot restore --parallel`.
+const KOPIA_WRITERS: u32 = 8;
+
+/// Which entries of a directory the Job's user may not create or remove.
+#[derive(Debug, Clone, Copy)]
+enum Restriction {
+    All,
+    OfOtherUsers,
+}
+
+/// All paths are relative to the target.
+pub(super) struct Comparison<'a> {
+    to: &'a Path,
+    options: WriteOptions,
+    engine: EngineKind,
+    scope: Marker,
+    /// The entries of the listed directories that no entry of the snapshot has matched yet.
+    unmatched: BTreeSet<PathBuf>,
+    restricted: HashMap<PathBuf, Restriction>,
+    /// The target's entries that are deleted, with their contents.
+    extra: Vec<PathBuf>,
+    hard_links: HashSet<(u64, u64)>,
+    room: Room,
+    /// Whether the user may also delete the files that are overwritten in place.
+    can_delete_files: bool,
+    problem: Option<Failed>,
+}
+
+impl<'a> Comparison<'a> {
+    pub(super) fn new(item: &'a RestoreItem, engine: EngineKind) -> Self {
+        let copies = match engine {
+            EngineKind::Kopia => item.options.parallel.unwrap_or(KOPIA_WRITERS),
+            EngineKind::Restic => 0,
+        };
+        let mut comparison = Self {
+            to: Path::new(&item.to),
+            options: item.options,
+            engine,
+            scope: Marker::of(item),
+            unmatched: BTreeSet::new(),
+            restricted: HashMap::new(),
+            extra: Vec::new(),
+            hard_links: HashSet::new(),
+            room: Room::new(copies as usize),
+            can_delete_files: true,
+            problem: None,
+        };
+        // The marker file.
+        comparison.room.create(BLOCK);
+        comparison.problem = comparison.enter(Path::new("")).err();
+        comparison
+    }
+
+    /// Compares an entry of the snapshot, after its parent. Returns whether its contents have to be visited.
+    pub(super) fn visit(&mut self, path: &Path, info: FileInfo) -> bool {
+        if self.problem.is_some() || !self.is_affected(path) {
+            return false;
+        }
+        self.problem = self.compare(path, info).err();
+        true
+    }
+
+    /// Adds the deletions. Returns the room, and whether the user may delete every file that is overwritten.
+    pub(super) fn finish(mut self) -> Result<(Room, bool), Failed> {
+        if let Some(problem) = self.problem.take() {
+            return Err(problem);
+        }
+        if self.options.delete_extra {
+            let unmatched = std::mem::take(&mut self.unmatched).into_iter();
+            self.extra
+                .extend(unmatched.filter(|path| self.scope.includes(path)));
+        }
+        while let Some(path) = self.extra.pop() {
+            let Ok(found) = self.to.join(&path).symlink_metadata() else {
+                continue;
+            };
+            self.check_change(&path, Some(&found))?;
+            self.room.delete(&found);
+            if found.is_dir() {
+                let contents = self.list(&path)?;
+                self.extra.extend(contents);
+            }
+        }
+        Ok((self.room, self.can_delete_files))
+    }
+
+    fn is_affected(&self, path: &Path) -> bool {
+        self.scope.overlaps(path) && !access::is_system_directory(path.as_os_str())
+    }
+
+    fn enter(&mut self, directory: &Path) -> Result<(), Failed> {
+        let contents = self.list(directory)?;
+        self.unmatched.extend(contents);
+        Ok(())
+    }
+
+    /// Records the restriction of a directory in the target, and returns its affected entries.
+    fn list(&mut self, directory: &Path) -> Result<Vec<PathBuf>, Failed> {
+        let path = self.to.join(directory);
+        if access::is_denied(&path, access::LIST) && !access::is_own(&path) {
+            return Err(access::unwritable(self.to, directory));
+        }
+        if !access::can_restore_into(&path) {
+            self.restricted.insert(directory.to_owned(), Restriction::All);
+        } else if access::protects_entries(&path) {
+            self.restricted
+                .insert(directory.to_owned(), Restriction::OfOtherUsers);
+        }
+        let entries = fs::read_dir(path).into_iter().flatten().flatten();
+        let paths = entries.map(|entry| directory.join(entry.file_name()));
+        Ok(paths.filter(|path| self.is_affected(path)).collect())
+    }
+
+    /// Fails unless the user may create `path`, or remove the entry that is `found` there.
+    fn check_change(&self, path: &Path, found: Option<&Metadata>) -> Result<(), Failed> {
+        let parent = path.parent().unwrap_or(path);
+        let is_foreign = |found: &Metadata| found.uid() != rustix::process::geteuid().as_raw();
+        match self.restricted.get(parent) {
+            Some(Restriction::All) => Err(access::unwritable(self.to, parent)),
+            Some(Restriction::OfOtherUsers) if found.is_some_and(is_foreign) => {
+                Err(access::unwritable(self.to, path))
+            }
+            Some(Restriction::OfOtherUsers) | None => Ok(()),
+        }
+    }
+
+    fn compare(&mut self, path: &Path, info: FileInfo) -> Result<(), Failed> {
+        let size = match info.kind {
+            FileKind::File(_) if info.hard_link.is_some_and(|link| !self.hard_links.insert(link)) => 0,
+            FileKind::File(size) => dense_size(size),
+            FileKind::Directory => BLOCK,
+            FileKind::Symlink | FileKind::Special => 0,
+        };
+        let listed = self.unmatched.take(path);
+        let Some(found) = listed.and_then(|path| self.to.join(path).symlink_metadata().ok()) else {
+            self.room.create(size);
+            return self.check_change(path, None);
+        };
+        if found.is_dir() && info.kind == FileKind::Directory {
+            return self.enter(path);
+        }
+        // The engines check the selected paths and their parents themselves, before they write.
+        let is_content = path.parent().is_some_and(|parent| self.scope.includes(parent));
+        if is_content && self.is_in_the_way(&found, info) {
+            let message = format!(
+                "/{} in the target volume differs from the snapshot, and this restore can neither keep nor replace it. \
+                 Nothing was written. Remove it, or add --delete-extra (spec.options.enableFileDeletion)",
+                path.display()
+            );
+            return Err(rejected(Rejection::TargetUnsuitable, message));
+        }
+        match self.options.existing {
+            Existing::Replace => self.replace(path, &found, info, size),
+            // The engine rejects a selected path that exists.
+            Existing::Keep | Existing::Reject => Ok(()),
+        }
+    }
+
+    /// Whether the engine would fail at an existing entry, after it has written others.
+    fn is_in_the_way(&self, found: &Metadata, info: FileInfo) -> bool {
+        let is_kopia = self.engine == EngineKind::Kopia;
+        match (self.options.existing, info.kind) {
+            _ if self.options.delete_extra || self.options.ignore_errors => false,
+            (Existing::Reject, _) => false,
+            (Existing::Replace, _) if found.is_dir() => true,
+            (_, FileKind::Directory) => is_kopia,
+            (_, FileKind::Symlink) => is_kopia && !found.is_symlink(),
+            (Existing::Keep, FileKind::File(_)) => is_kopia && !is_unchanged(found, info),
+            (_, FileKind::File(_) | FileKind::Special) => false,
+        }
+    }
+
+    fn replace(&mut self, path: &Path, found: &Metadata, info: FileInfo, size: u64) -> Result<(), Failed> {
+        let is_file = found.is_file() && matches!(info.kind, FileKind::File(_));
+        let is_in_place = || {
+            found.nlink() == 1
+                && info.hard_link.is_none()
+                && found.mode() & 0o200 != 0
+                && (is_unchanged(found, info) || !access::is_denied(&self.to.join(path), Access::WRITE_OK))
+        };
+        match self.engine {
+            EngineKind::Kopia if is_file => {
+                self.check_change(path, Some(found))?;
+                self.room.overwrite(found, size);
+            }
+            EngineKind::Restic if is_file && is_in_place() => {
+                self.can_delete_files &= self.check_change(path, Some(found)).is_ok();
+                self.room.overwrite(found, size);
+            }
+            EngineKind::Kopia | EngineKind::Restic => {
+                self.extra.push(path.to_owned());
+                self.room.create(size);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_unchanged(found: &Metadata, info: FileInfo) -> bool {
+    found.is_file()
+        && info.kind == FileKind::File(found.len())
+        && info.modified.is_some_and(|at| at.as_second() == found.mtime())
+}

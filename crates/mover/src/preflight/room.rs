@@ -1,0 +1,95 @@
+//! Adds up the room that a restore needs and frees. All amounts are in bytes.
+
+use holdfast_engine::survey::allocated;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap};
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt as _;
+
+/// The room that deleting files frees. A file with hard links counts once its last name is deleted.
+#[derive(Debug, Default)]
+struct Freed {
+    bytes: u64,
+    deleted_names: HashMap<u64, u64>,
+}
+
+impl Freed {
+    fn add(&mut self, file: &Metadata) {
+        if !file.is_dir() && file.nlink() > 1 {
+            let names = self.deleted_names.entry(file.ino()).or_default();
+            *names += 1;
+            if *names != file.nlink() {
+                return;
+            }
+        }
+        self.bytes = self.bytes.saturating_add(allocated(file));
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Room {
+    /// The size of everything that is written, without holes.
+    written: u64,
+    /// The part of `written` that takes the place of overwritten files. A file that shrinks may be written last, so it
+    /// makes no room for others.
+    reused: u64,
+    /// The number of files that exist twice at the same time, because they are written under a temporary name.
+    copies: usize,
+    largest_copies: BinaryHeap<Reverse<u64>>,
+    deleted: Freed,
+    deleted_or_overwritten: Freed,
+}
+
+impl Room {
+    pub(super) fn new(copies: usize) -> Self {
+        Self {
+            copies,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn create(&mut self, size: u64) {
+        self.written = self.written.saturating_add(size);
+    }
+
+    /// Counts an entry that is deleted before any file is written.
+    pub(super) fn delete(&mut self, old: &Metadata) {
+        self.deleted.add(old);
+        self.deleted_or_overwritten.add(old);
+    }
+
+    pub(super) fn overwrite(&mut self, old: &Metadata, size: u64) {
+        self.create(size);
+        self.deleted_or_overwritten.add(old);
+        // Another name keeps the old contents.
+        let reused = if old.nlink() > 1 {
+            0
+        } else {
+            allocated(old).min(size)
+        };
+        self.reused = self.reused.saturating_add(reused);
+        self.largest_copies.push(Reverse(reused));
+        if self.largest_copies.len() > self.copies {
+            self.largest_copies.pop();
+        }
+    }
+
+    /// Whether filling the `holes` would waste more than a tenth of the written size.
+    pub(super) fn is_sparse(&self, holes: u64) -> bool {
+        holes > self.written / 10
+    }
+
+    /// The free room that [`super::Method::Overwrite`] needs at its peak.
+    pub(super) fn to_overwrite(&self, holes: u64) -> u64 {
+        let copies: u64 = self.largest_copies.iter().map(|Reverse(size)| size).sum();
+        let growth = self.written.saturating_sub(holes).saturating_sub(self.reused);
+        growth.saturating_add(copies).saturating_sub(self.deleted.bytes)
+    }
+
+    /// The free room that [`super::Method::DeleteFirst`] needs.
+    pub(super) fn after_deleting(&self, holes: u64) -> u64 {
+        self.written
+            .saturating_sub(holes)
+            .saturating_sub(self.deleted_or_overwritten.bytes)
+    }
+}
