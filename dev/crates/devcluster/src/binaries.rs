@@ -131,10 +131,7 @@ pub fn csi(workspace: &Path, kubectl: &Path) -> Result<PathBuf> {
     let dir = build("csi", &version, &module, Flags::Unoptimized, &packages)?;
     populate(&dir, &["crds.yaml"], |staging| {
         let client = format!("{UPSTREAM}/external-snapshotter/client/v8");
-        let mut download = cmd("go", ["mod", "download", "-json", &client]);
-        let info: serde_json::Value =
-            serde_json::from_str(&run("download the snapshot CRDs", download.current_dir(&module))?)?;
-        let source = info["Dir"].as_str().context("go reported no module directory")?;
+        let source = module_source(&module, &client)?;
         let crds = run(
             "render the snapshot CRDs",
             &mut cmd(kubectl, ["kustomize", &format!("{source}/config/crd")]),
@@ -142,6 +139,37 @@ pub fn csi(workspace: &Path, kubectl: &Path) -> Result<PathBuf> {
         Ok(fs::write(staging.join("crds.yaml"), crds)?)
     })?;
     Ok(dir)
+}
+
+/// Builds Flux's kustomize-controller. The binary's directory also has the Kustomization CRD in `crds.yaml`.
+pub fn flux(workspace: &Path) -> Result<PathBuf> {
+    const MODULE: &str = "github.com/fluxcd/kustomize-controller";
+    let module = workspace.join("dev/flux");
+    let version = required(&module, MODULE)?;
+    let dir = build(
+        "flux",
+        &version,
+        &module,
+        Flags::Unoptimized,
+        &[MODULE.to_owned()],
+    )?;
+    populate(&dir, &["crds.yaml"], |staging| {
+        let source = module_source(&module, MODULE)?;
+        let crd = format!("{source}/config/crd/bases/kustomize.toolkit.fluxcd.io_kustomizations.yaml");
+        Ok(fs::copy(crd, staging.join("crds.yaml")).map(drop)?)
+    })?;
+    Ok(dir.join(binary_name(MODULE)))
+}
+
+/// Downloads a dependency of the Go module in `module`, and returns the directory of its source.
+fn module_source(module: &Path, dependency: &str) -> Result<String> {
+    let mut download = cmd("go", ["mod", "download", "-json", dependency]);
+    let output = run(&format!("download {dependency}"), download.current_dir(module))?;
+    let info: serde_json::Value = serde_json::from_str(&output)?;
+    Ok(info["Dir"]
+        .as_str()
+        .context("go reported no module directory")?
+        .to_owned())
 }
 
 /// Returns helm: from conda-forge, else from `PATH`, else built with Go.

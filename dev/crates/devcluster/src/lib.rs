@@ -38,9 +38,9 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 
-pub use self::binaries::{DEFAULT_MINOR, MINORS, helm, nextest, storage_servers, weed};
+pub use self::binaries::{DEFAULT_MINOR, MINORS, flux, helm, nextest, storage_servers, weed};
 use self::node::Node;
-pub use self::packages::{chromium, e2fsprogs, etcd, promtool, restic, tinyproxy};
+pub use self::packages::{chromium, e2fsprogs, etcd, lua, promtool, restic, tinyproxy};
 use self::processes::Namespaces;
 pub use self::processes::Process;
 use self::state::State;

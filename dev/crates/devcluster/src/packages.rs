@@ -120,6 +120,14 @@ pub fn tinyproxy() -> Result<PathBuf> {
     binary("tinyproxy-bin", "usr/bin", "tinyproxy")
 }
 
+/// Returns an interpreter of the Lua version that Argo CD embeds. The package is installed, because it needs libraries.
+pub fn lua() -> Result<PathBuf> {
+    if !available("lua5.1") {
+        install(&["lua5.1"])?;
+    }
+    which("lua5.1").context("lua5.1 is not on PATH")
+}
+
 /// Returns the tool that tests Prometheus rules.
 pub fn promtool() -> Result<PathBuf> {
     binary("prometheus", "usr/bin", "promtool")

@@ -237,6 +237,23 @@ pub fn shell_job(namespace: &str, name: &str, image: &str, pvcs: &[String], scri
     })
 }
 
+/// A Deployment whose idle pod is like that of [`shell_job`].
+pub fn idle_deployment(namespace: &str, name: &str, image: &str, pvc: &str) -> Value {
+    let mut job = shell_job(namespace, name, image, &[pvc.to_owned()], "sleep 3600");
+    let mut pod = job["spec"]["template"]["spec"].take();
+    pod["restartPolicy"] = json!("Always");
+    pod["terminationGracePeriodSeconds"] = json!(1);
+    let labels = json!({ "app": name });
+    json!({
+        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": job["metadata"],
+        "spec": {
+            "replicas": 1,
+            "selector": { "matchLabels": labels },
+            "template": { "metadata": { "labels": labels }, "spec": pod },
+        },
+    })
+}
+
 /// A pod security context for the restricted Pod Security Standard.
 pub fn pod_security(user: i64) -> Value {
     json!({

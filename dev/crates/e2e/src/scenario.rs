@@ -267,6 +267,17 @@ impl Scenario {
         Ok(())
     }
 
+    /// Runs a shell command with the cluster's kubectl on `PATH`, and returns stdout.
+    pub async fn shell(&self, line: &str) -> Result<String> {
+        shell(&self.lab, line, self.lab.kubeconfig.parent()).await
+    }
+
+    /// Runs kubectl in the namespace, and returns stdout.
+    pub async fn kubectl(&self, arguments: &str) -> Result<String> {
+        self.shell(&format!("kubectl -n {} {arguments}", self.namespace))
+            .await
+    }
+
     /// How many snapshots the repository's volume holds.
     pub async fn count(&self) -> Result<u64> {
         count::files(&self.lab, &self.namespace, VAULT_PVC).await

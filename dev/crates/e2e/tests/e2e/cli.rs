@@ -3,6 +3,7 @@
 
 mod daily;
 mod first_use;
+mod protect;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_api::{conditions, names};
@@ -88,6 +89,20 @@ impl User {
             kubeconfig: path,
             namespace: self.namespace.clone(),
         })
+    }
+
+    /// Runs a command line that must fail with `text`, and then the commands that it suggests.
+    pub async fn follow_remedy(&self, scenario: &Scenario, line: &str, text: &str) -> Result<()> {
+        let output = self.run(&Vec::from_iter(line.split(' '))).await?;
+        let all = format!("{}{}", output.out, output.err);
+        ensure!(output.code == Some(1) && all.contains(text), "`{line}`: {all}");
+        let plugin = self.plugin.display().to_string();
+        for command in all.lines().filter(|line| line.starts_with("    kubectl ")) {
+            scenario
+                .shell(&command.replace("kubectl holdfast", &plugin))
+                .await?;
+        }
+        Ok(())
     }
 
     /// Runs the plugin without a terminal.

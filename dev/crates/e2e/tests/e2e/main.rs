@@ -11,6 +11,7 @@ mod credential_projection;
 mod csi;
 mod deletion;
 mod full;
+mod gitops;
 mod maintenance;
 mod manifests;
 mod pins;

@@ -23,6 +23,8 @@ pub enum Need {
     Weed,
     Tinyproxy,
     Helm,
+    Flux,
+    Lua,
     Root,
     StorageServers,
     ControlPlane,
@@ -50,6 +52,8 @@ impl Need {
             ),
             Self::Weed => unless(any(&["weed", "micromamba"]), "needs SeaweedFS or micromamba"),
             Self::Helm => unless(any(&["helm", "micromamba", "go"]), "needs helm, micromamba or Go"),
+            Self::Flux => unless(any(&["go"]), "needs Go, which builds Flux"),
+            Self::Lua => unless(any(&["lua5.1"]) || can_install(), "needs lua5.1"),
             Self::Root => unless(root, "needs root"),
             Self::StorageServers | Self::Chromium | Self::Tinyproxy => {
                 unless(can_install(), "needs root and apt-get")
@@ -74,6 +78,8 @@ impl Need {
         Ok(match self {
             Self::Restic => vec![cluster::restic()?],
             Self::Tinyproxy => vec![cluster::tinyproxy()?],
+            Self::Flux => vec![cluster::flux(workspace)?],
+            Self::Lua => vec![cluster::lua()?],
             Self::Weed => Vec::from_iter(cluster::weed()?),
             // The quota tests take their RBAC rules from the chart.
             Self::Helm | Self::ControlPlane => vec![cluster::helm(workspace)?],

@@ -4,7 +4,6 @@ use super::User;
 use anyhow::Result;
 use holdfast_e2e::scenario::{Scenario, shell, suffix};
 use holdfast_e2e::{Lab, objects};
-use serde_json::json;
 
 #[tokio::test]
 #[ignore = "needs cluster"]
@@ -26,16 +25,8 @@ async fn two_commands_protect_an_application() -> Result<()> {
     for pvc in ["vault", "pages"] {
         lab.create(objects::pvc(ns, pvc)).await?;
     }
-    let mut job = objects::shell_job(ns, "wiki", &lab.tools_image, &["pages".to_owned()], "sleep 3600");
-    let mut pod = job["spec"]["template"]["spec"].take();
-    pod["restartPolicy"] = json!("Always");
-    pod["terminationGracePeriodSeconds"] = json!(1);
-    let labels = json!({ "app": "wiki" });
-    let spec = json!({ "selector": { "matchLabels": labels }, "template": { "metadata": { "labels": labels }, "spec": pod } });
-    lab.create(
-        json!({ "apiVersion": "apps/v1", "kind": "Deployment", "metadata": job["metadata"], "spec": spec }),
-    )
-    .await?;
+    lab.create(objects::idle_deployment(ns, "wiki", &lab.tools_image, "pages"))
+        .await?;
 
     let user = User::new(&scenario)?;
     let init = format!("init pvc://vault --engine {:?} --timeout 4m", objects::engine());
