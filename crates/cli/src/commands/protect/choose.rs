@@ -1,12 +1,11 @@
 //! Chooses a new policy's copy method, user, schedule and retention. Performs no I/O.
 
-use std::collections::BTreeSet;
-
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::policy::CopyMethod;
-use holdfast_api::workload::container_user;
+use holdfast_api::workload::file_access;
+use holdfast_core::restore::FileAccess;
 use holdfast_core::schedule::cron;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec};
 use kube::ResourceExt as _;
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
@@ -76,32 +75,27 @@ pub fn copy_method(
 
 /// Whether the containers that write to the PVC may run as root, or run as several users.
 pub fn may_need_root(pods: &[Pod], pvc: &str) -> bool {
-    let mut users = BTreeSet::new();
-    for (pod, spec) in pods.iter().filter_map(|pod| Some((pod, pod.spec.as_ref()?))) {
-        let is_pvc = |name: &str| {
-            let mut volumes = spec.volumes.iter().flatten().filter(|volume| volume.name == name);
-            volumes.any(|volume| {
-                volume
-                    .persistent_volume_claim
-                    .iter()
-                    .any(|claim| claim.claim_name == pvc)
-            })
-        };
-        for container in &spec.containers {
-            let mut mounts = container.volume_mounts.iter().flatten();
-            if !mounts.any(|mount| is_pvc(&mount.name) && mount.read_only != Some(true)) {
-                continue;
-            }
-            let own = container
-                .security_context
-                .as_ref()
-                .and_then(|own| own.run_as_non_root);
-            let non_root = own.or_else(|| spec.security_context.as_ref()?.run_as_non_root);
-            let uid = container_user(spec, container, pod.status.as_ref()).uid;
-            users.extend(uid.or((non_root != Some(true)).then_some(0)));
+    let pods = pods
+        .iter()
+        .filter_map(|pod| Some((pod.spec.as_ref()?, pod.status.as_ref())));
+    match file_access(pods.clone(), pvc) {
+        None | Some(FileAccess::OneUser) => false,
+        Some(FileAccess::ByOwner) => true,
+        // This includes a user that only the image sets.
+        Some(FileAccess::Root) => {
+            file_access(pods.filter(|(spec, _)| !forbids_root(spec)), pvc) == Some(FileAccess::Root)
         }
     }
-    users.contains(&0) || users.len() > 1
+}
+
+/// Whether `runAsNonRoot` applies to every container.
+fn forbids_root(pod: &PodSpec) -> bool {
+    let shared = pod.security_context.as_ref().and_then(|pod| pod.run_as_non_root);
+    let mut containers = pod.containers.iter().chain(pod.init_containers.iter().flatten());
+    containers.all(|container| {
+        let own = container.security_context.as_ref();
+        own.and_then(|own| own.run_as_non_root).or(shared) == Some(true)
+    })
 }
 
 /// The fields of a schedule's `spec.schedule` for `--schedule` and `--timezone`. Fails if either is invalid.

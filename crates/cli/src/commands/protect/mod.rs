@@ -14,7 +14,7 @@ mod targets;
 mod tests;
 mod update;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::policy::CopyMethod;
 
@@ -28,7 +28,7 @@ use targets::Group;
 
 const NIGHTLY: &str = "H 2 * * *";
 
-const EXAMPLES: &str = "The policy and the schedule are named after the PVC or workload by default.
+const EXAMPLES: &str = "The policy and the schedule are named after the PVC or workload. With --name, all arguments share one policy.
 To change them, repeat the command with other flags.
 
 Examples:
@@ -99,14 +99,13 @@ pub fn describe_schedule(cron: &str) -> &str {
 /// If a backup fails, the policies and schedules remain.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let flags = &args.flags;
-    ensure!(
-        flags.name.is_none() || args.targets.len() == 1,
-        "--name needs exactly one PVC or workload"
-    );
     let state = NamespaceState::read(connection).await?;
     let mut groups = Vec::new();
     for target in &args.targets {
         groups.push(targets::resolve(connection, target, &state.inventory.pvcs).await?);
+    }
+    if flags.name.is_some() {
+        groups = Vec::from_iter(groups.into_iter().reduce(Group::merge));
     }
     if args.all {
         groups.extend(state.unprotected().iter().map(|pvc| Group::of_pvc(pvc)));
@@ -168,9 +167,9 @@ async fn take_backups(connection: &Connection, policies: &[SnapshotPolicy], flag
     let mut unnamed = flags.clone();
     unnamed.name = None;
     let result = Box::pin(back_up(connection, policies, &BackupOptions::default(), &unnamed)).await;
+    // The backup's result matters more than an error from looking for a remedy.
+    let state = NamespaceState::read(connection).await.ok();
     if result.is_err() {
-        // The backup's error matters more than one from looking for a remedy.
-        let state = NamespaceState::read(connection).await.ok();
         let remedy = state.and_then(|state| root::remedy_for_unreadable_files(&state, policies));
         flags.say(&format!(
             "The policy and the schedule exist, but the backup has not succeeded. {}",
@@ -178,6 +177,8 @@ async fn take_backups(connection: &Connection, policies: &[SnapshotPolicy], flag
                 "To try again, run `protect` for the PVC or workload, with other flags if necessary."
             )
         ))?;
+    } else if let Some(warning) = state.and_then(|state| root::restore_warning(&state, policies)) {
+        flags.say(&warning)?;
     }
     result
 }

@@ -127,3 +127,20 @@ pub fn remedy_for_unreadable_files(state: &NamespaceState, policies: &[SnapshotP
     }
     Some(format!("To back up as root:\n    {}", commands.join("\n    ")))
 }
+
+/// A warning if a backup of the `policies` can only be restored as root, which the namespace does not allow.
+pub fn restore_warning(state: &NamespaceState, policies: &[SnapshotPolicy]) -> Option<String> {
+    let needs_root = state.inventory.typed::<Snapshot>().iter().any(|snapshot| {
+        let stats = snapshot.status.as_ref().and_then(|status| status.stats.as_ref());
+        stats.is_some_and(|stats| stats.restore_needs_root)
+            && policies
+                .iter()
+                .any(|policy| policy.metadata.name.as_deref() == snapshots::policy(snapshot))
+    });
+    (needs_root && !state.allows_root).then(|| {
+        format!(
+            "Warning: only root can restore these files with their owners. To allow that:\n    {}",
+            allow_command(&state.namespace)
+        )
+    })
+}

@@ -30,6 +30,13 @@ impl Group {
         }
     }
 
+    /// Adds the other group's PVCs. Only the first StatefulSet's are selected by label.
+    pub fn merge(mut self, other: Self) -> Self {
+        self.pvcs.extend(other.pvcs);
+        self.labels = self.labels.or(other.labels);
+        self
+    }
+
     fn of_pod(name: &str, pod: Option<PodSpec>) -> Self {
         let volumes = pod.and_then(|pod| pod.volumes).unwrap_or_default().into_iter();
         let pvcs = volumes.filter_map(|volume| Some(volume.persistent_volume_claim?.claim_name));

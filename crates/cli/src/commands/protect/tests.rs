@@ -91,6 +91,14 @@ fn stateful_set_is_selected_by_label_unless_a_replica_has_a_policy() {
     );
 }
 
+#[test]
+fn several_arguments_share_a_named_policy() {
+    let both = Group::of_pvc("photos").merge(Group::of_pvc("db-0"));
+    let (plans, _) = plan(&state(), "protect photos db-0 --name app", both).unwrap();
+    assert_eq!(plans[0].name(), "app");
+    assert_eq!(plans[0].pvcs, ["photos", "db-0"]);
+}
+
 fn plan_photos(state: &NamespaceState, flags: &str) -> Result<PolicyPlan> {
     let line = format!("protect photos {flags}");
     Ok(plan(state, &line, Group::of_pvc("photos"))?.0.remove(0))
