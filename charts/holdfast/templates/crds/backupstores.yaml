@@ -65,16 +65,19 @@ spec:
                     description: Key that holds the PEM certificates.
                     maxLength: 253
                     minLength: 1
+                    pattern: ^[-._a-zA-Z0-9]+$
                     type: string
                   name:
                     description: The Secret's name.
                     maxLength: 253
                     minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                   namespace:
                     description: Namespace of the Secret. Defaults to the operator's namespace.
                     maxLength: 63
                     nullable: true
+                    pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                     type: string
                 required:
                 - name
@@ -87,22 +90,26 @@ spec:
                     description: The key that holds the access key id.
                     maxLength: 253
                     minLength: 1
+                    pattern: ^[-._a-zA-Z0-9]+$
                     type: string
                   name:
                     description: The Secret's name.
                     maxLength: 253
                     minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                   namespace:
                     description: Namespace of the Secret. Defaults to the operator's namespace.
                     maxLength: 63
                     nullable: true
+                    pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                     type: string
                   secretAccessKeyKey:
                     default: AWS_SECRET_ACCESS_KEY
                     description: The key that holds the secret access key.
                     maxLength: 253
                     minLength: 1
+                    pattern: ^[-._a-zA-Z0-9]+$
                     type: string
                 required:
                 - name
@@ -130,6 +137,7 @@ spec:
                     description: Namespace that owns all objects. Required if `path` has no `{namespace}`.
                     maxLength: 63
                     nullable: true
+                    pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                     type: string
                   path:
                     default: "{namespace}/{application}/{artifact...}"

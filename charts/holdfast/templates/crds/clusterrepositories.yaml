@@ -65,6 +65,7 @@ spec:
                     description: Names of the allowed namespaces.
                     items:
                       maxLength: 63
+                      pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                       type: string
                     maxItems: 1000
                     nullable: true
@@ -113,8 +114,10 @@ spec:
                         type: array
                       matchLabels:
                         additionalProperties:
+                          maxLength: 63
                           type: string
                         description: Labels that must all match.
+                        maxProperties: 64
                         type: object
                     type: object
                 type: object
@@ -143,6 +146,7 @@ spec:
                                 description: Name of the Secret.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
                               namespace:
                                 description: >-
@@ -150,6 +154,7 @@ spec:
                                   Secret's namespace.
                                 maxLength: 63
                                 nullable: true
+                                pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                                 type: string
                             required:
                             - name
@@ -230,6 +235,7 @@ spec:
                                 description: Name of the referent.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
                             required:
                             - name
@@ -256,6 +262,7 @@ spec:
                                 description: Name of the Secret.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
                               namespace:
                                 description: >-
@@ -263,6 +270,7 @@ spec:
                                   Secret's namespace.
                                 maxLength: 63
                                 nullable: true
+                                pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                                 type: string
                             required:
                             - name
@@ -317,6 +325,7 @@ spec:
                                 description: Name of the Secret.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
                               namespace:
                                 description: >-
@@ -324,6 +333,7 @@ spec:
                                   Secret's namespace.
                                 maxLength: 63
                                 nullable: true
+                                pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                                 type: string
                             required:
                             - name
@@ -338,6 +348,7 @@ spec:
                                   `features.workloadIdentity.serviceAccountNames` must list it.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
                             required:
                             - serviceAccountName
@@ -391,12 +402,14 @@ spec:
                                 description: The ConfigMap's name.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
                               key:
                                 default: ca.crt
                                 description: The key that holds PEM certificates.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[-._a-zA-Z0-9]+$
                                 type: string
                             required:
                             - configMapName
@@ -442,6 +455,7 @@ spec:
                                 description: Name of the Secret.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
                               namespace:
                                 description: >-
@@ -449,6 +463,7 @@ spec:
                                   Secret's namespace.
                                 maxLength: 63
                                 nullable: true
+                                pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                                 type: string
                             required:
                             - name
@@ -497,6 +512,7 @@ spec:
                                 description: Name of the Secret.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
                               namespace:
                                 description: >-
@@ -504,6 +520,7 @@ spec:
                                   Secret's namespace.
                                 maxLength: 63
                                 nullable: true
+                                pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                                 type: string
                             required:
                             - name
@@ -592,6 +609,7 @@ spec:
                     maxLength: 63
                     minLength: 1
                     nullable: true
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     type: string
                   foreignSnapshots:
                     description: How a scan treats the snapshots of other clusters.
@@ -769,11 +787,13 @@ spec:
                         description: The key that holds the password.
                         maxLength: 253
                         minLength: 1
+                        pattern: ^[-._a-zA-Z0-9]+$
                         type: string
                       name:
                         description: The Secret's name.
                         maxLength: 253
                         minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
                       namespace:
                         description: >-
@@ -781,6 +801,7 @@ spec:
                           namespace.
                         maxLength: 63
                         nullable: true
+                        pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                         type: string
                     required:
                     - name
@@ -962,6 +983,7 @@ spec:
                             maxLength: 253
                             minLength: 1
                             nullable: true
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string
                         type: object
                         x-kubernetes-validations:
@@ -973,12 +995,15 @@ spec:
                         x-kubernetes-preserve-unknown-fields: true
                       nodeSelector:
                         additionalProperties:
+                          maxLength: 63
                           type: string
                         description: Node selector of the pod.
+                        maxProperties: 64
                         nullable: true
                         type: object
                       podAnnotations:
                         additionalProperties:
+                          maxLength: 4096
                           type: string
                         description: Additional pod annotations.
                         maxProperties: 32
@@ -986,6 +1011,7 @@ spec:
                         type: object
                       podLabels:
                         additionalProperties:
+                          maxLength: 63
                           type: string
                         description: Additional pod labels.
                         maxProperties: 32
@@ -1000,9 +1026,11 @@ spec:
                             properties:
                               localhostProfile:
                                 description: localhostProfile indicates a profile loaded on the node that should be used.
+                                maxLength: 4096
                                 type: string
                               type:
                                 description: type indicates which kind of AppArmor profile will be applied.
+                                maxLength: 4096
                                 type: string
                             required:
                             - type
@@ -1040,21 +1068,26 @@ spec:
                             description: >-
                               seLinuxChangePolicy defines how the container's SELinux label is applied to all
                               volumes used by the Pod.
+                            maxLength: 4096
                             type: string
                           seLinuxOptions:
                             description: The SELinux context to be applied to all containers.
                             properties:
                               level:
                                 description: Level is SELinux level label that applies to the container.
+                                maxLength: 4096
                                 type: string
                               role:
                                 description: Role is a SELinux role label that applies to the container.
+                                maxLength: 4096
                                 type: string
                               type:
                                 description: Type is a SELinux type label that applies to the container.
+                                maxLength: 4096
                                 type: string
                               user:
                                 description: User is a SELinux user label that applies to the container.
+                                maxLength: 4096
                                 type: string
                             type: object
                           seccompProfile:
@@ -1064,9 +1097,11 @@ spec:
                                 description: >-
                                   localhostProfile indicates a profile defined in a file on the node should be
                                   used.
+                                maxLength: 4096
                                 type: string
                               type:
                                 description: type indicates which kind of seccomp profile will be applied.
+                                maxLength: 4096
                                 type: string
                             required:
                             - type
@@ -1084,6 +1119,7 @@ spec:
                             type: array
                           supplementalGroupsPolicy:
                             description: Defines how supplemental groups of the first container processes are calculated.
+                            maxLength: 4096
                             type: string
                           sysctls:
                             description: Sysctls hold a list of namespaced sysctls used for the pod.
@@ -1092,14 +1128,17 @@ spec:
                               properties:
                                 name:
                                   description: Name of a property to set
+                                  maxLength: 4096
                                   type: string
                                 value:
                                   description: Value of a property to set
+                                  maxLength: 4096
                                   type: string
                               required:
                               - name
                               - value
                               type: object
+                            maxItems: 64
                             type: array
                           windowsOptions:
                             description: The Windows specific settings applied to all containers.
@@ -1109,9 +1148,11 @@ spec:
                                   GMSACredentialSpec is where the GMSA admission webhook
                                   (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                                   by the GMSACredentialSpecName field.
+                                maxLength: 4096
                                 type: string
                               gmsaCredentialSpecName:
                                 description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                                maxLength: 4096
                                 type: string
                               hostProcess:
                                 description: >-
@@ -1120,6 +1161,7 @@ spec:
                                 type: boolean
                               runAsUserName:
                                 description: The UserName in Windows to run the entrypoint of the container process.
+                                maxLength: 4096
                                 type: string
                             type: object
                         type: object
@@ -1139,15 +1181,19 @@ spec:
                           limits:
                             additionalProperties:
                               description: IntOrString is a type that can hold an int32 or a string.
+                              maxLength: 63
                               x-kubernetes-int-or-string: true
                             description: Maximum compute resources allowed.
+                            maxProperties: 64
                             nullable: true
                             type: object
                           requests:
                             additionalProperties:
                               description: IntOrString is a type that can hold an int32 or a string.
+                              maxLength: 63
                               x-kubernetes-int-or-string: true
                             description: Minimum compute resources required.
+                            maxProperties: 64
                             nullable: true
                             type: object
                         type: object
@@ -1172,9 +1218,11 @@ spec:
                             properties:
                               localhostProfile:
                                 description: localhostProfile indicates a profile loaded on the node that should be used.
+                                maxLength: 4096
                                 type: string
                               type:
                                 description: type indicates which kind of AppArmor profile will be applied.
+                                maxLength: 4096
                                 type: string
                             required:
                             - type
@@ -1185,12 +1233,16 @@ spec:
                               add:
                                 description: Added capabilities
                                 items:
+                                  maxLength: 4096
                                   type: string
+                                maxItems: 64
                                 type: array
                               drop:
                                 description: Removed capabilities
                                 items:
+                                  maxLength: 4096
                                   type: string
+                                maxItems: 64
                                 type: array
                             type: object
                           privileged:
@@ -1198,6 +1250,7 @@ spec:
                             type: boolean
                           procMount:
                             description: procMount denotes the type of proc mount to use for the containers.
+                            maxLength: 4096
                             type: string
                           readOnlyRootFilesystem:
                             description: Whether this container has a read-only root filesystem.
@@ -1222,15 +1275,19 @@ spec:
                             properties:
                               level:
                                 description: Level is SELinux level label that applies to the container.
+                                maxLength: 4096
                                 type: string
                               role:
                                 description: Role is a SELinux role label that applies to the container.
+                                maxLength: 4096
                                 type: string
                               type:
                                 description: Type is a SELinux type label that applies to the container.
+                                maxLength: 4096
                                 type: string
                               user:
                                 description: User is a SELinux user label that applies to the container.
+                                maxLength: 4096
                                 type: string
                             type: object
                           seccompProfile:
@@ -1240,9 +1297,11 @@ spec:
                                 description: >-
                                   localhostProfile indicates a profile defined in a file on the node should be
                                   used.
+                                maxLength: 4096
                                 type: string
                               type:
                                 description: type indicates which kind of seccomp profile will be applied.
+                                maxLength: 4096
                                 type: string
                             required:
                             - type
@@ -1255,9 +1314,11 @@ spec:
                                   GMSACredentialSpec is where the GMSA admission webhook
                                   (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                                   by the GMSACredentialSpecName field.
+                                maxLength: 4096
                                 type: string
                               gmsaCredentialSpecName:
                                 description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                                maxLength: 4096
                                 type: string
                               hostProcess:
                                 description: >-
@@ -1266,6 +1327,7 @@ spec:
                                 type: boolean
                               runAsUserName:
                                 description: The UserName in Windows to run the entrypoint of the container process.
+                                maxLength: 4096
                                 type: string
                             type: object
                         type: object
@@ -1286,12 +1348,15 @@ spec:
                           properties:
                             effect:
                               description: Effect indicates the taint effect to match.
+                              maxLength: 4096
                               type: string
                             key:
                               description: Key is the taint key that the toleration applies to.
+                              maxLength: 4096
                               type: string
                             operator:
                               description: Operator represents a key's relationship to the value.
+                              maxLength: 4096
                               type: string
                             tolerationSeconds:
                               description: >-
@@ -1303,6 +1368,7 @@ spec:
                               type: integer
                             value:
                               description: Value is the taint value the toleration matches to.
+                              maxLength: 4096
                               type: string
                           type: object
                         maxItems: 32
@@ -1337,6 +1403,7 @@ spec:
                     maxLength: 63
                     minLength: 1
                     nullable: true
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     type: string
                   schedule:
                     description: >-
@@ -1485,6 +1552,7 @@ spec:
                         maxLength: 253
                         minLength: 1
                         nullable: true
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
                     type: object
                     x-kubernetes-validations:
@@ -1492,12 +1560,15 @@ spec:
                       rule: "!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
                   nodeSelector:
                     additionalProperties:
+                      maxLength: 63
                       type: string
                     description: Node selector of the pod.
+                    maxProperties: 64
                     nullable: true
                     type: object
                   podAnnotations:
                     additionalProperties:
+                      maxLength: 4096
                       type: string
                     description: Additional pod annotations.
                     maxProperties: 32
@@ -1505,6 +1576,7 @@ spec:
                     type: object
                   podLabels:
                     additionalProperties:
+                      maxLength: 63
                       type: string
                     description: Additional pod labels.
                     maxProperties: 32
@@ -1522,9 +1594,11 @@ spec:
                         properties:
                           localhostProfile:
                             description: localhostProfile indicates a profile loaded on the node that should be used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of AppArmor profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -1562,21 +1636,26 @@ spec:
                         description: >-
                           seLinuxChangePolicy defines how the container's SELinux label is applied to all
                           volumes used by the Pod.
+                        maxLength: 4096
                         type: string
                       seLinuxOptions:
                         description: The SELinux context to be applied to all containers.
                         properties:
                           level:
                             description: Level is SELinux level label that applies to the container.
+                            maxLength: 4096
                             type: string
                           role:
                             description: Role is a SELinux role label that applies to the container.
+                            maxLength: 4096
                             type: string
                           type:
                             description: Type is a SELinux type label that applies to the container.
+                            maxLength: 4096
                             type: string
                           user:
                             description: User is a SELinux user label that applies to the container.
+                            maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
@@ -1586,9 +1665,11 @@ spec:
                             description: >-
                               localhostProfile indicates a profile defined in a file on the node should be
                               used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of seccomp profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -1606,6 +1687,7 @@ spec:
                         type: array
                       supplementalGroupsPolicy:
                         description: Defines how supplemental groups of the first container processes are calculated.
+                        maxLength: 4096
                         type: string
                       sysctls:
                         description: Sysctls hold a list of namespaced sysctls used for the pod.
@@ -1614,14 +1696,17 @@ spec:
                           properties:
                             name:
                               description: Name of a property to set
+                              maxLength: 4096
                               type: string
                             value:
                               description: Value of a property to set
+                              maxLength: 4096
                               type: string
                           required:
                           - name
                           - value
                           type: object
+                        maxItems: 64
                         type: array
                       windowsOptions:
                         description: The Windows specific settings applied to all containers.
@@ -1631,9 +1716,11 @@ spec:
                               GMSACredentialSpec is where the GMSA admission webhook
                               (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                               by the GMSACredentialSpecName field.
+                            maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
                             description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            maxLength: 4096
                             type: string
                           hostProcess:
                             description: >-
@@ -1642,6 +1729,7 @@ spec:
                             type: boolean
                           runAsUserName:
                             description: The UserName in Windows to run the entrypoint of the container process.
+                            maxLength: 4096
                             type: string
                         type: object
                     type: object
@@ -1666,8 +1754,10 @@ spec:
                             IntOrString is a type that can hold an int32 or a string.  When used in JSON or
                             YAML marshalling and unmarshalling, it produces or consumes the inner type. 
                             This allows you to have, for example, a JSON field that can accept a name or number.
+                          maxLength: 63
                           x-kubernetes-int-or-string: true
                         description: Maximum compute resources allowed.
+                        maxProperties: 64
                         nullable: true
                         type: object
                       requests:
@@ -1676,8 +1766,10 @@ spec:
                             IntOrString is a type that can hold an int32 or a string.  When used in JSON or
                             YAML marshalling and unmarshalling, it produces or consumes the inner type. 
                             This allows you to have, for example, a JSON field that can accept a name or number.
+                          maxLength: 63
                           x-kubernetes-int-or-string: true
                         description: Minimum compute resources required.
+                        maxProperties: 64
                         nullable: true
                         type: object
                     type: object
@@ -1699,6 +1791,7 @@ spec:
                         maxLength: 253
                         minLength: 1
                         nullable: true
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
                     type: object
                   securityContext:
@@ -1719,9 +1812,11 @@ spec:
                         properties:
                           localhostProfile:
                             description: localhostProfile indicates a profile loaded on the node that should be used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of AppArmor profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -1732,12 +1827,16 @@ spec:
                           add:
                             description: Added capabilities
                             items:
+                              maxLength: 4096
                               type: string
+                            maxItems: 64
                             type: array
                           drop:
                             description: Removed capabilities
                             items:
+                              maxLength: 4096
                               type: string
+                            maxItems: 64
                             type: array
                         type: object
                       privileged:
@@ -1745,6 +1844,7 @@ spec:
                         type: boolean
                       procMount:
                         description: procMount denotes the type of proc mount to use for the containers.
+                        maxLength: 4096
                         type: string
                       readOnlyRootFilesystem:
                         description: Whether this container has a read-only root filesystem.
@@ -1769,15 +1869,19 @@ spec:
                         properties:
                           level:
                             description: Level is SELinux level label that applies to the container.
+                            maxLength: 4096
                             type: string
                           role:
                             description: Role is a SELinux role label that applies to the container.
+                            maxLength: 4096
                             type: string
                           type:
                             description: Type is a SELinux type label that applies to the container.
+                            maxLength: 4096
                             type: string
                           user:
                             description: User is a SELinux user label that applies to the container.
+                            maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
@@ -1787,9 +1891,11 @@ spec:
                             description: >-
                               localhostProfile indicates a profile defined in a file on the node should be
                               used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of seccomp profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -1802,9 +1908,11 @@ spec:
                               GMSACredentialSpec is where the GMSA admission webhook
                               (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                               by the GMSACredentialSpecName field.
+                            maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
                             description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            maxLength: 4096
                             type: string
                           hostProcess:
                             description: >-
@@ -1813,6 +1921,7 @@ spec:
                             type: boolean
                           runAsUserName:
                             description: The UserName in Windows to run the entrypoint of the container process.
+                            maxLength: 4096
                             type: string
                         type: object
                     type: object
@@ -1876,12 +1985,15 @@ spec:
                       properties:
                         effect:
                           description: Effect indicates the taint effect to match.
+                          maxLength: 4096
                           type: string
                         key:
                           description: Key is the taint key that the toleration applies to.
+                          maxLength: 4096
                           type: string
                         operator:
                           description: Operator represents a key's relationship to the value.
+                          maxLength: 4096
                           type: string
                         tolerationSeconds:
                           description: >-
@@ -1893,6 +2005,7 @@ spec:
                           type: integer
                         value:
                           description: Value is the taint value the toleration matches to.
+                          maxLength: 4096
                           type: string
                       type: object
                     maxItems: 32
@@ -2085,14 +2198,19 @@ spec:
                             description: Name of the Secret.
                             maxLength: 253
                             minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string
                           passwordKey:
                             description: Defaults to `password`.
+                            maxLength: 253
                             nullable: true
+                            pattern: ^([-._a-zA-Z0-9]+)?$
                             type: string
                           usernameKey:
                             description: Defaults to `username`.
+                            maxLength: 253
                             nullable: true
+                            pattern: ^([-._a-zA-Z0-9]+)?$
                             type: string
                         required:
                         - name
@@ -2108,6 +2226,7 @@ spec:
                     maxLength: 63
                     minLength: 1
                     nullable: true
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     type: string
                   podSecurityContext:
                     description: Overrides `moverDefaults.podSecurityContext`.
@@ -2118,9 +2237,11 @@ spec:
                         properties:
                           localhostProfile:
                             description: localhostProfile indicates a profile loaded on the node that should be used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of AppArmor profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -2158,21 +2279,26 @@ spec:
                         description: >-
                           seLinuxChangePolicy defines how the container's SELinux label is applied to all
                           volumes used by the Pod.
+                        maxLength: 4096
                         type: string
                       seLinuxOptions:
                         description: The SELinux context to be applied to all containers.
                         properties:
                           level:
                             description: Level is SELinux level label that applies to the container.
+                            maxLength: 4096
                             type: string
                           role:
                             description: Role is a SELinux role label that applies to the container.
+                            maxLength: 4096
                             type: string
                           type:
                             description: Type is a SELinux type label that applies to the container.
+                            maxLength: 4096
                             type: string
                           user:
                             description: User is a SELinux user label that applies to the container.
+                            maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
@@ -2182,9 +2308,11 @@ spec:
                             description: >-
                               localhostProfile indicates a profile defined in a file on the node should be
                               used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of seccomp profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -2202,6 +2330,7 @@ spec:
                         type: array
                       supplementalGroupsPolicy:
                         description: Defines how supplemental groups of the first container processes are calculated.
+                        maxLength: 4096
                         type: string
                       sysctls:
                         description: Sysctls hold a list of namespaced sysctls used for the pod.
@@ -2210,14 +2339,17 @@ spec:
                           properties:
                             name:
                               description: Name of a property to set
+                              maxLength: 4096
                               type: string
                             value:
                               description: Value of a property to set
+                              maxLength: 4096
                               type: string
                           required:
                           - name
                           - value
                           type: object
+                        maxItems: 64
                         type: array
                       windowsOptions:
                         description: The Windows specific settings applied to all containers.
@@ -2227,9 +2359,11 @@ spec:
                               GMSACredentialSpec is where the GMSA admission webhook
                               (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                               by the GMSACredentialSpecName field.
+                            maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
                             description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            maxLength: 4096
                             type: string
                           hostProcess:
                             description: >-
@@ -2238,6 +2372,7 @@ spec:
                             type: boolean
                           runAsUserName:
                             description: The UserName in Windows to run the entrypoint of the container process.
+                            maxLength: 4096
                             type: string
                         type: object
                     type: object
@@ -2260,15 +2395,19 @@ spec:
                       limits:
                         additionalProperties:
                           description: IntOrString is a type that can hold an int32 or a string.
+                          maxLength: 63
                           x-kubernetes-int-or-string: true
                         description: Maximum compute resources allowed.
+                        maxProperties: 64
                         nullable: true
                         type: object
                       requests:
                         additionalProperties:
                           description: IntOrString is a type that can hold an int32 or a string.
+                          maxLength: 63
                           x-kubernetes-int-or-string: true
                         description: Minimum compute resources required.
+                        maxProperties: 64
                         nullable: true
                         type: object
                     type: object
@@ -2289,9 +2428,11 @@ spec:
                         properties:
                           localhostProfile:
                             description: localhostProfile indicates a profile loaded on the node that should be used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of AppArmor profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -2302,12 +2443,16 @@ spec:
                           add:
                             description: Added capabilities
                             items:
+                              maxLength: 4096
                               type: string
+                            maxItems: 64
                             type: array
                           drop:
                             description: Removed capabilities
                             items:
+                              maxLength: 4096
                               type: string
+                            maxItems: 64
                             type: array
                         type: object
                       privileged:
@@ -2315,6 +2460,7 @@ spec:
                         type: boolean
                       procMount:
                         description: procMount denotes the type of proc mount to use for the containers.
+                        maxLength: 4096
                         type: string
                       readOnlyRootFilesystem:
                         description: Whether this container has a read-only root filesystem.
@@ -2339,15 +2485,19 @@ spec:
                         properties:
                           level:
                             description: Level is SELinux level label that applies to the container.
+                            maxLength: 4096
                             type: string
                           role:
                             description: Role is a SELinux role label that applies to the container.
+                            maxLength: 4096
                             type: string
                           type:
                             description: Type is a SELinux type label that applies to the container.
+                            maxLength: 4096
                             type: string
                           user:
                             description: User is a SELinux user label that applies to the container.
+                            maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
@@ -2357,9 +2507,11 @@ spec:
                             description: >-
                               localhostProfile indicates a profile defined in a file on the node should be
                               used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of seccomp profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -2372,9 +2524,11 @@ spec:
                               GMSACredentialSpec is where the GMSA admission webhook
                               (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                               by the GMSACredentialSpecName field.
+                            maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
                             description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            maxLength: 4096
                             type: string
                           hostProcess:
                             description: >-
@@ -2383,6 +2537,7 @@ spec:
                             type: boolean
                           runAsUserName:
                             description: The UserName in Windows to run the entrypoint of the container process.
+                            maxLength: 4096
                             type: string
                         type: object
                     type: object
@@ -2392,8 +2547,10 @@ spec:
                     properties:
                       annotations:
                         additionalProperties:
+                          maxLength: 4096
                           type: string
                         description: Annotations of the Service.
+                        maxProperties: 64
                         nullable: true
                         type: object
                       port:
@@ -2404,6 +2561,7 @@ spec:
                         type: integer
                       type:
                         description: ClusterIP (default), NodePort or LoadBalancer.
+                        maxLength: 4096
                         nullable: true
                         pattern: ^(ClusterIP|NodePort|LoadBalancer)$
                         type: string

@@ -136,6 +136,7 @@ spec:
                         maxLength: 253
                         minLength: 1
                         nullable: true
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
                     type: object
                     x-kubernetes-validations:
@@ -147,12 +148,15 @@ spec:
                     x-kubernetes-preserve-unknown-fields: true
                   nodeSelector:
                     additionalProperties:
+                      maxLength: 63
                       type: string
                     description: Node selector of the pod.
+                    maxProperties: 64
                     nullable: true
                     type: object
                   podAnnotations:
                     additionalProperties:
+                      maxLength: 4096
                       type: string
                     description: Additional pod annotations.
                     maxProperties: 32
@@ -160,6 +164,7 @@ spec:
                     type: object
                   podLabels:
                     additionalProperties:
+                      maxLength: 63
                       type: string
                     description: Additional pod labels.
                     maxProperties: 32
@@ -177,9 +182,11 @@ spec:
                         properties:
                           localhostProfile:
                             description: localhostProfile indicates a profile loaded on the node that should be used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of AppArmor profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -217,21 +224,26 @@ spec:
                         description: >-
                           seLinuxChangePolicy defines how the container's SELinux label is applied to all
                           volumes used by the Pod.
+                        maxLength: 4096
                         type: string
                       seLinuxOptions:
                         description: The SELinux context to be applied to all containers.
                         properties:
                           level:
                             description: Level is SELinux level label that applies to the container.
+                            maxLength: 4096
                             type: string
                           role:
                             description: Role is a SELinux role label that applies to the container.
+                            maxLength: 4096
                             type: string
                           type:
                             description: Type is a SELinux type label that applies to the container.
+                            maxLength: 4096
                             type: string
                           user:
                             description: User is a SELinux user label that applies to the container.
+                            maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
@@ -241,9 +253,11 @@ spec:
                             description: >-
                               localhostProfile indicates a profile defined in a file on the node should be
                               used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of seccomp profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -261,6 +275,7 @@ spec:
                         type: array
                       supplementalGroupsPolicy:
                         description: Defines how supplemental groups of the first container processes are calculated.
+                        maxLength: 4096
                         type: string
                       sysctls:
                         description: Sysctls hold a list of namespaced sysctls used for the pod.
@@ -269,14 +284,17 @@ spec:
                           properties:
                             name:
                               description: Name of a property to set
+                              maxLength: 4096
                               type: string
                             value:
                               description: Value of a property to set
+                              maxLength: 4096
                               type: string
                           required:
                           - name
                           - value
                           type: object
+                        maxItems: 64
                         type: array
                       windowsOptions:
                         description: The Windows specific settings applied to all containers.
@@ -286,9 +304,11 @@ spec:
                               GMSACredentialSpec is where the GMSA admission webhook
                               (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                               by the GMSACredentialSpecName field.
+                            maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
                             description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            maxLength: 4096
                             type: string
                           hostProcess:
                             description: >-
@@ -297,6 +317,7 @@ spec:
                             type: boolean
                           runAsUserName:
                             description: The UserName in Windows to run the entrypoint of the container process.
+                            maxLength: 4096
                             type: string
                         type: object
                     type: object
@@ -324,8 +345,10 @@ spec:
                             IntOrString is a type that can hold an int32 or a string.  When used in JSON or
                             YAML marshalling and unmarshalling, it produces or consumes the inner type. 
                             This allows you to have, for example, a JSON field that can accept a name or number.
+                          maxLength: 63
                           x-kubernetes-int-or-string: true
                         description: Maximum compute resources allowed.
+                        maxProperties: 64
                         nullable: true
                         type: object
                       requests:
@@ -334,8 +357,10 @@ spec:
                             IntOrString is a type that can hold an int32 or a string.  When used in JSON or
                             YAML marshalling and unmarshalling, it produces or consumes the inner type. 
                             This allows you to have, for example, a JSON field that can accept a name or number.
+                          maxLength: 63
                           x-kubernetes-int-or-string: true
                         description: Minimum compute resources required.
+                        maxProperties: 64
                         nullable: true
                         type: object
                     type: object
@@ -364,9 +389,11 @@ spec:
                         properties:
                           localhostProfile:
                             description: localhostProfile indicates a profile loaded on the node that should be used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of AppArmor profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -377,12 +404,16 @@ spec:
                           add:
                             description: Added capabilities
                             items:
+                              maxLength: 4096
                               type: string
+                            maxItems: 64
                             type: array
                           drop:
                             description: Removed capabilities
                             items:
+                              maxLength: 4096
                               type: string
+                            maxItems: 64
                             type: array
                         type: object
                       privileged:
@@ -390,6 +421,7 @@ spec:
                         type: boolean
                       procMount:
                         description: procMount denotes the type of proc mount to use for the containers.
+                        maxLength: 4096
                         type: string
                       readOnlyRootFilesystem:
                         description: Whether this container has a read-only root filesystem.
@@ -414,15 +446,19 @@ spec:
                         properties:
                           level:
                             description: Level is SELinux level label that applies to the container.
+                            maxLength: 4096
                             type: string
                           role:
                             description: Role is a SELinux role label that applies to the container.
+                            maxLength: 4096
                             type: string
                           type:
                             description: Type is a SELinux type label that applies to the container.
+                            maxLength: 4096
                             type: string
                           user:
                             description: User is a SELinux user label that applies to the container.
+                            maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
@@ -432,9 +468,11 @@ spec:
                             description: >-
                               localhostProfile indicates a profile defined in a file on the node should be
                               used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of seccomp profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -447,9 +485,11 @@ spec:
                               GMSACredentialSpec is where the GMSA admission webhook
                               (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                               by the GMSACredentialSpecName field.
+                            maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
                             description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            maxLength: 4096
                             type: string
                           hostProcess:
                             description: >-
@@ -458,6 +498,7 @@ spec:
                             type: boolean
                           runAsUserName:
                             description: The UserName in Windows to run the entrypoint of the container process.
+                            maxLength: 4096
                             type: string
                         type: object
                     type: object
@@ -483,12 +524,15 @@ spec:
                       properties:
                         effect:
                           description: Effect indicates the taint effect to match.
+                          maxLength: 4096
                           type: string
                         key:
                           description: Key is the taint key that the toleration applies to.
+                          maxLength: 4096
                           type: string
                         operator:
                           description: Operator represents a key's relationship to the value.
+                          maxLength: 4096
                           type: string
                         tolerationSeconds:
                           description: >-
@@ -500,6 +544,7 @@ spec:
                           type: integer
                         value:
                           description: Value is the taint value the toleration matches to.
+                          maxLength: 4096
                           type: string
                       type: object
                     maxItems: 32
@@ -576,6 +621,7 @@ spec:
                     description: Name of the repository.
                     maxLength: 253
                     minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                   namespace:
                     description: >-
@@ -583,6 +629,7 @@ spec:
                       for a ClusterRepository.
                     maxLength: 63
                     nullable: true
+                    pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                     type: string
                 required:
                 - name

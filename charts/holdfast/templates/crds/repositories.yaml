@@ -75,6 +75,7 @@ spec:
                                 description: Name of the Secret.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
                               namespace:
                                 description: >-
@@ -82,6 +83,7 @@ spec:
                                   Secret's namespace.
                                 maxLength: 63
                                 nullable: true
+                                pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                                 type: string
                             required:
                             - name
@@ -165,6 +167,7 @@ spec:
                                 description: Name of the referent.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
                             required:
                             - name
@@ -191,6 +194,7 @@ spec:
                                 description: Name of the Secret.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
                               namespace:
                                 description: >-
@@ -198,6 +202,7 @@ spec:
                                   Secret's namespace.
                                 maxLength: 63
                                 nullable: true
+                                pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                                 type: string
                             required:
                             - name
@@ -255,6 +260,7 @@ spec:
                                 description: Name of the Secret.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
                               namespace:
                                 description: >-
@@ -262,6 +268,7 @@ spec:
                                   Secret's namespace.
                                 maxLength: 63
                                 nullable: true
+                                pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                                 type: string
                             required:
                             - name
@@ -279,6 +286,7 @@ spec:
                                   `features.workloadIdentity.serviceAccountNames` must list it.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
                             required:
                             - serviceAccountName
@@ -332,12 +340,14 @@ spec:
                                 description: The ConfigMap's name.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
                               key:
                                 default: ca.crt
                                 description: The key that holds PEM certificates.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[-._a-zA-Z0-9]+$
                                 type: string
                             required:
                             - configMapName
@@ -383,6 +393,7 @@ spec:
                                 description: Name of the Secret.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
                               namespace:
                                 description: >-
@@ -390,6 +401,7 @@ spec:
                                   Secret's namespace.
                                 maxLength: 63
                                 nullable: true
+                                pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                                 type: string
                             required:
                             - name
@@ -441,6 +453,7 @@ spec:
                                 description: Name of the Secret.
                                 maxLength: 253
                                 minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
                               namespace:
                                 description: >-
@@ -448,6 +461,7 @@ spec:
                                   Secret's namespace.
                                 maxLength: 63
                                 nullable: true
+                                pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                                 type: string
                             required:
                             - name
@@ -539,6 +553,7 @@ spec:
                     maxLength: 63
                     minLength: 1
                     nullable: true
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     type: string
                   foreignSnapshots:
                     description: How a scan treats the snapshots of other clusters.
@@ -709,11 +724,13 @@ spec:
                         description: The key that holds the password.
                         maxLength: 253
                         minLength: 1
+                        pattern: ^[-._a-zA-Z0-9]+$
                         type: string
                       name:
                         description: The Secret's name.
                         maxLength: 253
                         minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
                       namespace:
                         description: >-
@@ -721,6 +738,7 @@ spec:
                           namespace.
                         maxLength: 63
                         nullable: true
+                        pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                         type: string
                     required:
                     - name
@@ -894,6 +912,7 @@ spec:
                             maxLength: 253
                             minLength: 1
                             nullable: true
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string
                         type: object
                         x-kubernetes-validations:
@@ -905,12 +924,15 @@ spec:
                         x-kubernetes-preserve-unknown-fields: true
                       nodeSelector:
                         additionalProperties:
+                          maxLength: 63
                           type: string
                         description: Node selector of the pod.
+                        maxProperties: 64
                         nullable: true
                         type: object
                       podAnnotations:
                         additionalProperties:
+                          maxLength: 4096
                           type: string
                         description: Additional pod annotations.
                         maxProperties: 32
@@ -918,6 +940,7 @@ spec:
                         type: object
                       podLabels:
                         additionalProperties:
+                          maxLength: 63
                           type: string
                         description: Additional pod labels.
                         maxProperties: 32
@@ -932,9 +955,11 @@ spec:
                             properties:
                               localhostProfile:
                                 description: localhostProfile indicates a profile loaded on the node that should be used.
+                                maxLength: 4096
                                 type: string
                               type:
                                 description: type indicates which kind of AppArmor profile will be applied.
+                                maxLength: 4096
                                 type: string
                             required:
                             - type
@@ -972,21 +997,26 @@ spec:
                             description: >-
                               seLinuxChangePolicy defines how the container's SELinux label is applied to all
                               volumes used by the Pod.
+                            maxLength: 4096
                             type: string
                           seLinuxOptions:
                             description: The SELinux context to be applied to all containers.
                             properties:
                               level:
                                 description: Level is SELinux level label that applies to the container.
+                                maxLength: 4096
                                 type: string
                               role:
                                 description: Role is a SELinux role label that applies to the container.
+                                maxLength: 4096
                                 type: string
                               type:
                                 description: Type is a SELinux type label that applies to the container.
+                                maxLength: 4096
                                 type: string
                               user:
                                 description: User is a SELinux user label that applies to the container.
+                                maxLength: 4096
                                 type: string
                             type: object
                           seccompProfile:
@@ -996,9 +1026,11 @@ spec:
                                 description: >-
                                   localhostProfile indicates a profile defined in a file on the node should be
                                   used.
+                                maxLength: 4096
                                 type: string
                               type:
                                 description: type indicates which kind of seccomp profile will be applied.
+                                maxLength: 4096
                                 type: string
                             required:
                             - type
@@ -1016,6 +1048,7 @@ spec:
                             type: array
                           supplementalGroupsPolicy:
                             description: Defines how supplemental groups of the first container processes are calculated.
+                            maxLength: 4096
                             type: string
                           sysctls:
                             description: Sysctls hold a list of namespaced sysctls used for the pod.
@@ -1024,14 +1057,17 @@ spec:
                               properties:
                                 name:
                                   description: Name of a property to set
+                                  maxLength: 4096
                                   type: string
                                 value:
                                   description: Value of a property to set
+                                  maxLength: 4096
                                   type: string
                               required:
                               - name
                               - value
                               type: object
+                            maxItems: 64
                             type: array
                           windowsOptions:
                             description: The Windows specific settings applied to all containers.
@@ -1041,9 +1077,11 @@ spec:
                                   GMSACredentialSpec is where the GMSA admission webhook
                                   (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                                   by the GMSACredentialSpecName field.
+                                maxLength: 4096
                                 type: string
                               gmsaCredentialSpecName:
                                 description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                                maxLength: 4096
                                 type: string
                               hostProcess:
                                 description: >-
@@ -1052,6 +1090,7 @@ spec:
                                 type: boolean
                               runAsUserName:
                                 description: The UserName in Windows to run the entrypoint of the container process.
+                                maxLength: 4096
                                 type: string
                             type: object
                         type: object
@@ -1071,15 +1110,19 @@ spec:
                           limits:
                             additionalProperties:
                               description: IntOrString is a type that can hold an int32 or a string.
+                              maxLength: 63
                               x-kubernetes-int-or-string: true
                             description: Maximum compute resources allowed.
+                            maxProperties: 64
                             nullable: true
                             type: object
                           requests:
                             additionalProperties:
                               description: IntOrString is a type that can hold an int32 or a string.
+                              maxLength: 63
                               x-kubernetes-int-or-string: true
                             description: Minimum compute resources required.
+                            maxProperties: 64
                             nullable: true
                             type: object
                         type: object
@@ -1104,9 +1147,11 @@ spec:
                             properties:
                               localhostProfile:
                                 description: localhostProfile indicates a profile loaded on the node that should be used.
+                                maxLength: 4096
                                 type: string
                               type:
                                 description: type indicates which kind of AppArmor profile will be applied.
+                                maxLength: 4096
                                 type: string
                             required:
                             - type
@@ -1117,12 +1162,16 @@ spec:
                               add:
                                 description: Added capabilities
                                 items:
+                                  maxLength: 4096
                                   type: string
+                                maxItems: 64
                                 type: array
                               drop:
                                 description: Removed capabilities
                                 items:
+                                  maxLength: 4096
                                   type: string
+                                maxItems: 64
                                 type: array
                             type: object
                           privileged:
@@ -1130,6 +1179,7 @@ spec:
                             type: boolean
                           procMount:
                             description: procMount denotes the type of proc mount to use for the containers.
+                            maxLength: 4096
                             type: string
                           readOnlyRootFilesystem:
                             description: Whether this container has a read-only root filesystem.
@@ -1154,15 +1204,19 @@ spec:
                             properties:
                               level:
                                 description: Level is SELinux level label that applies to the container.
+                                maxLength: 4096
                                 type: string
                               role:
                                 description: Role is a SELinux role label that applies to the container.
+                                maxLength: 4096
                                 type: string
                               type:
                                 description: Type is a SELinux type label that applies to the container.
+                                maxLength: 4096
                                 type: string
                               user:
                                 description: User is a SELinux user label that applies to the container.
+                                maxLength: 4096
                                 type: string
                             type: object
                           seccompProfile:
@@ -1172,9 +1226,11 @@ spec:
                                 description: >-
                                   localhostProfile indicates a profile defined in a file on the node should be
                                   used.
+                                maxLength: 4096
                                 type: string
                               type:
                                 description: type indicates which kind of seccomp profile will be applied.
+                                maxLength: 4096
                                 type: string
                             required:
                             - type
@@ -1187,9 +1243,11 @@ spec:
                                   GMSACredentialSpec is where the GMSA admission webhook
                                   (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                                   by the GMSACredentialSpecName field.
+                                maxLength: 4096
                                 type: string
                               gmsaCredentialSpecName:
                                 description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                                maxLength: 4096
                                 type: string
                               hostProcess:
                                 description: >-
@@ -1198,6 +1256,7 @@ spec:
                                 type: boolean
                               runAsUserName:
                                 description: The UserName in Windows to run the entrypoint of the container process.
+                                maxLength: 4096
                                 type: string
                             type: object
                         type: object
@@ -1218,12 +1277,15 @@ spec:
                           properties:
                             effect:
                               description: Effect indicates the taint effect to match.
+                              maxLength: 4096
                               type: string
                             key:
                               description: Key is the taint key that the toleration applies to.
+                              maxLength: 4096
                               type: string
                             operator:
                               description: Operator represents a key's relationship to the value.
+                              maxLength: 4096
                               type: string
                             tolerationSeconds:
                               description: >-
@@ -1235,6 +1297,7 @@ spec:
                               type: integer
                             value:
                               description: Value is the taint value the toleration matches to.
+                              maxLength: 4096
                               type: string
                           type: object
                         maxItems: 32
@@ -1269,6 +1332,7 @@ spec:
                     maxLength: 63
                     minLength: 1
                     nullable: true
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     type: string
                   schedule:
                     description: >-
@@ -1417,6 +1481,7 @@ spec:
                         maxLength: 253
                         minLength: 1
                         nullable: true
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
                     type: object
                     x-kubernetes-validations:
@@ -1424,12 +1489,15 @@ spec:
                       rule: "!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
                   nodeSelector:
                     additionalProperties:
+                      maxLength: 63
                       type: string
                     description: Node selector of the pod.
+                    maxProperties: 64
                     nullable: true
                     type: object
                   podAnnotations:
                     additionalProperties:
+                      maxLength: 4096
                       type: string
                     description: Additional pod annotations.
                     maxProperties: 32
@@ -1437,6 +1505,7 @@ spec:
                     type: object
                   podLabels:
                     additionalProperties:
+                      maxLength: 63
                       type: string
                     description: Additional pod labels.
                     maxProperties: 32
@@ -1454,9 +1523,11 @@ spec:
                         properties:
                           localhostProfile:
                             description: localhostProfile indicates a profile loaded on the node that should be used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of AppArmor profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -1494,21 +1565,26 @@ spec:
                         description: >-
                           seLinuxChangePolicy defines how the container's SELinux label is applied to all
                           volumes used by the Pod.
+                        maxLength: 4096
                         type: string
                       seLinuxOptions:
                         description: The SELinux context to be applied to all containers.
                         properties:
                           level:
                             description: Level is SELinux level label that applies to the container.
+                            maxLength: 4096
                             type: string
                           role:
                             description: Role is a SELinux role label that applies to the container.
+                            maxLength: 4096
                             type: string
                           type:
                             description: Type is a SELinux type label that applies to the container.
+                            maxLength: 4096
                             type: string
                           user:
                             description: User is a SELinux user label that applies to the container.
+                            maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
@@ -1518,9 +1594,11 @@ spec:
                             description: >-
                               localhostProfile indicates a profile defined in a file on the node should be
                               used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of seccomp profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -1538,6 +1616,7 @@ spec:
                         type: array
                       supplementalGroupsPolicy:
                         description: Defines how supplemental groups of the first container processes are calculated.
+                        maxLength: 4096
                         type: string
                       sysctls:
                         description: Sysctls hold a list of namespaced sysctls used for the pod.
@@ -1546,14 +1625,17 @@ spec:
                           properties:
                             name:
                               description: Name of a property to set
+                              maxLength: 4096
                               type: string
                             value:
                               description: Value of a property to set
+                              maxLength: 4096
                               type: string
                           required:
                           - name
                           - value
                           type: object
+                        maxItems: 64
                         type: array
                       windowsOptions:
                         description: The Windows specific settings applied to all containers.
@@ -1563,9 +1645,11 @@ spec:
                               GMSACredentialSpec is where the GMSA admission webhook
                               (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                               by the GMSACredentialSpecName field.
+                            maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
                             description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            maxLength: 4096
                             type: string
                           hostProcess:
                             description: >-
@@ -1574,6 +1658,7 @@ spec:
                             type: boolean
                           runAsUserName:
                             description: The UserName in Windows to run the entrypoint of the container process.
+                            maxLength: 4096
                             type: string
                         type: object
                     type: object
@@ -1598,8 +1683,10 @@ spec:
                             IntOrString is a type that can hold an int32 or a string.  When used in JSON or
                             YAML marshalling and unmarshalling, it produces or consumes the inner type. 
                             This allows you to have, for example, a JSON field that can accept a name or number.
+                          maxLength: 63
                           x-kubernetes-int-or-string: true
                         description: Maximum compute resources allowed.
+                        maxProperties: 64
                         nullable: true
                         type: object
                       requests:
@@ -1608,8 +1695,10 @@ spec:
                             IntOrString is a type that can hold an int32 or a string.  When used in JSON or
                             YAML marshalling and unmarshalling, it produces or consumes the inner type. 
                             This allows you to have, for example, a JSON field that can accept a name or number.
+                          maxLength: 63
                           x-kubernetes-int-or-string: true
                         description: Minimum compute resources required.
+                        maxProperties: 64
                         nullable: true
                         type: object
                     type: object
@@ -1631,6 +1720,7 @@ spec:
                         maxLength: 253
                         minLength: 1
                         nullable: true
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
                     type: object
                   securityContext:
@@ -1651,9 +1741,11 @@ spec:
                         properties:
                           localhostProfile:
                             description: localhostProfile indicates a profile loaded on the node that should be used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of AppArmor profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -1664,12 +1756,16 @@ spec:
                           add:
                             description: Added capabilities
                             items:
+                              maxLength: 4096
                               type: string
+                            maxItems: 64
                             type: array
                           drop:
                             description: Removed capabilities
                             items:
+                              maxLength: 4096
                               type: string
+                            maxItems: 64
                             type: array
                         type: object
                       privileged:
@@ -1677,6 +1773,7 @@ spec:
                         type: boolean
                       procMount:
                         description: procMount denotes the type of proc mount to use for the containers.
+                        maxLength: 4096
                         type: string
                       readOnlyRootFilesystem:
                         description: Whether this container has a read-only root filesystem.
@@ -1701,15 +1798,19 @@ spec:
                         properties:
                           level:
                             description: Level is SELinux level label that applies to the container.
+                            maxLength: 4096
                             type: string
                           role:
                             description: Role is a SELinux role label that applies to the container.
+                            maxLength: 4096
                             type: string
                           type:
                             description: Type is a SELinux type label that applies to the container.
+                            maxLength: 4096
                             type: string
                           user:
                             description: User is a SELinux user label that applies to the container.
+                            maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
@@ -1719,9 +1820,11 @@ spec:
                             description: >-
                               localhostProfile indicates a profile defined in a file on the node should be
                               used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of seccomp profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -1734,9 +1837,11 @@ spec:
                               GMSACredentialSpec is where the GMSA admission webhook
                               (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                               by the GMSACredentialSpecName field.
+                            maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
                             description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            maxLength: 4096
                             type: string
                           hostProcess:
                             description: >-
@@ -1745,6 +1850,7 @@ spec:
                             type: boolean
                           runAsUserName:
                             description: The UserName in Windows to run the entrypoint of the container process.
+                            maxLength: 4096
                             type: string
                         type: object
                     type: object
@@ -1808,12 +1914,15 @@ spec:
                       properties:
                         effect:
                           description: Effect indicates the taint effect to match.
+                          maxLength: 4096
                           type: string
                         key:
                           description: Key is the taint key that the toleration applies to.
+                          maxLength: 4096
                           type: string
                         operator:
                           description: Operator represents a key's relationship to the value.
+                          maxLength: 4096
                           type: string
                         tolerationSeconds:
                           description: >-
@@ -1825,6 +1934,7 @@ spec:
                           type: integer
                         value:
                           description: Value is the taint value the toleration matches to.
+                          maxLength: 4096
                           type: string
                       type: object
                     maxItems: 32
@@ -2017,14 +2127,19 @@ spec:
                             description: Name of the Secret.
                             maxLength: 253
                             minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string
                           passwordKey:
                             description: Defaults to `password`.
+                            maxLength: 253
                             nullable: true
+                            pattern: ^([-._a-zA-Z0-9]+)?$
                             type: string
                           usernameKey:
                             description: Defaults to `username`.
+                            maxLength: 253
                             nullable: true
+                            pattern: ^([-._a-zA-Z0-9]+)?$
                             type: string
                         required:
                         - name
@@ -2040,6 +2155,7 @@ spec:
                     maxLength: 63
                     minLength: 1
                     nullable: true
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     type: string
                   podSecurityContext:
                     description: Overrides `moverDefaults.podSecurityContext`.
@@ -2050,9 +2166,11 @@ spec:
                         properties:
                           localhostProfile:
                             description: localhostProfile indicates a profile loaded on the node that should be used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of AppArmor profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -2090,21 +2208,26 @@ spec:
                         description: >-
                           seLinuxChangePolicy defines how the container's SELinux label is applied to all
                           volumes used by the Pod.
+                        maxLength: 4096
                         type: string
                       seLinuxOptions:
                         description: The SELinux context to be applied to all containers.
                         properties:
                           level:
                             description: Level is SELinux level label that applies to the container.
+                            maxLength: 4096
                             type: string
                           role:
                             description: Role is a SELinux role label that applies to the container.
+                            maxLength: 4096
                             type: string
                           type:
                             description: Type is a SELinux type label that applies to the container.
+                            maxLength: 4096
                             type: string
                           user:
                             description: User is a SELinux user label that applies to the container.
+                            maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
@@ -2114,9 +2237,11 @@ spec:
                             description: >-
                               localhostProfile indicates a profile defined in a file on the node should be
                               used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of seccomp profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -2134,6 +2259,7 @@ spec:
                         type: array
                       supplementalGroupsPolicy:
                         description: Defines how supplemental groups of the first container processes are calculated.
+                        maxLength: 4096
                         type: string
                       sysctls:
                         description: Sysctls hold a list of namespaced sysctls used for the pod.
@@ -2142,14 +2268,17 @@ spec:
                           properties:
                             name:
                               description: Name of a property to set
+                              maxLength: 4096
                               type: string
                             value:
                               description: Value of a property to set
+                              maxLength: 4096
                               type: string
                           required:
                           - name
                           - value
                           type: object
+                        maxItems: 64
                         type: array
                       windowsOptions:
                         description: The Windows specific settings applied to all containers.
@@ -2159,9 +2288,11 @@ spec:
                               GMSACredentialSpec is where the GMSA admission webhook
                               (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                               by the GMSACredentialSpecName field.
+                            maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
                             description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            maxLength: 4096
                             type: string
                           hostProcess:
                             description: >-
@@ -2170,6 +2301,7 @@ spec:
                             type: boolean
                           runAsUserName:
                             description: The UserName in Windows to run the entrypoint of the container process.
+                            maxLength: 4096
                             type: string
                         type: object
                     type: object
@@ -2192,15 +2324,19 @@ spec:
                       limits:
                         additionalProperties:
                           description: IntOrString is a type that can hold an int32 or a string.
+                          maxLength: 63
                           x-kubernetes-int-or-string: true
                         description: Maximum compute resources allowed.
+                        maxProperties: 64
                         nullable: true
                         type: object
                       requests:
                         additionalProperties:
                           description: IntOrString is a type that can hold an int32 or a string.
+                          maxLength: 63
                           x-kubernetes-int-or-string: true
                         description: Minimum compute resources required.
+                        maxProperties: 64
                         nullable: true
                         type: object
                     type: object
@@ -2221,9 +2357,11 @@ spec:
                         properties:
                           localhostProfile:
                             description: localhostProfile indicates a profile loaded on the node that should be used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of AppArmor profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -2234,12 +2372,16 @@ spec:
                           add:
                             description: Added capabilities
                             items:
+                              maxLength: 4096
                               type: string
+                            maxItems: 64
                             type: array
                           drop:
                             description: Removed capabilities
                             items:
+                              maxLength: 4096
                               type: string
+                            maxItems: 64
                             type: array
                         type: object
                       privileged:
@@ -2247,6 +2389,7 @@ spec:
                         type: boolean
                       procMount:
                         description: procMount denotes the type of proc mount to use for the containers.
+                        maxLength: 4096
                         type: string
                       readOnlyRootFilesystem:
                         description: Whether this container has a read-only root filesystem.
@@ -2271,15 +2414,19 @@ spec:
                         properties:
                           level:
                             description: Level is SELinux level label that applies to the container.
+                            maxLength: 4096
                             type: string
                           role:
                             description: Role is a SELinux role label that applies to the container.
+                            maxLength: 4096
                             type: string
                           type:
                             description: Type is a SELinux type label that applies to the container.
+                            maxLength: 4096
                             type: string
                           user:
                             description: User is a SELinux user label that applies to the container.
+                            maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
@@ -2289,9 +2436,11 @@ spec:
                             description: >-
                               localhostProfile indicates a profile defined in a file on the node should be
                               used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of seccomp profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -2304,9 +2453,11 @@ spec:
                               GMSACredentialSpec is where the GMSA admission webhook
                               (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                               by the GMSACredentialSpecName field.
+                            maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
                             description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            maxLength: 4096
                             type: string
                           hostProcess:
                             description: >-
@@ -2315,6 +2466,7 @@ spec:
                             type: boolean
                           runAsUserName:
                             description: The UserName in Windows to run the entrypoint of the container process.
+                            maxLength: 4096
                             type: string
                         type: object
                     type: object
@@ -2324,8 +2476,10 @@ spec:
                     properties:
                       annotations:
                         additionalProperties:
+                          maxLength: 4096
                           type: string
                         description: Annotations of the Service.
+                        maxProperties: 64
                         nullable: true
                         type: object
                       port:
@@ -2336,6 +2490,7 @@ spec:
                         type: integer
                       type:
                         description: ClusterIP (default), NodePort or LoadBalancer.
+                        maxLength: 4096
                         nullable: true
                         pattern: ^(ClusterIP|NodePort|LoadBalancer)$
                         type: string

@@ -143,6 +143,7 @@ spec:
                         maxLength: 253
                         minLength: 1
                         nullable: true
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
                     type: object
                     x-kubernetes-validations:
@@ -168,7 +169,9 @@ spec:
                         properties:
                           container:
                             description: Name of the container. Defaults to the first container.
+                            maxLength: 63
                             nullable: true
+                            pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                             type: string
                           podSelector:
                             description: Labels of the pod.
@@ -206,8 +209,10 @@ spec:
                                 type: array
                               matchLabels:
                                 additionalProperties:
+                                  maxLength: 63
                                   type: string
                                 description: Labels that must all match.
+                                maxProperties: 64
                                 type: object
                             type: object
                         required:
@@ -223,12 +228,15 @@ spec:
                       rule: "(has(self.pvcConsumer) ? 1 : 0) + (has(self.workloadSelector) ? 1 : 0) + (has(self.snapshot) ? 1 : 0) == 1"
                   nodeSelector:
                     additionalProperties:
+                      maxLength: 63
                       type: string
                     description: Node selector of the pod.
+                    maxProperties: 64
                     nullable: true
                     type: object
                   podAnnotations:
                     additionalProperties:
+                      maxLength: 4096
                       type: string
                     description: Additional pod annotations.
                     maxProperties: 32
@@ -236,6 +244,7 @@ spec:
                     type: object
                   podLabels:
                     additionalProperties:
+                      maxLength: 63
                       type: string
                     description: Additional pod labels.
                     maxProperties: 32
@@ -253,9 +262,11 @@ spec:
                         properties:
                           localhostProfile:
                             description: localhostProfile indicates a profile loaded on the node that should be used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of AppArmor profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -293,21 +304,26 @@ spec:
                         description: >-
                           seLinuxChangePolicy defines how the container's SELinux label is applied to all
                           volumes used by the Pod.
+                        maxLength: 4096
                         type: string
                       seLinuxOptions:
                         description: The SELinux context to be applied to all containers.
                         properties:
                           level:
                             description: Level is SELinux level label that applies to the container.
+                            maxLength: 4096
                             type: string
                           role:
                             description: Role is a SELinux role label that applies to the container.
+                            maxLength: 4096
                             type: string
                           type:
                             description: Type is a SELinux type label that applies to the container.
+                            maxLength: 4096
                             type: string
                           user:
                             description: User is a SELinux user label that applies to the container.
+                            maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
@@ -317,9 +333,11 @@ spec:
                             description: >-
                               localhostProfile indicates a profile defined in a file on the node should be
                               used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of seccomp profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -337,6 +355,7 @@ spec:
                         type: array
                       supplementalGroupsPolicy:
                         description: Defines how supplemental groups of the first container processes are calculated.
+                        maxLength: 4096
                         type: string
                       sysctls:
                         description: Sysctls hold a list of namespaced sysctls used for the pod.
@@ -345,14 +364,17 @@ spec:
                           properties:
                             name:
                               description: Name of a property to set
+                              maxLength: 4096
                               type: string
                             value:
                               description: Value of a property to set
+                              maxLength: 4096
                               type: string
                           required:
                           - name
                           - value
                           type: object
+                        maxItems: 64
                         type: array
                       windowsOptions:
                         description: The Windows specific settings applied to all containers.
@@ -362,9 +384,11 @@ spec:
                               GMSACredentialSpec is where the GMSA admission webhook
                               (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                               by the GMSACredentialSpecName field.
+                            maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
                             description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            maxLength: 4096
                             type: string
                           hostProcess:
                             description: >-
@@ -373,6 +397,7 @@ spec:
                             type: boolean
                           runAsUserName:
                             description: The UserName in Windows to run the entrypoint of the container process.
+                            maxLength: 4096
                             type: string
                         type: object
                     type: object
@@ -396,8 +421,10 @@ spec:
                             IntOrString is a type that can hold an int32 or a string.  When used in JSON or
                             YAML marshalling and unmarshalling, it produces or consumes the inner type. 
                             This allows you to have, for example, a JSON field that can accept a name or number.
+                          maxLength: 63
                           x-kubernetes-int-or-string: true
                         description: Maximum compute resources allowed.
+                        maxProperties: 64
                         nullable: true
                         type: object
                       requests:
@@ -406,8 +433,10 @@ spec:
                             IntOrString is a type that can hold an int32 or a string.  When used in JSON or
                             YAML marshalling and unmarshalling, it produces or consumes the inner type. 
                             This allows you to have, for example, a JSON field that can accept a name or number.
+                          maxLength: 63
                           x-kubernetes-int-or-string: true
                         description: Minimum compute resources required.
+                        maxProperties: 64
                         nullable: true
                         type: object
                     type: object
@@ -436,9 +465,11 @@ spec:
                         properties:
                           localhostProfile:
                             description: localhostProfile indicates a profile loaded on the node that should be used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of AppArmor profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -449,12 +480,16 @@ spec:
                           add:
                             description: Added capabilities
                             items:
+                              maxLength: 4096
                               type: string
+                            maxItems: 64
                             type: array
                           drop:
                             description: Removed capabilities
                             items:
+                              maxLength: 4096
                               type: string
+                            maxItems: 64
                             type: array
                         type: object
                       privileged:
@@ -462,6 +497,7 @@ spec:
                         type: boolean
                       procMount:
                         description: procMount denotes the type of proc mount to use for the containers.
+                        maxLength: 4096
                         type: string
                       readOnlyRootFilesystem:
                         description: Whether this container has a read-only root filesystem.
@@ -486,15 +522,19 @@ spec:
                         properties:
                           level:
                             description: Level is SELinux level label that applies to the container.
+                            maxLength: 4096
                             type: string
                           role:
                             description: Role is a SELinux role label that applies to the container.
+                            maxLength: 4096
                             type: string
                           type:
                             description: Type is a SELinux type label that applies to the container.
+                            maxLength: 4096
                             type: string
                           user:
                             description: User is a SELinux user label that applies to the container.
+                            maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
@@ -504,9 +544,11 @@ spec:
                             description: >-
                               localhostProfile indicates a profile defined in a file on the node should be
                               used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of seccomp profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -519,9 +561,11 @@ spec:
                               GMSACredentialSpec is where the GMSA admission webhook
                               (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                               by the GMSACredentialSpecName field.
+                            maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
                             description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            maxLength: 4096
                             type: string
                           hostProcess:
                             description: >-
@@ -530,6 +574,7 @@ spec:
                             type: boolean
                           runAsUserName:
                             description: The UserName in Windows to run the entrypoint of the container process.
+                            maxLength: 4096
                             type: string
                         type: object
                     type: object
@@ -550,12 +595,15 @@ spec:
                       properties:
                         effect:
                           description: Effect indicates the taint effect to match.
+                          maxLength: 4096
                           type: string
                         key:
                           description: Key is the taint key that the toleration applies to.
+                          maxLength: 4096
                           type: string
                         operator:
                           description: Operator represents a key's relationship to the value.
+                          maxLength: 4096
                           type: string
                         tolerationSeconds:
                           description: >-
@@ -567,6 +615,7 @@ spec:
                           type: integer
                         value:
                           description: Value is the taint value the toleration matches to.
+                          maxLength: 4096
                           type: string
                       type: object
                     maxItems: 32
@@ -725,6 +774,7 @@ spec:
                     description: Name of the repository.
                     maxLength: 253
                     minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                   namespace:
                     description: >-
@@ -732,6 +782,7 @@ spec:
                       for a ClusterRepository.
                     maxLength: 63
                     nullable: true
+                    pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                     type: string
                 required:
                 - name
@@ -778,6 +829,7 @@ spec:
                         description: The policy's name.
                         maxLength: 253
                         minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
                       namespace:
                         description: >-
@@ -785,6 +837,7 @@ spec:
                           its annotation `kopiur.home-operations.com/allow-restores-to`.
                         maxLength: 63
                         nullable: true
+                        pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                         type: string
                       offset:
                         default: 0
@@ -860,6 +913,7 @@ spec:
                         description: Name of the Snapshot.
                         maxLength: 253
                         minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
                       namespace:
                         description: >-
@@ -867,6 +921,7 @@ spec:
                           its annotation `kopiur.home-operations.com/allow-restores-to`.
                         maxLength: 63
                         nullable: true
+                        pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                         type: string
                     required:
                     - name
@@ -911,6 +966,7 @@ spec:
                           Access modes of the PVC. Defaults to those of the PVC that was backed up if the
                           class is the same, or else to ReadWriteOnce.
                         items:
+                          maxLength: 4096
                           type: string
                         maxItems: 4
                         type: array
@@ -925,6 +981,7 @@ spec:
                         description: Name of the PVC.
                         maxLength: 253
                         minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
                       storageClassName:
                         description: >-
@@ -932,6 +989,7 @@ spec:
                           or else to the cluster's default class.
                         maxLength: 253
                         nullable: true
+                        pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)?$
                         type: string
                     required:
                     - name
@@ -949,11 +1007,13 @@ spec:
                         description: Name of the PVC.
                         maxLength: 253
                         minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
                       namespace:
                         description: If set, must equal the Restore's namespace.
                         maxLength: 63
                         nullable: true
+                        pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                         type: string
                     required:
                     - name

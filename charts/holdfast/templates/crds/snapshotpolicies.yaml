@@ -243,6 +243,7 @@ spec:
                               maxLength: 63
                               minLength: 1
                               nullable: true
+                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                               type: string
                             continueOnFailure:
                               description: Continue the backup if this `beforeSnapshot` hook fails.
@@ -283,8 +284,10 @@ spec:
                                   type: array
                                 matchLabels:
                                   additionalProperties:
+                                    maxLength: 63
                                     type: string
                                   description: Labels that must all match.
+                                  maxProperties: 64
                                   type: object
                               type: object
                             timeout:
@@ -339,6 +342,7 @@ spec:
                               maxLength: 63
                               minLength: 1
                               nullable: true
+                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                               type: string
                             continueOnFailure:
                               description: Continue the backup if this `beforeSnapshot` hook fails.
@@ -379,8 +383,10 @@ spec:
                                   type: array
                                 matchLabels:
                                   additionalProperties:
+                                    maxLength: 63
                                     type: string
                                   description: Labels that must all match.
+                                  maxProperties: 64
                                   type: object
                               type: object
                             timeout:
@@ -491,6 +497,7 @@ spec:
                         maxLength: 253
                         minLength: 1
                         nullable: true
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
                     type: object
                     x-kubernetes-validations:
@@ -508,7 +515,9 @@ spec:
                         properties:
                           container:
                             description: Name of the container. Defaults to the first container that mounts the PVC.
+                            maxLength: 63
                             nullable: true
+                            pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                             type: string
                         type: object
                       snapshot:
@@ -521,7 +530,9 @@ spec:
                         properties:
                           container:
                             description: Name of the container. Defaults to the first container.
+                            maxLength: 63
                             nullable: true
+                            pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                             type: string
                           podSelector:
                             description: Labels of the pod.
@@ -559,8 +570,10 @@ spec:
                                 type: array
                               matchLabels:
                                 additionalProperties:
+                                  maxLength: 63
                                   type: string
                                 description: Labels that must all match.
+                                maxProperties: 64
                                 type: object
                             type: object
                         required:
@@ -576,12 +589,15 @@ spec:
                       rule: "(has(self.pvcConsumer) ? 1 : 0) + (has(self.workloadSelector) ? 1 : 0) + (has(self.snapshot) ? 1 : 0) == 1"
                   nodeSelector:
                     additionalProperties:
+                      maxLength: 63
                       type: string
                     description: Node selector of the pod.
+                    maxProperties: 64
                     nullable: true
                     type: object
                   podAnnotations:
                     additionalProperties:
+                      maxLength: 4096
                       type: string
                     description: Additional pod annotations.
                     maxProperties: 32
@@ -589,6 +605,7 @@ spec:
                     type: object
                   podLabels:
                     additionalProperties:
+                      maxLength: 63
                       type: string
                     description: Additional pod labels.
                     maxProperties: 32
@@ -606,9 +623,11 @@ spec:
                         properties:
                           localhostProfile:
                             description: localhostProfile indicates a profile loaded on the node that should be used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of AppArmor profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -646,21 +665,26 @@ spec:
                         description: >-
                           seLinuxChangePolicy defines how the container's SELinux label is applied to all
                           volumes used by the Pod.
+                        maxLength: 4096
                         type: string
                       seLinuxOptions:
                         description: The SELinux context to be applied to all containers.
                         properties:
                           level:
                             description: Level is SELinux level label that applies to the container.
+                            maxLength: 4096
                             type: string
                           role:
                             description: Role is a SELinux role label that applies to the container.
+                            maxLength: 4096
                             type: string
                           type:
                             description: Type is a SELinux type label that applies to the container.
+                            maxLength: 4096
                             type: string
                           user:
                             description: User is a SELinux user label that applies to the container.
+                            maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
@@ -670,9 +694,11 @@ spec:
                             description: >-
                               localhostProfile indicates a profile defined in a file on the node should be
                               used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of seccomp profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -690,6 +716,7 @@ spec:
                         type: array
                       supplementalGroupsPolicy:
                         description: Defines how supplemental groups of the first container processes are calculated.
+                        maxLength: 4096
                         type: string
                       sysctls:
                         description: Sysctls hold a list of namespaced sysctls used for the pod.
@@ -698,14 +725,17 @@ spec:
                           properties:
                             name:
                               description: Name of a property to set
+                              maxLength: 4096
                               type: string
                             value:
                               description: Value of a property to set
+                              maxLength: 4096
                               type: string
                           required:
                           - name
                           - value
                           type: object
+                        maxItems: 64
                         type: array
                       windowsOptions:
                         description: The Windows specific settings applied to all containers.
@@ -715,9 +745,11 @@ spec:
                               GMSACredentialSpec is where the GMSA admission webhook
                               (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                               by the GMSACredentialSpecName field.
+                            maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
                             description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            maxLength: 4096
                             type: string
                           hostProcess:
                             description: >-
@@ -726,6 +758,7 @@ spec:
                             type: boolean
                           runAsUserName:
                             description: The UserName in Windows to run the entrypoint of the container process.
+                            maxLength: 4096
                             type: string
                         type: object
                     type: object
@@ -749,8 +782,10 @@ spec:
                             IntOrString is a type that can hold an int32 or a string.  When used in JSON or
                             YAML marshalling and unmarshalling, it produces or consumes the inner type. 
                             This allows you to have, for example, a JSON field that can accept a name or number.
+                          maxLength: 63
                           x-kubernetes-int-or-string: true
                         description: Maximum compute resources allowed.
+                        maxProperties: 64
                         nullable: true
                         type: object
                       requests:
@@ -759,8 +794,10 @@ spec:
                             IntOrString is a type that can hold an int32 or a string.  When used in JSON or
                             YAML marshalling and unmarshalling, it produces or consumes the inner type. 
                             This allows you to have, for example, a JSON field that can accept a name or number.
+                          maxLength: 63
                           x-kubernetes-int-or-string: true
                         description: Minimum compute resources required.
+                        maxProperties: 64
                         nullable: true
                         type: object
                     type: object
@@ -789,9 +826,11 @@ spec:
                         properties:
                           localhostProfile:
                             description: localhostProfile indicates a profile loaded on the node that should be used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of AppArmor profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -802,12 +841,16 @@ spec:
                           add:
                             description: Added capabilities
                             items:
+                              maxLength: 4096
                               type: string
+                            maxItems: 64
                             type: array
                           drop:
                             description: Removed capabilities
                             items:
+                              maxLength: 4096
                               type: string
+                            maxItems: 64
                             type: array
                         type: object
                       privileged:
@@ -815,6 +858,7 @@ spec:
                         type: boolean
                       procMount:
                         description: procMount denotes the type of proc mount to use for the containers.
+                        maxLength: 4096
                         type: string
                       readOnlyRootFilesystem:
                         description: Whether this container has a read-only root filesystem.
@@ -839,15 +883,19 @@ spec:
                         properties:
                           level:
                             description: Level is SELinux level label that applies to the container.
+                            maxLength: 4096
                             type: string
                           role:
                             description: Role is a SELinux role label that applies to the container.
+                            maxLength: 4096
                             type: string
                           type:
                             description: Type is a SELinux type label that applies to the container.
+                            maxLength: 4096
                             type: string
                           user:
                             description: User is a SELinux user label that applies to the container.
+                            maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
@@ -857,9 +905,11 @@ spec:
                             description: >-
                               localhostProfile indicates a profile defined in a file on the node should be
                               used.
+                            maxLength: 4096
                             type: string
                           type:
                             description: type indicates which kind of seccomp profile will be applied.
+                            maxLength: 4096
                             type: string
                         required:
                         - type
@@ -872,9 +922,11 @@ spec:
                               GMSACredentialSpec is where the GMSA admission webhook
                               (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
                               by the GMSACredentialSpecName field.
+                            maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
                             description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            maxLength: 4096
                             type: string
                           hostProcess:
                             description: >-
@@ -883,6 +935,7 @@ spec:
                             type: boolean
                           runAsUserName:
                             description: The UserName in Windows to run the entrypoint of the container process.
+                            maxLength: 4096
                             type: string
                         type: object
                     type: object
@@ -913,12 +966,15 @@ spec:
                       properties:
                         effect:
                           description: Effect indicates the taint effect to match.
+                          maxLength: 4096
                           type: string
                         key:
                           description: Key is the taint key that the toleration applies to.
+                          maxLength: 4096
                           type: string
                         operator:
                           description: Operator represents a key's relationship to the value.
+                          maxLength: 4096
                           type: string
                         tolerationSeconds:
                           description: >-
@@ -930,6 +986,7 @@ spec:
                           type: integer
                         value:
                           description: Value is the taint value the toleration matches to.
+                          maxLength: 4096
                           type: string
                       type: object
                     maxItems: 32
@@ -978,6 +1035,7 @@ spec:
                       description: Name of the repository.
                       maxLength: 253
                       minLength: 1
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                       type: string
                     namespace:
                       description: >-
@@ -985,6 +1043,7 @@ spec:
                         for a ClusterRepository.
                       maxLength: 63
                       nullable: true
+                      pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                       type: string
                   required:
                   - name
@@ -1010,6 +1069,7 @@ spec:
                     description: Name of the repository.
                     maxLength: 253
                     minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                   namespace:
                     description: >-
@@ -1017,6 +1077,7 @@ spec:
                       for a ClusterRepository.
                     maxLength: 63
                     nullable: true
+                    pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                     type: string
                 required:
                 - name
@@ -1098,6 +1159,7 @@ spec:
                           description: Name of the referent.
                           maxLength: 253
                           minLength: 1
+                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                           type: string
                       required:
                       - name
@@ -1154,8 +1216,10 @@ spec:
                               type: array
                             matchLabels:
                               additionalProperties:
+                                maxLength: 63
                                 type: string
                               description: Labels that must all match.
+                              maxProperties: 64
                               type: object
                           type: object
                         namespaceSelector:
@@ -1166,6 +1230,7 @@ spec:
                               description: Names of the namespaces.
                               items:
                                 maxLength: 63
+                                pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                                 type: string
                               maxItems: 100
                               type: array
@@ -1223,6 +1288,7 @@ spec:
                   accessModes:
                     description: Access modes. Default to those of the source PVC.
                     items:
+                      maxLength: 4096
                       type: string
                     maxItems: 4
                     type: array
@@ -1233,6 +1299,7 @@ spec:
                     maxLength: 253
                     minLength: 1
                     nullable: true
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                   timeout:
                     description: >-
@@ -1330,6 +1397,7 @@ spec:
                         maxLength: 253
                         minLength: 1
                         nullable: true
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
                     type: object
                   quick:
@@ -1418,6 +1486,7 @@ spec:
                 maxLength: 253
                 minLength: 1
                 nullable: true
+                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                 type: string
             required:
             - sources

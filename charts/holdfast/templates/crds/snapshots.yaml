@@ -137,11 +137,13 @@ spec:
                     description: Name of the SnapshotPolicy.
                     maxLength: 253
                     minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                   namespace:
                     description: If set, must equal this object's namespace.
                     maxLength: 63
                     nullable: true
+                    pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                     type: string
                 required:
                 - name
@@ -156,6 +158,7 @@ spec:
                     description: Name of the referent.
                     maxLength: 253
                     minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                 required:
                 - name
@@ -177,6 +180,7 @@ spec:
                     description: Name of the repository.
                     maxLength: 253
                     minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                   namespace:
                     description: >-
@@ -184,6 +188,7 @@ spec:
                       for a ClusterRepository.
                     maxLength: 63
                     nullable: true
+                    pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                     type: string
                 required:
                 - name

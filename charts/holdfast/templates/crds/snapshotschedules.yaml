@@ -82,11 +82,13 @@ spec:
                     description: Name of the SnapshotPolicy.
                     maxLength: 253
                     minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                   namespace:
                     description: If set, must equal this object's namespace.
                     maxLength: 63
                     nullable: true
+                    pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?)?$
                     type: string
                 required:
                 - name
@@ -137,8 +139,10 @@ spec:
                     type: array
                   matchLabels:
                     additionalProperties:
+                      maxLength: 63
                       type: string
                     description: Labels that must all match.
+                    maxProperties: 64
                     type: object
                 type: object
               schedule:
