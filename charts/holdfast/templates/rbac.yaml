@@ -61,7 +61,7 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list]
-  # Find the user of a stopped application, which its backup runs as.
+  # Find the user of a stopped application, which its backup runs as, and the nodes that it can use.
   - apiGroups: [apps]
     resources: [deployments, statefulsets]
     verbs: [list]
@@ -95,6 +95,10 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list, watch, create]
+  # Remove the owner of a new PVC before it gets its volume. Restricted by policies/volumes.yaml.
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [patch]
   # Rebind a populated volume to its target PVC. Restricted by policies/volumes.yaml.
   - apiGroups: [""]
     resources: [persistentvolumes]

@@ -166,6 +166,10 @@ pub const RUN_REQUESTED: &str = "kopiur.home-operations.com/run-requested";
 pub const RUN_MODE: &str = "kopiur.home-operations.com/run-mode";
 /// Annotation on a PVC: UID of the Restore that created it.
 pub const CREATED_BY_RESTORE: &str = "kopiur.home-operations.com/created-by-restore";
+/// Annotation on a PVC that a Restore created: the time at which it received its volume.
+pub const RESTORED_AT: &str = "kopiur.home-operations.com/restored-at";
+/// Label on a restore pod that fills a new PVC. Pods with the same value prefer the same node.
+pub const PLACEMENT_GROUP_LABEL: &str = "kopiur.home-operations.com/placement-group";
 /// Annotation on a repository: comma-separated IDs (the UID of `kube-system`) of clusters that no longer use it.
 /// This cluster may then adopt and prune their snapshots, and takes over their maintenance.
 pub const REPLACES_CLUSTERS: &str = "kopiur.home-operations.com/replaces-clusters";
@@ -181,7 +185,7 @@ pub const ALLOW_EMPTY_RESTORE: &str = "kopiur.home-operations.com/allow-empty-re
 pub const SAFETY_BACKUP: &str = "kopiur.home-operations.com/safety-backup";
 /// Annotation of a Deployment or StatefulSet that `kubectl holdfast rollback` has stopped. Holds what is needed to resume.
 pub const ROLLBACK: &str = "kopiur.home-operations.com/rollback";
-/// Name prefix of the volume populator's temporary (prime) PVCs, followed by the target PVC's UID.
+/// Name prefix of a Restore's temporary (prime) PVCs, followed by the UID of the populated PVC or of the Restore.
 pub const PRIME_PREFIX: &str = "holdfast-prime-";
 /// Name prefix of the VolumeSnapshot and temporary PVC that a backup reads.
 pub const STAGE_PREFIX: &str = "holdfast-stage-";

@@ -9,6 +9,7 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
+use std::collections::BTreeMap;
 
 /// Restore writes a snapshot into a PVC. It runs once or, as a volume populator, once for each PVC that
 /// refers to it.
@@ -38,7 +39,7 @@ pub struct RestoreSpec {
     /// Restores only these files or directories. By default, the whole snapshot is restored.
     pub selection: Option<Selection>,
     /// Repository to read. Required with `source.identity`. With `source.fromPolicy`, overrides the policy's
-    /// repository.
+    /// repository. With `source.snapshotRef`, must be the Snapshot's repository.
     pub repository: Option<RepositoryRef>,
     /// How files are written. By default, the restore fails if the target is not empty.
     pub options: Option<RestoreOptions>,
@@ -136,7 +137,7 @@ pub struct FromIdentity {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreTarget {
-    /// Create a new PVC. Deleting the Restore does not delete the PVC.
+    /// Create a new PVC, which is bound only when its data is complete. It then outlives the Restore.
     pub pvc: Option<NewPvc>,
     /// Restore into an existing PVC in this namespace.
     pub pvc_ref: Option<PvcRef>,
@@ -407,6 +408,15 @@ pub struct RecordedVolume {
     pub access_modes: Vec<String>,
     /// Volume mode.
     pub volume_mode: Option<String>,
+    /// Name of the PVC. Only a new PVC with this name gets `labels` and `helmRelease`.
+    pub name: Option<String>,
+    /// Node that the volume was provisioned for.
+    pub node: Option<String>,
+    /// Name of the Helm release that owned the PVC.
+    pub helm_release: Option<String>,
+    /// Labels of the PVC.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
 }
 
 /// A user and its groups.

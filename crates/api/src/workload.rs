@@ -105,7 +105,6 @@ pub fn selectable(pvc: &ObjectMeta) -> Option<BTreeMap<String, String>> {
     let is_ours = labels
         .get(names::MANAGED_BY_LABEL)
         .is_some_and(|by| by == names::MANAGED_BY);
-    // The PVC that a Restore creates has the label, but no owner.
     let mut owners = pvc.owner_references.iter().flatten();
     let is_temporary = owners.any(|owner| is_ours || owner.kind == "Pod");
     (!is_temporary && pvc.deletion_timestamp.is_none()).then_some(labels)
@@ -118,4 +117,11 @@ pub fn populator(pvc: &PersistentVolumeClaim) -> Option<&str> {
     let is_restore = source.api_group.as_deref() == Some(names::GROUP) && source.kind == "Restore";
     let is_local = source.namespace.as_deref().is_none_or(str::is_empty);
     (is_restore && is_local).then_some(source.name.as_str())
+}
+
+/// The UID of the Restore that created the PVC, according to its annotation.
+#[must_use]
+pub fn created_by_restore(pvc: &PersistentVolumeClaim) -> Option<&str> {
+    let annotations = pvc.metadata.annotations.as_ref()?;
+    annotations.get(names::CREATED_BY_RESTORE).map(String::as_str)
 }

@@ -86,6 +86,7 @@ impl Observed {
         let view = PvcView {
             labels: workload::selectable(&pvc.metadata),
             populator: workload::populator(pvc).map(str::to_owned),
+            created_by: workload::created_by_restore(pvc).map(str::to_owned),
         };
         Self::Pvc(key, view)
     }
@@ -98,6 +99,8 @@ pub struct PvcView {
     labels: Option<selection::Labels>,
     /// The Restore that `spec.dataSourceRef` names.
     populator: Option<String>,
+    /// The UID of the Restore that created the PVC.
+    created_by: Option<String>,
 }
 
 /// The cached fields of a namespace.
@@ -169,6 +172,7 @@ pub struct State {
     pub(super) snapshots: Store,
     pub(super) bin: recycle_bin::Index,
     pub(super) restores: BTreeMap<ObjectKey, Arc<Restore>>,
+    restores_by_uid: HashMap<String, ObjectKey>,
     pub(super) maintenances: HashMap<ObjectKey, Arc<Maintenance>>,
     pub(super) replications: HashMap<ObjectKey, Arc<RepositoryReplication>>,
     pub(super) namespaces: HashMap<String, NamespaceView>,
@@ -394,8 +398,10 @@ impl State {
             }
             Observed::Restore(new) => {
                 let key = ObjectKey::of(new.as_ref());
-                self.restores.insert(key.clone(), Arc::new(*new));
-                dirty.insert(Dirty::Restore(key));
+                self.remove(&AnyKey::Restore(key.clone()), dirty);
+                self.restores_by_uid
+                    .extend(new.metadata.uid.clone().map(|uid| (uid, key.clone())));
+                self.restores.insert(key, Arc::new(*new));
             }
             Observed::Maintenance(new) => self.set_maintenance(Arc::new(*new), dirty),
             Observed::Replication(new) => {
@@ -406,7 +412,10 @@ impl State {
             Observed::Pvc(key, view) => {
                 self.set_pvc(&key, view.labels, dirty);
                 let populator = view.populator.map(|name| ObjectKey::new(&key.namespace, &name));
-                dirty.extend(populator.map(Dirty::Restore));
+                let creator = view
+                    .created_by
+                    .and_then(|uid| self.restores_by_uid.get(&uid).cloned());
+                dirty.extend(populator.into_iter().chain(creator).map(Dirty::Restore));
             }
             Observed::TerminatingPvc(key) => {
                 self.set_pvc(&key, None, dirty);
@@ -461,7 +470,9 @@ impl State {
                 );
             }
             AnyKey::Restore(key) => {
-                self.restores.remove(key);
+                if let Some(uid) = self.restores.remove(key).and_then(|old| old.metadata.uid.clone()) {
+                    self.restores_by_uid.remove(&uid);
+                }
                 dirty.insert(Dirty::Restore(key.clone()));
             }
             AnyKey::Maintenance(key) => {

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 
 const TAG: &str = "kopiur-meta";
 const SCHEMA: u32 = 1;
+/// Maximum size of a [`SourceVolume`] in bytes of JSON, so that a result fits [`crate::MESSAGE_LIMIT`].
+const VOLUME_LIMIT: usize = 1_300;
 /// Maximum number of supplemental groups per user, so that a result fits [`crate::MESSAGE_LIMIT`].
 pub const GROUPS_LIMIT: usize = 16;
 /// Maximum number of recorded owners. Three users show that root is needed, and the other entries add groups.
@@ -51,6 +53,15 @@ pub struct SourceVolume {
     pub access_modes: Vec<String>,
     /// `spec.volumeMode`.
     pub volume_mode: Option<String>,
+    /// The name of the PVC.
+    pub name: Option<String>,
+    /// The node that the volume was provisioned for, if its StorageClass uses `WaitForFirstConsumer`.
+    pub node: Option<String>,
+    /// The name of the Helm release that owns the PVC.
+    pub helm_release: Option<String>,
+    /// The labels of the PVC, as far as they fit.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
 }
 
 impl SourceVolume {
@@ -60,17 +71,26 @@ impl SourceVolume {
         self.volume_mode.as_deref() == Some("Block")
     }
 
-    /// Bounds the size, so that a result fits [`crate::MESSAGE_LIMIT`].
+    /// Drops labels until the size is within the limit. The longest go first, because selectors and Helm use short ones.
+    #[must_use]
+    pub fn truncated(mut self) -> Self {
+        let mut labels = Vec::from_iter(std::mem::take(&mut self.labels));
+        labels.sort_by_key(|(key, value)| key.len() + value.len());
+        for (key, value) in labels {
+            self.labels.insert(key.clone(), value);
+            if !self.is_valid() {
+                self.labels.remove(&key);
+                break;
+            }
+        }
+        self
+    }
+
     fn is_valid(&self) -> bool {
-        let fits = |text: &String, limit| text.len() <= limit && text.bytes().all(|b| b.is_ascii_graphic());
-        let mut words = self
-            .capacity
-            .iter()
-            .chain(&self.access_modes)
-            .chain(&self.volume_mode);
-        self.storage_class_name.iter().all(|name| fits(name, 253))
+        let json = serde_json::json!(self).to_string();
+        json.len() <= VOLUME_LIMIT
+            && json.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\')
             && self.access_modes.len() <= 4
-            && words.all(|word| fits(word, 32))
     }
 }
 

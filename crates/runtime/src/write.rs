@@ -84,6 +84,16 @@ impl Writer {
             .await
     }
 
+    /// Returns the object as the API server would create it, after defaulting and admission. Stores nothing.
+    pub async fn create_dry_run<K: Object + Serialize>(&self, api: &Api<K>, object: &K) -> Result<K> {
+        let body = serde_json::to_vec(object).map_err(kube::Error::SerdeError)?;
+        let params = PostParams {
+            dry_run: true,
+            ..post_params()
+        };
+        self.send(api, |url| url.create(&params, body)).await
+    }
+
     /// Replaces an object, provided that its resourceVersion is current.
     pub async fn replace<K: Object + Serialize>(&self, api: &Api<K>, object: &K) -> Result<K> {
         let body = serde_json::to_vec(object).map_err(kube::Error::SerdeError)?;

@@ -1,5 +1,5 @@
 {{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
-# The volume populator patches a restored PersistentVolume to rebind it from a temporary PVC to the target PVC. This
+# The operator patches a restored PersistentVolume to rebind it from a temporary PVC to the target PVC. This
 # policy limits the operator's patch permission to those volumes, within one namespace, and to reclaiming the volumes
 # that were provisioned for the temporary PVCs of backups and of abandoned restores.
 apiVersion: admissionregistration.k8s.io/v1
@@ -35,12 +35,12 @@ spec:
         && object.metadata.name.endsWith('-' + object.spec.claimRef.uid)
         && object.spec.persistentVolumeReclaimPolicy == 'Delete'
     {{- if .Values.features.centralMovers.enabled }}
-    # A central Job's volume leaves the operator's namespace only for the PVC whose UID is in its temporary PVC's name.
+    # A central Job's volume leaves the operator's namespace only from a temporary PVC, and only for a PVC with a UID.
     - name: handsOver
       expression: >-
         has(oldObject.spec.claimRef) && has(object.spec.claimRef) && has(object.spec.claimRef.uid)
         && oldObject.spec.claimRef['namespace'] == '{{ .Release.Namespace }}'
-        && variables.before.startsWith('holdfast-prime-' + object.spec.claimRef.uid + '-')
+        && variables.before.startsWith('holdfast-prime-')
     {{- end }}
   validations:
     - expression: >-
@@ -75,7 +75,7 @@ spec:
     resourceRules:
       - apiGroups: [""]
         apiVersions: [v1]
-        operations: [DELETE]
+        operations: [UPDATE, DELETE]
         resources: [persistentvolumeclaims]
         scope: Namespaced
       - apiGroups: [snapshot.storage.k8s.io]
@@ -86,15 +86,27 @@ spec:
   matchConditions:
     - name: the-operator
       expression: request.userInfo.username == '{{ include "holdfast.operatorUser" . }}'
+  variables:
+    # A PVC that a Restore created and that has never been bound holds no data.
+    - name: reservation
+      expression: >-
+        request.resource.resource == 'persistentvolumeclaims' && dyn(oldObject).status.phase == 'Pending'
+        && 'kopiur.home-operations.com/created-by-restore' in dyn(oldObject).metadata.?annotations.orValue({})
   validations:
+    - expression: request.operation != 'UPDATE' || (variables.reservation && dyn(object).spec == dyn(oldObject).spec)
+      reason: Forbidden
+      message: the operator may change only the metadata of unbound PVCs that it created
+      messageExpression: >-
+        request.userInfo.username + ' may not change ' + request.name
+        + ': the operator may change only the metadata of unbound PVCs that it created. Report this as a Holdfast bug.'
     - expression: >-
-        request.name.startsWith('holdfast-stage-')
+        request.operation != 'DELETE' || variables.reservation || request.name.startsWith('holdfast-stage-')
         || (request.resource.resource == 'persistentvolumeclaims' && request.name.startsWith('holdfast-cache-'))
       reason: Forbidden
-      message: the operator may delete only the temporary copies named holdfast-stage-* and its caches
+      message: the operator may delete only the temporary copies named holdfast-stage-*, its caches and its unbound PVCs
       messageExpression: >-
         request.userInfo.username + ' may not delete ' + request.name
-        + ': the operator may delete only the temporary copies named holdfast-stage-* and its caches. Report this '
+        + ': the operator may delete only the temporary copies named holdfast-stage-*, its caches and its unbound PVCs. Report this '
         + 'as a Holdfast bug.'
 {{ include "holdfast.binding" (list . "holdfast-staging") }}
 ---

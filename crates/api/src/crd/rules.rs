@@ -462,9 +462,6 @@ pub const RESTORE: &[Rule] = rules! {
             => "spec.dryRun checks an existing PVC: set spec.target.pvcRef, or remove the field",
         "!has(self.source.identity) || has(self.repository)"
             => "spec.repository is required with source.identity: name the repository",
-        "!has(self.source.snapshotRef) || !has(self.repository)"
-            => "spec.repository is not allowed with source.snapshotRef, because the Snapshot determines the \
-                repository: remove the field",
         "self == oldSelf || (has(self.target.populator) && has(oldSelf.target.populator))"
             => "spec is immutable unless the target is populator: create a new Restore",
     }

@@ -678,7 +678,7 @@ fn restore_source_target_and_options_are_validated() {
         "spec.repository",
         json!({ "name": "r" }),
     );
-    assert!(errors(&with_repository)[0].contains("the Snapshot determines the repository"));
+    assert!(errors(&with_repository).is_empty());
 }
 
 #[test]

@@ -184,7 +184,7 @@ reasons! {
         SourceUnreadable: Error, Edit(JobSettings, "set the field in the message"), "The backup pod's user cannot read a file. See [backup pod permissions](../movers.md#privileged-movers) and [`errorHandling`](../sources.md).";
         SnapshotIncompleteUnreadableEntries: Warning, SET_USER, "The snapshot omits unreadable files, as `errorHandling` allows. Retention never prefers it to a complete one.";
         WaitingForRestore: Transient, Run(&["kubectl get kopiarestore -n {namespace}  # let the Restore in the message finish, or delete it"]),
-            "An unfinished Restore targets the PVC, so a backup would store an empty or half-restored volume.";
+            "An unfinished Restore targets the PVC, so the volume may be empty or half-restored.";
         RunningHooks: Normal, NoCommand, "The `beforeSnapshot` hooks are running.";
         HookFailed: Error, Edit(Policy, "correct the command or timeout in spec.hooks"), "A hook failed or timed out, or its pod restarted between the hooks, so that the backup may be inconsistent. The message names the pod.";
         WaitingForVolumeSnapshot: Normal, NoCommand, "The CSI driver is creating the VolumeSnapshot.";
@@ -246,7 +246,9 @@ reasons! {
         TargetNotUsable: Error, NewRestore, "The target already exists, contains data, stores a repository, has the wrong volume mode, has a conflicting file or has too little room, so nothing was written. Restore to another PVC, or set the option that the message names.";
         TargetAlreadyBound: Normal, NoCommand, "The PVC that refers to this Restore was already bound, so nothing was written to it.";
         WaitingForConsumer: Normal, NoCommand, "No unbound PVC names the Restore in `spec.dataSourceRef`, or no pod uses a `WaitForFirstConsumer` PVC yet.";
-        WaitingForVolume: Transient, CHECK_EVENTS, "The volume is not provisioned or bound yet, or a pod still uses the block volume that the Restore would overwrite.";
+        WaitingForVolume: Transient, CHECK_EVENTS, "The volume is not provisioned or bound yet, or its PVC cannot be created.";
+        TargetInUse: Transient, Run(&["kubectl get pods -n {namespace}  # stop the workload of the pod in the message"]),
+            "A pod uses the PVC. A whole volume is restored only while no other pod uses it.";
         ClaimRecreated: Normal, NoCommand, "The PVC was recreated, and the Restore populates it again.";
         MetadataNotRestored: Error, NewPrivilegedRestore, "The files were restored, but some of their metadata could not be set and `ignorePermissionErrors` is false.";
         PopulateHijacked: Error, NewRestore, "A provisioner that ignores `dataSourceRef` bound the PVC to another volume. The PVC does not contain the restored data.";

@@ -3,7 +3,7 @@
 use super::decide::RestoreStep;
 use super::observe::RestoreFacts;
 use super::pvcs::Pvc;
-use super::{checks, credentials, finish, job, pvcs, report, session, user};
+use super::{checks, credentials, exclusive, finish, job, new_pvc, placement, prime, report, session, user};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
@@ -19,12 +19,9 @@ use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
 use holdfast_protocol::work::Operation;
 use holdfast_runtime::queue::Next;
-use holdfast_runtime::write::WriteError;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::PropagationPolicy;
 use kube::runtime::events::EventType;
-use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,7 +45,7 @@ pub async fn apply(
             finish::end(ctx, facts, reason, &message, now).await
         }
         RestoreStep::Begin(pvc) => begin(ctx, facts, &pvc, now).await,
-        RestoreStep::AbandonPvc => abandon_pvc(ctx, facts, now).await,
+        RestoreStep::AwaitPvc => await_pvc(ctx, facts, now).await,
         RestoreStep::DeleteJobs(jobs) => {
             delete_jobs(ctx, &jobs).await?;
             Ok(Next::After(Duration::from_secs(2)))
@@ -64,16 +61,17 @@ pub async fn apply(
             let operation = Operation::Restore { item };
             start(ctx, facts, &repository, operation, Some(target), now).await
         }
-        RestoreStep::CreatePvc => create_target(ctx, facts, now).await,
-        RestoreStep::RecordPvc(pvc) => super::central::record_pvc(ctx, facts, &pvc).await,
-        RestoreStep::CreatePrime(pvc) => {
-            credentials::while_waiting(ctx, facts).await?;
-            create_prime(ctx, facts, &pvc, now).await
+        RestoreStep::CreatePvc => create_pvc(ctx, facts, Box::pin(new_pvc::create(ctx, facts)), now).await,
+        RestoreStep::CreatePrime => create_pvc(ctx, facts, Box::pin(prime::create(ctx, facts)), now).await,
+        RestoreStep::DeleteReservation => {
+            new_pvc::delete_reservation(ctx, facts).await?;
+            Ok(Next::After(Duration::from_secs(1)))
         }
         RestoreStep::Running(job) => monitor(ctx, facts, &job, now).await,
         RestoreStep::Retry(reason, cause, next) => retry(ctx, facts, reason, &cause, next, now).await,
         RestoreStep::Written(written) => finish::written(ctx, facts, &written, now).await,
-        RestoreStep::Rebind(volume, pvc) => finish::rebind(ctx, facts, &volume, &pvc, now).await,
+        RestoreStep::Salvaged(cause) => finish::salvaged(ctx, facts, cause, now).await,
+        RestoreStep::Rebind(volume, pvc) => prime::rebind(ctx, facts, &volume, &pvc, now).await,
     }
 }
 
@@ -106,16 +104,16 @@ async fn report_blocked(
     Ok(Next::After(Duration::from_secs(10)))
 }
 
-async fn abandon_pvc(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<Next, Error> {
+async fn await_pvc(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<Next, Error> {
     cleanup(ctx, facts).await?;
     delete_jobs(ctx, &Owner::of(&*facts.view).jobs(ctx)).await?;
-    let message = "The PVC being populated was deleted. Waiting for a new PVC.";
+    let message = "Ready to populate a PVC whose spec.dataSourceRef names this Restore.";
     report::write(ctx, facts, |status| {
         reset_status(status, facts);
         report::set_phase(status, facts, RestoreReason::WaitingForClaim, message, now);
     })
     .await?;
-    Ok(Next::After(PROGRESS_INTERVAL))
+    Ok(Next::Settled)
 }
 
 async fn restart(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<Next, Error> {
@@ -231,33 +229,19 @@ async fn start(
     target: Option<String>,
     now: Timestamp,
 ) -> Result<Next, Error> {
-    let existing = target
-        .clone()
-        .filter(|_| facts.view.spec.target.pvc_ref.is_some());
-    let replaced = existing
-        .as_ref()
-        .filter(|_| facts.view.spec.selection.is_none() && !facts.view.spec.dry_run);
-    if let Some(snapshot) = replaced.and_then(|pvc| running_backup(ctx, facts, pvc)) {
-        let message = format!(
-            "Waiting for Snapshot {snapshot} to finish reading the target PVC, because it would store a half-restored volume."
-        );
-        return report_blocked(ctx, facts, Reason::WaitingForBackup.into(), &message, now).await;
-    }
     let mut mover = job::mover(ctx, &facts.view, repository, operation, target.clone());
-    if let Some(pvc) = target.as_ref().filter(|_| facts.targets_block_volume()) {
-        if !facts.view.spec.dry_run
-            && let Some(pod) = jobs::volumes::block::pod_using(ctx, &mover.key().namespace, pvc).await?
-        {
-            let message = format!(
-                "Waiting for pod {pod} to stop using PVC {pvc}, because a block volume that is restored while in use \
-                 is corrupted. Stop the virtual machine or scale the workload to zero."
-            );
-            return report_blocked(ctx, facts, RestoreReason::WaitingForVolume, &message, now).await;
-        }
-        jobs::volumes::block::write_device(&mut mover, existing.is_none());
-    }
     let workloads = Workloads::of(&ctx.client, &ObjectKey::of(&*facts.view).namespace);
-    let user = match user::apply(ctx, facts, &workloads, &mut mover).await {
+    if target.is_some() && facts.targets_block_volume() {
+        jobs::volumes::block::write_device(&mut mover, facts.rebinds());
+    }
+    let prepared = Box::pin(async {
+        let user = user::apply(ctx, facts, &workloads, &mut mover).await?;
+        prepare_target(ctx, facts, &workloads, &mut mover)
+            .await
+            .map(|()| user)
+    })
+    .await;
+    let user = match prepared {
         Ok(user) => user,
         Err(StartError::Blocked(blocked)) => {
             return report_blocked(ctx, facts, blocked.reason.into(), &blocked.message, now).await;
@@ -282,13 +266,6 @@ async fn start(
     }
     let id = job::progress_id(&facts.view);
     ctx.results.progress().expect(&id, &key.namespace);
-    let pvc = status.target.and_then(|target| target.pvc_ref);
-    if let Some(pvc) = pvc.filter(|_| facts.populates() && target.is_some()) {
-        colocation::inherit_tolerations(&workloads, &mut mover, &pvc.name).await?;
-    }
-    if let Some(pvc) = &existing {
-        colocation::colocate(&ctx.client, &workloads, &mut mover, pvc).await?;
-    }
     match jobs::start(ctx, mover).await {
         Ok(_) => Ok(Next::After(PROGRESS_INTERVAL)),
         Err(StartError::Blocked(blocked)) => {
@@ -296,6 +273,41 @@ async fn start(
         }
         Err(StartError::Failed(error)) => Err(error),
     }
+}
+
+/// Checks that the Job may write to its target now, and schedules it where the volume is or should be.
+async fn prepare_target(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    workloads: &Workloads,
+    mover: &mut Mover,
+) -> Result<(), StartError> {
+    if mover.target.is_none() {
+        return Ok(());
+    }
+    if let Some(snapshot) = exclusive::pvc(&facts.view).and_then(|pvc| running_backup(ctx, facts, pvc)) {
+        let message = format!(
+            "Waiting for Snapshot {snapshot} to finish reading the target PVC, because it would store a half-restored volume."
+        );
+        return Err(jobs::blocked(Reason::WaitingForBackup, message));
+    }
+    if let Some(other) = exclusive::restore_ahead(ctx, facts) {
+        let message = format!("Waiting for Restore {other} to finish writing to the target PVC.");
+        return Err(jobs::blocked(Reason::WaitingForRestore, message));
+    }
+    let pvc = new_pvc::admitted(ctx, facts).await?;
+    if facts.populates() {
+        colocation::inherit_tolerations(workloads, mover, &pvc.name)
+            .await
+            .map_err(Error::from)?;
+    } else if facts.rebinds() {
+        placement::apply(ctx, &facts.view, workloads, mover, &pvc).await?;
+    } else {
+        colocation::colocate(&ctx.client, workloads, mover, &pvc.name)
+            .await
+            .map_err(Error::from)?;
+    }
+    Ok(())
 }
 
 /// The name of a Snapshot whose unfinished Job reads `pvc` itself, and not a copy.
@@ -335,6 +347,8 @@ fn set_started(
     if facts.rebinds() {
         status.target.get_or_insert_default().pvc_prime = Some(facts.prime());
     }
+    let named = status.target.as_ref().and_then(|target| target.pvc_ref.as_ref());
+    let pvc = named.map_or(&pvc, |named| &named.name);
     let uid = user.as_ref().and_then(|user| user.uid).unwrap_or_default();
     status.user = user;
     let action = if facts.view.spec.dry_run {
@@ -431,8 +445,13 @@ fn end_attempt(status: &mut RestoreStatus) {
     status.attempts = Some(status.attempts.unwrap_or(0).saturating_add(1));
     status.progress = None;
     status.job = None;
+    status.failure = None;
+    if let Some(timing) = &mut status.timing {
+        timing.end_time = None;
+    }
     if let Some(target) = &mut status.target {
         target.pvc_prime = None;
+        target.volume = None;
     }
 }
 
@@ -452,101 +471,23 @@ pub(super) async fn delete_jobs(ctx: &Context, jobs: &[Arc<JobView>]) -> Result<
     Ok(())
 }
 
-/// Creates `spec.target.pvc` without an owner, so that it outlives the Restore.
-async fn create_target(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<Next, Error> {
-    let Some(new) = &facts.view.spec.target.pvc else {
-        return Err(Error::Conflict);
-    };
-    let mut spec = pvcs::new_spec(ctx, new, facts.resolved()).await?;
-    if facts.central.is_some() {
-        // The PVC counts toward the ResourceQuota, but provisioners leave it unbound until the volume is handed over.
-        spec["dataSourceRef"] =
-            json!({ "apiGroup": names::GROUP, "kind": "Restore", "name": facts.view.metadata.name });
-    }
-    let metadata = json!({
-        "name": new.name,
-        "annotations": { names::CREATED_BY_RESTORE: facts.view.metadata.uid },
-    });
-    create_pvc(ctx, facts, metadata, spec, now).await
-}
-
-/// Creates the temporary PVC: a copy of the target PVC without its data source.
-async fn create_prime(ctx: &Context, facts: &RestoreFacts, pvc: &Pvc, now: Timestamp) -> Result<Next, Error> {
-    let restore = &facts.view;
-    let name = facts.prime();
-    let recorded = restore
-        .status
-        .as_ref()
-        .and_then(|s| s.target.as_ref())
-        .and_then(|t| t.pvc_prime.as_deref());
-    if recorded != Some(name.as_str()) {
-        report::write(ctx, facts, |status| {
-            status.target.get_or_insert_default().pvc_prime = Some(name.clone());
-        })
-        .await?;
-        return Ok(Next::Settled);
-    }
-    let wanted = pvc.object.spec.clone().unwrap_or_default();
-    let mut spec = json!({
-        "accessModes": wanted.access_modes,
-        "resources": { "requests": wanted.resources.and_then(|r| r.requests) },
-        "storageClassName": wanted.storage_class_name,
-        "volumeMode": wanted.volume_mode,
-    });
-    let namespace = facts
-        .central
-        .clone()
-        .unwrap_or(ObjectKey::of(&**restore).namespace);
-    if let Some(class) = super::central::annotated_class(pvc).filter(|_| facts.central.is_some()) {
-        spec["storageClassName"] = json!(class);
-    }
-    let owner = match facts
-        .job
-        .as_ref()
-        .filter(|job| job.job.key().namespace == namespace)
-    {
-        Some(job) => {
-            json!({ "apiVersion": "batch/v1", "kind": "Job", "name": job.job.key().name, "uid": job.job.uid() })
-        }
-        None => json!({
-            "apiVersion": names::API_VERSION, "kind": "Restore",
-            "name": restore.metadata.name, "uid": restore.metadata.uid,
-        }),
-    };
-    let mut annotations = json!({ names::CREATED_BY_RESTORE: restore.metadata.uid });
-    let existing = pvc.object.metadata.annotations.as_ref();
-    if let Some(node) = existing.and_then(|a| a.get(colocation::SELECTED_NODE)) {
-        annotations[colocation::SELECTED_NODE] = json!(node);
-    }
-    let metadata = json!({
-        "name": name, "namespace": namespace, "annotations": annotations, "ownerReferences": [owner],
-    });
-    create_pvc(ctx, facts, metadata, spec, now).await
-}
-
+/// Runs `create` and reports a rejection. The PVC watch requeues the Restore when the PVC appears and when it is bound.
 async fn create_pvc(
     ctx: &Context,
     facts: &RestoreFacts,
-    mut metadata: Value,
-    spec: Value,
+    create: impl Future<Output = Result<(), StartError>>,
     now: Timestamp,
 ) -> Result<Next, Error> {
-    let own = ObjectKey::of(facts.view.as_ref()).namespace;
-    let namespace = metadata["namespace"].as_str().map_or(own, str::to_owned);
-    metadata["namespace"] = json!(namespace);
-    metadata["labels"] = json!({ names::MANAGED_BY_LABEL: names::MANAGED_BY });
-    let pvc: PersistentVolumeClaim = serde_json::from_value(json!({ "metadata": metadata, "spec": spec }))?;
-    let error = match ctx.writer.create(&ctx.api(&namespace), &pvc).await {
-        // The next reconcile checks who created an existing PVC.
-        Ok(_) | Err(WriteError::Conflict) => return Ok(Next::After(Duration::from_millis(500))),
-        Err(error) => Error::from(error),
-    };
-    if !error.is_rejection() {
-        return Err(error);
+    credentials::while_waiting(ctx, facts).await?;
+    match create.await {
+        Ok(()) => Ok(Next::After(PROGRESS_INTERVAL)),
+        // No ResourceQuota covers the volume of a central Job until the tenant's PVC exists.
+        Err(StartError::Blocked(blocked)) if facts.central.is_some() && facts.target_pvc().is_none() => {
+            retry(ctx, facts, blocked.reason.into(), &blocked.message, None, now).await
+        }
+        Err(StartError::Blocked(blocked)) => {
+            report_blocked(ctx, facts, blocked.reason.into(), &blocked.message, now).await
+        }
+        Err(StartError::Failed(error)) => Err(error),
     }
-    let message = format!(
-        "Cannot create PVC {}: {error}",
-        pvc.metadata.name.unwrap_or_default()
-    );
-    report_blocked(ctx, facts, RestoreReason::WaitingForVolume, &message, now).await
 }

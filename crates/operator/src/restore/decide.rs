@@ -1,9 +1,9 @@
 //! Chooses the next step for a Restore. Performs no I/O.
 
-use super::observe::{Populate, RestoreFacts, Target, wait_start};
+use super::observe::{RestoreFacts, Target, wait_start};
 use super::pvcs::Pvc;
 use super::source::{self, Query, Source};
-use super::{checks, job, user};
+use super::{checks, exclusive, hand_over, job, populator, user};
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
@@ -19,9 +19,7 @@ use jiff::{SignedDuration, Timestamp};
 use std::sync::Arc;
 
 /// Poll interval for missing prerequisites.
-const POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
-/// How often an unfinished volume populator checks its PVCs.
-const PVC_POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
+pub const POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 
 #[derive(Debug, Clone)]
 pub enum RestoreStep {
@@ -33,8 +31,8 @@ pub enum RestoreStep {
     Finish(RestoreReason, String),
     /// Start populating this PVC.
     Begin(Box<Pvc>),
-    /// The PVC being populated was deleted.
-    AbandonPvc,
+    /// The populator has no PVC, or its PVC was deleted.
+    AwaitPvc,
     /// Delete obsolete Jobs. Nothing else starts until they are gone.
     DeleteJobs(Vec<Arc<JobView>>),
     /// The spec changed during the restore. Discard the progress.
@@ -43,11 +41,12 @@ pub enum RestoreStep {
     Select(Box<ResolvedRestore>),
     /// Start the Job that searches the repository for the snapshot.
     StartQuery(Box<Query>, Arc<RepositoryView>),
+    /// Create the PVC of `spec.target.pvc`.
     CreatePvc,
-    /// Record the UID of the new PVC, which alone may receive the volume of a central Job.
-    RecordPvc(Box<Pvc>),
-    /// Create the temporary ("prime") PVC that receives the data on behalf of this PVC.
-    CreatePrime(Box<Pvc>),
+    /// Delete that PVC, because it waits for the volume of an earlier attempt.
+    DeleteReservation,
+    /// Create the temporary ("prime") PVC that receives the data on behalf of the target PVC.
+    CreatePrime,
     /// Start the Job that restores into the named PVC.
     StartRestore(Arc<RepositoryView>, String),
     Running(Box<MoverJob>),
@@ -55,6 +54,8 @@ pub enum RestoreStep {
     Retry(RestoreReason, String, Option<Timestamp>),
     /// Record the statistics of the finished Job.
     Written(Box<Written>),
+    /// Hand over the files that `ignoreErrors` recovered, and then fail with this message.
+    Salvaged(String),
     /// Rebind the named PersistentVolume from the prime PVC to this PVC.
     Rebind(String, Box<Pvc>),
 }
@@ -77,7 +78,7 @@ pub fn decide(facts: &RestoreFacts, now: Timestamp) -> RestoreStep {
     }
     let leftovers = (!facts.leftovers.is_empty()).then(|| RestoreStep::DeleteJobs(facts.leftovers.clone()));
     if facts.has_ended() {
-        return leftovers.unwrap_or_else(|| next_pvc(facts));
+        return leftovers.unwrap_or_else(|| populator::next_pvc(facts));
     }
     if !facts.spec_errors.is_empty() {
         return RestoreStep::Fail(RestoreReason::InvalidSpec, facts.spec_errors.join("; "));
@@ -92,7 +93,7 @@ pub fn decide(facts: &RestoreFacts, now: Timestamp) -> RestoreStep {
         return step;
     }
     if let Target::Populate(populate) = &facts.target
-        && let Some(step) = choose_pvc(facts, populate)
+        && let Some(step) = populator::choose_pvc(facts, populate)
     {
         return step;
     }
@@ -123,7 +124,7 @@ pub fn decide(facts: &RestoreFacts, now: Timestamp) -> RestoreStep {
         None => resolve(facts, now),
         Some(resolved) => match resolved.resolution {
             Resolution::Snapshot => write(facts, resolved),
-            Resolution::NoSnapshot => leave_empty(facts),
+            Resolution::NoSnapshot => hand_over::leave_empty(facts),
             Resolution::Unknown => RestoreStep::Idle(None),
         },
     }
@@ -134,70 +135,6 @@ fn needs_restart(facts: &RestoreFacts) -> bool {
     let status = facts.view.status.as_ref();
     let begun = status.is_some_and(|s| s.resolved.is_some() || s.job.is_some() || s.attempts.is_some());
     begun && facts.is_edited() && !facts.is_written() && facts.volume().is_none()
-}
-
-/// A finished volume populator continues with the next PVC that it has not attempted.
-fn next_pvc(facts: &RestoreFacts) -> RestoreStep {
-    let Target::Populate(populate) = &facts.target else {
-        return RestoreStep::Idle(None);
-    };
-    let status = facts.view.status.as_ref();
-    let ended = status.map(|s| s.finished_pvc_uids.as_slice()).unwrap_or_default();
-    let retry_failed = facts.phase() == Some(RestorePhase::Failed) && facts.is_edited();
-    let is_done = |uid: &String| Some(uid.as_str()) == facts.populating_uid() || ended.contains(uid);
-    let fresh = |pvc: &&Pvc| retry_failed || !is_done(&pvc.uid);
-    match populate
-        .unbound
-        .iter()
-        .filter(fresh)
-        .min_by_key(|pvc| pvc.is_blocked())
-    {
-        Some(pvc) => RestoreStep::Begin(Box::new(pvc.clone())),
-        // The PVC watch requeues the Restore when another PVC names it.
-        None => RestoreStep::Idle(None),
-    }
-}
-
-/// Selects the PVC to populate. Returns `None` to continue with the recorded PVC. A blocked PVC gives way to others.
-fn choose_pvc(facts: &RestoreFacts, populate: &Populate) -> Option<RestoreStep> {
-    match facts.populating_uid() {
-        Some(uid) => match populate.find(uid) {
-            Some(current) if current.is_blocked() && facts.job.is_none() && !facts.is_written() => {
-                let finished = Vec::from_iter(
-                    facts
-                        .view
-                        .status
-                        .iter()
-                        .flat_map(|status| &status.finished_pvc_uids),
-                );
-                let mut others = populate.unbound.iter();
-                let ready = others.find(|pvc| !pvc.is_blocked() && !finished.contains(&&pvc.uid));
-                ready.map(|pvc| RestoreStep::Begin(Box::new(pvc.clone())))
-            }
-            Some(_) => None,
-            None => Some(RestoreStep::AbandonPvc),
-        },
-        None => Some(
-            match (
-                populate.unbound.iter().min_by_key(|pvc| pvc.is_blocked()),
-                populate.bound.first(),
-            ) {
-                (Some(pvc), _) => RestoreStep::Begin(Box::new(pvc.clone())),
-                (None, Some(bound)) => RestoreStep::Finish(
-                    RestoreReason::TargetAlreadyBound,
-                    format!(
-                        "PVC {} was already bound, so nothing was restored to it.",
-                        bound.name
-                    ),
-                ),
-                (None, None) => RestoreStep::Wait(
-                    RestoreReason::WaitingForClaim,
-                    "Waiting for an unbound PVC whose spec.dataSourceRef names this Restore.".into(),
-                    PVC_POLL_INTERVAL,
-                ),
-            },
-        ),
-    }
 }
 
 fn resolve(facts: &RestoreFacts, now: Timestamp) -> RestoreStep {
@@ -444,9 +381,9 @@ fn write(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreStep {
         return RestoreStep::Finish(RestoreReason::RestoreSucceeded, message.into());
     }
     if facts.is_written() {
-        return rebind(facts, RestoreReason::RestoreSucceeded);
+        return hand_over::complete(facts).unwrap_or_else(|| conclude(facts));
     }
-    if let Some(step) = target_missing(facts) {
+    if let Some(step) = hand_over::check_target(facts).or_else(|| exclusive::check(facts)) {
         return step;
     }
     let Some(job) = &facts.job else {
@@ -463,13 +400,7 @@ fn write(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreStep {
             rejected(facts, why, error.unwrap_or_default(), resolved)
         }
         _ if !job.is_finished() => {
-            // The Job owns the prime PVC and therefore has to exist first.
-            if let Target::Populate(Populate { prime: None, .. }) = facts.target {
-                return target_pvc(facts).map_or(RestoreStep::AbandonPvc, |pvc| {
-                    RestoreStep::CreatePrime(Box::new(pvc))
-                });
-            }
-            RestoreStep::Running(Box::new(job.clone()))
+            hand_over::prepare(facts).unwrap_or_else(|| RestoreStep::Running(Box::new(job.clone())))
         }
         Some((
             RestoreResult::Restored {
@@ -487,6 +418,9 @@ fn write(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreStep {
         })),
         Some((RestoreResult::Checked, _)) => {
             RestoreStep::Finish(RestoreReason::RestoreSucceeded, checks::PASSED.into())
+        }
+        Some((RestoreResult::Incomplete, error)) if hand_over::accepts_incomplete(facts) => {
+            RestoreStep::Salvaged(error.unwrap_or_default())
         }
         Some((RestoreResult::Incomplete, error)) => {
             RestoreStep::Fail(RestoreReason::RestoreFailed, error.unwrap_or_default())
@@ -519,7 +453,7 @@ fn start_restore(facts: &RestoreFacts, resolved: &ResolvedRestore, view: Arc<Rep
         let message = format!("spec.options.{field} requires a Kopia repository: remove the field.");
         return RestoreStep::Fail(RestoreReason::InvalidSpec, message);
     }
-    if facts.central.is_some() || facts.rebinds() {
+    if facts.rebinds() {
         return RestoreStep::StartRestore(view, facts.prime());
     }
     RestoreStep::StartRestore(view, job::target(&facts.view))
@@ -566,157 +500,17 @@ fn is_allowed(facts: &RestoreFacts, view: &RepositoryView) -> bool {
     may_restore(cluster_scoped, owning_namespace, &namespace)
 }
 
-/// Returns the step needed before a Job can write to the target, if any.
-fn target_missing(facts: &RestoreFacts) -> Option<RestoreStep> {
-    let uid = facts.view.metadata.uid.as_deref();
-    match &facts.target {
-        Target::New(None) => Some(RestoreStep::CreatePvc),
-        Target::New(Some(pvc)) if pvc.created_by.as_deref() != uid => Some(RestoreStep::Fail(
-            RestoreReason::TargetExists,
-            format!(
-                "PVC {} already exists and was not created by this Restore. To restore into an existing \
-                 PVC, create a new Restore with spec.target.pvcRef.",
-                pvc.name
-            ),
-        )),
-        Target::New(Some(pvc)) if facts.central.is_some() || pvc.has_data_source() => {
-            Some(RestoreStep::RecordPvc(Box::new(pvc.clone())))
-        }
-        Target::Existing(None) => Some(RestoreStep::Wait(
-            RestoreReason::TargetNotFound,
-            "The PVC in spec.target.pvcRef does not exist. Create it.".into(),
-            POLL_INTERVAL,
-        )),
-        Target::Populate(populate) => {
-            let pvc = target_pvc(facts)?;
-            if pvc.volume.is_some() && restored_volume(facts, populate) != pvc.volume {
-                return Some(hijacked(&pvc));
-            }
-            if let Some(prime) = populate.prime.as_ref().filter(|p| p.created_by.as_deref() != uid) {
-                return Some(prime_name_taken(prime));
-            }
-            pvc.waits_for_consumer.then(|| {
-                RestoreStep::Wait(
-                    RestoreReason::WaitingForConsumer,
-                    format!(
-                        "Waiting for a pod to use PVC {}, because its StorageClass uses \
-                         WaitForFirstConsumer.",
-                        pvc.name
-                    ),
-                    POLL_INTERVAL,
-                )
-            })
-        }
-        Target::New(Some(_)) | Target::Existing(Some(_)) | Target::Unread => None,
+/// Ends a Restore whose files are in the target PVC.
+fn conclude(facts: &RestoreFacts) -> RestoreStep {
+    match facts
+        .view
+        .status
+        .as_ref()
+        .and_then(|status| status.failure.clone())
+    {
+        Some(failure) => RestoreStep::Fail(RestoreReason::RestoreFailed, failure.message),
+        None => RestoreStep::Finish(RestoreReason::RestoreSucceeded, done_message(facts)),
     }
-}
-
-fn hijacked(pvc: &Pvc) -> RestoreStep {
-    RestoreStep::Fail(
-        RestoreReason::PopulateHijacked,
-        format!(
-            "PVC {} was bound to volume {} before the restored volume was ready, so it does not contain \
-             the restored data. Re-create the PVC with a StorageClass whose provisioner honors \
-             dataSourceRef.",
-            pvc.name,
-            pvc.volume.clone().unwrap_or_default()
-        ),
-    )
-}
-
-fn target_pvc(facts: &RestoreFacts) -> Option<Pvc> {
-    let Target::Populate(populate) = &facts.target else {
-        return None;
-    };
-    populate.find(facts.populating_uid()?).cloned()
-}
-
-/// The recorded PersistentVolume, or else the volume of the prime PVC.
-fn restored_volume(facts: &RestoreFacts, populate: &Populate) -> Option<String> {
-    let recorded = facts.volume().map(str::to_owned);
-    recorded.or_else(|| populate.prime.as_ref().and_then(|p| p.volume.clone()))
-}
-
-fn prime_name_taken(prime: &Pvc) -> RestoreStep {
-    RestoreStep::Fail(
-        RestoreReason::RestoreFailed,
-        format!(
-            "PVC {} has the name of this Restore's temporary PVC but was not created by it. Delete that \
-             PVC and re-create the target PVC.",
-            prime.name
-        ),
-    )
-}
-
-/// Creates or binds the target PVC without data.
-fn leave_empty(facts: &RestoreFacts) -> RestoreStep {
-    let done = || {
-        RestoreStep::Finish(
-            RestoreReason::NoSnapshot,
-            "No snapshot was found and onMissingSnapshot is Continue, so the target is unchanged.".into(),
-        )
-    };
-    match &facts.target {
-        Target::Existing(_) | Target::Unread => done(),
-        Target::New(_) => target_missing(facts).unwrap_or_else(done),
-        Target::Populate(populate) => {
-            if let Some(step) = target_missing(facts) {
-                return step;
-            }
-            match (&populate.prime, target_pvc(facts)) {
-                (None, Some(pvc)) if pvc.volume.is_none() && facts.volume().is_none() => {
-                    RestoreStep::CreatePrime(Box::new(pvc))
-                }
-                (_, _) => rebind(facts, RestoreReason::NoSnapshot),
-            }
-        }
-    }
-}
-
-/// Finishes the restore. A volume populator first rebinds the volume to the target PVC.
-fn rebind(facts: &RestoreFacts, reason: RestoreReason) -> RestoreStep {
-    let message = || {
-        if reason == RestoreReason::NoSnapshot {
-            "No snapshot was found and onMissingSnapshot is Continue, so the volume is empty.".to_owned()
-        } else {
-            done_message(facts)
-        }
-    };
-    let Target::Populate(populate) = &facts.target else {
-        return RestoreStep::Finish(reason, message());
-    };
-    let Some(pvc) = target_pvc(facts) else {
-        return RestoreStep::AbandonPvc;
-    };
-    let uid = facts.view.metadata.uid.as_deref();
-    let prime = populate.prime.as_ref();
-    match (&pvc.volume, restored_volume(facts, populate)) {
-        (Some(own), restored) if Some(own) != restored.as_ref() => hijacked(&pvc),
-        (Some(_), _) if pvc.bound => RestoreStep::Finish(reason, message()),
-        (Some(_), _) => waiting_for_volume(&pvc),
-        (None, _) if prime.is_some_and(|p| p.created_by.as_deref() != uid) => {
-            prime.map_or_else(|| waiting_for_volume(&pvc), prime_name_taken)
-        }
-        // If the prime PVC is gone, the volume's claimRef shows whether it was rebound in time.
-        (None, Some(restored)) => RestoreStep::Rebind(restored, Box::new(pvc)),
-        (None, None) if prime.is_none() => RestoreStep::Fail(
-            RestoreReason::RestoreFailed,
-            format!(
-                "The temporary PVC was deleted before its volume was bound to PVC {}. Re-create the target \
-                 PVC.",
-                pvc.name
-            ),
-        ),
-        (None, None) => waiting_for_volume(&pvc),
-    }
-}
-
-fn waiting_for_volume(pvc: &Pvc) -> RestoreStep {
-    RestoreStep::Wait(
-        RestoreReason::WaitingForVolume,
-        format!("Waiting for PVC {} to be bound.", pvc.name),
-        SignedDuration::from_secs(2),
-    )
 }
 
 pub(super) fn done_message(facts: &RestoreFacts) -> String {

@@ -1,12 +1,9 @@
-//! Completes a Restore: records its statistics, rebinds a populated volume to the target PVC and reports the
-//! result.
+//! Completes a Restore: records its statistics and reports the result.
 
 use super::act::{cleanup, delete_job, delete_jobs};
 use super::decide::Written;
 use super::observe::{RestoreFacts, Target};
-use super::pvcs::Pvc;
-use super::report;
-use crate::cache::keys::ObjectKey;
+use super::{new_pvc, report};
 use crate::context::{Context, Error};
 use crate::jobs::{self, Owner};
 use crate::metrics::BackupResult;
@@ -15,13 +12,8 @@ use holdfast_api::snapshot::RunFailure;
 use holdfast_core::restore::{ReasonClass, RestoreReason};
 use holdfast_protocol::restore::Unrestored;
 use holdfast_runtime::queue::Next;
-use holdfast_runtime::read::find;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::PersistentVolume;
-use kube::api::Api;
 use kube::runtime::events::EventType;
-use serde_json::json;
-use std::time::Duration;
 
 /// Records the statistics of the finished restore Job.
 pub async fn written(
@@ -32,6 +24,9 @@ pub async fn written(
 ) -> Result<Next, Error> {
     // The Job may stay as the owner of the prime PVC, but no longer needs credentials.
     cleanup(ctx, facts).await?;
+    if written.failed.is_some() {
+        new_pvc::delete_reservation(ctx, facts).await?;
+    }
     let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
     report::write(ctx, facts, |status| {
         status.progress = Some(RestoreProgress {
@@ -64,7 +59,7 @@ pub async fn written(
     if let Some(cause) = &written.failed {
         publish_result(ctx, facts, RestoreReason::MetadataNotRestored, cause, now).await;
     }
-    // A populator's Job owns the prime PVC, so it must not expire before the volume is rebound.
+    // The Job owns the prime PVC, so it must not expire before the volume is rebound.
     if let Some(job) = facts
         .job
         .as_ref()
@@ -72,6 +67,25 @@ pub async fn written(
     {
         jobs::set_ttl(ctx, &job.job).await?;
     }
+    Ok(Next::Settled)
+}
+
+/// Records why files are missing. The Restore fails only after its new PVC has received the other files.
+pub async fn salvaged(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    cause: String,
+    now: Timestamp,
+) -> Result<Next, Error> {
+    cleanup(ctx, facts).await?;
+    report::write(ctx, facts, |status| {
+        status.timing.get_or_insert_default().end_time = Some(now);
+        status.failure = Some(RunFailure {
+            class: RestoreReason::RestoreFailed.reason().to_string(),
+            message: cause,
+        });
+    })
+    .await?;
     Ok(Next::Settled)
 }
 
@@ -101,67 +115,6 @@ fn not_restored(not_set: &Unrestored) -> NotRestored {
     }
 }
 
-/// Moves the volume's `claimRef` from the prime PVC to the target PVC in a single patch.
-pub async fn rebind(
-    ctx: &Context,
-    facts: &RestoreFacts,
-    volume: &str,
-    pvc: &Pvc,
-    now: Timestamp,
-) -> Result<Next, Error> {
-    if facts.volume() != Some(volume) {
-        report::write(ctx, facts, |status| {
-            status.target.get_or_insert_default().volume = Some(volume.to_owned());
-        })
-        .await?;
-        return Ok(Next::Settled);
-    }
-    let api: Api<PersistentVolume> = Api::all(ctx.client.clone());
-    let Some(found) = find(&api, volume).await? else {
-        let message =
-            format!("The restored PersistentVolume {volume} was deleted. Re-create the target PVC.");
-        return end(ctx, facts, RestoreReason::RestoreFailed, &message, now).await;
-    };
-    let reference = found
-        .spec
-        .as_ref()
-        .and_then(|s| s.claim_ref.clone())
-        .unwrap_or_default();
-    if reference.uid.as_deref() == Some(pvc.uid.as_str()) {
-        return Ok(Next::After(Duration::from_secs(1)));
-    }
-    let namespace = ObjectKey::of(facts.view.as_ref()).namespace;
-    let prime = match &facts.target {
-        Target::Populate(populate) => populate.prime.as_ref(),
-        Target::New(_) | Target::Existing(_) | Target::Unread => None,
-    };
-    let Some(prime) = prime else {
-        let message = format!(
-            "The temporary PVC was deleted before volume {volume} was rebound. Re-create the \
-             target PVC."
-        );
-        return end(ctx, facts, RestoreReason::RestoreFailed, &message, now).await;
-    };
-    if reference.uid.as_deref() != Some(prime.uid.as_str()) {
-        let message = format!(
-            "The restored PersistentVolume {volume} is now bound to an unrelated PVC. \
-            Re-create the target PVC to restore again."
-        );
-        return end(ctx, facts, RestoreReason::PopulateHijacked, &message, now).await;
-    }
-    let patch = json!({ "spec": { "claimRef": {
-        "apiVersion": "v1",
-        "kind": "PersistentVolumeClaim",
-        "namespace": namespace,
-        "name": pvc.name,
-        "uid": pvc.uid,
-        "resourceVersion": pvc.object.metadata.resource_version,
-    } } });
-    let version = found.metadata.resource_version.unwrap_or_default();
-    ctx.writer.patch(&api, volume, &version, patch).await?;
-    Ok(Next::After(Duration::from_secs(1)))
-}
-
 /// Records the final phase and cleans up the Jobs.
 pub async fn end(
     ctx: &Context,
@@ -172,6 +125,9 @@ pub async fn end(
 ) -> Result<Next, Error> {
     let failed = reason.class() == ReasonClass::Failed;
     cleanup(ctx, facts).await?;
+    if failed {
+        new_pvc::delete_reservation(ctx, facts).await?;
+    }
     let written = report::write(ctx, facts, |status| {
         status.failure = failed.then(|| RunFailure {
             class: reason.reason().to_string(),

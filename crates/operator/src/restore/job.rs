@@ -93,10 +93,12 @@ pub fn name(restore: &Restore) -> String {
     job_name(&name)
 }
 
-/// The name of the temporary ("prime") PVC that a volume populator restores into.
+/// The name of the temporary ("prime") PVC that receives the data of a new PVC.
 #[must_use]
 pub fn prime(restore: &Restore) -> String {
-    let uid = populating_uid(restore).unwrap_or_default();
+    let uid = populating_uid(restore)
+        .or(restore.metadata.uid.as_deref())
+        .unwrap_or_default();
     let name = format!("{}{uid}{}", names::PRIME_PREFIX, generation(restore));
     match attempts(restore) {
         0 => name,
@@ -104,7 +106,7 @@ pub fn prime(restore: &Restore) -> String {
     }
 }
 
-/// The name of the PVC that the Job writes to.
+/// The name of the PVC in `spec.target`, or of a populator's prime PVC.
 #[must_use]
 pub fn target(restore: &Restore) -> String {
     let target = &restore.spec.target;
@@ -302,6 +304,10 @@ pub fn resolved(
             capacity: volume.capacity,
             access_modes: volume.access_modes,
             volume_mode: volume.volume_mode,
+            name: volume.name,
+            node: volume.node,
+            helm_release: volume.helm_release,
+            labels: volume.labels,
         }),
         application_access: found.application_access.clone(),
         omitted: found.omitted.clone(),

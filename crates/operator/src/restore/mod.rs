@@ -3,19 +3,24 @@
 //! - The snapshot is recorded in the status before any data is written, so a retry restores the same one.
 //! - Restore Jobs only read the repository and never wait for deletions or backup quota.
 //! - A finished Restore never runs again, except as a volume populator, where it runs once per PVC.
-//! - A PVC created for `spec.target.pvc` has no owner and outlives the Restore.
+//! - A new PVC is bound only when its data is complete, and then outlives the Restore.
 //! - A Restore that runs a browse session is deleted when the session ends.
-//!
-//! No other pod is expected to write to the target during the restore.
+//! - A whole existing volume is restored only while no other pod uses it.
 
 mod act;
 mod central;
 mod checks;
 mod credentials;
 mod decide;
+mod exclusive;
 mod finish;
+mod hand_over;
 mod job;
+mod new_pvc;
 mod observe;
+mod placement;
+mod populator;
+mod prime;
 mod pvcs;
 mod report;
 mod session;

@@ -36,6 +36,10 @@ pub struct RestoreFacts {
     pub stored_repository: Option<RepositoryKey>,
     /// The operator's namespace, if the Jobs and the prime PVC are there.
     pub central: Option<String>,
+    /// The temporary PVC that receives the data of a new PVC.
+    pub prime_pvc: Option<Pvc>,
+    /// A pod that uses the target PVC although the Restore needs it exclusively.
+    pub conflicting_pod: Option<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -44,7 +48,7 @@ pub enum Target {
     New(Option<Pvc>),
     /// `spec.target.pvcRef`.
     Existing(Option<Pvc>),
-    /// `spec.target.populator`, or the PVC of `spec.target.pvc` that waits for a central Job's volume.
+    /// `spec.target.populator`.
     Populate(Populate),
     /// Not read, because the Restore is finished, invalid or only browses.
     Unread,
@@ -56,8 +60,6 @@ pub struct Populate {
     /// Oldest first.
     pub unbound: Vec<Pvc>,
     pub bound: Vec<Pvc>,
-    /// The temporary PVC that receives the data.
-    pub prime: Option<Pvc>,
 }
 
 impl Populate {
@@ -93,7 +95,7 @@ impl RestoreFacts {
     /// Whether the files are written to a prime PVC, whose volume is then rebound to the target.
     #[must_use]
     pub fn rebinds(&self) -> bool {
-        self.populates() || matches!(self.target, Target::Populate(_))
+        self.populates() || self.view.spec.target.pvc.is_some()
     }
 
     /// The name of the prime PVC of the current attempt. In the operator's namespace, it also differs between Restores.
@@ -116,15 +118,49 @@ impl RestoreFacts {
         self.view.status.as_ref()?.phase
     }
 
-    /// Whether the target PVC has `volumeMode: Block`.
+    /// The namespace of the Jobs and of the prime PVC.
+    #[must_use]
+    pub fn job_namespace(&self) -> String {
+        self.central
+            .clone()
+            .unwrap_or_else(|| ObjectKey::of(&*self.view).namespace)
+    }
+
+    /// The recorded name of the prime PVC.
+    #[must_use]
+    pub fn recorded_prime(&self) -> Option<&str> {
+        self.view.status.as_ref()?.target.as_ref()?.pvc_prime.as_deref()
+    }
+
+    /// The PVC that ends up with the data, if it exists.
+    #[must_use]
+    pub fn target_pvc(&self) -> Option<&Pvc> {
+        match &self.target {
+            Target::New(pvc) | Target::Existing(pvc) => pvc.as_ref(),
+            Target::Populate(populate) => populate.find(self.populating_uid()?),
+            Target::Unread => None,
+        }
+    }
+
+    /// Whether `pvc` claims to have been created by this Restore.
+    #[must_use]
+    pub fn created(&self, pvc: &Pvc) -> bool {
+        pvc.created_by == self.view.metadata.uid
+    }
+
+    /// Whether the selected snapshot is of a PVC with `volumeMode: Block`.
+    #[must_use]
+    pub fn reads_block_volume(&self) -> bool {
+        self.resolved()
+            .and_then(|resolved| resolved.volume.as_ref()?.volume_mode.as_deref())
+            == Some("Block")
+    }
+
+    /// Whether the target PVC has or will have `volumeMode: Block`.
     #[must_use]
     pub fn targets_block_volume(&self) -> bool {
-        let pvc = match &self.target {
-            Target::New(pvc) | Target::Existing(pvc) => pvc.as_ref(),
-            Target::Populate(populate) => self.populating_uid().and_then(|uid| populate.find(uid)),
-            Target::Unread => None,
-        };
-        pvc.is_some_and(|pvc| is_block(&pvc.object))
+        self.target_pvc()
+            .map_or_else(|| self.reads_block_volume(), |pvc| is_block(&pvc.object))
     }
 
     /// UID of the PVC being populated.
@@ -179,6 +215,8 @@ pub async fn facts(ctx: &Context, view: Arc<Restore>) -> Result<RestoreFacts, Er
         leftovers: Vec::new(),
         stored_repository: None,
         central: None,
+        prime_pvc: None,
+        conflicting_pod: None,
     };
     facts.leftovers = leftovers(ctx, &facts);
     if !facts.spec_errors.is_empty() || (facts.has_ended() && !facts.populates()) {
@@ -208,7 +246,11 @@ pub async fn facts(ctx: &Context, view: Arc<Restore>) -> Result<RestoreFacts, Er
         facts.source = Some(source::source(ctx, &facts.view, now).await?);
     }
     observe_repository(ctx, &mut facts).await?;
-    Box::pin(super::central::observe(ctx, &mut facts)).await?;
+    facts.central = super::central::namespace(ctx, &facts);
+    if let Some(prime) = facts.recorded_prime() {
+        facts.prime_pvc = Box::pin(pvcs::get(ctx, &facts.job_namespace(), prime)).await?;
+    }
+    facts.conflicting_pod = Box::pin(super::exclusive::conflicting_pod(ctx, &facts)).await?;
     Ok(facts)
 }
 
@@ -290,13 +332,6 @@ async fn target(ctx: &Context, facts: &RestoreFacts) -> Result<Target, Error> {
             pvc.lacks_source = source::lacks_source(&ctx.cache, restore, &pvc.name);
             populate.unbound.push(pvc);
         }
-    }
-    let status = restore.status.as_ref();
-    let recorded = status
-        .and_then(|s| s.target.as_ref())
-        .and_then(|t| t.pvc_prime.as_deref());
-    if let (Some(prime), false) = (recorded, facts.has_ended()) {
-        populate.prime = pvcs::get(ctx, &namespace, prime).await?;
     }
     Ok(Target::Populate(populate))
 }

@@ -4,16 +4,18 @@ use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::pod::colocation::SELECTED_NODE;
-use holdfast_api::restore::{NewPvc, RecordedVolume, ResolvedRestore};
-use holdfast_api::{Restore, names, workload};
-use holdfast_core::restore::pvc_size_for;
-use holdfast_quota_core::amount;
+use holdfast_api::{Restore, workload};
 use holdfast_runtime::read::find;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{
+    PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements,
+};
 use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};
-use serde_json::{Value, json};
+
+/// The legacy way to name a StorageClass, which Kubernetes prefers to `spec.storageClassName`.
+const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// A PVC with the fields that restore decisions use.
 #[derive(Debug, Clone)]
@@ -30,7 +32,7 @@ pub struct Pvc {
     pub waits_for_consumer: bool,
     /// The policy has several sources, and none is for this PVC.
     pub lacks_source: bool,
-    pub object: PersistentVolumeClaim,
+    pub object: Box<PersistentVolumeClaim>,
 }
 
 impl Pvc {
@@ -40,17 +42,54 @@ impl Pvc {
         self.waits_for_consumer || self.lacks_source
     }
 
-    /// Whether the PVC has `spec.dataSourceRef`, so that provisioners leave it to a populator.
+    /// Whether a provisioner created the volume for this PVC, and not for a prime PVC. Provisioners name a volume after
+    /// its PVC's UID.
     #[must_use]
-    pub fn has_data_source(&self) -> bool {
-        self.object.spec.iter().any(|spec| spec.data_source_ref.is_some())
+    pub fn was_provisioned_empty(&self) -> bool {
+        self.volume
+            .as_ref()
+            .is_some_and(|volume| volume.ends_with(&format!("-{}", self.uid)))
+    }
+
+    /// Whether the PVC has never been bound.
+    #[must_use]
+    pub fn is_pending(&self) -> bool {
+        let phase = self
+            .object
+            .status
+            .as_ref()
+            .and_then(|status| status.phase.as_deref());
+        phase.is_none_or(|phase| phase == "Pending")
+    }
+
+    /// The spec of a PVC for the same kind of volume, without a data source. A ResourceQuota charges both alike.
+    #[must_use]
+    pub fn storage(&self) -> PersistentVolumeClaimSpec {
+        let spec = self.object.spec.clone().unwrap_or_default();
+        let annotated = self.object.annotations().get(CLASS_ANNOTATION).cloned();
+        PersistentVolumeClaimSpec {
+            access_modes: spec.access_modes,
+            resources: spec.resources.map(|resources| VolumeResourceRequirements {
+                limits: None,
+                ..resources
+            }),
+            storage_class_name: annotated.or(spec.storage_class_name),
+            volume_mode: spec.volume_mode,
+            ..PersistentVolumeClaimSpec::default()
+        }
+    }
+
+    /// Copies the node that the scheduler chose for this PVC, if any, to `other`.
+    pub fn share_node_with(&self, other: &mut PersistentVolumeClaim) {
+        if let Some(node) = self.object.annotations().get(SELECTED_NODE) {
+            other.annotations_mut().insert(SELECTED_NODE.into(), node.clone());
+        }
     }
 }
 
 impl From<PersistentVolumeClaim> for Pvc {
     fn from(object: PersistentVolumeClaim) -> Self {
         let meta = &object.metadata;
-        let annotations = meta.annotations.as_ref();
         let spec = object.spec.as_ref();
         let phase = object.status.as_ref().and_then(|s| s.phase.as_deref());
         Self {
@@ -60,12 +99,12 @@ impl From<PersistentVolumeClaim> for Pvc {
                 .creation_timestamp
                 .as_ref()
                 .map_or(Timestamp::UNIX_EPOCH, |t| t.0),
-            created_by: annotations.and_then(|a| a.get(names::CREATED_BY_RESTORE).cloned()),
+            created_by: workload::created_by_restore(&object).map(str::to_owned),
             volume: spec.and_then(|s| s.volume_name.clone()).filter(|v| !v.is_empty()),
             bound: phase == Some("Bound"),
             waits_for_consumer: false,
             lacks_source: false,
-            object,
+            object: Box::new(object),
         }
     }
 }
@@ -103,77 +142,12 @@ pub fn stores_repository(view: &RepositoryView, namespace: &str, pvc: &str) -> b
     in_scope && view.storage().pvc_name() == Some(pvc)
 }
 
-/// The spec of `spec.target.pvc`. Unset fields come from the PVC that was backed up, if its StorageClass provisions
-/// volumes in this cluster. The size and modes of a static volume say little about a new one.
-pub async fn new_spec(
-    ctx: &Context,
-    new: &NewPvc,
-    resolved: Option<&ResolvedRestore>,
-) -> Result<Value, Error> {
-    let NewPvc {
-        storage_class_name,
-        capacity,
-        access_modes,
-        name: _, // Part of the metadata.
-    } = new;
-    let mut recorded = resolved
-        .and_then(|resolved| resolved.volume.clone())
-        .unwrap_or_default();
-    let is_block = recorded.volume_mode.as_deref() == Some("Block");
-    // The name is untrusted and becomes part of a request path.
-    let is_name = |name: &&str| {
-        name.split(['.', '-']).next() != Some("")
-            && name
-                .chars()
-                .all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-'))
-    };
-    let found = match recorded.storage_class_name.as_deref().filter(is_name) {
-        Some(name) => find(&Api::<StorageClass>::all(ctx.client.clone()), name).await?,
-        None => None,
-    };
-    if found.is_none_or(|class| class.provisioner == "kubernetes.io/no-provisioner") {
-        recorded = RecordedVolume {
-            volume_mode: recorded.volume_mode.filter(|_| is_block),
-            ..RecordedVolume::default()
-        };
-    }
-    let class = storage_class_name
-        .as_ref()
-        .or(recorded.storage_class_name.as_ref());
-    let is_writable = recorded
-        .access_modes
-        .iter()
-        .any(|mode| mode.starts_with("ReadWrite"));
-    let modes = if !access_modes.is_empty() {
-        json!(access_modes)
-    } else if is_writable && class == recorded.storage_class_name.as_ref() {
-        json!(recorded.access_modes)
-    } else {
-        json!(["ReadWriteOnce"])
-    };
-    let bytes = resolved.and_then(|resolved| resolved.size_bytes).unwrap_or(0);
-    // Some provisioners do not enforce the size.
-    let fits =
-        |size: &String| amount::units(size).is_ok_and(|size| size > bytes || (is_block && size == bytes));
-    let size = capacity.clone().or(recorded.capacity.filter(fits));
-    let size = size.unwrap_or_else(|| match u64::try_from(bytes).unwrap_or(0) {
-        // An image needs no room for a filesystem.
-        bytes if is_block && bytes > 0 => format!("{}Mi", bytes.div_ceil(1 << 20)),
-        bytes => pvc_size_for(bytes).to_string(),
-    });
-    Ok(json!({
-        "storageClassName": class,
-        "accessModes": modes,
-        "volumeMode": recorded.volume_mode,
-        "resources": { "requests": { "storage": size } },
-    }))
+pub async fn waits_for_consumer(ctx: &Context, pvc: &Pvc) -> Result<bool, Error> {
+    Ok(!pvc.object.annotations().contains_key(SELECTED_NODE) && follows_consumer(ctx, pvc).await?)
 }
 
-pub async fn waits_for_consumer(ctx: &Context, pvc: &Pvc) -> Result<bool, Error> {
-    let annotations = pvc.object.metadata.annotations.as_ref();
-    if annotations.is_some_and(|a| a.contains_key(SELECTED_NODE)) {
-        return Ok(false);
-    }
+/// Whether the PVC's StorageClass uses `WaitForFirstConsumer`.
+pub async fn follows_consumer(ctx: &Context, pvc: &Pvc) -> Result<bool, Error> {
     let class = pvc
         .object
         .spec
@@ -191,6 +165,8 @@ pub async fn waits_for_consumer(ctx: &Context, pvc: &Pvc) -> Result<bool, Error>
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use holdfast_api::names;
+    use serde_json::json;
 
     #[test]
     fn data_source_ref_must_match_exactly() {

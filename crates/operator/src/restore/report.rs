@@ -56,6 +56,10 @@ pub fn set_phase(
     let restoring = matches!(reason, RestoreReason::Restoring | RestoreReason::WaitingForVolume);
     let started = status.resolved.is_some() && status.job.is_some();
     let (phase, state) = match reason.class() {
+        // A populator without a PVC has nothing to do, and must not fail the health checks of GitOps tools.
+        ReasonClass::Waiting if reason == RestoreReason::WaitingForClaim => {
+            (RestorePhase::Pending, State::Ready)
+        }
         ReasonClass::Running if !restoring => (RestorePhase::Resolving, State::Reconciling),
         ReasonClass::Waiting if !restoring && !started => (RestorePhase::Pending, State::Reconciling),
         ReasonClass::Running | ReasonClass::Waiting => (RestorePhase::Restoring, State::Reconciling),

@@ -129,6 +129,9 @@ pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<
     let source = &restore.spec.source;
     if let Some(reference) = &source.snapshot_ref {
         let found = snapshot(ctx, &ObjectKey::new(&namespace, &reference.name), now).await?;
+        if let Some(rejected) = repository_mismatch(restore, &namespace, &found) {
+            return Ok(rejected);
+        }
         return Ok(query_for_user(restore, &namespace, &found).unwrap_or(found));
     }
     if let Some(spec) = &source.from_policy {
@@ -170,6 +173,22 @@ pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<
             known: None,
         },
     ))
+}
+
+/// Rejects a `spec.repository` that is not the repository of the Snapshot in `spec.source.snapshotRef`.
+fn repository_mismatch(restore: &Restore, namespace: &str, source: &Source) -> Option<Source> {
+    let Source::Known(known) = source else {
+        return None;
+    };
+    let named = keys::resolve(
+        restore.spec.repository.as_ref()?,
+        &ObjectKey::of(restore).namespace,
+    )?;
+    let actual = keys::resolve(known.repository.as_ref()?, namespace)?;
+    let message = format!(
+        "spec.repository names {named}, but the Snapshot is in {actual}. Use a Restore without that field."
+    );
+    (named != actual).then_some(Source::Rejected(RestoreReason::InvalidSpec, message))
 }
 
 /// Whether a user has allowed the Restore to proceed without data.

@@ -98,6 +98,8 @@ fn facts(spec: Value, status: Value) -> RestoreFacts {
         leftovers: Vec::new(),
         stored_repository: None,
         central: None,
+        prime_pvc: None,
+        conflicting_pod: None,
     }
 }
 
@@ -486,7 +488,7 @@ fn existing_pvc_is_not_mistaken_for_a_created_one() {
     let spec = json!({ "target": { "pvc": { "name": "c" } } });
     let mut facts = facts(spec, resolved_status());
     facts.target = Target::New(None);
-    assert!(matches!(decide(&facts, at(3)), RestoreStep::CreatePvc));
+    assert!(matches!(decide(&facts, at(3)), RestoreStep::StartRestore(_, pvc) if pvc == "holdfast-prime-u"));
     facts.target = Target::New(Some(pvc("c", "cu", None)));
     assert_eq!(failed(decide(&facts, at(3))), RestoreReason::TargetExists);
     let mut own = pvc("c", "cu", None);
@@ -533,12 +535,27 @@ fn blocked_pvc_does_not_delay_the_other_pvcs_of_a_populator() {
 }
 
 #[test]
+fn populator_reports_a_pvc_that_was_bound_empty_before_it_looked() {
+    let populate = Populate {
+        bound: vec![pvc("app", "2", Some("pvc-2"))],
+        ..Populate::default()
+    };
+    let step = |status| decide(&populating(status, populate.clone()), at(9));
+    let status =
+        |phase, uid| json!({ "phase": phase, "target": { "pvcRef": { "name": "app", "uid": uid } } });
+    assert!(matches!(step(json!(null)), RestoreStep::Begin(_)));
+    assert!(matches!(step(status("Completed", "1")), RestoreStep::Begin(_)));
+    assert_eq!(
+        failed(step(status("Resolving", "2"))),
+        RestoreReason::PopulateHijacked
+    );
+    assert!(matches!(step(status("Failed", "2")), RestoreStep::Idle(None)));
+}
+
+#[test]
 fn each_pvc_is_populated_once() {
     let none = populating(json!(null), Populate::default());
-    assert!(matches!(
-        decide(&none, at(1)),
-        RestoreStep::Wait(RestoreReason::WaitingForClaim, ..)
-    ));
+    assert!(matches!(decide(&none, at(1)), RestoreStep::AwaitPvc));
     let bound = Populate {
         bound: vec![pvc("app", "1", Some("pv"))],
         ..Populate::default()
@@ -583,9 +600,10 @@ fn volume_is_rebound_unless_the_pvc_was_bound_elsewhere() {
         let populate = Populate {
             unbound: if bound { vec![] } else { vec![pvc.clone()] },
             bound: if bound { vec![pvc] } else { vec![] },
-            prime,
         };
-        decide(&populating(status, populate), at(9))
+        let mut facts = populating(status, populate);
+        facts.prime_pvc = prime;
+        decide(&facts, at(9))
     };
     let mut prime = pvc("holdfast-prime-1", "p", Some("pv-1"));
     prime.created_by = Some("u".into());
@@ -602,7 +620,7 @@ fn volume_is_rebound_unless_the_pvc_was_bound_elsewhere() {
         assert_eq!(failed(step), RestoreReason::PopulateHijacked);
     }
     let gone = with(pvc("other", "2", None), Some(prime), true);
-    assert!(matches!(gone, RestoreStep::AbandonPvc), "{gone:?}");
+    assert!(matches!(gone, RestoreStep::AwaitPvc), "{gone:?}");
 }
 
 #[test]
@@ -770,15 +788,14 @@ fn success_requires_the_restored_volume() {
         status["target"] =
             json!({ "pvcRef": { "name": "app", "uid": "1" }, "pvcPrime": "p", "volume": volume });
         let pvc = pvc("app", "1", bound);
-        let mut populate = Populate {
-            prime,
-            ..Populate::default()
-        };
+        let mut populate = Populate::default();
         match bound {
             Some(_) => populate.bound.push(pvc),
             None => populate.unbound.push(pvc),
         }
-        decide(&populating(status, populate), at(9))
+        let mut facts = populating(status, populate);
+        facts.prime_pvc = prime;
+        decide(&facts, at(9))
     };
     let snapshot = || json!("Snapshot");
     assert_eq!(

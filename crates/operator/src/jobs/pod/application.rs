@@ -41,12 +41,16 @@ impl Template {
         Self { pod, claims }
     }
 
-    /// The pod, with `pvc` as a volume if a claim template creates it.
+    /// The pod. If a claim template creates `pvc`, it has all PVCs of that replica as volumes.
     fn pod_for(&self, pvc: &str) -> Pod {
         let mut pod = self.pod.clone();
-        for (name, stateful_set) in &self.claims {
-            if is_from_claim_template(pvc, name, stateful_set) {
-                let mut volume = super::pvc(pvc, None);
+        let own = self
+            .claims
+            .iter()
+            .find(|(name, set)| is_from_claim_template(pvc, name, set));
+        if let Some(replica) = own.and_then(|(name, _)| pvc.strip_prefix(name.as_str())) {
+            for (name, _) in &self.claims {
+                let mut volume = super::pvc(&format!("{name}{replica}"), None);
                 volume.name.clone_from(name);
                 pod.spec
                     .get_or_insert_default()

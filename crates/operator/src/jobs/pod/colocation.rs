@@ -94,7 +94,7 @@ async fn find_if_enabled(
     read::find(&pvcs, pvc).await
 }
 
-fn is_enabled(mover: &Mover) -> bool {
+pub(crate) fn is_enabled(mover: &Mover) -> bool {
     match mover.settings.source_colocation.unwrap_or_default().mode {
         ColocationMode::Auto => true,
         // Validation rejects unknown modes.
@@ -167,12 +167,16 @@ async fn holder(workloads: &Workloads, pvc: &str) -> Result<Option<Holder>, kube
 fn require_node(settings: &mut MoverDefaults, holder: &Holder) {
     let tolerations = settings.tolerations.get_or_insert_default();
     tolerations.extend(holder.tolerations.iter().cloned());
-    let name = json!({ "key": "metadata.name", "operator": "In", "values": [holder.node] });
-    require(settings, &json!([{ "matchFields": [name] }]));
+    require(settings, &json!([node_term(&holder.node)]));
+}
+
+/// The node selector term that matches only `node`.
+pub(crate) fn node_term(node: &str) -> Value {
+    json!({ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": [node] }] })
 }
 
 /// Restricts the required node affinity to the nodes that also match one of the node selector terms in `wanted`.
-fn require(settings: &mut MoverDefaults, wanted: &Value) {
+pub(crate) fn require(settings: &mut MoverDefaults, wanted: &Value) {
     let MoverAffinity(affinity) = settings.affinity.get_or_insert(MoverAffinity(Value::Null));
     let required = &mut affinity["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();

@@ -1,6 +1,6 @@
 //! Builds the pod of a mover, the short-lived container that accesses a backup repository.
 
-pub(super) mod application;
+pub(crate) mod application;
 pub(super) mod backend;
 pub mod colocation;
 mod openshift;

@@ -5,16 +5,10 @@
 //! its owner on the node, usually `root:disk`. The pod therefore joins that group, which needs no privilege and opens no
 //! other device.
 
-use crate::context::{Context, Error};
 use crate::jobs::Mover;
-use crate::jobs::pod::application::{phase, volumes_of};
-use holdfast_api::names;
 use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::Operation;
-use holdfast_runtime::read;
-use k8s_openapi::api::core::v1::{Container, Pod, PodSecurityContext, VolumeDevice};
-use kube::ResourceExt as _;
-use kube::api::ListParams;
+use k8s_openapi::api::core::v1::{Container, PodSecurityContext, VolumeDevice};
 
 /// The device's path in the container.
 const DEVICE_PATH: &str = "/dev/holdfast-volume";
@@ -56,16 +50,4 @@ pub(crate) fn attach(container: &mut Container, pod: &mut PodSecurityContext) {
     if !groups.contains(&DISK_GROUP) {
         groups.push(DISK_GROUP);
     }
-}
-
-/// The name of a pod, other than a mover, that has or is about to get access to `pvc`. A terminating pod counts, because a
-/// virtual machine writes while it shuts down.
-pub async fn pod_using(ctx: &Context, namespace: &str, pvc: &str) -> Result<Option<String>, Error> {
-    let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
-    let pods = read::list(&ctx.api::<Pod>(namespace), &no_movers).await?;
-    let found = pods.iter().find(|pod| {
-        !matches!(phase(pod), "Succeeded" | "Failed")
-            && pod.spec.iter().any(|spec| volumes_of(spec, pvc).next().is_some())
-    });
-    Ok(found.map(|pod| pod.name_any()))
 }

@@ -2,6 +2,7 @@
 
 pub mod block;
 pub(super) mod cache_volume;
+pub(crate) mod recorded;
 pub(super) mod source;
 pub(super) mod staging;
 pub(super) mod terminating_pvcs;

@@ -109,14 +109,7 @@ impl Source {
     /// The settings of the workload's PVC, which a restore gives to a new PVC.
     pub async fn volume(&self, ctx: &Context, namespace: &str) -> Result<Option<SourceVolume>, Error> {
         let pvc = read::find(&ctx.api::<PersistentVolumeClaim>(namespace), self.pvc()).await?;
-        Ok(pvc.and_then(|pvc| pvc.spec).map(|spec| SourceVolume {
-            storage_class_name: spec.storage_class_name,
-            capacity: spec
-                .resources
-                .and_then(|resources| Some(resources.requests?.remove("storage")?.0)),
-            access_modes: spec.access_modes.unwrap_or_default(),
-            volume_mode: spec.volume_mode,
-        }))
+        Ok(pvc.map(super::recorded::record))
     }
 
     /// Creates the copy, if any, and adds the volume and its scheduling constraints to the mover.

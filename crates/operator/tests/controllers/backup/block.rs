@@ -3,6 +3,7 @@
 use crate::backup::csi::{SOURCE, advance, csi};
 use crate::fixture::{Fixture, JOBS};
 use crate::jobs::pod_fields::{restore_path, work};
+use crate::restore::new_pvc;
 use serde_json::{Value, json};
 
 const PVCS: &str = "/api/v1/namespaces/backup/persistentvolumeclaims";
@@ -103,10 +104,13 @@ async fn new_pvc_is_a_block_volume_that_fits_the_image() {
             .server
             .edit(&restore_path(), |r| r["spec"]["target"] = target);
         resolve(&fixture, recorded).await;
-        let spec = &fixture.server.get(&format!("{PVCS}/new")).unwrap()["spec"];
+        let spec = &new_pvc::provision(&fixture, "v").await["spec"];
         assert_eq!(spec["volumeMode"], "Block", "{spec}");
         assert_eq!(spec["resources"]["requests"]["storage"], size, "{spec}");
-        assert_eq!(restore_target(&fixture), (json!("new"), json!("replace")));
+        assert_eq!(
+            restore_target(&fixture),
+            (json!("holdfast-prime-r-uid"), json!("replace"))
+        );
         let result = holdfast_protocol::restore::RestoreResult::Restored {
             snapshot_id: "s".into(),
             files: 1,
@@ -115,9 +119,7 @@ async fn new_pvc_is_a_block_volume_that_fits_the_image() {
         };
         let outcome = json!({ "version": 1, "uniqueId": "id", "result": { "restore": result } });
         fixture.end(&format!("{JOBS}/{RESTORE_JOB}"), &outcome.to_string(), true);
-        for _ in 0..2 {
-            fixture.reconcile_restore().await;
-        }
+        new_pvc::bind(&fixture).await;
         let status = fixture.server.get(&restore_path()).unwrap()["status"].to_string();
         assert!(status.contains("Restored the block volume"), "{status}");
     }
@@ -162,7 +164,7 @@ async fn existing_volume_is_restored_only_after_its_pod_has_ended() {
     fixture.server.put(POD, pod);
     resolve(&fixture, "1Gi").await;
     let restore = || fixture.server.get(&restore_path()).unwrap();
-    fixture.assert_cause(&restore(), "Ready", "WaitingForVolume", "pod vm");
+    fixture.assert_cause(&restore(), "Ready", "TargetInUse", "pod vm");
     assert_eq!(fixture.server.get(&job), None);
 
     fixture

@@ -160,7 +160,7 @@ fn run_storage(fixture: &Fixture) {
     for (path, volume) in server.under(VOLUMES) {
         let uid = &volume["spec"]["claimRef"]["uid"];
         match claims.iter().find(|(_, pvc)| pvc["metadata"]["uid"] == *uid) {
-            Some((path, pvc)) if pvc["spec"]["volumeName"].is_null() => server.edit(path, |pvc| {
+            Some((path, pvc)) if pvc["status"]["phase"] != "Bound" => server.edit(path, |pvc| {
                 pvc["spec"]["volumeName"] = volume["metadata"]["name"].clone();
                 pvc["status"] = json!({ "phase": "Bound" });
             }),
@@ -572,46 +572,16 @@ async fn tenant_at_its_limit_waits_but_delays_no_other_tenant() {
 }
 
 #[tokio::test]
-async fn new_pvc_gets_its_volume_after_the_repository_has_left_central_mode() {
-    for reconciles in 0..2 {
-        let fixture = restoring(new_pvc());
-        let server = &fixture.server;
-        let target = format!("{PVCS}/copy");
-        for _ in 0..ROUNDS {
-            if server.get(&target).is_none() {
-                run(&fixture, 1).await;
-            }
-        }
-        // The first reconcile records the PVC.
-        run(&fixture, reconciles).await;
-        server.edit(SHARED, |r| {
-            r["spec"].as_object_mut().unwrap().remove("execution");
-        });
-        let secret = server
-            .get("/api/v1/namespaces/holdfast-system/secrets/key")
-            .unwrap();
-        let copy = json!({ "metadata": { "name": "key" }, "data": secret["data"] });
-        server.put("/api/v1/namespaces/backup/secrets/key", copy);
-        for _ in 0..6 {
-            assert!(reconcile(&fixture).await);
-        }
-        let status = || server.get(&restore_path()).unwrap()["status"].take();
-        let prime = status()["target"]["pvcPrime"].take();
-        let found = server.under(JOBS).pop();
-        let (path, job) = found.unwrap_or_else(|| panic!("no Job: {}", status()));
-        assert!(pvcs_of(&job).contains(&text(&prime)), "{}: {job}", status());
-        let uid = server.get(&format!("{PVCS}/{}", text(&prime))).unwrap()["metadata"]["uid"].take();
-        put(
-            &fixture,
-            VOLUMES,
-            "restored",
-            json!({ "spec": { "claimRef": { "uid": uid } } }),
-        );
-        fixture.end(&path, &result_of(&job), true);
-        run(&fixture, 8).await;
-        assert_eq!(status()["phase"], "Completed", "{}", status());
-        assert_eq!(server.get(&target).unwrap()["spec"]["volumeName"], "restored");
-    }
+async fn job_and_volume_are_given_up_if_the_quota_is_used_after_the_check() {
+    let fixture = restoring(new_pvc());
+    start(&fixture, names::OP_RESTORE).await;
+    fixture
+        .server
+        .on_write(|write, _| (write.path == PVCS).then_some(StatusCode::FORBIDDEN));
+    run(&fixture, 4).await;
+    let restore = fixture.server.get(&restore_path()).unwrap();
+    fixture.assert_cause(&restore, "Ready", "WaitingForVolume", "Cannot create PVC copy");
+    assert_clean(&fixture, "quota");
 }
 
 #[tokio::test]
@@ -628,28 +598,22 @@ async fn volume_is_handed_only_to_the_pvc_that_was_charged_for_it() {
     );
 
     let fixture = restoring(new_pvc());
-    let (_, job) = start(&fixture, names::OP_RESTORE).await;
-    let prime = fixture
-        .server
-        .get(&format!("{CENTRAL_PVCS}/{}", pvcs_of(&job)[1]))
-        .unwrap();
+    start(&fixture, names::OP_RESTORE).await;
+    assert!(reconcile(&fixture).await);
     let target = format!("{PVCS}/copy");
     let mut smaller = fixture.server.get(&target).unwrap();
     smaller["metadata"]["uid"] = json!("replaced");
     smaller["spec"]["resources"]["requests"]["storage"] = json!("1Mi");
     fixture.server.put(&target, smaller);
     run(&fixture, ROUNDS).await;
-    let volume = fixture.server.get(&target).unwrap()["spec"]["volumeName"].take();
-    assert!(
-        volume.is_string() && volume != prime["spec"]["volumeName"],
-        "{volume}"
+    let restore = fixture.server.get(&restore_path()).unwrap();
+    fixture.assert_cause(
+        &restore,
+        "Ready",
+        "TargetNotUsable",
+        "not created by this Restore",
     );
-    let created = fixture.server.writes(&Method::POST, CENTRAL_PVCS);
-    assert_eq!(
-        created.last().unwrap().body["spec"]["resources"]["requests"]["storage"],
-        "1Mi"
-    );
-    assert_clean(&fixture, "replaced PVC");
+    assert!(fixture.server.writes(&Method::PATCH, VOLUMES).is_empty());
 }
 
 #[tokio::test]

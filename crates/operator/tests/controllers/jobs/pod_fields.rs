@@ -115,7 +115,7 @@ impl Fixture {
     }
 
     /// Completes the Job that finds the Restore's snapshot and returns the Job's path.
-    async fn resolve_snapshot(&self) -> String {
+    pub async fn resolve_snapshot(&self) -> String {
         self.reconcile_restore().await;
         let (path, _) = self.only_job();
         let found = json!({
@@ -385,13 +385,15 @@ async fn restore_creates_pvc_from_spec() {
         } });
     });
     let job = fixture.writing_job().await;
-    let pvc = "/api/v1/namespaces/backup/persistentvolumeclaims/new";
-    let pvc = fixture.server.get(pvc).expect("the PVC");
+    let pvc = crate::restore::new_pvc::provision(&fixture, "v").await;
     assert_eq!(pvc["spec"]["storageClassName"], "csi-block");
     assert_eq!(pvc["spec"]["accessModes"], json!(["ReadWriteMany"]));
     assert_eq!(pvc["spec"]["resources"]["requests"]["storage"], "7Gi");
     let mounted = job["spec"]["template"]["spec"]["volumes"].to_string();
-    assert!(mounted.contains(r#""claimName":"new""#), "{mounted}");
+    assert!(
+        mounted.contains(r#""claimName":"holdfast-prime-r-uid""#),
+        "{mounted}"
+    );
 }
 
 #[tokio::test]

@@ -294,3 +294,20 @@ async fn other_namespaces_backup_is_restored_only_while_that_namespace_consents(
         assert_eq!(fixture.server.under(JOBS).len(), 2, "{message}");
     }
 }
+
+#[tokio::test]
+async fn repository_beside_a_snapshot_ref_must_agree() {
+    for (repository, phase) in [("nas", "Resolving"), ("other", "Failed")] {
+        let fixture = Fixture::new(10);
+        fixture.backup_job(json!({}), json!({})).await;
+        fixture.complete_backup("a").await;
+        fixture.restore_of(json!({ "repository": { "name": repository } }));
+        let path = crate::jobs::pod_fields::restore_path();
+        fixture.server.edit(&path, |r| {
+            r["spec"]["source"] = json!({ "snapshotRef": { "name": "a" } })
+        });
+        fixture.reconcile_restore().await;
+        let status = fixture.server.get(&path).unwrap()["status"].take();
+        assert_eq!(status["phase"], phase, "{status}");
+    }
+}

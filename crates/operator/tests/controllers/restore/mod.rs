@@ -1,6 +1,8 @@
 //! Tests of restores.
 
+mod exclusive;
 pub mod identities;
+pub mod new_pvc;
 mod populator;
 pub mod progress;
 pub mod user;

@@ -57,3 +57,25 @@ async fn finished_populator_lists_pvcs_only_when_a_pvc_names_it() {
     assert_eq!(fixture.server.reads(PVCS), lists + 1);
     assert_eq!(status()["target"]["pvcRef"]["uid"], "second");
 }
+
+#[tokio::test]
+async fn unclaimed_populator_is_ready_and_does_not_poll() {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(json!({}));
+    fixture
+        .server
+        .edit(RESTORE, |r| r["spec"]["target"] = json!({ "populator": {} }));
+    let next = restore::reconcile(&fixture.ctx, &ObjectKey::new("backup", "back")).await;
+    assert_eq!(next.unwrap(), Next::Settled);
+    let restore = fixture.server.get(RESTORE).unwrap();
+    let conditions = restore["status"]["conditions"].as_array().unwrap().iter();
+    let active = conditions.filter(|condition| condition["status"] == "True");
+    assert_eq!(
+        Vec::from_iter(active.map(|condition| &condition["type"])),
+        [&json!("Ready")]
+    );
+    assert_eq!(
+        restore["status"]["observedGeneration"],
+        restore["metadata"]["generation"]
+    );
+}

@@ -362,7 +362,7 @@ async fn new_pvc_gets_the_settings_of_the_pvc_that_was_backed_up() {
         )
         .await;
         assert_eq!(
-            fixture.server.get(&format!("{PVCS}/new")).unwrap()["spec"],
+            fixture.server.get(super::new_pvc::PRIME).unwrap()["spec"],
             expected
         );
     }

@@ -1,6 +1,7 @@
 //! Tests restoring into existing, new and populated PVCs, into a new namespace, and while deletions are held.
 
 pub mod application;
+mod pvcs;
 
 use anyhow::{Context, Result};
 use holdfast_api::restore::{Resolution, RestorePhase, RestoreStatus};
@@ -439,10 +440,6 @@ async fn invalid_restore_specs_are_rejected() -> Result<()> {
             "spec.target needs exactly one",
         ),
         (with(&["target"], json!({})), "spec.target needs exactly one"),
-        (
-            with(&["repository"], json!({ "name": "r" })),
-            "the Snapshot determines the repository",
-        ),
         (
             with(&["mover"], json!({ "securityContext": { "runAsUser": -1 } })),
             "0 requires privilegedMode: true",

@@ -25,7 +25,10 @@ fn policies_fail_closed_and_are_enforced_cluster_wide() -> Result<()> {
         for policy in policies {
             let name = &policy["metadata"]["name"];
             check_policy(policy).with_context(|| name.to_string())?;
-            let spec = json!({ "policyName": name, "validationActions": ["Deny"] });
+            let mut spec = json!({ "policyName": name, "validationActions": ["Deny"] });
+            if name == RESTORE_TARGETS_POLICY {
+                spec["paramRef"] = json!({ "selector": {}, "parameterNotFoundAction": "Allow" });
+            }
             assert!(
                 of_kind(&objects, BINDING)
                     .iter()
@@ -47,6 +50,7 @@ fn policies_use_the_names_of_the_source() -> Result<()> {
         names::ALLOW_DESTINATION_DELETION,
         names::ALLOW_INCOMPLETE_JOURNAL,
         names::ALLOW_MASS_DELETION,
+        names::CREATED_BY_RESTORE,
         names::CREDS_SCOPE,
         names::CREDS_SCOPE_LABEL,
         names::DELETE_NOW,
@@ -98,11 +102,13 @@ const DELETION_POLICY: &str = "holdfast-artifact-deletion";
 const REPOSITORY_DELETION_POLICY: &str = "holdfast-repository-deletion";
 /// May match DELETE, because it applies only to the operator's requests.
 const SECRETS_POLICY: &str = "holdfast-secrets";
+/// Fails open, because it matches every pod and the operator detects what it misses.
+const RESTORE_TARGETS_POLICY: &str = "holdfast-restore-targets";
 
 /// Checks that a policy fails closed, matches narrowly and explains its rejections.
 fn check_policy(policy: &Value) -> Result<()> {
     let spec = &policy["spec"];
-    if spec["failurePolicy"] != "Fail" {
+    if spec["failurePolicy"] != "Fail" && policy["metadata"]["name"] != RESTORE_TARGETS_POLICY {
         bail!("failurePolicy must be Fail, or an evaluation error admits the request");
     }
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();

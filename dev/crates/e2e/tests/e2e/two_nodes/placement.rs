@@ -16,8 +16,9 @@ async fn read_write_once_volume_in_use_is_backed_up_and_restored() -> Result<()>
     let policy = app.policy("Direct", Value::Null).await?;
     app.s.back_up("one", &policy).await?;
     app.exec(APP, SECOND, "rm blob").await?;
-    lab.create(app.restore("one", json!({ "pvcRef": { "name": APP } })))
-        .await?;
+    let mut restore = app.restore("one", json!({ "pvcRef": { "name": APP } }));
+    restore["spec"]["selection"] = json!({ "paths": ["blob"] });
+    lab.create(restore).await?;
     app.verify_restore("one", APP, SECOND).await?;
     app.end().await
 }
@@ -69,6 +70,27 @@ async fn central_movers_follow_a_node_local_volume() -> Result<()> {
     let delete = format!("delete -n {central} clusterrepository/{ns} secret/{ns}");
     app.end().await?;
     kubectl(&lab, &delete).await.map(drop)
+}
+
+#[tokio::test]
+#[ignore = "needs cluster, two-nodes"]
+async fn lost_node_local_pvc_comes_back_on_the_node_of_its_stopped_workload() -> Result<()> {
+    let lab = Lab::for_test().await?;
+    let app = App::start(&lab, "lost-pvc", LOCAL).await?;
+    let ns = &app.s.namespace;
+    app.s
+        .back_up("one", &app.policy("Direct", Value::Null).await?)
+        .await?;
+    let pod = json!({ "nodeSelector": { "kubernetes.io/hostname": SECOND } });
+    let stop = json!({ "spec": { "replicas": 0, "template": { "spec": pod } } });
+    kubectl(&lab, &format!("patch -n {ns} deployment/{APP} -p '{stop}'")).await?;
+    kubectl(&lab, &format!("delete -n {ns} pvc/{APP}")).await?;
+    lab.create(app.restore("one", json!({ "pvc": { "name": APP } })))
+        .await?;
+    restores::completed(&lab, ns, "one").await?;
+    kubectl(&lab, &format!("scale -n {ns} deployment/{APP} --replicas=1")).await?;
+    app.verify_restore("one", APP, SECOND).await?;
+    app.end().await
 }
 
 /// The node of each persistent cache.

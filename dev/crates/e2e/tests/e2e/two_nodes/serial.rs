@@ -27,6 +27,7 @@ async fn during_restore(lab: &Lab, name: &str, options: Value) -> Result<App> {
     app.s.back_up("one", &policy).await?;
     app.exec(APP, SECOND, "rm blob").await?;
     let mut restore = app.restore("one", json!({ "pvcRef": { "name": APP } }));
+    restore["spec"]["selection"] = json!({ "paths": ["blob"] });
     restore["spec"]["options"] = options;
     app.storage.stall(lab.create(restore)).await?;
     Ok(app)

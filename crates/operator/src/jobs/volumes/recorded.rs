@@ -1,0 +1,115 @@
+//! Records a PVC's settings and labels in a backup, and turns them back into the metadata of a restored PVC
+//! (`docs/design/backups.md#new-pvcs`).
+//!
+//! Any client of the repository can forge the record. Annotations can instruct Kubernetes and storage drivers, so only
+//! Helm's are restored.
+
+use crate::jobs::pod::colocation::SELECTED_NODE;
+use holdfast_api::names;
+use holdfast_api::reference::is_name;
+use holdfast_api::restore::RecordedVolume;
+use holdfast_protocol::metadata::SourceVolume;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::api::ObjectMeta;
+
+const HELM_RELEASE: &str = "meta.helm.sh/release-name";
+const HELM_NAMESPACE: &str = "meta.helm.sh/release-namespace";
+
+/// What a backup of `pvc` stores about it.
+pub fn record(pvc: PersistentVolumeClaim) -> SourceVolume {
+    let spec = pvc.spec.unwrap_or_default();
+    let mut annotations = pvc.metadata.annotations.unwrap_or_default();
+    let mut name_in = |key: &str| annotations.remove(key).filter(|name| is_name(name));
+    let requests = spec.resources.and_then(|resources| resources.requests);
+    let volume = SourceVolume {
+        storage_class_name: spec.storage_class_name,
+        capacity: requests.and_then(|mut requests| Some(requests.remove("storage")?.0)),
+        access_modes: spec.access_modes.unwrap_or_default(),
+        volume_mode: spec.volume_mode,
+        name: pvc.metadata.name,
+        node: name_in(SELECTED_NODE),
+        helm_release: name_in(HELM_RELEASE),
+        labels: pvc.metadata.labels.unwrap_or_default(),
+    };
+    volume.truncated()
+}
+
+/// The metadata of a restored PVC. A copy under another name gets no labels, so that no selector or release claims it.
+pub fn metadata(recorded: Option<&RecordedVolume>, namespace: &str, name: &str) -> ObjectMeta {
+    let mut metadata = ObjectMeta {
+        name: Some(name.to_owned()),
+        namespace: Some(namespace.to_owned()),
+        ..ObjectMeta::default()
+    };
+    let Some(recorded) = recorded.filter(|recorded| recorded.name.as_deref() == Some(name)) else {
+        return metadata;
+    };
+    let labels = metadata.labels.insert(recorded.labels.clone());
+    labels.retain(|key, value| is_label(key, value) && !is_reserved(key, value));
+    if let Some(release) = recorded.helm_release.as_deref() {
+        let annotations = metadata.annotations.get_or_insert_default();
+        annotations.insert(HELM_RELEASE.into(), release.into());
+        annotations.insert(HELM_NAMESPACE.into(), namespace.into());
+    }
+    metadata
+}
+
+/// One invalid label would make the API server reject the PVC.
+fn is_label(key: &str, value: &str) -> bool {
+    let is_key = match key.split_once('/') {
+        Some((prefix, name)) => is_name(prefix) && is_value(name),
+        None => is_value(key),
+    };
+    is_key && (value.is_empty() || is_value(value))
+}
+
+fn is_value(text: &str) -> bool {
+    let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
+    text.len() <= 63
+        && text.starts_with(is_alphanumeric)
+        && text.ends_with(is_alphanumeric)
+        && text.chars().all(|c| is_alphanumeric(c) || "-_.".contains(c))
+}
+
+/// Whether the label marks Holdfast's temporary volumes.
+fn is_reserved(key: &str, value: &str) -> bool {
+    key == names::MANAGED_BY_LABEL && value == names::MANAGED_BY
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn only_the_original_name_gets_valid_labels_and_helms_annotations() {
+        let pvc = json!({ "metadata": {
+            "name": "data",
+            "labels": { "app": "db", "a.io/b": "", "a/b/c": "x", "bad": "-", names::MANAGED_BY_LABEL: names::MANAGED_BY },
+            "annotations": { HELM_RELEASE: "db", HELM_NAMESPACE: "old", "pv.kubernetes.io/bind-completed": "yes" },
+        } });
+        let recorded = from_value(json!(record(from_value(pvc).unwrap()))).unwrap();
+        let restored = |name| json!(metadata(Some(&recorded), "new", name));
+        assert_eq!(restored("data")["labels"], json!({ "app": "db", "a.io/b": "" }));
+        assert_eq!(
+            restored("data")["annotations"],
+            json!({ HELM_RELEASE: "db", HELM_NAMESPACE: "new" })
+        );
+        assert_eq!(restored("copy"), json!({ "name": "copy", "namespace": "new" }));
+    }
+
+    #[test]
+    fn oversized_metadata_keeps_the_tag_valid_and_the_short_labels() {
+        let mut pvc = json!({ "metadata": {
+            "labels": { "tier": "db" }, "annotations": { HELM_RELEASE: "x".repeat(5_000) },
+        } });
+        for n in 0..100 {
+            pvc["metadata"]["labels"][format!("example.com/label-{n}")] = json!("x".repeat(63));
+        }
+        let mut tag = BackupMetadata::new("data", BackupUser::default(), false);
+        tag.volume = Some(record(from_value(pvc).unwrap()));
+        let read = BackupMetadata::from_tags(&[tag.tag()].into()).unwrap();
+        assert_eq!(read.volume.unwrap().labels["tier"], "db");
+    }
+}

@@ -1,0 +1,198 @@
+//! Creates the PVC of `spec.target.pvc` (`docs/design/backups.md#new-pvcs`).
+//!
+//! The PVC starts as a *reservation*: its `volumeName` is the volume that the prime PVC still holds. It therefore takes
+//! its name and its quota, but no provisioner acts on it and no pod can mount it.
+
+use super::observe::{RestoreFacts, Target};
+use super::pvcs::Pvc;
+use crate::cache::keys::ObjectKey;
+use crate::context::{Context, Error};
+use crate::jobs::volumes::recorded;
+use crate::jobs::{StartError, blocked};
+use holdfast_api::names;
+use holdfast_api::reference::is_name;
+use holdfast_api::restore::{NewPvc, RecordedVolume, ResolvedRestore};
+use holdfast_core::reasons::Reason;
+use holdfast_core::restore::pvc_size_for;
+use holdfast_quota_core::amount;
+use holdfast_runtime::read::find;
+use holdfast_runtime::write::{WriteError, ignore_gone};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::api::Api;
+use kube::{Resource as _, ResourceExt as _};
+use serde_json::{Value, json};
+
+/// The target PVC, or else the PVC that the API server would create now.
+///
+/// # Errors
+/// Blocks if the API server rejects the PVC, for example because of a ResourceQuota.
+pub async fn admitted(ctx: &Context, facts: &RestoreFacts) -> Result<Pvc, StartError> {
+    if let Some(pvc) = facts.target_pvc() {
+        return Ok(pvc.clone());
+    }
+    let pvc = manifest(ctx, facts).await?;
+    let api = ctx.api(&pvc.namespace().unwrap_or_default());
+    let result = ctx.writer.create_dry_run(&api, &pvc).await;
+    result
+        .map(Pvc::from)
+        .map_err(|error| not_created(&pvc, error, ""))
+}
+
+/// Creates the reservation. Without a prime PVC there is no data to wait for, and the PVC is an ordinary one.
+pub async fn create(ctx: &Context, facts: &RestoreFacts) -> Result<(), StartError> {
+    let mut pvc = manifest(ctx, facts).await?;
+    if let Some(prime) = &facts.prime_pvc {
+        pvc.spec
+            .insert(prime.storage())
+            .volume_name
+            .clone_from(&prime.volume);
+        prime.share_node_with(&mut pvc);
+        pvc.owner_references_mut().extend(facts.view.owner_ref(&()));
+    }
+    let advice = if facts.prime_pvc.is_some() && facts.central.is_none() {
+        " A ResourceQuota also counts the temporary PVC until the restore ends. Raise the quota, or delete this \
+         Restore, create the PVC yourself and restore into it."
+    } else {
+        ""
+    };
+    let api = ctx.api(&pvc.namespace().unwrap_or_default());
+    let result = ctx.writer.create(&api, &pvc).await;
+    result.map(drop).map_err(|error| not_created(&pvc, error, advice))
+}
+
+/// Blocks the Restore if the API server refused to create `pvc`.
+pub fn not_created(pvc: &PersistentVolumeClaim, error: WriteError, advice: &str) -> StartError {
+    let name = pvc.name_any();
+    let message = if matches!(error, WriteError::Conflict) {
+        format!("Waiting for the previous PVC {name} to be deleted. Delete the pods that still use it.")
+    } else {
+        match Error::from(error) {
+            error if error.is_rejection() => format!("Cannot create PVC {name}: {error}.{advice}"),
+            error => return error.into(),
+        }
+    };
+    blocked(Reason::WaitingForVolume, message)
+}
+
+fn reservation(facts: &RestoreFacts) -> Option<&PersistentVolumeClaim> {
+    let Target::New(Some(pvc)) = &facts.target else {
+        return None;
+    };
+    (facts.created(pvc) && pvc.is_pending()).then_some(&*pvc.object)
+}
+
+/// Deletes the reservation, if any.
+pub async fn delete_reservation(ctx: &Context, facts: &RestoreFacts) -> Result<(), Error> {
+    if let Some(pvc) = reservation(facts) {
+        ignore_gone(ctx.writer.delete_unchanged(pvc).await)?;
+    }
+    Ok(())
+}
+
+/// Makes the reservation, if any, outlive the Restore. The operator also stops managing its fields, which would
+/// conflict with a later server-side apply.
+pub async fn disown(ctx: &Context, facts: &RestoreFacts) -> Result<(), Error> {
+    let Some(pvc) = reservation(facts) else {
+        return Ok(());
+    };
+    let mut owners = pvc.owner_references().to_vec();
+    owners.retain(|owner| Some(&owner.uid) != facts.view.metadata.uid.as_ref());
+    let mut managers = pvc.managed_fields().to_vec();
+    // If no entry were left, the first apply would assign all fields to the manager `before-first-apply`.
+    let kept =
+        json!({ "f:metadata": { "f:annotations": { format!("f:{}", names::CREATED_BY_RESTORE): {} } } });
+    for entry in &mut managers {
+        if entry.manager.as_deref() == Some(names::FIELD_MANAGER) {
+            entry.fields_v1.get_or_insert_default().0 = kept.clone();
+        }
+    }
+    let patch = json!({ "metadata": { "ownerReferences": owners, "managedFields": managers } });
+    ctx.writer.update(pvc, patch).await?;
+    Ok(())
+}
+
+/// Annotates a reservation that has received its volume. Without an update of the PVC, Kubernetes would bind it only at
+/// its next resync, up to 15 seconds later.
+pub async fn mark_restored(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<(), Error> {
+    if let Some(pvc) = reservation(facts).filter(|pvc| !pvc.annotations().contains_key(names::RESTORED_AT)) {
+        let patch = json!({ "metadata": { "annotations": { names::RESTORED_AT: now } } });
+        ctx.writer.update(pvc, patch).await?;
+    }
+    Ok(())
+}
+
+async fn manifest(ctx: &Context, facts: &RestoreFacts) -> Result<PersistentVolumeClaim, Error> {
+    let new = facts.view.spec.target.pvc.as_ref().ok_or(Error::Conflict)?;
+    let volume = facts.resolved().and_then(|resolved| resolved.volume.as_ref());
+    let mut pvc = PersistentVolumeClaim {
+        metadata: recorded::metadata(volume, &ObjectKey::of(&*facts.view).namespace, &new.name),
+        spec: serde_json::from_value(spec(ctx, new, facts.resolved()).await?)?,
+        status: None,
+    };
+    let uid = facts.view.uid().unwrap_or_default();
+    pvc.annotations_mut()
+        .insert(names::CREATED_BY_RESTORE.into(), uid);
+    Ok(pvc)
+}
+
+/// The spec of `spec.target.pvc`. Unset fields come from the PVC that was backed up, if its StorageClass provisions
+/// volumes in this cluster. The size and modes of a static volume say little about a new one.
+async fn spec(ctx: &Context, new: &NewPvc, resolved: Option<&ResolvedRestore>) -> Result<Value, Error> {
+    let NewPvc {
+        storage_class_name,
+        capacity,
+        access_modes,
+        name: _, // Part of the metadata.
+    } = new;
+    let mut recorded = resolved
+        .and_then(|resolved| resolved.volume.clone())
+        .unwrap_or_default();
+    let is_block = recorded.volume_mode.as_deref() == Some("Block");
+    // The name is untrusted and becomes part of a request path.
+    let found = match recorded
+        .storage_class_name
+        .as_deref()
+        .filter(|name| is_name(name))
+    {
+        Some(name) => find(&Api::<StorageClass>::all(ctx.client.clone()), name).await?,
+        None => None,
+    };
+    if found.is_none_or(|class| class.provisioner == "kubernetes.io/no-provisioner") {
+        recorded = RecordedVolume {
+            volume_mode: recorded.volume_mode.filter(|_| is_block),
+            ..RecordedVolume::default()
+        };
+    }
+    let class = storage_class_name
+        .as_ref()
+        .or(recorded.storage_class_name.as_ref());
+    let is_writable = recorded
+        .access_modes
+        .iter()
+        .any(|mode| mode.starts_with("ReadWrite"));
+    let modes = if !access_modes.is_empty() {
+        json!(access_modes)
+    } else if is_writable && class == recorded.storage_class_name.as_ref() {
+        json!(recorded.access_modes)
+    } else {
+        json!(["ReadWriteOnce"])
+    };
+    let bytes = resolved.and_then(|resolved| resolved.size_bytes).unwrap_or(0);
+    // Some provisioners do not enforce the size.
+    let fits =
+        |size: &String| amount::units(size).is_ok_and(|size| size > bytes || (is_block && size == bytes));
+    let size = capacity.clone().or(recorded.capacity.filter(fits));
+    let size = size.unwrap_or_else(|| match u64::try_from(bytes).unwrap_or(0) {
+        // An image needs no room for a filesystem.
+        bytes if is_block && bytes > 0 => format!("{}Mi", bytes.div_ceil(1 << 20)),
+        bytes => pvc_size_for(bytes).to_string(),
+    });
+    Ok(json!({
+        "storageClassName": class,
+        "accessModes": modes,
+        "volumeMode": recorded.volume_mode,
+        "resources": { "requests": { "storage": size } },
+    }))
+}

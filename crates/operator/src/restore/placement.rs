@@ -1,0 +1,155 @@
+//! Schedules the Job that fills `spec.target.pvc` on a node that the PVC's workload can use. With `WaitForFirstConsumer`,
+//! the Job's node decides where the volume is provisioned (`docs/design/backups.md#new-pvcs`).
+
+use super::pvcs::{self, Pvc};
+use crate::context::{Context, Error};
+use crate::jobs::pod::application::volumes_of;
+use crate::jobs::pod::colocation;
+use crate::jobs::{Mover, Workloads, short_hash};
+use holdfast_api::mover::MoverAffinity;
+use holdfast_api::reference::is_name;
+use holdfast_api::{Restore, names};
+use holdfast_runtime::read::find;
+use k8s_openapi::api::core::v1::{NodeSelectorTerm, PersistentVolume, PodSpec};
+use kube::api::Api;
+use serde_json::{Value, json};
+
+const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+
+/// Adds the scheduling constraints for `pvc`, which may not exist yet.
+pub async fn apply(
+    ctx: &Context,
+    restore: &Restore,
+    workloads: &Workloads,
+    mover: &mut Mover,
+    pvc: &Pvc,
+) -> Result<(), Error> {
+    if !colocation::is_enabled(mover) || !pvcs::follows_consumer(ctx, pvc).await? {
+        return Ok(());
+    }
+    if let Some(pod) = workload(workloads, &pvc.name).await? {
+        follow_pod(mover, &pod);
+        let claims = pod
+            .volumes
+            .iter()
+            .flatten()
+            .flat_map(|volume| &volume.persistent_volume_claim);
+        for other in claims.filter(|claim| claim.claim_name != pvc.name) {
+            if let Some(terms) = nodes_of(ctx, &mover.owner.key.namespace, &other.claim_name).await? {
+                colocation::require(&mut mover.settings, &json!(terms));
+                // Each further volume would multiply the number of terms.
+                break;
+            }
+        }
+    }
+    match original_node(restore) {
+        Some(node) => keep_together(ctx, mover, &pvc.name, node).await,
+        None => Ok(()),
+    }
+}
+
+/// A pod that waits for `pvc`, or that a Deployment or StatefulSet would create.
+async fn workload(workloads: &Workloads, pvc: &str) -> Result<Option<PodSpec>, Error> {
+    if let Some(&pod) = workloads.using(pvc).await?.first() {
+        return Ok(Some(pod.clone()));
+    }
+    let mut planned = workloads
+        .planned_pods(pvc)
+        .await?
+        .into_iter()
+        .filter_map(|pod| pod.spec);
+    Ok(planned.find(|pod| volumes_of(pod, pvc).next().is_some()))
+}
+
+fn follow_pod(mover: &mut Mover, pod: &PodSpec) {
+    let settings = &mut mover.settings;
+    settings
+        .tolerations
+        .get_or_insert_default()
+        .extend(pod.tolerations.iter().flatten().cloned());
+    for (key, value) in pod.node_selector.iter().flatten() {
+        let label = json!({ "key": key, "operator": "In", "values": [value] });
+        colocation::require(settings, &json!([{ "matchExpressions": [label] }]));
+    }
+    if let Some(node) = &pod.node_name {
+        colocation::require(settings, &json!([colocation::node_term(node)]));
+    }
+    let affinity = json!(pod.affinity);
+    if let Some(terms) = affinity["nodeAffinity"][REQUIRED].get("nodeSelectorTerms") {
+        colocation::require(settings, terms);
+    }
+    // In the operator's namespace, a tenant's terms would repel other tenants' Jobs.
+    if mover.central.is_none() {
+        for term in affinity["podAntiAffinity"][REQUIRED]
+            .as_array()
+            .into_iter()
+            .flatten()
+        {
+            add_term(mover, "podAntiAffinity", REQUIRED, term.clone());
+        }
+    }
+}
+
+/// Prefers one node for the volumes that shared `node`, because one pod may need them all and its workload may be lost.
+async fn keep_together(ctx: &Context, mover: &mut Mover, pvc: &str, node: &str) -> Result<(), Error> {
+    let namespace = mover.owner.key.namespace.clone();
+    let mut preferred = colocation::node_term(node);
+    for other in ctx.cache.restores_in(&namespace) {
+        if let Some(target) = other.spec.target.pvc.as_ref().filter(|target| target.name != pvc)
+            && original_node(&other) == Some(node)
+            && let Some([term, ..]) = nodes_of(ctx, &namespace, &target.name).await?.as_deref()
+        {
+            preferred = json!(term);
+            break;
+        }
+    }
+    add_term(
+        mover,
+        "nodeAffinity",
+        PREFERRED,
+        json!({ "weight": 100, "preference": preferred }),
+    );
+    // Restores that start at the same time have no volumes to follow yet.
+    let group = short_hash(&format!("{namespace}/{node}"));
+    let term = json!({
+        "topologyKey": "kubernetes.io/hostname",
+        "labelSelector": { "matchLabels": { names::PLACEMENT_GROUP_LABEL: group } },
+    });
+    add_term(
+        mover,
+        "podAffinity",
+        PREFERRED,
+        json!({ "weight": 100, "podAffinityTerm": term }),
+    );
+    mover.labels.insert(names::PLACEMENT_GROUP_LABEL.into(), group);
+    Ok(())
+}
+
+fn original_node(restore: &Restore) -> Option<&str> {
+    let volume = restore.status.as_ref()?.resolved.as_ref()?.volume.as_ref()?;
+    volume.node.as_deref().filter(|node| is_name(node))
+}
+
+/// The nodes that can mount the volume of `pvc`. `None` if it has no volume, or if every node can.
+async fn nodes_of(ctx: &Context, namespace: &str, pvc: &str) -> Result<Option<Vec<NodeSelectorTerm>>, Error> {
+    // Both names are untrusted and become part of a request path.
+    if !is_name(pvc) {
+        return Ok(None);
+    }
+    let volume = pvcs::get(ctx, namespace, pvc).await?.and_then(|pvc| pvc.volume);
+    let Some(name) = volume.filter(|name| is_name(name)) else {
+        return Ok(None);
+    };
+    let volume = find(&Api::<PersistentVolume>::all(ctx.client.clone()), &name).await?;
+    Ok(volume.and_then(|volume| Some(volume.spec?.node_affinity?.required?.node_selector_terms)))
+}
+
+fn add_term(mover: &mut Mover, kind: &str, strength: &str, term: Value) {
+    let MoverAffinity(affinity) = mover.settings.affinity.get_or_insert(MoverAffinity(Value::Null));
+    let terms = &mut affinity[kind][strength];
+    match terms.as_array_mut() {
+        Some(terms) => terms.push(term),
+        None => *terms = json!([term]),
+    }
+}

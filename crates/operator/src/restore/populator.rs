@@ -1,0 +1,66 @@
+//! Chooses which of the PVCs that name a volume populator it fills next. Performs no I/O.
+
+use super::decide::RestoreStep;
+use super::hand_over;
+use super::observe::{Populate, RestoreFacts, Target};
+use super::pvcs::Pvc;
+use holdfast_api::restore::RestorePhase;
+use holdfast_core::restore::RestoreReason;
+
+/// A finished volume populator continues with the next PVC that it has not attempted.
+pub fn next_pvc(facts: &RestoreFacts) -> RestoreStep {
+    let Target::Populate(populate) = &facts.target else {
+        return RestoreStep::Idle(None);
+    };
+    let retry_failed = facts.phase() == Some(RestorePhase::Failed) && facts.is_edited();
+    let fresh = unfilled(populate).filter(|pvc| retry_failed || !was_attempted(facts, pvc));
+    // The PVC watch requeues the Restore when another PVC names it.
+    begin(fresh).unwrap_or(RestoreStep::Idle(None))
+}
+
+/// Selects the PVC to populate. Returns `None` to continue with the recorded PVC. A blocked PVC gives way to others.
+pub fn choose_pvc(facts: &RestoreFacts, populate: &Populate) -> Option<RestoreStep> {
+    let Some(uid) = facts.populating_uid() else {
+        return Some(begin(unfilled(populate)).unwrap_or_else(|| nothing_to_fill(populate)));
+    };
+    match populate.find(uid) {
+        None => Some(RestoreStep::AwaitPvc),
+        Some(pvc) if pvc.volume.is_some() && facts.resolved().is_none() => {
+            Some(hand_over::bound_elsewhere(pvc))
+        }
+        Some(pvc) if pvc.is_blocked() && facts.job.is_none() && !facts.is_written() => {
+            begin(unfilled(populate).filter(|other| !other.is_blocked() && !was_attempted(facts, other)))
+        }
+        Some(_) => None,
+    }
+}
+
+/// Includes the PVCs that a provisioner bound before the operator saw them, so that each is reported.
+fn unfilled(populate: &Populate) -> impl Iterator<Item = &Pvc> {
+    let empty = populate.bound.iter().filter(|pvc| pvc.was_provisioned_empty());
+    populate.unbound.iter().chain(empty)
+}
+
+fn was_attempted(facts: &RestoreFacts, pvc: &Pvc) -> bool {
+    facts.populating_uid() == Some(&pvc.uid)
+        || facts
+            .view
+            .status
+            .iter()
+            .any(|status| status.finished_pvc_uids.contains(&pvc.uid))
+}
+
+fn begin<'a>(candidates: impl Iterator<Item = &'a Pvc>) -> Option<RestoreStep> {
+    let pvc = candidates.min_by_key(|pvc| pvc.is_blocked())?;
+    Some(RestoreStep::Begin(Box::new(pvc.clone())))
+}
+
+fn nothing_to_fill(populate: &Populate) -> RestoreStep {
+    populate.bound.first().map_or(RestoreStep::AwaitPvc, |pvc| {
+        let message = format!(
+            "PVC {} was already bound, so nothing was restored to it.",
+            pvc.name
+        );
+        RestoreStep::Finish(RestoreReason::TargetAlreadyBound, message)
+    })
+}

@@ -1,0 +1,42 @@
+//! Tests that nothing else uses a PVC while its whole volume is restored.
+
+use crate::backup::csi::put;
+use crate::fixture::Fixture;
+use crate::jobs::pod_fields::restore_path;
+use serde_json::json;
+
+#[tokio::test]
+async fn pod_that_starts_meanwhile_fails_only_the_restore_of_a_whole_volume() {
+    for (spec, phase) in [
+        (json!({}), "Failed"),
+        (json!({ "selection": { "paths": ["a"] } }), "Restoring"),
+        (json!({ "dryRun": true }), "Restoring"),
+    ] {
+        let fixture = Fixture::new(10);
+        fixture.restore_of(spec);
+        fixture.writing_job().await;
+        let volume = json!({ "name": "v", "persistentVolumeClaim": { "claimName": "data" } });
+        let pod = json!({ "spec": { "containers": [], "volumes": [volume] } });
+        put(&fixture, "/api/v1/namespaces/backup/pods", "app", pod);
+        fixture.reconcile_restore().await;
+        let restore = fixture.server.get(&restore_path()).unwrap();
+        assert_eq!(restore["status"]["phase"], phase, "{restore}");
+    }
+}
+
+#[tokio::test]
+async fn restore_waits_for_another_that_writes_to_its_pvc() {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(json!({}));
+    let restore = || fixture.server.get(&restore_path()).unwrap();
+    let mut other = restore();
+    other["metadata"] = json!({ "name": "back-2", "namespace": "backup", "uid": "other" });
+    other["status"] = json!({ "job": { "name": "j" }, "timing": { "startTime": "2026-01-01T00:00:00Z" } });
+    let path = format!("{}-2", restore_path());
+    fixture.server.put(&path, other);
+    fixture.resolve_snapshot().await;
+    fixture.assert_cause(&restore(), "Ready", "WaitingForRestore", "back-2");
+    fixture.server.remove(&path);
+    fixture.reconcile_restore().await;
+    assert_eq!(restore()["status"]["job"]["name"], "back-restore");
+}

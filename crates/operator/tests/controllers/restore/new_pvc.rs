@@ -1,0 +1,133 @@
+//! Tests how the PVC of `spec.target.pvc` is reserved, placed and bound.
+
+use crate::backup::csi::put;
+use crate::fixture::{Fixture, JOBS};
+use crate::jobs::pod_fields::restore_path;
+use holdfast_protocol::restore::RestoreResult;
+use serde_json::{Value, json};
+
+const PVCS: &str = "/api/v1/namespaces/backup/persistentvolumeclaims";
+const VOLUMES: &str = "/api/v1/persistentvolumes";
+const TARGET: &str = "/api/v1/namespaces/backup/persistentvolumeclaims/new";
+/// The prime PVC of the first attempt.
+pub const PRIME: &str = "/api/v1/namespaces/backup/persistentvolumeclaims/holdfast-prime-r-uid";
+
+/// Binds the prime PVC to a new volume, and returns the target PVC that the operator then creates.
+pub async fn provision(fixture: &Fixture, volume: &str) -> Value {
+    fixture.reconcile_restore().await;
+    let uid = fixture.server.get(PRIME).unwrap()["metadata"]["uid"].take();
+    put(
+        fixture,
+        VOLUMES,
+        volume,
+        json!({ "spec": { "claimRef": { "uid": uid } } }),
+    );
+    fixture
+        .server
+        .edit(PRIME, |pvc| pvc["spec"]["volumeName"] = json!(volume));
+    fixture.reconcile_restore().await;
+    fixture.server.get(TARGET).unwrap()
+}
+
+/// Plays the PV controller, which binds the target PVC only if its volume refers to it.
+pub async fn bind(fixture: &Fixture) {
+    for _ in 0..2 {
+        fixture.reconcile_restore().await;
+    }
+    let Some(pvc) = fixture.server.get(TARGET) else {
+        return;
+    };
+    let volume = fixture.server.get(&format!(
+        "{VOLUMES}/{}",
+        pvc["spec"]["volumeName"].as_str().unwrap()
+    ));
+    if volume.unwrap()["spec"]["claimRef"]["uid"] == pvc["metadata"]["uid"] {
+        fixture
+            .server
+            .edit(TARGET, |pvc| pvc["status"] = json!({ "phase": "Bound" }));
+    }
+    fixture.reconcile_restore().await;
+}
+
+fn restoring(pvc: &str, spec: Value) -> Fixture {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(spec);
+    let target = json!({ "pvc": { "name": pvc, "storageClassName": "local" } });
+    fixture
+        .server
+        .edit(&restore_path(), |r| r["spec"]["target"] = target);
+    fixture
+}
+
+#[tokio::test]
+async fn failed_restore_leaves_no_pvc_unless_it_ignores_errors() {
+    for ignores in [false, true] {
+        let fixture = restoring("new", json!({ "options": { "ignoreErrors": ignores } }));
+        fixture.writing_job().await;
+        provision(&fixture, "v").await;
+        let outcome = json!({
+            "version": 1, "error": { "class": "OperationFailed", "message": "damaged" },
+            "result": { "restore": RestoreResult::Incomplete },
+        });
+        fixture.end(&format!("{JOBS}/back-restore"), &outcome.to_string(), true);
+        bind(&fixture).await;
+        let restore = fixture.server.get(&restore_path()).unwrap();
+        fixture.assert_cause(&restore, "Ready", "OperationFailed", "damaged");
+        let phase = fixture
+            .server
+            .get(TARGET)
+            .map(|pvc| pvc["status"]["phase"].clone());
+        assert_eq!(phase, ignores.then(|| json!("Bound")));
+    }
+}
+
+#[tokio::test]
+async fn pvc_stays_unbound_while_the_job_runs_and_follows_a_replaced_volume() {
+    let fixture = restoring("new", json!({}));
+    fixture.writing_job().await;
+    for volume in ["first", "second"] {
+        provision(&fixture, volume).await;
+        bind(&fixture).await;
+        let pvc = fixture.server.get(TARGET).unwrap();
+        assert_eq!(pvc["spec"]["volumeName"], volume);
+        assert_eq!(pvc["metadata"]["ownerReferences"][0]["uid"], "r-uid");
+        assert_ne!(pvc["status"]["phase"], "Bound");
+        fixture.server.remove(PRIME);
+    }
+}
+
+#[tokio::test]
+async fn job_follows_a_stopped_workload_and_its_other_volume_if_the_node_matters() {
+    for (mode, follows) in [("WaitForFirstConsumer", true), ("Immediate", false)] {
+        let fixture = restoring("data-db-1", json!({}));
+        let class = json!({ "provisioner": "csi", "volumeBindingMode": mode });
+        put(&fixture, "/apis/storage.k8s.io/v1/storageclasses", "local", class);
+        let pod = json!({ "containers": [], "nodeSelector": { "pool": "databases" }, "tolerations": [{ "key": "dedicated" }] });
+        let claims = ["data", "wal"].map(|name| json!({ "metadata": { "name": name } }));
+        let set = json!({ "spec": { "selector": {}, "template": { "spec": pod }, "volumeClaimTemplates": claims } });
+        put(
+            &fixture,
+            "/apis/apps/v1/namespaces/backup/statefulsets",
+            "db",
+            set,
+        );
+        put(
+            &fixture,
+            PVCS,
+            "wal-db-1",
+            json!({ "spec": { "volumeName": "wal" } }),
+        );
+        let term =
+            json!({ "matchExpressions": [{ "key": "node", "operator": "In", "values": ["has-the-wal"] }] });
+        let spec = json!({ "nodeAffinity": { "required": { "nodeSelectorTerms": [term] } } });
+        put(&fixture, VOLUMES, "wal", json!({ "spec": spec }));
+        let pod = fixture.writing_job().await["spec"]["template"]["spec"].take();
+        for (field, word) in [
+            ("affinity", "databases"),
+            ("affinity", "has-the-wal"),
+            ("tolerations", "dedicated"),
+        ] {
+            assert_eq!(pod[field].to_string().contains(word), follows, "{mode}: {pod}");
+        }
+    }
+}
