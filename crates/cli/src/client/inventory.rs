@@ -22,8 +22,8 @@ use crate::client::kinds::{KINDS, Kind};
 use crate::client::objects::{self, Object, Scope};
 use crate::client::operator::{DEPLOYMENT, enforces_quota};
 use crate::client::quota::Limit;
+use crate::client::rollback_plan::Unfinished;
 use crate::client::text::word;
-use crate::client::workload::Unfinished;
 
 /// Maximum concurrent requests for password Secrets.
 const CONCURRENT_GETS: usize = 16;
@@ -45,7 +45,7 @@ pub struct Inventory {
     pub unused_repositories: Vec<DynamicObject>,
     /// Empty if a label selector hides some policies, because coverage is then unknown.
     pub pvcs: Vec<PersistentVolumeClaim>,
-    /// The workloads that an unfinished rollback keeps stopped.
+    /// The workloads whose rollback is unfinished.
     pub rollbacks: Vec<Unfinished>,
     /// The password Secrets that [`Self::read_passwords`] found missing.
     pub missing_passwords: Vec<MissingPassword>,

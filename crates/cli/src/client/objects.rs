@@ -1,10 +1,10 @@
-//! Gets and lists namespaced Kubernetes objects, with kubectl's `-A` and `-l` flags.
+//! Gets, lists and deletes namespaced Kubernetes objects, with kubectl's `-A` and `-l` flags.
 
 use std::fmt::Debug;
 
 use anyhow::{Result, bail};
 use kube::Resource;
-use kube::api::{ListParams, ObjectMeta};
+use kube::api::{DeleteParams, ListParams, ObjectMeta};
 use kube::core::NamespaceResourceScope;
 use serde::de::DeserializeOwned;
 
@@ -101,6 +101,18 @@ pub async fn get<K: Object>(connection: &Connection, name: &str) -> Result<K> {
             connection.namespace,
             alternatives::<K>(connection, name).await
         ),
+    }
+}
+
+/// Deletes an object in the selected namespace, if it exists. Its Jobs are deleted in the background.
+pub async fn delete<K: Object>(connection: &Connection, name: &str) -> Result<()> {
+    let namespace = Some(connection.namespace.as_str());
+    let api = scoped::<K>(connection, namespace);
+    match api.delete(name, &DeleteParams::background()).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+        result => result
+            .map(drop)
+            .map_err(|error| failed("delete", &K::plural(&()), namespace, error)),
     }
 }
 

@@ -68,23 +68,23 @@ pub async fn read_log(
     Ok(())
 }
 
-/// The unfinished pods that have the PVC as a volume, except Holdfast's Jobs.
-pub async fn pods_using(connection: &Connection, pvc: &str) -> Result<Vec<Pod>> {
+/// The unfinished pods that have one of the PVCs as a volume, except Holdfast's Jobs.
+pub async fn pods_using(connection: &Connection, pvcs: &[&str]) -> Result<Vec<Pod>> {
     let no_jobs = format!("!{}", names::OP_LABEL);
     let mut pods = objects::list::<Pod>(connection, Some(&connection.namespace), Some(&no_jobs)).await?;
     pods.retain(|pod| {
         let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-        !matches!(phase, Some("Succeeded" | "Failed")) && pod.spec.iter().any(|spec| has_volume(spec, pvc))
+        !matches!(phase, Some("Succeeded" | "Failed")) && pod.spec.iter().any(|spec| has_volume(spec, pvcs))
     });
     Ok(pods)
 }
 
-/// Whether one of the pod's volumes is the PVC.
-pub fn has_volume(pod: &PodSpec, pvc: &str) -> bool {
+/// Whether one of the pod's volumes is one of the PVCs.
+pub fn has_volume(pod: &PodSpec, pvcs: &[&str]) -> bool {
     let mut claims = pod
         .volumes
         .iter()
         .flatten()
         .flat_map(|volume| &volume.persistent_volume_claim);
-    claims.any(|claim| claim.claim_name == pvc)
+    claims.any(|claim| pvcs.contains(&claim.claim_name.as_str()))
 }

@@ -128,8 +128,13 @@ pub fn obstacle(list: &[Condition]) -> Option<&Condition> {
 
 /// Whether a backup limit of the namespace blocks the object.
 pub fn needs_quota(object: &impl Run) -> bool {
+    has_reason(object, &[Reason::QuotaExceeded])
+}
+
+/// Whether the `Ready` condition has one of these reasons.
+pub fn has_reason(object: &impl Run, reasons: &[Reason]) -> bool {
     conditions::get(object.conditions(), conditions::READY)
-        .is_some_and(|ready| ready.reason == Reason::QuotaExceeded)
+        .is_some_and(|ready| reasons.iter().any(|reason| ready.reason == *reason))
 }
 
 /// Fails if the operator would reject the manifest.

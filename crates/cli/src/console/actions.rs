@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser as _;
+use holdfast_api::Snapshot;
 use holdfast_api::workload::is_block;
 use holdfast_protocol::browse::digest;
 use jiff::Timestamp;
@@ -20,8 +21,9 @@ use crate::client::connect::Connection;
 use crate::client::pods::pods_using;
 use crate::client::source::Selection;
 use crate::client::workload::{self, Workload};
-use crate::client::{failure, objects};
+use crate::client::{failure, objects, runs};
 use crate::commands::{backup, protect, quota, restore, rollback, undelete};
+use crate::terminal::restore_check;
 use crate::terminal::style::Style;
 
 /// How long a request waits for its action, so that a quick one needs no second request.
@@ -216,19 +218,24 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
     if let Some(pvc) = &source.pvc {
         let claim = objects::find::<PersistentVolumeClaim>(&connection, pvc).await;
         block = claim.ok().flatten().as_ref().is_some_and(is_block);
-        pods = pods_using(&connection, pvc).await.unwrap_or_default();
-        workloads = workload::find(&connection, pvc).await.unwrap_or_default();
+        pods = pods_using(&connection, &[pvc]).await.unwrap_or_default();
+        workloads = workload::find(&connection, &[pvc]).await.unwrap_or_default();
     }
     let workloads = Vec::from_iter(workloads.iter().map(Workload::title));
-    let pod = pods
-        .iter()
-        .find(|pod| pod.spec.iter().any(|spec| spec.node_name.is_some()));
+    let snapshot = match source.spec["source"]["snapshotRef"]["name"].as_str() {
+        Some(name) => objects::find::<Snapshot>(&connection, name).await?,
+        None => None,
+    };
+    let policy = source.policy.as_ref();
     Ok(Page::new(
         "restore.html",
         json!({
-            "pod": pod.map(|pod| pod.name_any()), "workloads": workloads, "block": block,
+            "pod": pods.first().map(|pod| pod.name_any()), "workloads": workloads, "block": block,
             "source": name, "path": params.path(), "pvc": source.pvc, "started": started,
-            "policy": source.policy.and_then(|policy| policy.metadata.name),
+            "policy": policy.map(|policy| policy.name_any()),
+            "has_several_pvcs": policy.is_some_and(|policy| policy.reported_pvcs().len() > 1),
+            "is_safety_backup": source.is_safety_backup, "excluded": restore_check::excluded_rules(&source),
+            "contents": snapshot.as_ref().map(runs::message),
         }),
     ))
 }

@@ -2,9 +2,11 @@
 
 pub mod backup;
 pub mod findings;
+pub mod interrupt;
 pub mod output;
 pub mod prompt;
 pub mod quota;
+pub mod restore_check;
 pub mod review;
 pub mod style;
 pub mod submit;

@@ -180,9 +180,20 @@ impl std::error::Error for TimedOut {}
 /// Returns [`TimedOut`] if `deadline` passes. Returns another error if the object is deleted or the API server stays unreachable.
 pub async fn wait<K: Run>(
     connection: &Connection,
+    object: K,
+    deadline: Option<Instant>,
+    verbose: bool,
+) -> Result<K> {
+    wait_unless(connection, object, deadline, verbose, |_| false).await
+}
+
+/// Like [`wait`], but returns the unfinished object as soon as `gives_up` is true. It is asked once per second.
+pub async fn wait_unless<K: Run>(
+    connection: &Connection,
     mut object: K,
     deadline: Option<Instant>,
     verbose: bool,
+    mut gives_up: impl FnMut(&K) -> bool,
 ) -> Result<K> {
     let title = title(&object);
     let namespace = object.namespace();
@@ -198,7 +209,7 @@ pub async fn wait<K: Run>(
     let mut estimate = None;
     loop {
         transcript::update(|transcript| transcript.needs_quota = needs_quota(&object));
-        if object.outcome().is_some() {
+        if object.outcome().is_some() || gives_up(&object) {
             return Ok(object);
         }
         let message = message(&object);

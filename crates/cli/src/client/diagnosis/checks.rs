@@ -97,7 +97,15 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
         let reason = Reason::RollbackUnfinished;
         // A stopped application is listed before the failures that caused it.
         let finding = Finding::new(Error, &stopped.workload, reason, &reason.message());
-        findings.insert(0, finding.command(stopped.command.clone()));
+        let mut finding = finding.command(stopped.command.clone());
+        if stopped.is_running {
+            finding = finding.command(format!(
+                "kubectl annotate {} {}-  # instead, if you have checked the data that it now runs on",
+                stopped.workload,
+                names::ROLLBACK
+            ));
+        }
+        findings.insert(0, finding);
     }
     findings.extend(super::recreated::findings(inventory));
     findings.extend(inventory.missing_passwords.iter().map(missing_password));

@@ -10,7 +10,7 @@ use holdfast_api::names;
 use serde_json::{Value, json};
 
 use crate::client::connect::Connection;
-use crate::client::workload::Unfinished;
+use crate::client::rollback_plan::Unfinished;
 use crate::terminal::transcript::{SharedTranscript, recording};
 use crate::{Cli, Command};
 
@@ -26,12 +26,16 @@ struct Cluster {
     restart: Option<&'static str>,
     /// The step whose creation the API server rejects.
     outage: Option<&'static str>,
+    forbidden_verb: Option<&'static str>,
 }
 
 fn merge(into: &mut Value, patch: &Value) {
     let Some(fields) = patch.as_object() else {
         return into.clone_from(patch);
     };
+    if into.is_null() {
+        *into = json!({});
+    }
     for (key, value) in fields {
         merge(&mut into[key], value);
     }
@@ -44,7 +48,8 @@ fn pod_template() -> Value {
     json!({
         "metadata": { "name": "wiki-1", "labels": { "app": "wiki" } },
         "spec": {
-            "nodeName": "n", "containers": [], "securityContext": { "runAsUser": 1000 },
+            "nodeName": "n",
+            "containers": [{ "name": "c", "volumeMounts": [{ "name": "v", "mountPath": "/a", "subPath": "etc/app.ini" }] }],
             "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "data" } }],
         },
     })
@@ -53,7 +58,11 @@ fn pod_template() -> Value {
 impl Cluster {
     fn respond(&mut self, method: &str, url: &str, body: Value) -> Option<Value> {
         let (path, query) = url.split_once('?').unwrap_or((url, ""));
-        let key = path.split_once("/namespaces/")?.1;
+        if path.ends_with("/selfsubjectaccessreviews") {
+            let allowed = body["spec"]["resourceAttributes"]["verb"].as_str() != self.forbidden_verb;
+            return Some(json!({ "spec": {}, "status": { "allowed": allowed } }));
+        }
+        let key = path.split_once("/namespaces/").or(path.rsplit_once('/'))?.1;
         let key = key.strip_prefix("shop/").unwrap_or(key);
         match method {
             "GET" if key.contains('/') => self.objects.get(key).cloned(),
@@ -81,7 +90,7 @@ impl Cluster {
     fn run(&mut self, plural: &str, mut object: Value) -> Option<Value> {
         let (step, success) = match plural {
             "snapshots" => ("backup", "Succeeded"),
-            _ if object["spec"]["target"]["browse"].is_object() => ("lookup", "Completed"),
+            _ if object["spec"]["dryRun"] == true => ("check", "Completed"),
             _ => ("restore", "Completed"),
         };
         if self.outage == Some(step) {
@@ -90,25 +99,60 @@ impl Cluster {
         self.log.push(step.to_owned());
         let failure = self.failure.filter(|(failing, _)| *failing == step);
         object["status"] = json!({
-            "phase": failure.map_or(success, |_| "Failed"),
+            "phase": match failure {
+                None => success,
+                Some((_, "RestoreNeedsRoot")) => "Pending",
+                Some(_) => "Failed",
+            },
             "conditions": [{
                 "type": "Ready", "status": "False", "reason": failure.map_or("r", |(_, reason)| reason),
                 "lastTransitionTime": "2026-01-01T00:00:00Z",
                 "message": failure.map_or("", |(_, message)| message),
             }],
         });
-        if step == "lookup" {
+        if failure.is_some_and(|(_, reason)| reason == "TargetNotUsable") {
+            object["status"]["targetUnchanged"] = json!(true);
+        }
+        if step == "check" {
             object["status"]["resolved"] = json!({
                 "kopiaSnapshotID": "id", "startTime": "2026-01-01T00:00:00Z", "repository": { "name": "nas" },
                 "identity": { "username": "wiki", "hostname": "shop", "sourcePath": "/pvc/data" },
+                "omitted": "hard links",
             });
         }
         if self.restart == Some(step) {
             self.objects.get_mut("deployments/wiki")?["spec"]["replicas"] = json!(2);
         }
-        let name = object["metadata"]["name"].as_str().unwrap_or("generated");
+        if object["metadata"]["name"].is_null() {
+            object["metadata"]["name"] = json!(format!("generated-{}", self.log.len()));
+        }
+        let name = object["metadata"]["name"].as_str()?;
         self.objects.insert(format!("{plural}/{name}"), object.clone());
         Some(object)
+    }
+
+    /// Creates or changes the object `plural/name`.
+    fn put(&mut self, key: &str, patch: Value) {
+        let empty = json!({ "metadata": { "name": key.rsplit('/').next(), "namespace": "shop" } });
+        merge(self.objects.entry(key.to_owned()).or_insert(empty), &patch);
+    }
+
+    /// Adds PVC `logs` to the policy, with a run on each of three days. Only the second run has both PVCs.
+    fn add_second_pvc(&mut self) {
+        let sources = json!([{ "pvc": { "name": "data" } }, { "pvc": { "name": "logs" } }]);
+        self.put("snapshotpolicies/wiki", json!({ "spec": { "sources": sources } }));
+        self.put("persistentvolumeclaims/logs", json!({}));
+        for (day, pvc) in [(1, "logs"), (2, "data"), (2, "logs"), (3, "data")] {
+            let name = format!("{pvc}-{day}");
+            let snapshot = crate::fixtures::snapshot(&name, |s| {
+                s["metadata"]["labels"][names::RUN_LABEL] = json!(day.to_string());
+                s["spec"]["policyRef"]["name"] = json!("wiki");
+                s["status"]["resolved"]["repository"]["name"] = json!("nas");
+                s["status"]["snapshot"]["identity"]["sourcePath"] = json!(format!("/pvc/{pvc}"));
+                s["status"]["timing"]["startTime"] = json!(format!("2026-01-0{day}T00:00:00Z"));
+            });
+            self.put(&format!("snapshots/{name}"), json!(snapshot));
+        }
     }
 
     fn replicas(&self) -> i64 {
@@ -201,6 +245,14 @@ impl Test {
         (result.unwrap_or_else(|error| format!("error: {error:#}")), log)
     }
 
+    /// Returns the warnings of a command that succeeds.
+    async fn warnings(&self, line: &str) -> String {
+        let transcript = SharedTranscript::default();
+        let (output, _) = recording(transcript.clone(), Box::pin(self.run(line))).await;
+        assert!(!output.starts_with("error"), "{output}");
+        transcript.borrow().warnings.join("\n")
+    }
+
     async fn expect(&self, line: &str, text: &str, changes: &str) {
         let (output, log) = self.run(line).await;
         assert!(output.contains(text), "{output}");
@@ -218,7 +270,7 @@ async fn restores_the_resolved_snapshot_while_the_workload_is_stopped() {
     test.expect(
         "rollback wiki --at 2d",
         "rollback snapshot/data-rollback-",
-        "lookup, scale 0, backup, restore, scale 2",
+        "check, scale 0, backup, restore, scale 2",
     )
     .await;
     let cluster = test.cluster();
@@ -248,7 +300,7 @@ async fn transcript_names_the_snapshot_that_undoes_the_rollback() {
 
 #[tokio::test]
 async fn confirmation_says_that_a_whole_block_volume_is_overwritten() {
-    for line in ["rollback wiki", "restore wiki --force"] {
+    for line in ["rollback wiki", "restore wiki --overwrite --dry-run"] {
         let test = Test::new(|cluster| {
             cluster.objects.get_mut("persistentvolumeclaims/data").unwrap()["spec"] =
                 json!({ "volumeMode": "Block" });
@@ -266,17 +318,16 @@ async fn confirmation_says_that_a_whole_block_volume_is_overwritten() {
 }
 
 #[tokio::test]
-async fn excluded_files_that_a_rollback_deletes_are_named() {
+async fn excluded_and_omitted_files_are_named() {
     let test = Test::new(|cluster| {
         cluster.objects.get_mut("snapshotpolicies/wiki").unwrap()["spec"]["files"] =
             json!({ "ignoreRules": ["/pgdata", "/lost+found"] });
     });
-    test.expect(
-        "rollback wiki",
-        "excludes /pgdata from backups",
-        "lookup, scale 0, backup, restore, scale 2",
-    )
-    .await;
+    let warnings = test.warnings("rollback wiki").await;
+    assert!(
+        warnings.contains("excludes /pgdata from backups") && warnings.contains("hard links"),
+        "{warnings}"
+    );
 }
 
 #[tokio::test]
@@ -284,7 +335,7 @@ async fn yes_does_not_confirm_a_rollback_to_a_dump() {
     let hook = json!([{ "workloadExec": { "podSelector": {}, "command": ["true"] } }]);
     let dump = json!({ "beforeSnapshot": hook });
     let pause = json!({ "beforeSnapshot": hook, "afterSnapshot": hook });
-    let all = "lookup, scale 0, backup, restore, scale 2";
+    let all = "check, scale 0, backup, restore, scale 2";
     for (hooks, rule, text, changes) in [
         (&dump, "/pgdata", "only a database dump", ""),
         (&dump, "/lost+found", "was rolled back", all),
@@ -315,8 +366,7 @@ async fn safety_backup_is_recognized_by_its_annotation() {
             });
             cluster.objects.insert(format!("snapshots/{name}"), snapshot);
         });
-        let (output, _) = test.run(&format!("rollback snapshot/{name}")).await;
-        assert!(output.contains("was rolled back"), "{output}");
+        let output = test.warnings(&format!("rollback snapshot/{name}")).await;
         assert_eq!(output.contains("excludes /cache"), warns, "{output}");
     }
 }
@@ -347,9 +397,15 @@ async fn deleted_password_secret_of_a_ready_repository_is_an_error() {
 
 #[tokio::test]
 async fn nothing_is_stopped_if_a_check_fails() {
-    let missing = Test::new(|cluster| cluster.failure = Some(("lookup", "none matches")));
-    missing.expect("rollback wiki", "none matches", "lookup").await;
+    let missing = Test::new(|cluster| cluster.failure = Some(("check", "none matches")));
+    missing.expect("rollback wiki", "none matches", "check").await;
 
+    let restricted = Test::new(|cluster| cluster.forbidden_verb = Some("delete"));
+    restricted
+        .expect("rollback wiki", "may not delete restores", "")
+        .await;
+
+    let read_only = json!({ "metadata": {}, "spec": { "mode": "ReadOnly" } });
     let mut other = pod_template();
     other["metadata"] = json!({ "name": "debug" });
     let set = json!({ "metadata": { "name": "db" }, "spec": {
@@ -359,9 +415,10 @@ async fn nothing_is_stopped_if_a_check_fails() {
     let full = json!({ names::QUOTA_COUNT: "3" });
     let quota = json!({ "metadata": { "name": "q" }, "spec": { "hard": full }, "status": { "used": full } });
     for (key, object, text, changes) in [
-        ("pods/debug", other, "pod debug", ""),
+        ("pods/debug", other, "kubectl delete pod/debug", ""),
         ("statefulsets/db", set, "would delete its PVCs", ""),
-        ("resourcequotas/q", quota, "--no-safety-backup", "lookup"),
+        ("repositories/nas", read_only, "--no-safety-backup", "check"),
+        ("resourcequotas/q", quota, "--no-safety-backup", "check"),
     ] {
         let test = Test::new(|cluster| _ = cluster.objects.insert(key.to_owned(), object));
         test.expect("rollback wiki", text, changes).await;
@@ -373,25 +430,25 @@ async fn interrupted_rollback_is_resumed_unless_the_arguments_differ() {
     for (outage, before, again, changes) in [
         (
             "restore",
-            "lookup, scale 0, backup",
+            "check, scale 0, backup",
             "--at 2d",
             "scale 0, restore, scale 2",
         ),
         (
             "restore",
-            "lookup, scale 0, backup",
+            "check, scale 0, backup",
             "--at 1d",
-            "lookup, scale 0, restore, scale 2",
+            "check, scale 0, restore, scale 2",
         ),
         (
             "backup",
-            "lookup, scale 0",
+            "check, scale 0",
             "--at 2d --no-safety-backup",
-            "lookup, scale 0, restore, scale 2",
+            "check, scale 0, restore, scale 2",
         ),
     ] {
         let test = Test::new(|cluster| cluster.outage = Some(outage));
-        test.expect("rollback wiki --at 2d", "to resume", before).await;
+        test.expect("rollback wiki --at 2d", "To resume", before).await;
         test.cluster().outage = None;
         test.expect(&format!("rollback wiki {again}"), "was rolled back", changes)
             .await;
@@ -403,16 +460,16 @@ async fn workload_is_started_after_a_failure_only_if_the_volume_is_unchanged() {
     let test = Test::new(|cluster| cluster.failure = Some(("backup", "unreadable")));
     test.expect(
         "rollback wiki",
-        "volume is unchanged",
-        "lookup, scale 0, backup, scale 2",
+        "was started again",
+        "check, scale 0, backup, scale 2",
     )
     .await;
 
-    let test = Test::new(|cluster| cluster.failure = Some(("restore", "SnapshotNotFound")));
+    let test = Test::new(|cluster| cluster.failure = Some(("restore", "TargetNotUsable")));
     test.expect(
         "rollback wiki",
-        "volume is unchanged",
-        "lookup, scale 0, backup, restore, scale 2",
+        "was started again",
+        "check, scale 0, backup, restore, scale 2",
     )
     .await;
 
@@ -420,17 +477,17 @@ async fn workload_is_started_after_a_failure_only_if_the_volume_is_unchanged() {
     test.expect(
         "rollback wiki",
         "stays stopped",
-        "lookup, scale 0, backup, restore",
+        "check, scale 0, backup, restore",
     )
     .await;
     test.cluster().failure = Some(("restore", "TargetNotUsable"));
-    test.expect("rollback wiki", "stays stopped", "lookup, scale 0, restore")
+    test.expect("rollback wiki", "stays stopped", "check, scale 0, restore")
         .await;
     test.cluster().failure = None;
     test.expect(
         "rollback wiki --at 2d",
         "To undo",
-        "lookup, scale 0, restore, scale 2",
+        "check, scale 0, restore, scale 2",
     )
     .await;
 }
@@ -448,7 +505,7 @@ async fn undo_of_a_failed_rollback_offers_no_further_undo() {
     test.cluster().objects.get_mut(&key).unwrap()["status"]["resolved"] =
         json!({ "sources": [{ "pvc": "data", "sourcePath": "/pvc/data" }] });
     let (output, log) = test.run(&format!("rollback {safety}")).await;
-    assert_eq!(log, "lookup, scale 0, restore, scale 2", "{output}");
+    assert_eq!(log, "check, scale 0, restore, scale 2", "{output}");
     assert!(
         output.contains("was rolled back")
             && output.contains("kubectl rollout status")
@@ -487,32 +544,224 @@ async fn doctor_names_the_command_that_resumes_an_interrupted_rollback() {
 #[tokio::test]
 async fn workload_that_is_started_meanwhile_fails_the_rollback() {
     let test = Test::new(|cluster| cluster.restart = Some("restore"));
-    test.expect("rollback wiki", "GitOps", "lookup, scale 0, backup, restore")
-        .await;
-    test.cluster().restart = None;
     test.expect(
-        "rollback wiki --no-safety-backup",
-        "was rolled back",
-        "lookup, scale 0, restore, scale 2",
+        "rollback wiki",
+        "GitOps",
+        "check, scale 0, backup, restore, scale 0",
     )
     .await;
+    test.cluster().restart = None;
+    test.expect("rollback wiki", "was rolled back", "scale 0, restore, scale 2")
+        .await;
 
     let test = Test::new(|cluster| cluster.restart = Some("backup"));
     test.expect(
         "rollback wiki",
-        "volume is unchanged",
-        "lookup, scale 0, backup, scale 2",
+        "was started again",
+        "check, scale 0, backup, scale 2",
     )
     .await;
 }
 
 #[tokio::test]
-async fn whole_volume_is_restored_into_a_pvc_in_use_only_if_forced() {
+async fn whole_backup_is_merged_only_on_request_and_never_under_a_pod() {
     let test = Test::new(|_| {});
-    test.expect("restore wiki", "Pod wiki-1 is using PVC data", "")
+    let rollback = "\n    kubectl holdfast rollback wiki -n shop";
+    test.expect("restore wiki --overwrite", rollback, "").await;
+    test.cluster()
+        .put("deployments/wiki", json!({ "spec": { "replicas": 0 } }));
+    for (line, overwrites) in [
+        ("wiki", false),
+        ("wiki --overwrite", true),
+        ("wiki --path a", true),
+    ] {
+        test.expect(&format!("restore {line}"), "succeeded", "restore")
+            .await;
+        let options = test.cluster().only("restores/")["spec"]["options"].clone();
+        assert_eq!(options["overwriteFiles"] == true, overwrites, "{line}");
+    }
+    test.cluster().failure = Some(("restore", "TargetNotUsable"));
+    test.expect("restore wiki", rollback, "restore").await;
+}
+
+#[tokio::test]
+async fn pod_that_mounts_a_restored_path_with_sub_path_is_named() {
+    let test = Test::new(|_| {});
+    for (path, is_named) in [("/etc/app.ini", true), ("etc/", true), ("etc/app", false)] {
+        let warnings = test.warnings(&format!("restore wiki --path {path}")).await;
+        assert_eq!(
+            warnings.contains("pod wiki-1 mounts etc/app.ini"),
+            is_named,
+            "{path}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn only_flags_name_the_user() {
+    let mover = json!({ "privilegedMode": true, "securityContext": { "runAsUser": 0 }, "nodeSelector": { "a": "b" } });
+    for (line, context) in [
+        ("rollback wiki", json!({})),
+        (
+            "rollback wiki --user 7:8",
+            json!({ "runAsUser": 7, "runAsGroup": 8 }),
+        ),
+        ("restore wiki --to copy --user 7", json!({ "runAsUser": 7 })),
+    ] {
+        let test =
+            Test::new(|cluster| cluster.put("snapshotpolicies/wiki", json!({ "spec": { "mover": mover } })));
+        test.run(line).await;
+        let sent = test.cluster().only("restores/")["spec"]["mover"].clone();
+        assert_eq!(sent["securityContext"], context);
+        assert_eq!(sent["nodeSelector"], mover["nodeSelector"]);
+        assert_ne!(sent["privilegedMode"], true);
+    }
+}
+
+#[tokio::test]
+async fn restore_that_waits_for_root_is_refused_and_deleted() {
+    for (line, step, changes) in [
+        ("restore wiki --path a", "restore", "restore"),
+        ("rollback wiki", "check", "check"),
+        (
+            "rollback wiki",
+            "restore",
+            "check, scale 0, backup, restore, scale 2",
+        ),
+    ] {
+        let test = Test::new(|cluster| cluster.failure = Some((step, "RestoreNeedsRoot")));
+        test.expect(line, "Nothing was changed", changes).await;
+        assert!(
+            !test
+                .cluster()
+                .objects
+                .keys()
+                .any(|key| key.starts_with("restores/"))
+        );
+    }
+}
+
+#[tokio::test]
+async fn all_pvcs_return_to_one_run_or_the_rollback_is_refused() {
+    let test = Test::new(Cluster::add_second_pvc);
+    test.expect(
+        "rollback wiki --at 2026-01-01",
+        "add --pvc data or --pvc logs",
+        "",
+    )
+    .await;
+    let changes = "check, check, scale 0, backup, backup, restore, restore, scale 2";
+    test.expect("rollback wiki", "PVC logs was rolled back", changes)
         .await;
-    test.expect("restore wiki --path a", "succeeded", "restore").await;
-    test.expect("restore wiki --force", "succeeded", "restore").await;
+    let objects = test.cluster().objects.clone();
+    let restored = objects
+        .values()
+        .filter_map(|object| object["spec"]["source"]["snapshotRef"]["name"].as_str());
+    assert_eq!(Vec::from_iter(restored), ["data-2", "logs-2"]);
+    assert!(
+        test.warnings("rollback wiki --pvc data")
+            .await
+            .contains("keep their current data: logs")
+    );
+}
+
+#[tokio::test]
+async fn exclusive_volumes_are_checked_again_and_a_failed_rollback_is_not_narrowed() {
+    let test = Test::new(|cluster| {
+        cluster.add_second_pvc();
+        cluster.put(
+            "persistentvolumeclaims/logs",
+            json!({ "spec": { "accessModes": ["ReadWriteOncePod"] } }),
+        );
+        cluster.failure = Some(("restore", "damaged"));
+    });
+    let changes = "check, check, scale 0, check, check, backup, backup, restore, restore";
+    test.expect("rollback wiki", "stays stopped", changes).await;
+    test.expect("rollback wiki --pvc data", "Finish that rollback first", "")
+        .await;
+}
+
+#[tokio::test]
+async fn controllers_that_would_start_pods_are_refused_until_the_printed_patch_is_applied() {
+    let job = json!({ "template": pod_template() });
+    let target = json!({ "kind": "Deployment", "name": "wiki" });
+    let metadata = json!({
+        "labels": { "helm.toolkit.fluxcd.io/name": "x", "helm.toolkit.fluxcd.io/namespace": "shop" },
+        "annotations": { "argocd.argoproj.io/tracking-id": "x:apps/Deployment:shop/wiki" },
+    });
+    for (key, spec) in [
+        ("cronjobs/x", json!({ "jobTemplate": { "spec": job } })),
+        ("jobs/x", job),
+        (
+            "horizontalpodautoscalers/x",
+            json!({ "scaleTargetRef": target, "minReplicas": 0 }),
+        ),
+        (
+            "helmreleases/x",
+            json!({ "driftDetection": { "mode": "enabled" } }),
+        ),
+        (
+            "applications/x",
+            json!({ "syncPolicy": { "automated": { "selfHeal": true } } }),
+        ),
+    ] {
+        let test = Test::new(|cluster| {
+            cluster.put("deployments/wiki", json!({ "metadata": metadata }));
+            cluster.put(key, json!({ "spec": spec }));
+        });
+        let (output, changes) = test.run("rollback wiki").await;
+        assert_eq!(changes, "", "{key}");
+        let command = output.lines().find(|line| line.starts_with("    kubectl patch"));
+        let patch = command.expect(&output).split('\'').nth(1).unwrap();
+        test.cluster().put(key, serde_json::from_str(patch).unwrap());
+        test.expect(
+            "rollback wiki",
+            "was rolled back",
+            "check, scale 0, backup, restore, scale 2",
+        )
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn workload_of_keda_or_an_operator_is_refused() {
+    let owner = json!({ "kind": "Wiki", "name": "x", "controller": true });
+    let autoscaler = json!({
+        "metadata": { "labels": { "scaledobject.keda.sh/name": "x" } },
+        "spec": { "scaleTargetRef": { "kind": "Deployment", "name": "wiki" } },
+    });
+    let test = Test::new(|cluster| {
+        cluster.put(
+            "deployments/wiki",
+            json!({ "metadata": { "ownerReferences": [owner] } }),
+        );
+        cluster.put("horizontalpodautoscalers/x", autoscaler);
+    });
+    test.expect("rollback wiki", "operator of Wiki x", "").await;
+    test.expect("rollback wiki", "kubectl annotate scaledobject/x", "")
+        .await;
+}
+
+#[tokio::test]
+async fn flux_is_refused_only_while_it_would_correct_the_replicas() {
+    let labels =
+        json!({ "kustomize.toolkit.fluxcd.io/name": "x", "kustomize.toolkit.fluxcd.io/namespace": "shop" });
+    let disabled = json!({ "annotations": { "kustomize.toolkit.fluxcd.io/reconcile": "disabled" } });
+    let manages = |field: &str| json!({ "managedFields": [{ "fieldsV1": { "f:spec": { field: {} } } }] });
+    for (metadata, suspend, text) in [
+        (manages("f:replicas"), false, "reconcile=disabled"),
+        (manages("f:replicas"), true, "was rolled back"),
+        (manages("f:template"), false, "was rolled back"),
+        (disabled, false, "was rolled back"),
+    ] {
+        let test = Test::new(|cluster| {
+            cluster.put("deployments/wiki", json!({ "metadata": { "labels": labels } }));
+            cluster.put("deployments/wiki", json!({ "metadata": metadata }));
+            cluster.put("kustomizations/x", json!({ "spec": { "suspend": suspend } }));
+        });
+        let (output, _) = test.run("rollback wiki").await;
+        assert!(output.contains(text), "{output}");
+    }
 }
 
 #[tokio::test]

@@ -1,22 +1,25 @@
 //! `kubectl holdfast restore`: creates a Restore for a new or existing PVC and waits for it.
 //!
-//! Writing to an existing PVC always needs confirmation. If the PVC appears after the check, the Restore fails.
+//! Writing to a PVC that has data always needs confirmation. If the PVC appears after the check, the Restore fails.
+
+mod existing;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
-use holdfast_api::workload::is_block;
 use holdfast_api::{Repository, Restore, SnapshotPolicy};
+use holdfast_core::reasons::Reason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
+use self::existing::{ExistingPvc, WriteMode};
 use crate::client::connect::Connection;
-use crate::client::pods::pods_using;
-use crate::client::source::Selection;
-use crate::client::{objects, runs};
-use crate::terminal::prompt;
+use crate::client::objects;
+use crate::client::restore_user::RestoreUser;
+use crate::client::runs::{self, Run as _};
+use crate::client::source::{Selection, Source};
+use crate::terminal::restore_check;
 use crate::terminal::submit::{self, Flags, TimedOut};
-use crate::terminal::transcript::tell;
 
 const EXAMPLES: &str = "Examples:
   kubectl holdfast restore photos --to photos-copy       # the newest backup, into a new PVC
@@ -37,10 +40,14 @@ pub struct Args {
     /// Can be repeated.
     #[arg(long)]
     path: Vec<String>,
-    /// Keep existing files instead of overwriting them.
+    /// Merge the backup into a PVC that has data: overwrite files, and keep those that are not in the backup. This can
+    /// corrupt a database; use `rollback` for one. The default with --path.
+    #[arg(long, conflicts_with = "skip_existing")]
+    overwrite: bool,
+    /// Merge the backup into a PVC that has data, and write only the missing files.
     #[arg(long, conflicts_with = "delete_extra")]
     skip_existing: bool,
-    /// Also delete files that are not in the backup. With --path, only inside those directories.
+    /// Overwrite files, and delete those that are not in the backup. With --path, only inside those directories.
     #[arg(long)]
     delete_extra: bool,
     /// Size of a new PVC, such as 10Gi. Defaults to the size of the original PVC.
@@ -49,12 +56,8 @@ pub struct Args {
     /// StorageClass of a new PVC. Defaults to the class of the original PVC.
     #[arg(long, value_name = "NAME")]
     storage_class: Option<String>,
-    /// Run as root, to restore files of several owners. The namespace must allow privileged backup and restore Jobs.
-    #[arg(long)]
-    privileged: bool,
-    /// Restore a whole volume although a pod is using the PVC.
-    #[arg(long)]
-    force: bool,
+    #[command(flatten)]
+    user: RestoreUser,
     /// Write to an existing PVC without asking.
     #[arg(short, long)]
     yes: bool,
@@ -74,30 +77,12 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         .as_ref()
         .or(source.pvc.as_ref())
         .context("the Snapshot does not record its PVC: choose a target with --to")?;
-    let mut spec = source.spec;
     let (namespace, target) = target.split_once('/').unwrap_or((&connection.namespace, target));
-    let mut original = source.pvc.as_deref();
-    if namespace != connection.namespace {
-        ensure!(
-            spec["source"]["identity"].is_null(),
-            "a backup in the recycle bin cannot be restored into another namespace: run `kubectl holdfast undelete` first"
-        );
-        for reference in spec["source"]
-            .as_object_mut()
-            .into_iter()
-            .flat_map(|source| source.values_mut())
-        {
-            reference["namespace"] = json!(connection.namespace);
-        }
-        if let Some(name) = namespaced_repository(&spec, source.policy.as_ref()) {
-            ensure!(
-                spec["source"]["fromPolicy"].is_object(),
-                "the Snapshot is in Repository {name}, which serves only its own namespace: name its policy, with --at"
-            );
-            spec["repository"] = json!({ "name": same_repository(connection, &name, namespace).await? });
-        }
-        original = None;
-    }
+    let original = source
+        .pvc
+        .as_deref()
+        .filter(|_| namespace == connection.namespace);
+    let mut spec = spec_for_namespace(connection, &source, namespace).await?;
     let connection = &Connection {
         client: connection.client.clone(),
         namespace: namespace.to_owned(),
@@ -105,75 +90,118 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if !args.path.is_empty() {
         spec["selection"] = json!({ "paths": args.path });
     }
-    if args.privileged {
-        spec["mover"]["privilegedMode"] = json!(true);
+    args.user.apply(&mut spec);
+    let mut manifest = args.flags.manifest("Restore", namespace, target, spec);
+    let existing = objects::find(connection, target).await?.map(|pvc| ExistingPvc {
+        connection,
+        args,
+        pvc,
+        is_original: original == Some(target),
+    });
+    match &existing {
+        Some(existing) => existing.prepare(&source, &mut manifest).await?,
+        None => {
+            manifest["spec"]["target"] = json!({ "pvc": new_pvc(connection, args, target, original).await? })
+        }
     }
-    if let Some(pvc) = objects::find::<PersistentVolumeClaim>(connection, target).await? {
-        ensure!(
-            pvc.metadata.deletion_timestamp.is_none(),
-            "PVC {target} is being deleted: wait until it is gone, or choose another name with --to"
-        );
-        ensure!(
-            args.size.is_none() && args.storage_class.is_none(),
-            "--size and --storage-class apply to a new PVC, but {target} exists: choose another name with --to"
-        );
-        let block = is_block(&pvc);
-        let (option, effect) = args.write_mode(block);
-        spec["target"] = json!({ "pvcRef": { "name": target } });
-        spec["options"] = json!({ option: true });
-        let part = if !args.path.is_empty() {
-            args.path.join(", ")
-        } else if block {
-            "the disk image".to_owned()
-        } else {
-            "all files".to_owned()
-        };
-        tell!(
-            "This restores {part} from {} into the existing PVC {}/{target}.\n  {effect} To leave the PVC \
-             unchanged, use --to NEW-NAME.",
-            source.description,
-            connection.namespace
-        );
-        let may_be_in_use = args.force || !args.path.is_empty() || args.flags.dry_run.is_some();
-        check_unused(connection, target, may_be_in_use).await?;
-        prompt::confirm(
-            &format!("Write to PVC {target}?"),
-            args.yes || args.flags.dry_run.is_some(),
-        )?;
-    } else {
-        spec["target"] = json!({ "pvc": new_pvc(connection, args, target, original).await? });
-    }
-    let manifest = args
-        .flags
-        .manifest("Restore", &connection.namespace, target, spec);
     if args.flags.dry_run.is_some() {
         return args.flags.preview::<Restore>(connection, &[manifest]).await;
     }
     let mut restore: Restore = runs::create(connection, &manifest, false).await?;
     if args.flags.wait {
-        let name = restore.name_any();
-        let waited = submit::wait(connection, restore, args.flags.deadline(), true).await;
-        // A blocked Restore can start long afterwards and overwrite files, so the user must know that it remains.
-        restore = waited.map_err(|error| match error.downcast::<TimedOut>() {
-            Ok(timeout) => anyhow!(
-                "{timeout}\nThe timeout does not cancel the Restore. To cancel it:\n    \
-                 kubectl delete kopiarestore/{name} -n {}",
-                connection.namespace
-            ),
-            Err(other) => other,
-        })?;
+        restore = wait(connection, args, restore).await?;
+        fail_if_refused(connection, &restore, target, existing.as_ref()).await?;
     }
-    let taken = restore
-        .status
-        .as_ref()
-        .and_then(|status| status.resolved.as_ref()?.start_time);
+    let text = report(args, restore, target)?;
+    if let Some(existing) = existing {
+        existing.warn_about_sub_paths().await;
+    }
+    Ok(text)
+}
+
+/// Waits until the Restore ends or needs another user.
+async fn wait(connection: &Connection, args: &Args, restore: Restore) -> Result<Restore> {
+    let name = restore.name_any();
+    let waited = submit::wait_unless(
+        connection,
+        restore,
+        args.flags.deadline(),
+        true,
+        restore_check::needs_user,
+    )
+    .await;
+    // A blocked Restore can start long afterwards and overwrite files, so the user must know that it remains.
+    waited.map_err(|error| match error.downcast::<TimedOut>() {
+        Ok(timeout) => anyhow!(
+            "{timeout}\nThe timeout does not cancel the Restore. To cancel it:\n    \
+             kubectl delete kopiarestore/{name} -n {}",
+            connection.namespace
+        ),
+        Err(other) => other,
+    })
+}
+
+/// Deletes a Restore that the operator refused, so that it cannot start later and the command can be repeated.
+async fn fail_if_refused(
+    connection: &Connection,
+    restore: &Restore,
+    target: &str,
+    existing: Option<&ExistingPvc<'_>>,
+) -> Result<()> {
+    let is_unchanged =
+        restore.outcome().is_none() || restore.status.iter().any(|status| status.target_unchanged);
+    let is_unusable = runs::has_reason(restore, &[Reason::TargetNotUsable]);
+    let is_refused = is_unchanged && (is_unusable || restore_check::needs_user(restore));
+    let Some(refusal) = restore_check::refusal(restore, target).filter(|_| is_refused) else {
+        return Ok(());
+    };
+    objects::delete::<Restore>(connection, &restore.name_any()).await?;
+    match existing.filter(|existing| is_unusable && WriteMode::of(existing.args).is_none()) {
+        Some(existing) => bail!(
+            "{refusal}\nNothing was changed. A whole backup is merged into existing files only with --overwrite or \
+             --skip-existing, because that can corrupt a database. {}",
+            existing.alternatives()
+        ),
+        None => bail!("{refusal}\nNothing was changed."),
+    }
+}
+
+fn report(args: &Args, restore: Restore, target: &str) -> Result<String> {
+    let status = restore.status.as_ref();
+    let taken = status.and_then(|status| status.resolved.as_ref()?.start_time);
+    let omissions = restore_check::omissions(&restore);
     let mut text = args.flags.report(&[restore])?;
     if let Some(taken) = taken.filter(|_| !args.flags.output.is_structured()) {
         text.push_str(&format!(
             "The data in PVC {target} was restored from the backup of {taken:.0}.\n"
         ));
+        text.extend(omissions.map(|sentence| sentence + "\n"));
     }
     Ok(text)
+}
+
+/// The source's spec for a Restore in `namespace`.
+async fn spec_for_namespace(connection: &Connection, source: &Source, namespace: &str) -> Result<Value> {
+    let mut spec = source.spec.clone();
+    if namespace == connection.namespace {
+        return Ok(spec);
+    }
+    ensure!(
+        spec["source"].get("identity").is_none(),
+        "a backup in the recycle bin cannot be restored into another namespace: run `kubectl holdfast undelete` first"
+    );
+    let references = spec["source"].as_object_mut().into_iter();
+    for reference in references.flat_map(|source| source.values_mut()) {
+        reference["namespace"] = json!(connection.namespace);
+    }
+    if let Some(name) = namespaced_repository(&spec, source.policy.as_ref()) {
+        ensure!(
+            spec["source"]["fromPolicy"].is_object(),
+            "the Snapshot is in Repository {name}, which serves only its own namespace: name its policy, with --at"
+        );
+        spec["repository"] = json!({ "name": same_repository(connection, &name, namespace).await? });
+    }
+    Ok(spec)
 }
 
 /// The name of the repository that the Restore would read, unless that is a ClusterRepository or unknown.
@@ -208,29 +236,6 @@ async fn same_repository(connection: &Connection, name: &str, to: &str) -> Resul
     })
 }
 
-impl Args {
-    /// The field of `spec.options` for an existing PVC, and its effect.
-    fn write_mode(&self, block: bool) -> (&'static str, &'static str) {
-        let (option, effect) = if self.delete_extra {
-            (
-                "enableFileDeletion",
-                "Existing files are OVERWRITTEN, and files that are not in the backup are DELETED.",
-            )
-        } else if self.skip_existing {
-            ("skipExisting", "Only missing files are written.")
-        } else {
-            (
-                "overwriteFiles",
-                "Existing files with the same names are OVERWRITTEN.",
-            )
-        };
-        if block && !self.skip_existing {
-            return (option, "The whole block volume is OVERWRITTEN.");
-        }
-        (option, effect)
-    }
-}
-
 async fn new_pvc(connection: &Connection, args: &Args, name: &str, original: Option<&str>) -> Result<Value> {
     let original = match original {
         Some(name) => objects::find::<PersistentVolumeClaim>(connection, name).await?,
@@ -248,25 +253,4 @@ async fn new_pvc(connection: &Connection, args: &Args, name: &str, original: Opt
         pvc["capacity"] = json!(size);
     }
     Ok(pvc)
-}
-
-/// Fails if a pod may have the PVC's files open, or only warns if that is `allowed`.
-async fn check_unused(connection: &Connection, pvc: &str, allowed: bool) -> Result<()> {
-    let problem = match pods_using(connection, pvc).await {
-        Ok(pods) => match pods
-            .iter()
-            .find(|pod| pod.spec.iter().any(|spec| spec.node_name.is_some()))
-        {
-            Some(pod) => format!("Pod {} is using PVC {pvc}", pod.name_any()),
-            None => return Ok(()),
-        },
-        Err(error) => format!("PVC {pvc} may be in use ({error})"),
-    };
-    ensure!(
-        allowed,
-        "{problem}, and replacing files under a running application can corrupt its data. Nothing was changed: use \
-         `kubectl holdfast rollback`, which stops the workload, or restore into a new PVC with --to, or add --force"
-    );
-    tell!("  {problem}. Stop the application first if it has these files open.");
-    Ok(())
 }

@@ -1,0 +1,78 @@
+//! The flags that name the user of a restore. Without them, the operator chooses the user.
+
+use anyhow::{Context as _, Result};
+use serde_json::{Value, json};
+
+/// The fields of a security context that select a user or need the namespace's consent.
+const USER_FIELDS: [&str; 6] = [
+    "runAsUser",
+    "runAsGroup",
+    "runAsNonRoot",
+    "fsGroup",
+    "capabilities",
+    "privileged",
+];
+
+/// Flags of `restore` and `rollback`.
+#[derive(Debug, clap::Args)]
+pub struct RestoreUser {
+    /// Restore as this user, who then owns all restored files. By default, Holdfast chooses a user with which the
+    /// application keeps its access, or refuses the restore.
+    #[arg(long, value_name = "UID[:GID]", value_parser = parse_ids, conflicts_with = "privileged")]
+    user: Option<Ids>,
+    /// Restore as root, which keeps the owners of the files. The namespace must allow privileged movers.
+    #[arg(long)]
+    privileged: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Ids {
+    uid: i32,
+    gid: Option<i32>,
+}
+
+fn parse_ids(text: &str) -> Result<Ids> {
+    let mut ids = text.splitn(2, ':').map(|id| {
+        let id = id.parse::<i32>().ok().filter(|id| *id >= 0);
+        id.context("use numeric IDs, such as 1000 or 1000:1000")
+    });
+    Ok(Ids {
+        uid: ids.next().context("the user ID is missing")??,
+        gid: ids.next().transpose()?,
+    })
+}
+
+impl RestoreUser {
+    /// Makes the flags the only user in a Restore's spec. The spec has the mover settings of a policy, and the user
+    /// that may read the files for a backup is not necessarily the one that should own them.
+    pub fn apply(&self, spec: &mut Value) {
+        if let Some(mover) = spec.get_mut("mover").and_then(Value::as_object_mut) {
+            mover.remove("privilegedMode");
+            mover.remove("inheritSecurityContextFrom");
+            for context in ["securityContext", "podSecurityContext"] {
+                if let Some(fields) = mover.get_mut(context).and_then(Value::as_object_mut) {
+                    fields.retain(|name, _| !USER_FIELDS.contains(&name.as_str()));
+                }
+            }
+        }
+        if self.privileged {
+            spec["mover"]["privilegedMode"] = json!(true);
+        }
+        if let Some(Ids { uid, gid }) = self.user {
+            let context = &mut spec["mover"]["securityContext"];
+            context["runAsUser"] = json!(uid);
+            if let Some(gid) = gid {
+                context["runAsGroup"] = json!(gid);
+            }
+        }
+    }
+
+    /// The flag that was given, as one argument.
+    pub fn argument(&self) -> Option<String> {
+        match self.user {
+            Some(Ids { uid, gid: Some(gid) }) => Some(format!("--user={uid}:{gid}")),
+            Some(Ids { uid, gid: None }) => Some(format!("--user={uid}")),
+            None => self.privileged.then(|| "--privileged".to_owned()),
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Checks and confirms a restore into a PVC that exists.
+
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::{Result, bail, ensure};
+use holdfast_api::workload::is_block;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use kube::ResourceExt as _;
+use serde_json::{Value, json};
+
+use super::Args;
+use crate::client::connect::Connection;
+use crate::client::pods::pods_using;
+use crate::client::rollback_plan::Request;
+use crate::client::source::Source;
+use crate::client::text::printable;
+use crate::terminal::transcript::{self, tell};
+use crate::terminal::{prompt, restore_check};
+
+/// What a restore may do to the files in the PVC.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteMode {
+    Overwrite,
+    SkipExisting,
+    DeleteExtra,
+}
+
+impl WriteMode {
+    /// `None` if the PVC must be empty. A whole backup is merged only on request, because a newer file that stays, such
+    /// as a database's write-ahead log, can corrupt the restored ones.
+    pub fn of(args: &Args) -> Option<Self> {
+        if args.delete_extra {
+            Some(Self::DeleteExtra)
+        } else if args.skip_existing {
+            Some(Self::SkipExisting)
+        } else {
+            (args.overwrite || !args.path.is_empty()).then_some(Self::Overwrite)
+        }
+    }
+
+    /// The field of `spec.options`.
+    fn option(self) -> &'static str {
+        match self {
+            Self::Overwrite => "overwriteFiles",
+            Self::SkipExisting => "skipExisting",
+            Self::DeleteExtra => "enableFileDeletion",
+        }
+    }
+
+    fn effect(self, is_block: bool) -> &'static str {
+        match self {
+            Self::SkipExisting => "Only missing files are written.",
+            Self::Overwrite | Self::DeleteExtra if is_block => "The whole block volume is OVERWRITTEN.",
+            Self::Overwrite => "Existing files with the same names are OVERWRITTEN, and other files stay.",
+            Self::DeleteExtra => {
+                "Existing files are OVERWRITTEN, and files that are not in the backup are DELETED."
+            }
+        }
+    }
+}
+
+/// The target of a restore.
+pub struct ExistingPvc<'a> {
+    /// Selects the PVC's namespace.
+    pub connection: &'a Connection,
+    pub args: &'a Args,
+    pub pvc: PersistentVolumeClaim,
+    /// Whether the backup is of this PVC.
+    pub is_original: bool,
+}
+
+impl ExistingPvc<'_> {
+    /// Completes the Restore's manifest, and asks before files are overwritten.
+    ///
+    /// # Errors
+    /// If the PVC is being deleted, a pod uses a volume that is restored whole, the dry run fails, or the user declines.
+    pub async fn prepare(&self, source: &Source, manifest: &mut Value) -> Result<()> {
+        let Self { connection, args, .. } = self;
+        let name = self.pvc.name_any();
+        ensure!(
+            self.pvc.metadata.deletion_timestamp.is_none(),
+            "PVC {name} is being deleted: wait until it is gone, or choose another name with --to"
+        );
+        ensure!(
+            args.size.is_none() && args.storage_class.is_none(),
+            "--size and --storage-class apply to a new PVC, but {name} exists: choose another name with --to"
+        );
+        let pods = self.pods().await;
+        if let Some(pod) = pods
+            .first()
+            .filter(|_| args.path.is_empty() && args.flags.dry_run.is_none())
+        {
+            bail!(
+                "Pod {} is using PVC {name}, and replacing files under a running application can corrupt its data. \
+                 Nothing was changed. {}",
+                pod.name_any(),
+                self.alternatives()
+            );
+        }
+        manifest["spec"]["target"] = json!({ "pvcRef": { "name": name } });
+        let Some(mode) = WriteMode::of(args) else {
+            return Ok(());
+        };
+        manifest["spec"]["options"] = json!({ mode.option(): true });
+        self.describe(source, mode, &pods);
+        // The Restore itself repeats the checks of a dry run before it writes.
+        if args.yes || args.flags.dry_run.is_some() {
+            return Ok(());
+        }
+        for check in restore_check::dry_run(connection, [&*manifest], args.flags.deadline()).await? {
+            if let Some(refusal) = restore_check::refusal(&check, &name) {
+                bail!("{refusal}\nNothing was changed.");
+            }
+            for sentence in restore_check::differences(&check, source) {
+                tell!("  {sentence}");
+            }
+        }
+        prompt::confirm(&format!("Write to PVC {name}?"), false)
+    }
+
+    /// The user need not be allowed to list pods, because the operator never restores a whole volume that is in use.
+    async fn pods(&self) -> Vec<Pod> {
+        pods_using(self.connection, &[&self.pvc.name_any()])
+            .await
+            .unwrap_or_default()
+    }
+
+    fn describe(&self, source: &Source, mode: WriteMode, pods: &[Pod]) {
+        let name = self.pvc.name_any();
+        let part = match self.args.path.as_slice() {
+            [] if is_block(&self.pvc) => "the disk image".to_owned(),
+            [] => "all files".to_owned(),
+            paths => paths.join(", "),
+        };
+        tell!(
+            "This restores {part} from {} into the existing PVC {}/{name}.\n  {} To leave the PVC unchanged, use --to \
+             NEW-NAME.",
+            source.description,
+            self.connection.namespace,
+            mode.effect(is_block(&self.pvc))
+        );
+        if let Some(pod) = pods.first() {
+            tell!(
+                "  Pod {} is using PVC {name}. Stop the application first if it has these files open.",
+                pod.name_any()
+            );
+        }
+    }
+
+    /// The ways to get a whole backup back although the PVC has data.
+    pub fn alternatives(&self) -> String {
+        let replace = if self.is_original {
+            let command =
+                Request::new(&self.args.backup, &self.args.user).command(&self.connection.namespace);
+            format!("roll back, which stops the application and can be undone:\n    {command}")
+        } else {
+            "stop its pods and add --delete-extra.".to_owned()
+        };
+        format!("To restore into a new PVC, use --to NEW-NAME. To replace the data in this PVC, {replace}")
+    }
+
+    /// A restore replaces a file with a new one, but a `subPath` mount stays attached to the old one.
+    pub async fn warn_about_sub_paths(&self) {
+        for pod in self.pods().await {
+            let Some(path) = restored_sub_path(&pod, &self.pvc.name_any(), &self.args.path) else {
+                continue;
+            };
+            let name = pod.name_any();
+            let how = match pod.owner_references() {
+                [] => "Re-create the pod.".to_owned(),
+                _ => format!(
+                    "Restart the pod:\n    kubectl delete pod/{name} -n {}",
+                    self.connection.namespace
+                ),
+            };
+            transcript::warn(&format!(
+                "pod {name} mounts {} with subPath. If that is a file, the pod keeps the old one after the restore, \
+                 and its writes miss the volume. {how}",
+                printable(path)
+            ));
+        }
+    }
+}
+
+/// A `subPath` of the PVC that the pod mounts, and that is one of `paths` or inside one.
+fn restored_sub_path<'a>(pod: &'a Pod, pvc: &str, paths: &[String]) -> Option<&'a str> {
+    let spec = pod.spec.as_ref()?;
+    let is_pvc = |name: &str| {
+        let named = spec.volumes.iter().flatten().filter(|volume| volume.name == name);
+        named
+            .flat_map(|volume| &volume.persistent_volume_claim)
+            .any(|claim| claim.claim_name == pvc)
+    };
+    let relative = |path: &str| {
+        PathBuf::from_iter(
+            Path::new(path)
+                .components()
+                .filter(|part| matches!(part, Component::Normal(_))),
+        )
+    };
+    spec.containers
+        .iter()
+        .chain(spec.init_containers.iter().flatten())
+        .flat_map(|container| container.volume_mounts.iter().flatten())
+        .filter(|mount| is_pvc(&mount.name))
+        .filter_map(|mount| mount.sub_path.as_deref().or(mount.sub_path_expr.as_deref()))
+        .find(|mounted| {
+            paths
+                .iter()
+                .any(|path| relative(mounted).starts_with(relative(path)))
+        })
+}

@@ -1,0 +1,185 @@
+//! Finds the pods and controllers that would use a volume although a rollback has stopped its workloads.
+
+use std::fmt;
+
+use anyhow::{Result, ensure};
+use holdfast_api::names;
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::batch::v1::{CronJob, Job, JobSpec};
+use kube::ResourceExt as _;
+use kube::api::ObjectMeta;
+use serde_json::json;
+
+use super::gitops;
+use crate::client::connect::Connection;
+use crate::client::pods::{has_volume, pods_using};
+use crate::client::text::printable;
+use crate::client::workload::{Workload, patch_command};
+use crate::client::{MANAGER, objects};
+
+/// Something that the user has to stop before a rollback.
+pub struct Conflict {
+    /// Whole sentences.
+    pub cause: String,
+    /// The command that ends the conflict.
+    pub remedy: String,
+    /// The command that reverts the remedy.
+    pub afterwards: Option<String>,
+}
+
+impl fmt::Display for Conflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "\n  {} Run:\n    {}", printable(&self.cause), self.remedy)?;
+        match &self.afterwards {
+            Some(command) => write!(f, "\n  After the rollback, revert that: {command}"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Fails with all conflicts at once, each with its remedy.
+pub async fn check(connection: &Connection, workloads: &[Workload], pvcs: &[&str]) -> Result<()> {
+    let namespace = connection.namespace.as_str();
+    let mut found = other_users(connection, workloads, pvcs).await?;
+    let autoscalers = objects::list(connection, Some(namespace), None).await?;
+    for workload in workloads {
+        found.extend(owning_operator(workload, namespace));
+        found.extend(
+            autoscalers
+                .iter()
+                .filter_map(|one| autoscaler(one, workload, namespace)),
+        );
+        found.extend(gitops::conflicts(connection, workload).await);
+    }
+    ensure!(
+        found.is_empty(),
+        "the volume could be used during the rollback. Nothing was changed.{}",
+        String::from_iter(found.iter().map(Conflict::to_string))
+    );
+    Ok(())
+}
+
+/// The pods, Jobs and CronJobs that mount one of the PVCs, apart from the pods of `workloads`.
+pub async fn other_users(
+    connection: &Connection,
+    workloads: &[Workload],
+    pvcs: &[&str],
+) -> Result<Vec<Conflict>> {
+    let mut found = jobs(connection, pvcs).await?;
+    found.extend(other_pods(connection, workloads, pvcs).await?);
+    Ok(found)
+}
+
+/// The object's controller as `Kind name`.
+fn controller(metadata: &ObjectMeta) -> Option<String> {
+    let mut owners = metadata.owner_references.iter().flatten();
+    let owner = owners.find(|owner| owner.controller == Some(true))?;
+    Some(format!("{} {}", owner.kind, owner.name))
+}
+
+/// The CronJobs and unfinished Jobs that mount one of the PVCs.
+async fn jobs(connection: &Connection, pvcs: &[&str]) -> Result<Vec<Conflict>> {
+    let namespace = connection.namespace.as_str();
+    let mounts = |job: &JobSpec| job.template.spec.iter().any(|pod| has_volume(pod, pvcs));
+    let mut titles = Vec::new();
+    for cron in objects::list::<CronJob>(connection, Some(namespace), None).await? {
+        let spec = cron.spec.as_ref().filter(|spec| spec.suspend != Some(true));
+        if spec.is_some_and(|spec| spec.job_template.spec.iter().any(mounts)) {
+            titles.push(format!("cronjob/{}", cron.name_any()));
+        }
+    }
+    let no_movers = format!("!{}", names::OP_LABEL);
+    for job in objects::list::<Job>(connection, Some(namespace), Some(&no_movers)).await? {
+        let mut conditions = job
+            .status
+            .iter()
+            .flat_map(|status| status.conditions.iter().flatten());
+        let has_ended = conditions
+            .any(|one| one.status == "True" && ["Complete", "Failed"].contains(&one.type_.as_str()));
+        if !has_ended
+            && job
+                .spec
+                .iter()
+                .any(|spec| spec.suspend != Some(true) && mounts(spec))
+        {
+            titles.push(format!("job/{}", job.name_any()));
+        }
+    }
+    let conflicts = titles.iter().map(|title| {
+        let suspend = |value: bool| patch_command(title, namespace, &json!({ "suspend": value }));
+        Conflict {
+            cause: format!("The pods of {title} mount the volume."),
+            remedy: suspend(true),
+            afterwards: Some(suspend(false)),
+        }
+    });
+    Ok(conflicts.collect())
+}
+
+/// The pods that belong neither to the workloads nor to a Job, and that are not terminating.
+async fn other_pods(connection: &Connection, workloads: &[Workload], pvcs: &[&str]) -> Result<Vec<Conflict>> {
+    let mut pods = pods_using(connection, pvcs).await?;
+    pods.retain(|pod| {
+        pod.metadata.deletion_timestamp.is_none()
+            && !workloads.iter().any(|workload| workload.selects(pod))
+            && !pod.owner_references().iter().any(|owner| owner.kind == "Job")
+    });
+    let conflicts = pods.iter().map(|pod| {
+        let name = pod.name_any();
+        let first =
+            controller(&pod.metadata).map(|owner| format!(" Stop {owner} first, or it replaces the pod."));
+        Conflict {
+            cause: format!(
+                "Pod {name} uses the volume, but belongs to no Deployment or StatefulSet.{}",
+                first.unwrap_or_default()
+            ),
+            remedy: format!("kubectl delete pod/{name} -n {}", connection.namespace),
+            afterwards: None,
+        }
+    });
+    Ok(conflicts.collect())
+}
+
+/// Each operator is paused in its own way, so only a workload that stays at zero shows that it is paused.
+fn owning_operator(workload: &Workload, namespace: &str) -> Option<Conflict> {
+    let owner = controller(&workload.metadata).filter(|_| workload.replicas > 0)?;
+    let title = workload.title();
+    let scale = |replicas: i32| format!("kubectl scale {title} -n {namespace} --replicas={replicas}");
+    Some(Conflict {
+        cause: format!("The operator of {owner} would start {title} again. Pause that operator first."),
+        remedy: scale(0),
+        afterwards: Some(scale(workload.replicas)),
+    })
+}
+
+/// A HorizontalPodAutoscaler leaves a workload without replicas alone, unless its minimum is zero. KEDA starts such a
+/// workload itself, and has a HorizontalPodAutoscaler for each ScaledObject that is not paused.
+fn autoscaler(
+    autoscaler: &HorizontalPodAutoscaler,
+    workload: &Workload,
+    namespace: &str,
+) -> Option<Conflict> {
+    let spec = autoscaler.spec.as_ref()?;
+    let target = &spec.scale_target_ref;
+    let title = workload.title();
+    if title != format!("{}/{}", target.kind.to_lowercase(), target.name) {
+        return None;
+    }
+    // Unlike an owner reference, a label cannot contain characters that a shell interprets.
+    if let Some(name) = autoscaler.labels().get("scaledobject.keda.sh/name") {
+        let annotate =
+            format!("kubectl annotate scaledobject/{name} -n {namespace} autoscaling.keda.sh/paused");
+        return Some(Conflict {
+            cause: format!("KEDA would start {title} again."),
+            remedy: format!("{annotate}=true --overwrite --field-manager={MANAGER}"),
+            afterwards: Some(format!("{annotate}-")),
+        });
+    }
+    let object = format!("hpa/{}", autoscaler.name_any());
+    let minimum = |replicas: i32| patch_command(&object, namespace, &json!({ "minReplicas": replicas }));
+    (spec.min_replicas == Some(0)).then(|| Conflict {
+        cause: format!("The autoscaler {object} would start {title} again."),
+        remedy: minimum(1),
+        afterwards: Some(minimum(0)),
+    })
+}

@@ -1,0 +1,162 @@
+//! Finds out whether Flux or Argo CD would start a workload that a rollback has stopped.
+
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams, ObjectMeta};
+use kube::{Api, ResourceExt as _};
+use serde_json::json;
+
+use super::conflicts::Conflict;
+use crate::client::MANAGER;
+use crate::client::connect::Connection;
+use crate::client::workload::{Workload, patch_command};
+use crate::terminal::transcript;
+
+const KUSTOMIZE: &str = "kustomize.toolkit.fluxcd.io";
+const HELM: &str = "helm.toolkit.fluxcd.io";
+
+/// The GitOps controllers that correct the workload's replicas. If the user cannot read a controller's settings, its
+/// default is assumed: only a Flux Kustomization corrects drift by default.
+pub async fn conflicts(connection: &Connection, workload: &Workload) -> Vec<Conflict> {
+    if has_default_replicas(&workload.metadata) {
+        return Vec::new();
+    }
+    let found = [
+        kustomization(connection, workload).await,
+        helm_release(connection, workload).await,
+        application(connection, workload).await,
+    ];
+    found.into_iter().flatten().collect()
+}
+
+/// Whether no manifest sets `spec.replicas`. The name of the field's manager proves nothing: scaling takes the field
+/// over, and Flux takes it back only when the value differs.
+fn has_default_replicas(metadata: &ObjectMeta) -> bool {
+    metadata.managed_fields.as_ref().is_some_and(|entries| {
+        let mut fields = entries.iter().flat_map(|entry| &entry.fields_v1);
+        fields.all(|fields| fields.0["f:spec"]["f:replicas"].is_null())
+    })
+}
+
+/// The value of an annotation or label.
+fn mark<'a>(workload: &'a Workload, key: &str) -> Option<&'a str> {
+    let mut maps = workload
+        .metadata
+        .annotations
+        .iter()
+        .chain(&workload.metadata.labels);
+    maps.find_map(|map| map.get(key)).map(String::as_str)
+}
+
+/// The Flux object that the workload's labels name, if the user can read it in this cluster.
+async fn flux_owner(
+    connection: &Connection,
+    workload: &Workload,
+    kind: GroupVersionKind,
+) -> Option<DynamicObject> {
+    let name = mark(workload, &format!("{}/name", kind.group))?;
+    let namespace = mark(workload, &format!("{}/namespace", kind.group))?;
+    let api = Api::namespaced_with(
+        connection.client.clone(),
+        namespace,
+        &ApiResource::from_gvk(&kind),
+    );
+    api.get(name).await.ok()
+}
+
+async fn kustomization(connection: &Connection, workload: &Workload) -> Option<Conflict> {
+    mark(workload, &format!("{KUSTOMIZE}/name"))?;
+    let key = format!("{KUSTOMIZE}/reconcile");
+    if mark(workload, &key).is_some_and(|value| value.eq_ignore_ascii_case("disabled")) {
+        return None;
+    }
+    let owner = flux_owner(
+        connection,
+        workload,
+        GroupVersionKind::gvk(KUSTOMIZE, "v1", "Kustomization"),
+    )
+    .await;
+    if owner.is_some_and(|owner| owner.data["spec"]["suspend"] == true) {
+        return None;
+    }
+    // Unlike suspending the Kustomization, this needs no access to its namespace.
+    let annotate = format!(
+        "kubectl annotate {} -n {} {key}",
+        workload.title(),
+        connection.namespace
+    );
+    Some(Conflict {
+        cause: format!("Flux would start {} again.", workload.title()),
+        remedy: format!("{annotate}=disabled --overwrite --field-manager={MANAGER}"),
+        afterwards: Some(format!("{annotate}-")),
+    })
+}
+
+async fn helm_release(connection: &Connection, workload: &Workload) -> Option<Conflict> {
+    mark(workload, &format!("{HELM}/name"))?;
+    let kind = GroupVersionKind::gvk(HELM, "v2", "HelmRelease");
+    let Some(release) = flux_owner(connection, workload, kind).await else {
+        warn_unreadable("HelmRelease", "drift detection", workload);
+        return None;
+    };
+    let spec = &release.data["spec"];
+    let object = format!("helmrelease/{}", release.name_any());
+    let namespace = release.namespace()?;
+    let suspend = |value: bool| patch_command(&object, &namespace, &json!({ "suspend": value }));
+    (spec["driftDetection"]["mode"] == "enabled" && spec["suspend"] != true).then(|| Conflict {
+        cause: format!("Flux's drift detection would start {} again.", workload.title()),
+        remedy: suspend(true),
+        afterwards: Some(suspend(false)),
+    })
+}
+
+/// The Argo CD Application that tracks the workload, as `NAME` or `NAMESPACE_NAME`.
+fn tracked_by(workload: &Workload) -> Option<&str> {
+    if let Some(id) = mark(workload, "argocd.argoproj.io/tracking-id") {
+        return id.split(':').next();
+    }
+    // Argo CD 2 tracks with a label that most Helm charts also set.
+    let mut entries = workload.metadata.managed_fields.iter().flatten();
+    let is_applied = entries.any(|entry| entry.manager.iter().any(|name| name.starts_with("argocd")));
+    mark(workload, "argocd.argoproj.io/instance")
+        .or(mark(workload, "app.kubernetes.io/instance").filter(|_| is_applied))
+}
+
+async fn application(connection: &Connection, workload: &Workload) -> Option<Conflict> {
+    let tracked = tracked_by(workload)?;
+    let fields = match tracked.split_once('_') {
+        Some((namespace, name)) => format!("metadata.namespace={namespace},metadata.name={name}"),
+        None => format!("metadata.name={tracked}"),
+    };
+    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("argoproj.io", "v1alpha1", "Application"));
+    let api = Api::<DynamicObject>::all_with(connection.client.clone(), &resource);
+    let listed = api.list(&ListParams::default().fields(&fields)).await;
+    let applications = listed.map(|list| list.items).unwrap_or_default();
+    if applications.is_empty() {
+        warn_unreadable("Argo CD Application", "self-healing", workload);
+    }
+    let application = applications.iter().find(|application| {
+        let automated = &application.data["spec"]["syncPolicy"]["automated"];
+        automated["selfHeal"] == true && automated["enabled"] != false
+    })?;
+    let object = format!("application.argoproj.io/{}", application.name_any());
+    let namespace = application.namespace()?;
+    let self_heal = |value: bool| {
+        patch_command(
+            &object,
+            &namespace,
+            &json!({ "syncPolicy": { "automated": { "selfHeal": value } } }),
+        )
+    };
+    Some(Conflict {
+        cause: format!("Argo CD's self-healing would start {} again.", workload.title()),
+        remedy: self_heal(false),
+        afterwards: Some(self_heal(true)),
+    })
+}
+
+fn warn_unreadable(kind: &str, feature: &str, workload: &Workload) {
+    transcript::warn(&format!(
+        "cannot read the {kind} that manages {}. If it uses {feature}, turn that off first, or it will interrupt the \
+         rollback.",
+        workload.title()
+    ));
+}

@@ -1,0 +1,156 @@
+//! Selects the PVCs of a rollback, and the backup for each of them.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_api::workload::is_block;
+use holdfast_api::{Snapshot, SnapshotPolicy};
+use holdfast_core::restore::much_larger;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+
+use crate::client::connect::Connection;
+use crate::client::policy_runs::{self, PolicyRun};
+use crate::client::source::{Selection, Source};
+use crate::client::{objects, snapshots, target};
+use crate::terminal::transcript;
+
+/// An existing PVC and the backup that it returns to.
+pub struct Volume {
+    pub pvc: String,
+    pub is_block: bool,
+    /// Whether a dry run can inspect the volume only while no other pod uses it.
+    pub is_exclusive: bool,
+    pub source: Source,
+}
+
+/// A policy selects all its current PVCs, unless `--pvc` names one. A Snapshot selects its own PVC, and a safety backup
+/// all PVCs of its rollback.
+///
+/// # Errors
+/// If no run of the policy covers its PVCs, or if a PVC is missing or being deleted.
+pub async fn volumes(connection: &Connection, selection: &Selection) -> Result<Vec<Volume>> {
+    let policy = match target::policy(&selection.source) {
+        Ok(name) if selection.pvc.is_none() => objects::find::<SnapshotPolicy>(connection, &name).await?,
+        Ok(_) | Err(_) => None,
+    };
+    let sources = match policy.filter(|policy| policy.reported_pvcs().len() > 1) {
+        Some(policy) => of_one_run(&policy, &list_snapshots(connection).await?, selection)?,
+        None => with_other_safety_backups(connection, selection.resolve(connection).await?).await?,
+    };
+    let mut volumes = Vec::new();
+    for source in sources {
+        let pvc = source.pvc.clone();
+        let pvc = pvc.context("the Snapshot does not record its PVC: use `restore --to PVC`")?;
+        let claim = objects::find::<PersistentVolumeClaim>(connection, &pvc).await?;
+        let Some(claim) = claim.filter(|claim| claim.metadata.deletion_timestamp.is_none()) else {
+            bail!(
+                "PVC {pvc} is missing or being deleted. Nothing was changed. Once it is gone, bring it back with \
+                 `kubectl holdfast restore {pvc}`"
+            );
+        };
+        let mut modes = claim
+            .spec
+            .iter()
+            .flat_map(|spec| spec.access_modes.iter().flatten());
+        volumes.push(Volume {
+            pvc,
+            is_block: is_block(&claim),
+            is_exclusive: is_block(&claim) || modes.any(|mode| mode == "ReadWriteOncePod"),
+            source,
+        });
+    }
+    Ok(volumes)
+}
+
+async fn list_snapshots(connection: &Connection) -> Result<Vec<Snapshot>> {
+    objects::list(connection, Some(&connection.namespace), None).await
+}
+
+/// The backups of the newest run that has all current PVCs of the policy.
+fn of_one_run(policy: &SnapshotPolicy, all: &[Snapshot], selection: &Selection) -> Result<Vec<Source>> {
+    let name = policy.name_any();
+    let pvcs = policy.reported_pvcs();
+    let first = policy.spec.repository_refs().next();
+    let repository = selection
+        .repository
+        .as_deref()
+        .or(first.map(|first| first.name.as_str()));
+    let own = all.iter().filter(|snapshot| {
+        snapshots::policy(snapshot) == Some(name.as_str()) && snapshots::repository(snapshot) == repository
+    });
+    let runs = policy_runs::group(own, selection.at);
+    let Some(index) = runs.iter().position(|run| run.covers(&pvcs)) else {
+        let by = String::from_iter(selection.at.map(|at| format!(" by {at:.0}")));
+        bail!(
+            "no run of SnapshotPolicy {name}{by} has a backup of all its PVCs ({}). Nothing was changed. To roll back \
+             one PVC on its own, add --pvc {}",
+            pvcs.join(", "),
+            pvcs.join(" or --pvc ")
+        );
+    };
+    if index > 0 {
+        transcript::warn(&format!(
+            "the later run of {:.0} does not have all PVCs. To roll back one PVC to it, use --pvc.",
+            runs[0].started
+        ));
+    }
+    let mut sources = Vec::new();
+    for (pvc, snapshot) in runs[index].snapshots.iter().filter(|(pvc, _)| pvcs.contains(pvc)) {
+        let size = |run: &PolicyRun<'_>| {
+            Some(
+                run.snapshots
+                    .get(*pvc)?
+                    .status
+                    .as_ref()?
+                    .stats
+                    .as_ref()?
+                    .size_bytes,
+            )
+        };
+        if let Some(bytes) = size(&runs[index]).filter(|_| selection.at.is_none()) {
+            let earlier = runs[index + 1..]
+                .iter()
+                .filter_map(|run| Some((size(run)?.unsigned_abs(), run.started)));
+            check_shrinkage(pvc, bytes == 0, much_larger(bytes.unsigned_abs(), earlier))?;
+        }
+        sources.push(Source::of_snapshot(snapshot, Some(policy.clone())));
+    }
+    Ok(sources)
+}
+
+/// The newest backup may already show the loss that the user wants to undo. `larger` is the start of an earlier backup
+/// that is more than ten times as large.
+pub fn check_shrinkage(pvc: &str, is_empty: bool, larger: Option<Timestamp>) -> Result<()> {
+    let Some(time) = larger else { return Ok(()) };
+    ensure!(
+        !is_empty,
+        "the newest backup of PVC {pvc} is empty, but the backup of {time:.0} has data. Nothing was changed: add \
+         --at {time:.0}, or use --at 0s for the empty backup"
+    );
+    transcript::warn(&format!(
+        "the backup of PVC {pvc} of {time:.0} is more than ten times as large. To restore it, use --at {time:.0}."
+    ));
+    Ok(())
+}
+
+/// The safety backups of one rollback form a run, and are restored together.
+async fn with_other_safety_backups(connection: &Connection, source: Source) -> Result<Vec<Source>> {
+    if !source.is_safety_backup {
+        return Ok(vec![source]);
+    }
+    let all = list_snapshots(connection).await?;
+    let name = &source.spec["source"]["snapshotRef"]["name"];
+    let run = all
+        .iter()
+        .find(|snapshot| *name == snapshot.name_any())
+        .and_then(snapshots::run);
+    let others = all
+        .iter()
+        .filter(|other| run.is_some() && snapshots::run(other) == run && snapshots::is_restore_point(other))
+        .map(|other| Source::of_snapshot(other, source.policy.clone()));
+    let mut by_pvc = BTreeMap::from_iter(others.map(|other| (other.pvc.clone(), other)));
+    by_pvc.insert(source.pvc.clone(), source);
+    Ok(by_pvc.into_values().collect())
+}

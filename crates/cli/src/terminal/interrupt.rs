@@ -1,0 +1,37 @@
+//! Tells the user what an interrupted command leaves behind.
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use anyhow::{Context as _, Result};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// The console can run several commands at once.
+static NOTICES: Mutex<Vec<Weak<str>>> = Mutex::new(Vec::new());
+
+/// While this value exists, its message is printed if SIGINT or SIGTERM ends the plugin.
+pub struct Notice {
+    _message: Arc<str>,
+}
+
+impl Notice {
+    /// From this call on, the async runtime handles the signals, so a prompt could no longer be interrupted.
+    pub fn new(message: &str) -> Result<Self> {
+        let mut interrupt = signal(SignalKind::interrupt()).context("cannot handle SIGINT")?;
+        let mut terminate = signal(SignalKind::terminate()).context("cannot handle SIGTERM")?;
+        let notices = || NOTICES.lock().unwrap_or_else(PoisonError::into_inner);
+        let message = Arc::from(message);
+        notices().push(Arc::downgrade(&message));
+        // The default action of a signal cannot be restored, so the task outlives the notice.
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = interrupt.recv() => {}
+                _ = terminate.recv() => {}
+            }
+            for message in notices().iter().filter_map(Weak::upgrade) {
+                eprintln!("\nerror: interrupted. {message}");
+            }
+            std::process::exit(1);
+        });
+        Ok(Self { _message: message })
+    }
+}
