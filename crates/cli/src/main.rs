@@ -62,7 +62,7 @@ enum Command {
     Diff(browse::DiffArgs),
     /// Restore a volume or single paths, and wait for the result.
     Restore(restore::Args),
-    /// Stop a workload, return its volume to a backup, and start it again.
+    /// Stop a workload, return its volumes to a backup, and start it again.
     Rollback(rollback::Args),
     /// Print the log of an object's most recent Job.
     Logs(logs::Args),

@@ -4,6 +4,7 @@
 mod daily;
 mod first_use;
 mod protect;
+mod rollback;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_api::{conditions, names};
@@ -105,16 +106,20 @@ impl User {
         Ok(())
     }
 
-    /// Runs the plugin without a terminal.
-    async fn run(&self, args: &[&str]) -> Result<Output> {
-        let output = Command::new(&self.plugin)
+    /// The plugin without a terminal.
+    fn command(&self, args: &[&str]) -> Command {
+        let mut command = Command::new(&self.plugin);
+        command
             .args(args)
             .args(["-n", &self.namespace])
             .arg("--kubeconfig")
             .arg(&self.kubeconfig)
-            .stdin(Stdio::null())
-            .output()
-            .await?;
+            .stdin(Stdio::null());
+        command
+    }
+
+    async fn run(&self, args: &[&str]) -> Result<Output> {
+        let output = self.command(args).output().await?;
         Ok(Output {
             code: output.status.code(),
             out: String::from_utf8(output.stdout)?,

@@ -20,6 +20,7 @@ const MODEL_MODULES: [&str; 4] = ["model", "sweep", "differential", "properties"
 pub enum Need {
     Kopia,
     Restic,
+    Sqlite,
     Weed,
     Tinyproxy,
     Helm,
@@ -50,6 +51,7 @@ impl Need {
                 args.allows(Engine::Restic) && (any(&["restic"]) || can_install()),
                 "needs restic",
             ),
+            Self::Sqlite => unless(any(&["sqlite3"]) || can_install(), "needs sqlite3"),
             Self::Weed => unless(any(&["weed", "micromamba"]), "needs SeaweedFS or micromamba"),
             Self::Helm => unless(any(&["helm", "micromamba", "go"]), "needs helm, micromamba or Go"),
             Self::Flux => unless(any(&["go"]), "needs Go, which builds Flux"),
@@ -80,6 +82,7 @@ impl Need {
             Self::Tinyproxy => vec![cluster::tinyproxy()?],
             Self::Flux => vec![cluster::flux(workspace)?],
             Self::Lua => vec![cluster::lua()?],
+            Self::Sqlite => vec![cluster::packages::sqlite()?],
             Self::Weed => Vec::from_iter(cluster::weed()?),
             // The quota tests take their RBAC rules from the chart.
             Self::Helm | Self::ControlPlane => vec![cluster::helm(workspace)?],

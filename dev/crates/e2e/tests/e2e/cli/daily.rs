@@ -106,9 +106,6 @@ async fn tenant_backs_up_lists_and_restores() -> Result<()> {
         tenant.expect("backup data --name second --timeout 4m", 0, "succeeded"),
     )?;
     look_inside(&tenant, &viewer).await?;
-    tenant
-        .expect("restore data --path notes/1.txt", 4, "OVERWRITTEN")
-        .await?;
     let restores = lab
         .api::<Restore>(&scenario.namespace)
         .list(&Default::default())
@@ -117,6 +114,9 @@ async fn tenant_backs_up_lists_and_restores() -> Result<()> {
         matches!(&restores.items[..], [only] if only.spec.target.browse.is_some()),
         "one session serves all commands: {restores:?}"
     );
+    tenant
+        .expect("restore data --path notes/1.txt", 4, "OVERWRITTEN")
+        .await?;
     let started = status["timing"]["startTime"].as_str().context("no start time")?;
     let restore = format!(
         "restore data --at {}Z --path notes/1.txt --yes --timeout 5m",
@@ -136,6 +136,7 @@ async fn tenant_backs_up_lists_and_restores() -> Result<()> {
             "Nothing was written",
         )
         .await?;
-    tenant.expect("doctor", 6, "TargetNotUsable").await?;
+    // A refused Restore is deleted.
+    tenant.expect("doctor", 0, "NoSchedule").await?;
     scenario.end().await
 }

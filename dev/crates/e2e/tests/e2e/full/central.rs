@@ -443,7 +443,7 @@ async fn unsupported_requests_name_the_alternative() -> Result<()> {
             alice
                 .run("kubectl holdfast rollback disk --yes --timeout 4m")
                 .await,
-            "--to disk-restored",
+            "--to NEW-NAME",
         );
         alice.assert_has_no_keys().await?;
         bob.assert_has_no_keys().await
