@@ -244,7 +244,8 @@ fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> Source 
     }
 }
 
-/// The Job gets the policy's credentials and pod settings, which are known to reach the repository.
+/// The Job gets the policy's credentials and pod settings, which are known to reach the repository. Only a browse
+/// session keeps the policy's user: see [`super::restore_user`].
 fn spec(source: Value, policy: Option<&SnapshotPolicy>) -> Value {
     // The default for a policy is to succeed with an empty volume.
     let mut spec = json!({ "source": source, "policy": { "onMissingSnapshot": "Fail" } });
@@ -253,14 +254,14 @@ fn spec(source: Value, policy: Option<&SnapshotPolicy>) -> Value {
         spec["credentialProjection"] = json!(projection);
     }
     if let Some(mut mover) = policy.spec.mover.clone() {
-        // The workload may be stopped for the restore, so inherit the user that the backup recorded.
+        // The workload may be stopped, so inherit the user that the backup recorded.
         if let Some(from) = &mut mover.inherit_security_context_from {
             *from = InheritSecurityContext {
                 snapshot: Some(Default::default()),
                 ..Default::default()
             };
         }
-        // A backup's fsGroup only adds a group. In a Restore, it would change every file in the target.
+        // A backup's fsGroup only adds a group.
         if let Some(pod) = &mut mover.own.pod_security_context
             && let Some(group) = pod.fs_group.take()
         {

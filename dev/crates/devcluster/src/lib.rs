@@ -40,7 +40,7 @@ use clap::Subcommand;
 
 pub use self::binaries::{DEFAULT_MINOR, MINORS, flux, helm, nextest, storage_servers, weed};
 use self::node::Node;
-pub use self::packages::{chromium, e2fsprogs, etcd, lua, promtool, restic, tinyproxy};
+pub use self::packages::{chromium, e2fsprogs, etcd, lua, promtool, restic, sqlite, tinyproxy};
 use self::processes::Namespaces;
 pub use self::processes::Process;
 use self::state::State;

@@ -110,6 +110,14 @@ pub fn chromium() -> Result<()> {
     install(&["chromium", "chromium-driver", "fonts-inter"])
 }
 
+/// Installs the SQLite shell, with which tests write and check databases.
+pub fn sqlite() -> Result<()> {
+    if available("sqlite3") {
+        return Ok(());
+    }
+    install(&["sqlite3"])
+}
+
 /// Returns the rclone binary, which tests use as a WebDAV server.
 pub fn rclone() -> Result<PathBuf> {
     binary("rclone", "usr/bin", "rclone")

@@ -47,7 +47,7 @@ pub async fn volumes(connection: &Connection, selection: &Selection) -> Result<V
         let Some(claim) = claim.filter(|claim| claim.metadata.deletion_timestamp.is_none()) else {
             bail!(
                 "PVC {pvc} is missing or being deleted. Nothing was changed. Once it is gone, bring it back with \
-                 `kubectl holdfast restore {pvc}`"
+                 `kubectl holdfast restore pvc/{pvc}`"
             );
         };
         let mut modes = claim
@@ -98,17 +98,7 @@ fn of_one_run(policy: &SnapshotPolicy, all: &[Snapshot], selection: &Selection) 
     }
     let mut sources = Vec::new();
     for (pvc, snapshot) in runs[index].snapshots.iter().filter(|(pvc, _)| pvcs.contains(pvc)) {
-        let size = |run: &PolicyRun<'_>| {
-            Some(
-                run.snapshots
-                    .get(*pvc)?
-                    .status
-                    .as_ref()?
-                    .stats
-                    .as_ref()?
-                    .size_bytes,
-            )
-        };
+        let size = |run: &PolicyRun<'_>| snapshots::size(run.snapshots.get(*pvc)?);
         if let Some(bytes) = size(&runs[index]).filter(|_| selection.at.is_none()) {
             let earlier = runs[index + 1..]
                 .iter()

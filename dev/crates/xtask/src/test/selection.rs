@@ -82,7 +82,7 @@ impl Need {
             Self::Tinyproxy => vec![cluster::tinyproxy()?],
             Self::Flux => vec![cluster::flux(workspace)?],
             Self::Lua => vec![cluster::lua()?],
-            Self::Sqlite => vec![cluster::packages::sqlite()?],
+            Self::Sqlite => cluster::sqlite().map(|()| Vec::new())?,
             Self::Weed => Vec::from_iter(cluster::weed()?),
             // The quota tests take their RBAC rules from the chart.
             Self::Helm | Self::ControlPlane => vec![cluster::helm(workspace)?],
