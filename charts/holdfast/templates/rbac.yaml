@@ -106,7 +106,7 @@ rules:
   # Create and remove the temporary copies that backups read, and unreachable caches. Deletion is restricted by policies/volumes.yaml.
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots]
-    verbs: [get, create, delete]
+    verbs: [get, list, watch, create, delete]
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshotclasses]
     verbs: [list]

@@ -39,7 +39,8 @@ pub struct Hook {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WorkloadExec {
-    /// Selects one running pod. A pod that mounts the source PVC is preferred.
+    /// Selects one running pod. A pod that mounts the source PVC is preferred, and a replica with a PVC of its own
+    /// is never used for the PVC of another.
     pub pod_selector: LabelSelector,
     /// Container name. Defaults to the container that `kubectl exec` would use.
     #[schemars(length(min = 1, max = 63))]
@@ -47,7 +48,7 @@ pub struct WorkloadExec {
     /// Program and arguments. No shell is involved.
     #[schemars(length(min = 1, max = 64), inner(length(max = 16384)))]
     pub command: Vec<String>,
-    /// Time after which the hook counts as failed. The command is not killed. Defaults to 5m.
+    /// Time after which the hook counts as failed. The command is not killed. Defaults to 5m; at most 6h.
     #[schemars(
         length(max = 16),
         regex(pattern = r"^[1-9][0-9]{0,4}(s|m|h)([0-9]{1,2}(s|m))*$")
@@ -63,6 +64,13 @@ pub struct WorkloadExec {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HooksStatus {
+    /// Time since which the backup has been ready to share its hooks with other Snapshots of its run.
+    pub waiting_since: Option<Timestamp>,
+    /// Names of the other Snapshots for which this one runs the hooks. Each value says whether that Snapshot's
+    /// VolumeSnapshot was taken before the `afterSnapshot` hooks started.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 100))]
+    pub members: BTreeMap<String, bool>,
     /// Number of times that the `beforeSnapshot` hooks were started.
     #[serde(default)]
     pub pre_attempts: u32,

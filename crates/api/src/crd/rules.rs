@@ -21,6 +21,7 @@ pub const OTHER_NAMESPACES: &str = "spec.sources[].pvcSelector.namespaceSelector
 const CRON: &str =
     r"self.cron.matches('^(\\S+( +\\S+){4}|@(hourly|daily|midnight|weekly|monthly|yearly|annually))$')";
 const JITTER: &str = r"!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))";
+const HOOK_TIMEOUT: &str = "!has(self.timeout) || duration(self.timeout) <= duration('6h')";
 const VALUES_MATCH_OPERATOR: &str =
     "(self.operator in ['In', 'NotIn']) == (has(self.values) && size(self.values) > 0)";
 
@@ -309,9 +310,15 @@ pub const POLICY: &[Rule] = rules! {
         "has(self.workloadExec) || has(self.runJob) || has(self.httpRequest)"
             => "spec.hooks.beforeSnapshot[].workloadExec is required",
     }
+    "spec.hooks.beforeSnapshot[].workloadExec" {
+        HOOK_TIMEOUT => "spec.hooks.beforeSnapshot[].workloadExec.timeout must be at most 6h",
+    }
     "spec.hooks.afterSnapshot[]" {
         "has(self.workloadExec) || has(self.runJob) || has(self.httpRequest)"
             => "spec.hooks.afterSnapshot[].workloadExec is required",
+    }
+    "spec.hooks.afterSnapshot[].workloadExec" {
+        HOOK_TIMEOUT => "spec.hooks.afterSnapshot[].workloadExec.timeout must be at most 6h",
     }
     "spec.repository" {
         "self.kind != 'ClusterRepository' || !has(self.__namespace__)"

@@ -186,6 +186,7 @@ reasons! {
         WaitingForRestore: Transient, Run(&["kubectl get kopiarestore -n {namespace}  # let the Restore in the message finish, or delete it"]),
             "An unfinished Restore targets the PVC, so the volume may be empty or half-restored.";
         RunningHooks: Normal, NoCommand, "The `beforeSnapshot` hooks are running.";
+        ConsistencyNotGuaranteed: Warning, NoCommand, "A hook was skipped because it selects no running replica that mounts the PVC, or the PVC was captured later than others that share its hooks.";
         HookFailed: Error, Edit(Policy, "correct the command or timeout in spec.hooks"), "A hook failed or timed out, or its pod restarted between the hooks, so that the backup may be inconsistent. The message names the pod.";
         WaitingForVolumeSnapshot: Normal, NoCommand, "The CSI driver is creating the VolumeSnapshot.";
         SourceStaged: Normal, NoCommand, "The backup uses a point-in-time copy of the source PVC.";

@@ -333,7 +333,7 @@ async fn start(
         repository.unique_id().unwrap_or_default(),
     );
     if let Some(hooks) = hooks::configured(ctx, view, policy)?
-        && let Some(next) = Box::pin(hooks::before(ctx, view, hooks, &mover, now)).await?
+        && let Some(next) = Box::pin(hooks::before(ctx, view, hooks, &inputs.source, &mover, now)).await?
     {
         return Ok(next);
     }

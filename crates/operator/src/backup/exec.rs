@@ -20,10 +20,41 @@ use tracing::Instrument;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
+/// How much of the end of a failed command's error output is reported.
 const STDERR_BYTES: usize = 256;
+/// Error output passes through the API server and the operator, so a command that writes more than this fails.
+const MAX_STDERR_MIB: u64 = 10;
 /// An `afterSnapshot` hook whose pod is unreachable is retried for five minutes.
 const RETRIES: u32 = 30;
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// Where a hook runs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Placement<P> {
+    /// In this pod.
+    Pod(P),
+    /// The hook selects only replicas that have other PVCs, and is skipped.
+    OtherReplica,
+    /// The hook selects no running pod, and fails.
+    NoMatch,
+}
+
+impl<P> Placement<P> {
+    pub(super) fn pod(&self) -> Option<&P> {
+        match self {
+            Self::Pod(pod) => Some(pod),
+            Self::OtherReplica | Self::NoMatch => None,
+        }
+    }
+
+    pub(super) fn map<Q>(self, convert: impl FnOnce(P) -> Q) -> Placement<Q> {
+        match self {
+            Self::Pod(pod) => Placement::Pod(convert(pod)),
+            Self::OtherReplica => Placement::OtherReplica,
+            Self::NoMatch => Placement::NoMatch,
+        }
+    }
+}
 
 /// A command in a specific container.
 #[derive(Debug, Clone)]
@@ -94,8 +125,14 @@ impl Default for HookRunner {
 }
 
 impl HookRunner {
-    /// Runs the hooks in order, each in its pod, and then requeues the Snapshot. A hook without a pod fails.
-    pub fn spawn(&self, ctx: &Context, key: ObjectKey, id: RunId, hooks: Vec<(WorkloadExec, Option<Pod>)>) {
+    /// Runs the hooks in order, each in its pod, and then requeues the Snapshot.
+    pub fn spawn(
+        &self,
+        ctx: &Context,
+        key: ObjectKey,
+        id: RunId,
+        hooks: Vec<(WorkloadExec, Placement<Pod>)>,
+    ) {
         let task = Task {
             api: ctx.api(&key.namespace),
             exec: Arc::clone(&self.exec),
@@ -134,7 +171,7 @@ struct Task {
 }
 
 impl Task {
-    async fn run(&self, hooks: &[(WorkloadExec, Option<Pod>)]) -> Progress {
+    async fn run(&self, hooks: &[(WorkloadExec, Placement<Pod>)]) -> Progress {
         let list = if self.after {
             "afterSnapshot"
         } else {
@@ -142,13 +179,17 @@ impl Task {
         };
         let mut failures = Vec::new();
         let mut retries = if self.after { RETRIES } else { 0 };
-        for (index, (hook, pod)) in hooks.iter().enumerate() {
+        for (index, (hook, placement)) in hooks.iter().enumerate() {
+            if *placement == Placement::OtherReplica {
+                continue;
+            }
+            let pod = placement.pod();
             let result = loop {
                 if self.leadership.guard().is_err() {
                     return Progress::Lost;
                 }
                 // A run that ended without a result would leave the application paused.
-                let attempt = catch_panic(self.attempt(hook, pod.as_ref())).await;
+                let attempt = catch_panic(self.attempt(hook, pod)).await;
                 match attempt.unwrap_or_else(|panic| Err(ExecError::Failed(format!("the operator {panic}"))))
                 {
                     Err(ExecError::Unreachable(_)) if retries > 0 => retries -= 1,
@@ -158,7 +199,6 @@ impl Task {
             };
             if let Err(ExecError::Failed(cause) | ExecError::Unreachable(cause)) = result {
                 let place = pod
-                    .as_ref()
                     .map(|pod| format!(" in pod {}", pod.name_any()))
                     .unwrap_or_default();
                 let message = format!("Hook {list}[{index}] failed{place}: {cause}.");
@@ -217,13 +257,21 @@ async fn exec(api: Api<Pod>, command: Command) -> Result<(), ExecError> {
         Err(error) => return Err(ExecError::Unreachable(format!("cannot exec: {error}"))),
     };
     let closed = || ExecError::Unreachable("the connection closed before the command finished".into());
-    let (status, mut stderr) = process.take_status().zip(process.stderr()).ok_or_else(closed)?;
+    let (status, stderr) = process.take_status().zip(process.stderr()).ok_or_else(closed)?;
+    let mut stderr = stderr.take(MAX_STDERR_MIB << 20);
     let mut status = std::pin::pin!(status);
     let mut tail = Vec::new();
     // The command blocks unless its output is read, but the stream never ends if the connection breaks.
     let status = tokio::select! {
         status = &mut status => status,
-        () = read_tail(&mut stderr, &mut tail) => status.await,
+        () = read_tail(&mut stderr, &mut tail) => {
+            if stderr.limit() == 0 {
+                return Err(ExecError::Failed(format!(
+                    "it wrote {MAX_STDERR_MIB} MiB to stderr and may still be running. Redirect its output"
+                )));
+            }
+            status.await
+        }
     };
     let status = status.ok_or_else(closed)?;
     if status.status.as_deref() == Some("Success") {

@@ -4,5 +4,5 @@ pub mod block;
 pub(super) mod cache_volume;
 pub(crate) mod recorded;
 pub(super) mod source;
-pub(super) mod staging;
+pub(crate) mod staging;
 pub(super) mod terminating_pvcs;

@@ -2,7 +2,7 @@
 //!
 //! Every step is idempotent, because a reconcile can be interrupted at any point.
 
-use super::staging::{self, CsiCopy};
+use super::staging::{self, Capture, CsiCopy};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, SnapshotView};
 use crate::context::{Context, Error};
@@ -169,7 +169,8 @@ impl Source {
 
     /// Whether the VolumeSnapshot has been taken, so that later writes to the source cannot reach the backup.
     pub async fn is_volume_snapshot_taken(ctx: &Context, view: &SnapshotView) -> Result<bool, Error> {
-        Ok(Self::uses_volume_snapshot(view) && staging::is_taken(ctx, &Owner::of(view)).await?)
+        Ok(Self::uses_volume_snapshot(view)
+            && staging::capture(ctx, &Owner::of(view)).await? == Capture::Taken)
     }
 
     /// Deletes the objects that [`Source::prepare`] created, even if the policy has changed since.

@@ -252,15 +252,23 @@ async fn ensure(
     Err(blocked(Reason::StagingFailed, message))
 }
 
-/// Whether the driver has fixed the point in time of the owner's VolumeSnapshot. It may still be uploading data.
-pub(crate) async fn is_taken(ctx: &Context, owner: &Owner) -> Result<bool, Error> {
+/// The state of a backup's VolumeSnapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Capture {
+    Absent,
+    Requested,
+    /// The driver has fixed the point in time. It may still be uploading data.
+    Taken,
+}
+
+pub(crate) async fn capture(ctx: &Context, owner: &Owner) -> Result<Capture, Error> {
     let found = find(&api(ctx, &owner.key.namespace, &volume_snapshots()), &name(owner)).await?;
-    Ok(found.is_some_and(|snapshot| {
-        let status = &snapshot.data["status"];
-        is_owned(&snapshot, owner)
-            && snapshot.metadata.deletion_timestamp.is_none()
-            && (status["readyToUse"] == true || status["creationTime"].is_string())
-    }))
+    let found = found.filter(|found| is_owned(found, owner) && found.metadata.deletion_timestamp.is_none());
+    Ok(match found.as_ref().map(|snapshot| &snapshot.data["status"]) {
+        Some(status) if status["readyToUse"] == true || status["creationTime"].is_string() => Capture::Taken,
+        Some(_) => Capture::Requested,
+        None => Capture::Absent,
+    })
 }
 
 /// Deletes the temporary PVC and then the VolumeSnapshot, whose deletion a pending PVC would block.

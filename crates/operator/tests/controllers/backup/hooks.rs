@@ -1,5 +1,7 @@
 //! Tests that backups read the source only between their hooks, and that the `afterSnapshot` hooks always run.
 
+mod group;
+
 use crate::backup::csi::{SNAPSHOT, csi, put, run_driver};
 use crate::fake_api::Handling;
 use crate::fixture::{Fixture, JOBS, snapshot_path};
@@ -82,6 +84,22 @@ impl Test {
             fixture,
             commands: self.commands,
         }
+    }
+
+    /// Applies `fault` to write number `at`. Returns the counter of writes.
+    fn fail_write(&mut self, at: usize, fault: Handling) -> Arc<AtomicUsize> {
+        let writes = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&writes);
+        let client = self.fixture.server.client_with(Arc::new(move |method, _, _| {
+            if method != Method::GET && counter.fetch_add(1, Ordering::SeqCst) == at {
+                fault
+            } else {
+                Handling::Normal
+            }
+        }));
+        self.fixture.ctx.client = client.clone();
+        self.fixture.ctx.writer = Writer::new(client, Leadership::always());
+        writes
     }
 
     fn advance_clock(&mut self, seconds: u64) {
@@ -395,7 +413,7 @@ async fn blocked_backup_resumes_the_application_and_repeats_the_hooks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sources_of_a_policy_take_turns() {
+async fn live_volumes_of_a_policy_take_turns() {
     let test = Test::freezing("Direct");
     put(
         &test.fixture,
@@ -416,17 +434,7 @@ async fn sources_of_a_policy_take_turns() {
 /// Runs a backup whose operator crashes at write number `at`. Returns the number of writes.
 async fn back_up_with_crash(method: &str, at: usize, fault: Handling) -> usize {
     let mut test = Test::freezing(method);
-    let writes = Arc::new(AtomicUsize::new(0));
-    let counter = Arc::clone(&writes);
-    let client = test.fixture.server.client_with(Arc::new(move |method, _, _| {
-        if method != Method::GET && counter.fetch_add(1, Ordering::SeqCst) == at {
-            fault
-        } else {
-            Handling::Normal
-        }
-    }));
-    test.fixture.ctx.client = client.clone();
-    test.fixture.ctx.writer = Writer::new(client, Leadership::always());
+    let writes = test.fail_write(at, fault);
     let key = ObjectKey::new("backup", "a");
     for _ in 0..22 {
         let reconcile = Box::pin(reconcile_snapshot(&test.fixture.ctx, &key));

@@ -499,6 +499,14 @@ of_restore("spec", json!({ "source": { "snapshotRef": { "name": "s" } }, "target
         ),
         (
             "SnapshotPolicy",
+            "spec.hooks",
+            Some(json!({
+                "beforeSnapshot": [{ "workloadExec": { "podSelector": {}, "command": ["x"], "timeout": "99999h" } }],
+                "afterSnapshot": [{ "workloadExec": { "podSelector": {}, "command": ["x"], "timeout": "6h1s" } }],
+            })),
+        ),
+        (
+            "SnapshotPolicy",
             "spec",
             Some(json!({
                 "repositories": [{ "name": "a" }, { "name": "b" }], "hooks": {},

@@ -1,0 +1,173 @@
+//! Lets the Snapshots of one run share their hooks, so that an application is paused once for all its volumes.
+//!
+//! A *group* is the Snapshots of a run that read VolumeSnapshots and whose hooks run in the same pods. One of them, the
+//! *leader*, runs the hooks, creates the VolumeSnapshots of the other *members*, and gives them the result. The members
+//! only wait, so none of them can keep the application paused (`docs/design/backups.md#hooks`).
+
+use super::{pods, status};
+use crate::backup::act::has_reason;
+use crate::cache::views::{SnapshotStatusView, SnapshotView};
+use crate::context::{Context, Error};
+use crate::jobs::volumes::staging::{self, Capture, CsiCopy};
+use crate::jobs::{Owner, Source, StartError};
+use crate::repository_state::snapshot_status::update;
+use crate::targets;
+use holdfast_api::conditions::{self, HOOKS_SUCCEEDED};
+use holdfast_api::hooks::{HooksStatus, WorkloadExec};
+use holdfast_api::names::RUN_LABEL;
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_core::reasons::Reason;
+use holdfast_runtime::read;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use std::collections::BTreeMap;
+
+/// The rest of a Snapshot's group, according to the cache.
+#[derive(Debug, Default)]
+pub struct Group {
+    /// Names of the Snapshots that need nothing but the hooks.
+    pub ready: Vec<String>,
+    /// A PVC whose Snapshot does not exist yet or has not got that far.
+    pub awaited: Option<String>,
+    /// A PVC whose VolumeSnapshot was taken in an earlier pause.
+    pub captured: Option<String>,
+}
+
+impl Group {
+    /// Finds the group. `hooks` holds the commands of both lists.
+    pub fn of(ctx: &Context, view: &SnapshotView, hooks: &[WorkloadExec], running: &[Pod]) -> Self {
+        let mut group = Self::default();
+        let can_share = Source::uses_volume_snapshot(view) && view.label(RUN_LABEL).is_some();
+        let Some(key) = view.policy().filter(|_| can_share) else {
+            return group;
+        };
+        let Some(policy) = ctx.cache.policy(&key) else {
+            return group;
+        };
+        let pods_for = |pvc: &str| {
+            let pod = |hook| pods::choose(running, hook, pvc, &BTreeMap::new()).map(Pod::name_any);
+            Vec::from_iter(hooks.iter().map(pod))
+        };
+        let own_pods = pods_for(view.recorded_pvc().unwrap_or_default());
+        let mut run = ctx.cache.snapshots_of_policy(&key);
+        run.retain(|other| other.run() == view.run());
+        for target in targets::of(&ctx.cache, &policy) {
+            let pvc = target.pvc_name();
+            if target.covers(view) || pods_for(pvc) != own_pods {
+                continue;
+            }
+            match run.iter().find(|other| target.covers(other)) {
+                Some(other) => group.add(pvc, other),
+                None => group.awaited = Some(pvc.to_owned()),
+            }
+        }
+        group
+    }
+
+    fn add(&mut self, pvc: &str, other: &SnapshotView) {
+        if is_waiting(other) && has_reason(other, Reason::WaitingForBackup) {
+            self.ready.push(other.name_any());
+            return;
+        }
+        let is_captured = status(other).is_some_and(|state| state.volume_snapshot_taken);
+        if is_captured {
+            self.captured = Some(pvc.to_owned());
+        }
+        let is_unfinished = matches!(
+            other.phase(),
+            None | Some(SnapshotPhase::Pending | SnapshotPhase::Running)
+        );
+        // The retry of a Job takes a new VolumeSnapshot.
+        let retries = other.status.iter().any(|status| status.interrupted.is_some());
+        if is_unfinished && other.metadata.deletion_timestamp.is_none() && (retries || !is_captured) {
+            self.awaited = Some(pvc.to_owned());
+        }
+    }
+}
+
+fn is_waiting(view: &SnapshotView) -> bool {
+    view.phase() == Some(SnapshotPhase::Running)
+        && view.metadata.deletion_timestamp.is_none()
+        && Source::uses_volume_snapshot(view)
+        && status(view).is_some_and(|state| state.waiting_since.is_some())
+}
+
+/// Reads the named Snapshots uncached, and returns those that still wait for the leader.
+pub async fn members(
+    ctx: &Context,
+    leader: &SnapshotView,
+    names: impl Iterator<Item = &String>,
+) -> Result<Vec<SnapshotView>, Error> {
+    let api = ctx.api(&leader.key().namespace);
+    let mut members = Vec::new();
+    for name in names {
+        members.extend(read::find(&api, name).await?.filter(is_waiting));
+    }
+    Ok(members)
+}
+
+/// Creates the members' VolumeSnapshots and then the leader's, whose existence thus proves that all were attempted.
+///
+/// # Errors
+/// Blocks until the leader's VolumeSnapshot is ready. A blocked member reports its problem when it retries.
+pub async fn take_volume_snapshots(
+    ctx: &Context,
+    leader: &SnapshotView,
+    state: &HooksStatus,
+    copy: &CsiCopy,
+) -> Result<(), StartError> {
+    for member in members(ctx, leader, state.members.keys()).await? {
+        let copy = CsiCopy {
+            pvc: member.recorded_pvc().unwrap_or_default().to_owned(),
+            ..copy.clone()
+        };
+        match copy.claim_spec(ctx, &Owner::of(&member)).await {
+            Ok(_) | Err(StartError::Blocked(_)) => {}
+            Err(error @ StartError::Failed(_)) => return Err(error),
+        }
+    }
+    copy.claim_spec(ctx, &Owner::of(leader)).await.map(drop)
+}
+
+/// The state of each member's VolumeSnapshot, by the member's name.
+pub async fn captures(
+    ctx: &Context,
+    leader: &SnapshotView,
+    state: &HooksStatus,
+) -> Result<BTreeMap<String, Capture>, Error> {
+    let mut captures = BTreeMap::new();
+    for member in members(ctx, leader, state.members.keys()).await? {
+        captures.insert(
+            member.name_any(),
+            staging::capture(ctx, &Owner::of(&member)).await?,
+        );
+    }
+    Ok(captures)
+}
+
+/// Gives each member the status that it would have if it had run the hooks itself. `result` is the leader's status
+/// after the `afterSnapshot` hooks. A member without a VolumeSnapshot starts over.
+pub async fn share_result(
+    ctx: &Context,
+    leader: &SnapshotView,
+    result: &SnapshotStatusView,
+) -> Result<(), Error> {
+    let state = result.hooks.as_deref().cloned().unwrap_or_default();
+    for member in members(ctx, leader, state.members.keys()).await? {
+        let mut condition = conditions::get(&result.conditions, HOOKS_SUCCEEDED).cloned();
+        if let Some(condition) = &mut condition {
+            condition.observed_generation = member.metadata.generation;
+        }
+        update(ctx, &member, |status| {
+            status.hooks = Some(Box::new(HooksStatus {
+                volume_snapshot_taken: state.members.get(&member.name_any()) == Some(&true),
+                members: BTreeMap::new(),
+                ..state.clone()
+            }));
+            conditions::clear(&mut status.conditions, HOOKS_SUCCEEDED);
+            status.conditions.extend(condition);
+        })
+        .await?;
+    }
+    Ok(())
+}
