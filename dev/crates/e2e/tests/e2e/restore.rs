@@ -2,6 +2,7 @@
 
 pub mod application;
 mod pvcs;
+mod table;
 
 use anyhow::{Context, Result};
 use holdfast_api::restore::{Resolution, RestorePhase, RestoreStatus};

@@ -7,6 +7,7 @@ mod console;
 mod data;
 mod docs;
 mod guides;
+mod hooks;
 mod lost_history;
 mod quota_and_bin;
 mod repositories;

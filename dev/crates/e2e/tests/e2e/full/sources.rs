@@ -54,7 +54,7 @@ async fn failed_hook_reports_its_error_and_the_after_hook_runs() -> Result<()> {
         ns,
         "disk",
         "seq 99999; seq 99999 >&2; echo locked >&2; exit 3",
-        "exit 4",
+        "yes >&2",
     ))
     .await?;
     lab.create(objects::snapshot(ns, "one", "disk")).await?;
@@ -67,7 +67,7 @@ async fn failed_hook_reports_its_error_and_the_after_hook_runs() -> Result<()> {
         "{message}"
     );
     scenario
-        .snapshot_condition("one", HOOKS_SUCCEEDED, |c| c.message.contains("exit code 4"))
+        .snapshot_condition("one", HOOKS_SUCCEEDED, |c| c.message.contains("10 MiB to stderr"))
         .await?;
     csi::end_without_leaks(scenario).await
 }

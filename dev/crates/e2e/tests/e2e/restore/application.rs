@@ -1,6 +1,5 @@
-//! Tests restores and rollbacks without mover settings for an application that has its own user, on CSI volumes.
+//! An application that has its own user, on CSI volumes, for the tests of restores and rollbacks.
 
-use crate::cli::User;
 use anyhow::Result;
 use holdfast_e2e::scenario::{REPOSITORY, SECRET, Scenario, shell, suffix};
 use holdfast_e2e::{Lab, objects};
@@ -88,47 +87,4 @@ impl Wiki {
             .await?;
         self.kubectl(&format!("exec {name} -- sh -c '{script}'")).await
     }
-}
-
-#[tokio::test]
-#[ignore = "slow, needs cluster, csi"]
-async fn application_keeps_its_owners_modes_and_write_access() -> Result<()> {
-    let wiki = Wiki::new("owners", "Deployment").await?;
-    let scenario = &wiki.scenario;
-    let lab = &scenario.lab;
-    let ns = &scenario.namespace;
-    lab.create(wiki.pvc("wiki")).await?;
-    lab.create(objects::policy(ns, "wiki", REPOSITORY, "wiki", None))
-        .await?;
-    wiki.deploy("sleep 3600").await?;
-    let original = wiki.exec(&format!("{FILL} && {PRIVATE} && {LIST}")).await?;
-    scenario.repository_ready().await?;
-    scenario.back_up("one", "wiki").await?;
-    let tenant = User::new(scenario)?.with_role(scenario, "tenant", "edit").await?;
-
-    let restore = |path| format!("restore wiki --path pages/{path} --yes --timeout 5m");
-    tenant
-        .expect(&restore("absent.md"), 1, "Nothing was written")
-        .await?;
-    assert_eq!(wiki.exec(LIST).await?, original, "after a failed restore");
-    wiki.exec("rm pages/new.md").await?;
-    tenant.expect(&restore("new.md"), 0, "succeeded").await?;
-    assert_eq!(
-        wiki.exec(LIST).await?,
-        original,
-        "after a restore into the PVC in use"
-    );
-    wiki.exec(WRITE).await?;
-
-    wiki.exec("mkdir -p mod/v1 && touch mod/v1/file && chmod 555 mod/v1 mod")
-        .await?;
-    tenant
-        .expect("restore wiki --delete-extra --yes", 1, "holdfast rollback")
-        .await?;
-    tenant
-        .expect("rollback wiki --yes --timeout 8m", 0, "To undo")
-        .await?;
-    assert_eq!(wiki.exec(LIST).await?, original, "after a rollback");
-    wiki.exec(WRITE).await?;
-    wiki.scenario.end().await
 }

@@ -1,4 +1,4 @@
-//! Tests that an application can use its volume after a rollback, a re-created PVC or a move to another namespace.
+//! Tests that an application can use its volume after a rollback or a move to another namespace.
 
 use super::{checksums, patch, restore, sh, start, status_with};
 use crate::cli::User;
@@ -80,83 +80,6 @@ async fn stateful_set_is_rolled_back_and_the_rollback_is_undone() -> Result<()> 
         wiki.exec(&format!("test -d lost+found && {LIST}")).await?,
         changed
     );
-    wiki.scenario.end().await
-}
-
-#[tokio::test]
-#[ignore = "slow, needs cluster, csi"]
-async fn deleted_pvc_comes_back_with_its_class_size_owners_and_modes() -> Result<()> {
-    let wiki = Wiki::new("recreated", "Deployment").await?;
-    let s = &wiki.scenario;
-    let lab = &s.lab;
-    let ns = &s.namespace;
-    lab.create(wiki.pvc("wiki")).await?;
-    lab.create(default_policy(ns, "wiki")).await?;
-    wiki.deploy("sleep 3600").await?;
-    let original = wiki.exec(&format!("{FILL} && {PRIVATE} && {LIST}")).await?;
-    s.back_up("one", "wiki").await?;
-    let delete = "delete deployment/wiki pvc/wiki --timeout=3m";
-
-    wiki.kubectl(delete).await?;
-    User::new(s)?
-        .expect("restore wiki --timeout 5m", 0, "succeeded")
-        .await?;
-    let spec = json!(restores::claim(lab, ns, "wiki").await?.spec);
-    for field in ["storageClassName", "resources", "accessModes"] {
-        assert_eq!(spec[field], wiki.pvc("wiki")["spec"][field]);
-    }
-    wiki.deploy("sleep 3600").await?;
-    assert_eq!(wiki.exec(LIST).await?, original, "in a new PVC");
-
-    // The finished restore Job must not keep the PVC.
-    wiki.kubectl(delete).await?;
-    let source = json!({ "fromPolicy": { "name": "wiki" } });
-    lab.create(restores::restore(ns, "fill", source, json!({ "populator": {} })))
-        .await?;
-    let mut pvc = wiki.pvc("wiki");
-    pvc["spec"]["dataSourceRef"] = json!({ "apiGroup": names::GROUP, "kind": "Restore", "name": "fill" });
-    lab.create(pvc).await?;
-    wiki.deploy("sleep 3600").await?;
-    assert_eq!(wiki.exec(LIST).await?, original, "in a populated PVC");
-    wiki.exec(WRITE).await?;
-    wiki.scenario.end().await
-}
-
-#[tokio::test]
-#[ignore = "slow, needs cluster, csi"]
-async fn directories_of_root_change_only_if_the_whole_volume_is_replaced() -> Result<()> {
-    let wiki = Wiki::new("root-only", "Deployment").await?;
-    let s = &wiki.scenario;
-    s.lab.create(wiki.pvc("wiki")).await?;
-    s.lab.create(default_policy(&s.namespace, "wiki")).await?;
-    wiki.deploy("sleep 3600").await?;
-    wiki.exec(FILL).await?;
-    let without = json!({ "spec": { "template": { "spec": { "securityContext": { "fsGroup": null } } } } });
-    wiki.kubectl(&format!("patch deployment/wiki --type=merge -p '{without}'"))
-        .await?;
-    wiki.kubectl("rollout status deployment/wiki --timeout=5m")
-        .await?;
-    as_root(
-        s,
-        "wiki",
-        "chown -R 0:0 . && chmod 755 . pages && chmod g-s . pages",
-    )
-    .await?;
-    s.back_up("one", "wiki").await?;
-    as_root(s, "wiki", "rm pages/new.md && echo extra > pages/extra.md").await?;
-    let changed = wiki.exec(LIST).await?;
-
-    let user = User::new(s)?;
-    user.expect(
-        "restore wiki --path pages/new.md --yes --timeout 5m",
-        1,
-        "Nothing was written",
-    )
-    .await?;
-    assert_eq!(wiki.exec(LIST).await?, changed);
-    user.expect("rollback wiki --yes --timeout 8m", 0, "sets fsGroup")
-        .await?;
-    assert_eq!(wiki.exec("cat pages/*").await?, "new\nold\n");
     wiki.scenario.end().await
 }
 
