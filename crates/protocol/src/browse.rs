@@ -52,6 +52,9 @@ pub enum Request {
     Read { backup: String, path: String },
     /// The server replies with a `Version` for each backup that has `path`, oldest first, and an `Unreadable` for each that may.
     Find { path: String },
+    /// The server replies with a `Version` for each matching entry of each backup, in any order. The pattern is a glob,
+    /// which matches in every directory if it has no slash.
+    Search { pattern: String },
     /// The server replies with a `Change` for each entry at or below `path` whose type, contents, owner or mode differs.
     Diff { from: String, to: String, path: String },
 }

@@ -3,6 +3,7 @@
 //! The repository is only read. File names and contents go only to authenticated clients, never to the log.
 
 mod requests;
+mod search;
 pub(crate) mod tree;
 
 use crate::run::{Failed, failure, log};

@@ -1,6 +1,6 @@
 //! Answers the requests of one connection to a browse session.
 
-use super::tree;
+use super::{search, tree};
 use crate::resolve::resolve_in;
 use holdfast_engine::files::{Entry, FileKind, Reader};
 use holdfast_engine::{EngineError, ErrorClass, Listing, SnapshotInfo};
@@ -15,6 +15,8 @@ use std::path::Path;
 
 /// The number of files whose contents are requested from the engine at once.
 const FILES_PER_READ: usize = 1_000;
+/// Maximum matches of a search, because the client keeps them in memory.
+const MAX_MATCHES: usize = 200_000;
 /// Linux's limit for the target of a link.
 const MAX_TARGET_BYTES: u64 = 4_096;
 
@@ -51,6 +53,7 @@ impl View<'_> {
             } => self.list(backup, &tree::relative(path), *recursive, output),
             Request::Read { backup, path } => self.read(backup, &tree::relative(path), output),
             Request::Find { path } => self.find(&tree::relative(path), output),
+            Request::Search { pattern } => self.search(pattern, output),
             Request::Diff { from, to, path } => self.diff(from, to, &tree::relative(path), output),
         }
     }
@@ -186,6 +189,20 @@ impl View<'_> {
                 Err(error) => emit(output, &Response::Unreadable(backup(snapshot), error.to_string()))?,
             }
         }
+        Ok(Response::Done)
+    }
+
+    fn search(&self, pattern: &str, output: &mut impl Write) -> Answer {
+        let pattern = search::compile(pattern).map_err(failed)?;
+        let mut matches = 0;
+        search::search(&*self.reader, &self.listing.snapshots, &pattern, |snapshot, path, entry| {
+            matches += 1;
+            if matches > MAX_MATCHES {
+                let why = format!("they have more than {MAX_MATCHES} matches");
+                return Err(EngineError::new(ErrorClass::Failed, "cannot search the backups", why, "Use a narrower pattern"));
+            }
+            emit(output, &Response::Version(backup(snapshot), describe(path, entry)))
+        })?;
         Ok(Response::Done)
     }
 

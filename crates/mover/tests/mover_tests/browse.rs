@@ -120,6 +120,7 @@ fn serves_only_its_source_to_the_token_holder(engine: EngineKind) {
         backup: ids[n].into(),
         path: path.into(),
     };
+    let search = |text: &str| Request::Search { pattern: text.into() };
     let diff = |path: &str| Request::Diff {
         from: ids[0].into(),
         to: ids[1].into(),
@@ -160,6 +161,9 @@ fn serves_only_its_source_to_the_token_holder(engine: EngineKind) {
         (read(1, "sub"), "sub: sub/c: sub/b:new sub/secret-name:old"),
         (read(1, "a"), "missing Some(0)"),
         (Request::Find { path: "sub/b".into() }, "0=500 1=3"),
+        (search("c"), "1=0"),
+        (search("s*/[c-d]"), "1=0"),
+        (search("/*-name"), ""),
         (diff(""), "-a ~sub/b +sub/c"),
         (diff("sub/secret-name"), ""),
     ] {

@@ -105,8 +105,24 @@ impl Client {
     /// Searches every backup of the source for a path.
     pub async fn find(&mut self, path: &str) -> Result<Versions> {
         let path = path.to_owned();
+        self.versions(Request::Find { path }).await
+    }
+
+    /// The versions of every entry that matches a path, a file name or a glob, sorted by path and then by time.
+    pub async fn search(&mut self, pattern: &str) -> Result<Versions> {
+        // A plain path needs only the directories that lead to it.
+        if pattern.contains('/') && !pattern.contains(['*', '?', '[', '{']) {
+            return self.find(pattern).await;
+        }
+        let pattern = pattern.to_owned();
+        let mut versions = self.versions(Request::Search { pattern }).await?;
+        versions.found.sort_by_cached_key(|(backup, file)| (file.path.clone(), backup.started));
+        Ok(versions)
+    }
+
+    async fn versions(&mut self, request: Request) -> Result<Versions> {
         let mut versions = Versions::default();
-        for response in self.collect(Request::Find { path }).await? {
+        for response in self.collect(request).await? {
             if let Response::Version(backup, file) = response {
                 versions.found.push((backup, file));
             } else if let Response::Unreadable(backup, cause) = response {

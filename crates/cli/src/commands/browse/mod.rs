@@ -33,7 +33,7 @@ create Restores and to forward ports to pods.
 
 Examples:
   kubectl holdfast ls photos 2025 --at 2d
-  kubectl holdfast find photos 2025/cat.jpg              # every version of a file
+  kubectl holdfast find photos cat.jpg                   # every version of a file
   kubectl holdfast cat snapshot/wiki-x7k2p pages/home.md
   kubectl holdfast download photos 2025 ./photos-2025 --at 2026-03-01
   kubectl holdfast diff photos                           # what the newest backup changed
@@ -91,7 +91,7 @@ pub struct DownloadArgs {
 pub struct FindArgs {
     #[command(flatten)]
     common: Common,
-    /// File or directory, relative to the volume's root. No wildcards.
+    /// A name to look for in every directory, or a path from the volume's root. Both can have wildcards, such as '*.jpg'.
     path: String,
     /// Output format. The table has one row for each version; the others have one for each backup.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
@@ -280,7 +280,7 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
 
 pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
     let mut opened = Opened::new(connection, &args.common).await?;
-    let mut versions = opened.client.find(&args.path).await?;
+    let mut versions = opened.client.search(&args.path).await?;
     if let Some(at) = args.common.backup.at {
         versions.found.retain(|(backup, _)| backup.started <= at);
         versions.unreadable.retain(|(backup, _)| backup.started <= at);
@@ -296,8 +296,8 @@ pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
     }
     ensure!(
         !versions.found.is_empty(),
-        "{}",
-        render::missing(&args.path, None, &names)
+        "found no backup that has {:?}. To match a part of a name, use a pattern such as '*report*'",
+        args.path
     );
     Ok(text)
 }

@@ -51,7 +51,7 @@ fn suffix(file: &File) -> &'static str {
 pub fn missing(path: &str, newest: Option<&Backup>, names: &Names) -> String {
     let Some(Backup { id, started }) = newest else {
         return format!(
-            "found no backup that has {path:?}. Paths are relative to the volume's root and have no wildcards"
+            "found no backup that has {path:?}. Paths are relative to the volume's root: search for a name with `kubectl holdfast find`"
         );
     };
     let argument = names
@@ -130,8 +130,9 @@ pub fn versions(found: &[(Backup, File)], names: &Names, output: Output) -> Resu
         ("SIZE", true),
         ("MODIFIED", true),
         ("FINGERPRINT", wide),
+("PATH", true),
     ];
-    let runs = found.chunk_by(|(_, a), (_, b)| !wide && a.kind == b.kind && a.fingerprint == b.fingerprint);
+    let runs = found.chunk_by(|(_, a), (_, b)| !wide && a.path == b.path && a.kind == b.kind && a.fingerprint == b.fingerprint);
     let rows = runs.filter_map(|run| {
         let (backup, file) = run.last()?;
         Some([
@@ -142,6 +143,7 @@ pub fn versions(found: &[(Backup, File)], names: &Names, output: Output) -> Resu
             size(file),
             modified(file),
             file.fingerprint.clone(),
+format!("{}{}", file.path, suffix(file)),
         ])
     });
     Ok(table(columns, rows))
