@@ -77,6 +77,9 @@ pub const SCAN_REQUEST: &str = "kopiur.home-operations.com/observed-scan-request
 pub const SCAN_DUE: &str = "kopiur.home-operations.com/observed-scan-due";
 /// Annotation on a repository: each new value requests a health probe. Set when a backup cannot connect.
 pub const REVERIFY_REQUESTED_AT: &str = "kopiur.home-operations.com/reverify-requested-at";
+/// Annotation on a Repository: UID of the password Secret that `kubectl holdfast init` created for it. `init` may replace
+/// that Secret until the Repository has connected.
+pub const PASSWORD_SECRET_UID: &str = "kopiur.home-operations.com/password-secret-uid";
 /// Annotation on a repository: each new value requests a catalog scan.
 pub const SCAN_REQUESTED_AT: &str = "kopiur.home-operations.com/catalog-scan-requested-at";
 /// Annotation on a mover Job: its owner, as `<name>` or, for a repository, `<Kind>/<namespace>/<name>`.

@@ -23,6 +23,7 @@ use crate::client::objects::{self, Object, Scope};
 use crate::client::operator::{DEPLOYMENT, enforces_quota};
 use crate::client::quota::Limit;
 use crate::client::rollback_plan::Unfinished;
+use crate::client::recovery::missing::{self, MissingPvc};
 use crate::client::text::word;
 
 /// Maximum concurrent requests for password Secrets.
@@ -45,6 +46,8 @@ pub struct Inventory {
     pub unused_repositories: Vec<DynamicObject>,
     /// Empty if a label selector hides some policies, because coverage is then unknown.
     pub pvcs: Vec<PersistentVolumeClaim>,
+    /// Whether `pvcs` is complete, so that any other PVC is known not to exist.
+    pub has_all_pvcs: bool,
     /// The workloads whose rollback is unfinished.
     pub rollbacks: Vec<Unfinished>,
     /// The password Secrets that [`Self::read_passwords`] found missing.
@@ -126,7 +129,11 @@ impl Inventory {
                 .extend(Unfinished::of("statefulset", &found.metadata, replicas));
         }
         match scope.selector {
-            None => this.pvcs = this.optional(connection, scope).await?,
+            None => {
+                let notes = this.notes.len();
+                this.pvcs = this.optional(connection, scope).await?;
+                this.has_all_pvcs = this.notes.len() == notes;
+            }
             Some(_) => this.drop_other_policies(),
         }
         Ok(this)
@@ -274,6 +281,14 @@ impl Inventory {
         uncovered
             .map(|pvc| format!("{}/{}", pvc.namespace().unwrap_or_default(), pvc.name_any()))
             .collect()
+    }
+
+    /// The PVCs that have backups and are known not to exist.
+    pub fn missing_pvcs(&self) -> Vec<MissingPvc> {
+        match self.has_all_pvcs {
+            true => missing::find(&self.typed(), &self.pvcs),
+            false => Vec::new(),
+        }
     }
 
     /// The backup limits of all ResourceQuotas.

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::mover::InheritSecurityContext;
-use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy};
+use holdfast_api::{ClusterRepository, DeletedSnapshot, Snapshot, SnapshotPolicy};
+use holdfast_core::deletion::RepositoryKey;
 use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
-use kube::ResourceExt as _;
+use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
 use crate::client::connect::Connection;
@@ -51,6 +52,27 @@ pub struct Source {
 }
 
 impl Source {
+    /// Selects one Snapshot and looks up its policy. Without a policy, the Job gets a ClusterRepository's credentials if
+    /// the user can see that the ClusterRepository offers them.
+    pub async fn read(connection: &Connection, snapshot: &Snapshot) -> Result<Self> {
+        let policy = find_policy(connection, snapshots::policy(snapshot)).await?;
+        let mut source = Self::of_snapshot(snapshot, policy);
+        if source.policy.is_none()
+            && let Some(RepositoryKey::ClusterRepository { name }) =
+                snapshots::view_of(snapshot)?.recorded_repository()
+            && let Ok(shared) = Api::<ClusterRepository>::all(connection.client.clone())
+                .get(&name)
+                .await
+            && shared
+                .spec
+                .credential_projection
+                .is_some_and(|projection| projection.allowed)
+        {
+            source.spec["credentialProjection"] = json!({ "enabled": true });
+        }
+        Ok(source)
+    }
+
     /// Selects one Snapshot. `policy` is its policy, if that exists.
     pub fn of_snapshot(snapshot: &Snapshot, policy: Option<SnapshotPolicy>) -> Self {
         let stored = snapshot
@@ -100,10 +122,7 @@ impl Selection {
         }
         let name = &target::any_snapshot(name)?;
         let source = if let Some(snapshot) = objects::find::<Snapshot>(connection, name).await? {
-            Source::of_snapshot(
-                &snapshot,
-                find_policy(connection, snapshots::policy(&snapshot)).await?,
-            )
+            Source::read(connection, &snapshot).await?
         } else if let Some(entry) = deletions::find_entry(connection, name).await? {
             let policy = find_policy(connection, entry.spec.snapshot.policy.as_deref()).await?;
             of_entry(&entry, policy.as_ref())
@@ -145,8 +164,7 @@ impl Selection {
                 self.at.map(|at| format!(" as of {at:.0}")).unwrap_or_default()
             )
         })?;
-        let policy = find_policy(connection, snapshots::policy(choice.snapshot)).await?;
-        let mut source = Source::of_snapshot(choice.snapshot, policy);
+        let mut source = Source::read(connection, choice.snapshot).await?;
         source.description = format!("the backup of {:.0} ({})", choice.started, source.description);
         for remark in choice.remarks() {
             super::warn(&printable(&format!("Using {}. {remark}", source.description)));

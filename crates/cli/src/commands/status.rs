@@ -17,6 +17,7 @@ use crate::client::diagnosis::{Finding, checks};
 use crate::client::inventory::{Inventory, conditions_of};
 use crate::client::objects::Scope;
 use crate::client::quota::Limit;
+use crate::client::recovery::missing::MissingPvc;
 use crate::client::snapshots;
 use crate::client::text::printable;
 use crate::terminal::findings::{count, headline};
@@ -45,6 +46,7 @@ struct Report {
     policies: Vec<PolicyRow>,
     quotas: Vec<Limit>,
     uncovered_pvcs: Vec<String>,
+    missing_pvcs: Vec<MissingPvc>,
     problems: Vec<Finding>,
     notes: Vec<String>,
 }
@@ -159,6 +161,7 @@ impl Report {
             policies: policies.collect(),
             quotas: inventory.limits(),
             uncovered_pvcs: inventory.uncovered_pvcs(),
+            missing_pvcs: inventory.missing_pvcs(),
             problems: checks::all(&inventory, names::OPERATOR_NAMESPACE, now),
             notes: inventory.notes,
         }

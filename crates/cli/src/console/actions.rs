@@ -74,7 +74,8 @@ pub async fn run(connection: &Connection, words: &[String]) -> Result<String> {
 pub async fn start(console: &Console, params: &Params) -> Result<Reply> {
     let connection = console.within(params.namespace()?);
     let mut words = vec![params.page.clone()];
-    if params.page == "undelete" && params.get("all").is_some() {
+    let is_for_all = ["undelete", "restore"].contains(&params.page.as_str()) && params.get("all").is_some();
+    if is_for_all {
         words.push("--all".to_owned());
         words.extend(params.namespace()?.is_none().then(|| "-A".to_owned()));
     } else {
@@ -86,6 +87,7 @@ pub async fn start(console: &Console, params: &Params) -> Result<Reply> {
             params.confirmed()?;
             words.push("--yes".to_owned());
         }
+        "restore" if is_for_all => words.push("--yes".to_owned()),
         "restore" => {
             if !params.path().is_empty() {
                 words.push(format!("--path={}", params.path()));

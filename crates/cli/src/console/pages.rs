@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result};
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{Snapshot, conditions, names};
+use holdfast_api::{Snapshot, conditions};
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
@@ -18,7 +18,7 @@ use crate::client::deletions::{Deletion, State};
 use crate::client::diagnosis::checks;
 use crate::client::retention::SAFETY_BACKUP_RETENTION;
 use crate::client::runs::{self, Run as _};
-use crate::client::snapshots;
+use crate::client::snapshots::{self, size};
 use crate::commands::{protect, undelete};
 
 /// Maximum problems on a page.
@@ -77,6 +77,53 @@ fn problems(data: &Data) -> Vec<Value> {
     described.collect()
 }
 
+/// The missing PVCs that have no row of a policy.
+fn missing_rows(data: &Data) -> Vec<Value> {
+    let key = |row| (text(row, "namespace"), text(row, "pvc"));
+    let shown = BTreeSet::from_iter(data.list("policies").iter().map(key));
+    let missing = data
+        .list("missingPvcs")
+        .iter()
+        .filter(|&row| !shown.contains(&key(row)));
+    Vec::from_iter(missing.cloned().map(|mut row| {
+        row["name"] = row["policy"].take();
+        row["state"] = json!("Missing");
+        row
+    }))
+}
+
+/// The repositories, each with its number of backups and the logical size of the newest backup of each source.
+fn repository_rows(data: &Data) -> Vec<Value> {
+    let mut contents = BTreeMap::<String, Vec<&Snapshot>>::new();
+    for snapshot in data
+        .listing
+        .snapshots
+        .iter()
+        .filter(|s| snapshots::is_restore_point(s))
+    {
+        if let Some(key) = Deletion::of_snapshot(snapshot).repository {
+            let key = [key.kind(), key.namespace().unwrap_or_default(), key.name()].join("/");
+            contents.entry(key).or_default().push(snapshot);
+        }
+    }
+    Vec::from_iter(data.list("repositories").iter().take(PAGE_SIZE).map(|row| {
+        let key = ["kind", "namespace", "name"]
+            .map(|field| text(row, field))
+            .join("/");
+        let backups = contents.remove(&key).unwrap_or_default();
+        let mut seen = BTreeSet::new();
+        let newest = backups
+            .iter()
+            .copied()
+            .filter(|&s| seen.insert((s.namespace(), snapshots::pvc(s))));
+        let mut row = row.clone();
+        row["location"] = json!(data.locations.get(&key));
+        row["backups"] = json!(backups.len());
+        row["size"] = json!(newest.filter_map(size).reduce(i64::saturating_add));
+        row
+    }))
+}
+
 /// Every PVC with its timeline, those that need attention first.
 pub fn overview(data: &Data, params: &Params) -> Page {
     let uncovered = Vec::from_iter(data.list("uncoveredPvcs").iter().map(|pvc| {
@@ -86,9 +133,11 @@ pub fn overview(data: &Data, params: &Params) -> Page {
             .unwrap_or_default();
         json!({ "namespace": namespace, "pvc": pvc, "name": null, "state": "Unprotected" })
     }));
-    let mut rows = Vec::from_iter(data.list("policies").iter().chain(&uncovered));
+    let missing = missing_rows(data);
+    let mut rows = Vec::from_iter(data.list("policies").iter().chain(&missing).chain(&uncovered));
     let healthy = rows.iter().filter(|row| row["state"] == "Ready").count();
-    let counts = json!({ "healthy": healthy, "unprotected": uncovered.len(), "failing": rows.len() - healthy - uncovered.len() });
+    let counts = json!({ "healthy": healthy, "missing": data.list("missingPvcs").len(),
+        "unprotected": uncovered.len(), "failing": rows.len() - healthy - uncovered.len() });
     let search = params.get("q").unwrap_or_default().to_lowercase();
     rows.retain(|row| {
         ["namespace", "pvc", "name"]
@@ -96,11 +145,15 @@ pub fn overview(data: &Data, params: &Params) -> Page {
             .any(|field| text(row, field).contains(&search))
     });
     rows.sort_by_key(|&row| {
-        let rank = (row["name"].is_null(), row["state"] == "Ready");
+        let rank = (row["state"] == "Unprotected", row["state"] == "Ready");
         (rank, text(row, "namespace"), text(row, "pvc"))
     });
     let mut problems = problems(data);
-    // The table already shows the unprotected PVCs.
+    let recoverable = problems
+        .iter()
+        .filter(|one| text(&one["finding"], "reason") == Reason::PvcRecoverable.as_str());
+    let recoverable = Vec::from_iter(recoverable.take(PROBLEMS).cloned());
+    // The table already shows the missing and the unprotected PVCs.
     problems.retain(|problem| !matches!(text(problem, "kind"), "persistentvolumeclaim" | "pvc"));
     let volumes = paged(&rows, params, |row| {
         let times =
@@ -121,14 +174,6 @@ pub fn overview(data: &Data, params: &Params) -> Page {
     let held = deletions.iter().filter(|one| one.state.is_held()).count();
     // The banner about held deletions leads to a page that explains them.
     problems.retain(|problem| held == 0 || !is_deletion_hold(text(&problem["finding"], "reason")));
-    let repositories = data.list("repositories").iter().take(PAGE_SIZE).map(|row| {
-        let key = ["kind", "namespace", "name"]
-            .map(|field| text(row, field))
-            .join("/");
-        let mut row = row.clone();
-        row["location"] = json!(data.locations.get(&key));
-        row
-    });
     let unmanaged = data
         .listing
         .snapshots
@@ -140,7 +185,7 @@ pub fn overview(data: &Data, params: &Params) -> Page {
         json!({
             "volumes": volumes, "counts": counts, "read_at": data.read_at, "notes": data.status["notes"],
             "problems": Vec::from_iter(problems.iter().take(PROBLEMS)), "problem_count": problems.len(),
-            "repositories": Vec::from_iter(repositories),
+            "recoverable": recoverable, "repositories": repository_rows(data),
             "repository_count": data.list("repositories").len(),
             "held": held, "deleted": deletions.iter().filter(|one| can_undelete(one)).count(),
             "binned": deletions.iter().filter(|one| one.kind == "DeletedSnapshot").count(),
@@ -246,14 +291,10 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
             "policy": name, "details": details, "pvc": pvc, "pvcs": pvcs, "read_at": data.read_at,
             "problems": Vec::from_iter(problems.iter().take(PROBLEMS)),
             "size": chart(size), "duration": chart(duration), "restore_points": good.len(),
-            "newest": good.first().map(|s| s.name_any()),
+            "newest": good.iter().find(|s| snapshots::is_default_candidate(s)).map(|s| s.name_any()),
             "backups": paged(&own, params, |snapshot| backup_row(snapshot)),
         }),
     ))
-}
-
-fn size(snapshot: &Snapshot) -> Option<i64> {
-    Some(snapshot.status.as_ref()?.stats.as_ref()?.size_bytes)
 }
 
 fn duration(snapshot: &Snapshot) -> Option<i64> {
@@ -269,11 +310,13 @@ fn backup_row(snapshot: &Snapshot) -> Value {
     let deletion = Deletion::of_snapshot(snapshot);
     let is_deleted = snapshot.metadata.deletion_timestamp.is_some();
     let kept_until = snapshots::started(snapshot)
-        .filter(|_| snapshot.annotations().contains_key(names::SAFETY_BACKUP))
+        .filter(|_| snapshots::is_safety_backup(snapshot))
         .and_then(|started| started.checked_add(SAFETY_BACKUP_RETENTION).ok());
     let needs_quota = runs::needs_quota(snapshot);
     let state = if is_deleted {
         format!("{:?}", deletion.state).replace("Pending", "Deleting")
+    } else if snapshots::is_inconsistent(snapshot) {
+        "Inconsistent".to_owned()
     } else if !usable && status.is_some_and(|status| status.snapshot.is_some()) {
         "Vanished".to_owned()
     } else {

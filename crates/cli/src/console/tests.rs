@@ -14,7 +14,7 @@ use tokio::io::AsyncWriteExt as _;
 use super::*;
 use crate::client::browse::protocol::{Client, Versions};
 use crate::client::inventory::tests::condition;
-use crate::fixtures::{listing, of_pvc, policy, snapshot};
+use crate::fixtures::{discovered, listing, of_pvc, policy, snapshot};
 use crate::terminal::submit;
 use crate::terminal::transcript::{SharedTranscript, recording};
 
@@ -285,6 +285,34 @@ async fn every_page_renders_for_an_administrator_and_a_tenant() {
             );
         }
     }
+}
+
+#[tokio::test]
+async fn lost_namespace_is_offered_a_recovery_and_never_its_safety_backup() {
+    let browser = Browser::new(false).await;
+    {
+        let objects = &mut browser.api.lock().unwrap().objects;
+        objects.retain(|object| object["kind"] == "Namespace" || object["kind"] == "Repository");
+        objects.push(json!(discovered("wiki", 1, |_| {})));
+        let safety = discovered("wiki", 2, |s| {
+            s["metadata"]["annotations"][names::SAFETY_BACKUP] = json!("true")
+        });
+        objects.push(json!(safety));
+    }
+    let overview = browser.get("").await;
+    for expected in [
+        "kubectl holdfast restore --all -n a",
+        "1</b>PVCs can be restored",
+        ">2</td><td class=\"number\">1.0 KiB",
+    ] {
+        assert!(overview.contains(expected), "{expected}: {overview}");
+    }
+    assert!(!overview.contains("purge"), "{overview}");
+    let history = browser.get("history?ns=a&pvc=wiki").await;
+    assert!(
+        history.contains("wiki-1\">Browse files") && history.contains("Safety backup"),
+        "{history}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,6 +8,7 @@ pub mod prompt;
 pub mod quota;
 pub mod restore_check;
 pub mod review;
+pub mod scan;
 pub mod style;
 pub mod submit;
 pub mod transcript;

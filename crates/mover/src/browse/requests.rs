@@ -195,14 +195,27 @@ impl View<'_> {
     fn search(&self, pattern: &str, output: &mut impl Write) -> Answer {
         let pattern = search::compile(pattern).map_err(failed)?;
         let mut matches = 0;
-        search::search(&*self.reader, &self.listing.snapshots, &pattern, |snapshot, path, entry| {
-            matches += 1;
-            if matches > MAX_MATCHES {
-                let why = format!("they have more than {MAX_MATCHES} matches");
-                return Err(EngineError::new(ErrorClass::Failed, "cannot search the backups", why, "Use a narrower pattern"));
-            }
-            emit(output, &Response::Version(backup(snapshot), describe(path, entry)))
-        })?;
+        search::search(
+            &*self.reader,
+            &self.listing.snapshots,
+            &pattern,
+            |snapshot, path, entry| {
+                matches += 1;
+                if matches > MAX_MATCHES {
+                    let why = format!("they have more than {MAX_MATCHES} matches");
+                    return Err(EngineError::new(
+                        ErrorClass::Failed,
+                        "cannot search the backups",
+                        why,
+                        "Use a narrower pattern",
+                    ));
+                }
+                emit(
+                    output,
+                    &Response::Version(backup(snapshot), describe(path, entry)),
+                )
+            },
+        )?;
         Ok(Response::Done)
     }
 

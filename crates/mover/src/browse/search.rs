@@ -15,7 +15,11 @@ type Level<'a> = BTreeMap<(PathBuf, OsString), (Entry, Vec<&'a SnapshotInfo>)>;
 pub(super) fn compile(pattern: &str) -> Result<GlobSet, globset::Error> {
     let prefix = if pattern.contains('/') { "" } else { "**/" };
     let relative = super::tree::relative(pattern).to_string_lossy().into_owned();
-    let glob = |text: &str| GlobBuilder::new(&format!("{prefix}{text}")).literal_separator(true).build();
+    let glob = |text: &str| {
+        GlobBuilder::new(&format!("{prefix}{text}"))
+            .literal_separator(true)
+            .build()
+    };
     let mut set = GlobSetBuilder::new();
     set.add(glob(&globset::escape(&relative))?);
     if let Ok(wildcards) = glob(&relative) {
@@ -43,7 +47,9 @@ pub(super) fn search(
             for entry in entries {
                 let path = parent.join(&entry.name);
                 if pattern.is_match(&path) {
-                    snapshots.iter().try_for_each(|snapshot| visit(snapshot, &path, &entry))?;
+                    snapshots
+                        .iter()
+                        .try_for_each(|snapshot| visit(snapshot, &path, &entry))?;
                 }
                 if entry.is_directory() {
                     add(&mut next, path, entry, snapshots);

@@ -116,7 +116,9 @@ impl Client {
         }
         let pattern = pattern.to_owned();
         let mut versions = self.versions(Request::Search { pattern }).await?;
-        versions.found.sort_by_cached_key(|(backup, file)| (file.path.clone(), backup.started));
+        versions
+            .found
+            .sort_by_cached_key(|(backup, file)| (file.path.clone(), backup.started));
         Ok(versions)
     }
 

@@ -19,6 +19,7 @@ use super::fixes::{self, Fixes};
 use crate::client::inventory::{Inventory, MissingPassword, conditions_of};
 use crate::client::kinds::{Kind, kubectl_argument};
 use crate::client::operator::{DEPLOYMENT, is_paused};
+use crate::client::recovery::missing::{self, MissingPvc};
 use crate::client::snapshots;
 use crate::client::text::word;
 
@@ -109,7 +110,13 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
     }
     findings.extend(super::recreated::findings(inventory));
     findings.extend(inventory.missing_passwords.iter().map(missing_password));
-    findings.extend(unmanaged(inventory));
+    let missing = inventory.missing_pvcs();
+    findings.extend(
+        missing
+            .chunk_by(|a, b| a.namespace == b.namespace)
+            .map(recoverable),
+    );
+    findings.extend(unmanaged(inventory, &missing));
     findings.extend(unprotected(inventory));
     findings.sort_by_key(|finding| finding.severity);
     findings
@@ -167,9 +174,27 @@ fn unprotected(inventory: &Inventory) -> Vec<Finding> {
     findings.collect()
 }
 
-/// One finding for each source with restore points that belong to no policy.
-fn unmanaged(inventory: &Inventory) -> Vec<Finding> {
-    let all = inventory.typed::<Snapshot>();
+/// The finding for the missing PVCs of one namespace.
+fn recoverable(pvcs: &[MissingPvc]) -> Finding {
+    let MissingPvc { namespace, pvc, .. } = &pvcs[0];
+    let object = format!("pvc/{pvc} -n {namespace}");
+    let mut finding = Finding::new(Warning, &object, Reason::PvcRecoverable, &missing::describe(pvcs));
+    finding.similar = pvcs.len() - 1;
+    finding.command(format!(
+        "kubectl holdfast restore --all -n {namespace}  # shows its plan first"
+    ))
+}
+
+/// One finding for each source with restore points that belong to no policy. A PVC that is missing or unprotected gets
+/// no advice to delete its only backups.
+fn unmanaged(inventory: &Inventory, missing: &[MissingPvc]) -> Vec<Finding> {
+    let missing = missing.iter().map(|one| format!("{}/{}", one.namespace, one.pvc));
+    let needed = BTreeSet::from_iter(missing.chain(inventory.uncovered_pvcs()));
+    let mut all = inventory.typed::<Snapshot>();
+    all.retain(|snapshot| {
+        let pvc = snapshot.namespace().zip(snapshots::pvc(snapshot));
+        pvc.is_none_or(|(namespace, pvc)| !needed.contains(&format!("{namespace}/{pvc}")))
+    });
     let mut sources = BTreeMap::<_, Vec<&Snapshot>>::new();
     for snapshot in all
         .iter()

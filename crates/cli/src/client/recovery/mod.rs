@@ -1,6 +1,7 @@
 //! Chooses the backup from which each PVC of a namespace is recovered, using only the Snapshots, because the policies
 //! may be lost (`docs/design/plugin.md#recovery`). Performs no I/O.
 
+pub mod missing;
 #[cfg(test)]
 mod tests;
 

@@ -130,9 +130,11 @@ pub fn versions(found: &[(Backup, File)], names: &Names, output: Output) -> Resu
         ("SIZE", true),
         ("MODIFIED", true),
         ("FINGERPRINT", wide),
-("PATH", true),
+        ("PATH", true),
     ];
-    let runs = found.chunk_by(|(_, a), (_, b)| !wide && a.path == b.path && a.kind == b.kind && a.fingerprint == b.fingerprint);
+    let runs = found.chunk_by(|(_, a), (_, b)| {
+        !wide && a.path == b.path && a.kind == b.kind && a.fingerprint == b.fingerprint
+    });
     let rows = runs.filter_map(|run| {
         let (backup, file) = run.last()?;
         Some([
@@ -143,7 +145,7 @@ pub fn versions(found: &[(Backup, File)], names: &Names, output: Output) -> Resu
             size(file),
             modified(file),
             file.fingerprint.clone(),
-format!("{}{}", file.path, suffix(file)),
+            format!("{}{}", file.path, suffix(file)),
         ])
     });
     Ok(table(columns, rows))

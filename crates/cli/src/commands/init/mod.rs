@@ -1,9 +1,10 @@
 //! `kubectl holdfast init`: creates a Repository and its Secrets from a URL, and waits until it is connected.
 //!
-//! The password has its own immutable Secret, which this command only ever creates
+//! The password has its own immutable Secret, which this command never replaces once it may be in use
 //! (`docs/design/plugin.md#setup-commands`).
 
 pub mod offline;
+mod unused_password;
 mod url;
 
 use std::collections::BTreeMap;
@@ -22,9 +23,11 @@ use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 
 use crate::client::connect::{Connection, scoped};
+use crate::client::recovery::{self, missing::MissingPvc};
 use crate::client::runs::{self, Run};
 use crate::client::text::printable;
 use crate::client::{MANAGER, objects};
+use crate::terminal::scan;
 use crate::terminal::submit::{self, Flags};
 
 const DEFAULT_NAME: &str = "backups";
@@ -45,7 +48,7 @@ const EXAMPLES: &str = "URLs, and the environment variables that hold their cred
   pvc://NAME[/PATH]
 
 The Repository is named `backups` by default. Give each namespace its own prefix.
-If connecting fails, correct the command and run it again. It never changes a stored password.
+If connecting fails, correct the command and run it again. It never changes a password that is in use.
 
 Examples:
   kubectl holdfast init s3://my-bucket/shop
@@ -99,7 +102,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let old: Option<Repository> = objects::find(connection, name).await?;
     let manifest = manifest(args, namespace, name, old.as_ref())?;
     runs::validate(&manifest)?;
-    let wanted: Repository = serde_json::from_value(manifest.clone())?;
+    let mut wanted: Repository = serde_json::from_value(manifest.clone())?;
     let connected = old.as_ref().filter(|old| has_connected(old));
     if let Some(old) = connected {
         ensure_same_storage(old, &wanted.spec)?;
@@ -107,7 +110,11 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let spec = connected.map_or(&wanted.spec, |old| &old.spec);
 
     let reference = &spec.encryption.password_secret_ref;
-    let stored = objects::find::<Secret>(connection, &reference.name).await?;
+    let mut stored = objects::find::<Secret>(connection, &reference.name).await?;
+    let given = args.password_file.as_deref().map(read_password).transpose()?;
+    let repositories = objects::list::<Repository>(connection, Some(namespace), None).await?;
+    let replaced =
+        stored.take_if(|secret| given.is_some() && unused_password::is_unused(secret, &repositories));
     let stored = stored.map(|secret| {
         secret
             .data
@@ -116,7 +123,6 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             .unwrap_or_default()
             .0
     });
-    let given = args.password_file.as_deref().map(read_password).transpose()?;
     let has_backups = args.existing || connected.is_some();
     let password = new_password(stored.as_deref(), given, has_backups, &reference.name, namespace)?;
     let password = password.map(|password| password_secret(namespace, spec, &password));
@@ -148,28 +154,41 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         all.push(manifest);
         return flags.preview_all(&all);
     }
+    if let Some(secret) = &replaced {
+        unused_password::delete(connection, secret).await?;
+    }
     if let Some(password) = &password {
-        runs::create::<Secret>(connection, password, false).await?;
+        unused_password::record(&mut wanted, &runs::create(connection, password, false).await?);
     }
     if let Some(keys) = &keys {
         store_credentials(connection, keys).await?;
     }
-    let mut repository: Repository = match &old {
-        None => runs::create(connection, &manifest, false).await?,
+    let repository: Repository = match &old {
+        None => runs::create(connection, &json!(wanted), false).await?,
         Some(old) if is_ready => old.clone(),
-        Some(old) => retry(connection, old, &wanted.spec, flags.wait).await?,
+        Some(old) => retry(connection, old, &wanted, flags.wait).await?,
     };
+    report(connection, flags, repository).await
+}
+
+/// Waits for the connection and for the list of backups, and says what to do next.
+async fn report(connection: &Connection, flags: &Flags, mut repository: Repository) -> Result<String> {
+    let deadline = flags.deadline();
     if flags.wait {
-        repository = submit::wait(connection, repository, flags.deadline(), true).await?;
+        repository = submit::wait(connection, repository, deadline, true).await?;
         if repository.outcome() != Some(true) {
             bail!("{}", failure(&repository));
         }
+        scan::wait(connection, repository.clone(), deadline).await?;
     }
     let at_risk = conditions::get(repository.conditions(), conditions::STORAGE_AT_RISK);
     if let Some(risk) = at_risk.filter(|risk| risk.status == "True") {
         flags.say(&format!("Warning: {}\n", printable(&risk.message)))?;
     }
-    flags.say(&summary(&repository))?;
+    let namespace = Some(connection.namespace.as_str());
+    let snapshots = objects::list(connection, namespace, None).await?;
+    let pvcs = objects::list(connection, namespace, None).await?;
+    flags.say(&summary(&repository, &recovery::missing::find(&snapshots, &pvcs)))?;
     if flags.output.is_structured() {
         return flags.output.serialize(&repository);
     }
@@ -398,16 +417,21 @@ async fn patch_secret(connection: &Connection, name: &str, patch: Value) -> Resu
 async fn retry(
     connection: &Connection,
     old: &Repository,
-    wanted: &RepositorySpec,
+    wanted: &Repository,
     wait: bool,
 ) -> Result<Repository> {
     let name = old.name_any();
     let namespace = Some(connection.namespace.as_str());
     let mut current: Repository = objects::get(connection, &name).await?;
     if !has_connected(&current) {
-        current.spec.engine = wanted.engine;
-        current.spec.backend = wanted.backend.clone();
-        current.spec.create.get_or_insert_default().enabled = wanted.create.is_some();
+        if current.annotations().contains_key(names::PASSWORD_SECRET_UID) {
+            // An earlier attempt chose this, and `--existing` changes the choice.
+            current.spec.maintenance.clone_from(&wanted.spec.maintenance);
+        }
+        current.annotations_mut().extend(wanted.annotations().clone());
+        current.spec.engine = wanted.spec.engine;
+        current.spec.backend = wanted.spec.backend.clone();
+        current.spec.create.get_or_insert_default().enabled = wanted.spec.create.is_some();
         let api = scoped::<Repository>(connection, namespace);
         let params = PostParams {
             dry_run: false,
@@ -438,15 +462,13 @@ async fn retry(
 
 fn failure(repository: &Repository) -> String {
     let name = repository.name_any();
-    let namespace = repository.namespace().unwrap_or_default();
     let reason = runs::obstacle(repository.conditions()).and_then(|ready| Reason::parse(&ready.reason));
     let at = address(&repository.spec);
     if reason == Some(Reason::InvalidPassword) {
         let secret = &repository.spec.encryption.password_secret_ref.name;
         return format!(
-            "{at} holds a repository that the password in Secret {secret} does not open. For a new repository, \
-             choose another URL. To use this one, delete the Secret unless other backups need it, and run init again \
-             with --existing --password-file FILE:\n    kubectl delete secret {secret} -n {namespace}"
+            "{at} holds a repository that the password in Secret {secret} does not open. To use its backups, run init \
+             again with --existing --password-file FILE. For a new repository, choose another URL."
         );
     }
     if reason == Some(Reason::RepositoryNotInitialized) && !has_connected(repository) {
@@ -465,7 +487,7 @@ fn failure(repository: &Repository) -> String {
     )
 }
 
-fn summary(repository: &Repository) -> String {
+fn summary(repository: &Repository, missing: &[MissingPvc]) -> String {
     let name = repository.name_any();
     let namespace = repository.namespace().unwrap_or_default();
     let state = if repository.outcome() == Some(true) {
@@ -480,6 +502,10 @@ fn summary(repository: &Repository) -> String {
     let next = match stats.and_then(|stats| stats.snapshot_count).unwrap_or(0) {
         0 => format!(
             "To back up a PVC, or the PVCs of a workload:\n    kubectl holdfast protect PVC -n {namespace}\n    kubectl holdfast protect deployment/NAME -n {namespace}"
+        ),
+        count if !missing.is_empty() => format!(
+            "The repository has {count} backups. {} To restore every missing PVC:\n    kubectl holdfast restore --all -n {namespace}",
+            recovery::missing::describe(missing)
         ),
         count => format!(
             "The repository has {count} backups. To list them:\n    kubectl holdfast snapshots -n {namespace}"
@@ -533,6 +559,20 @@ mod tests {
         let generated = choose(None, None, false).unwrap();
         assert_eq!(generated.as_ref().map(String::len), Some(48));
         assert_ne!(generated, choose(None, None, false).unwrap());
+    }
+
+    #[test]
+    fn password_is_unused_only_until_the_repository_that_it_was_created_for_connects() {
+        let metadata = json!({ "name": "backups-password", "uid": "1" });
+        let secret = serde_json::from_value(json!({ "metadata": metadata })).unwrap();
+        let mut all = ["init s3://b/shop", "init s3://b/other"].map(repository);
+        unused_password::record(&mut all[0], &secret);
+        assert!(unused_password::is_unused(&secret, &all[..1]));
+        for users in [&all[..0], &all[1..], &all[..]] {
+            assert!(!unused_password::is_unused(&secret, users));
+        }
+        all[0].status.get_or_insert_default().unique_id = Some("id".to_owned());
+        assert!(!unused_password::is_unused(&secret, &all[..1]));
     }
 
     #[test]

@@ -1,0 +1,48 @@
+//! Recognizes a password Secret on which no backup can depend, so that a corrected `init` may replace it.
+//!
+//! That is the case only if `init` created the Secret for a Repository that has not connected since. Any other Secret
+//! may hold the only copy of the password of earlier backups.
+
+use anyhow::Result;
+use holdfast_api::{Repository, names};
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt as _;
+use kube::api::{DeleteParams, Preconditions};
+
+use crate::client::connect::{Connection, scoped};
+use crate::client::objects;
+
+/// Records on the Repository that `init` created the Secret for it.
+pub fn record(repository: &mut Repository, secret: &Secret) {
+    let uid = secret.uid().unwrap_or_default();
+    repository
+        .annotations_mut()
+        .insert(names::PASSWORD_SECRET_UID.to_owned(), uid);
+}
+
+/// Whether the Secret has never opened a repository. `all` are the Repositories of its namespace.
+pub fn is_unused(secret: &Secret, all: &[Repository]) -> bool {
+    let name = secret.name_any();
+    let users = Vec::from_iter(
+        all.iter()
+            .filter(|one| one.spec.encryption.password_secret_ref.name == name),
+    );
+    let [only] = users.as_slice() else { return false };
+    let recorded = only.annotations().get(names::PASSWORD_SECRET_UID);
+    !super::has_connected(only) && recorded.is_some() && recorded == secret.metadata.uid.as_ref()
+}
+
+/// Deletes the Secret, unless it was replaced after it was read.
+pub async fn delete(connection: &Connection, secret: &Secret) -> Result<()> {
+    let namespace = Some(connection.namespace.as_str());
+    let params = DeleteParams::default().preconditions(Preconditions {
+        uid: secret.uid(),
+        resource_version: None,
+    });
+    let deleted = scoped::<Secret>(connection, namespace)
+        .delete(&secret.name_any(), &params)
+        .await;
+    deleted
+        .map(drop)
+        .map_err(|error| objects::failed("delete", "secrets", namespace, error))
+}
