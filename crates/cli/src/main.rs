@@ -60,7 +60,7 @@ enum Command {
     Find(browse::FindArgs),
     /// List the files that differ between two backups.
     Diff(browse::DiffArgs),
-    /// Restore a volume or single paths, and wait for the result.
+    /// Restore a volume, single paths or every missing PVC, and wait for the result.
     Restore(restore::Args),
     /// Stop a workload, return its volumes to a backup, and start it again.
     Rollback(rollback::Args),
@@ -167,6 +167,19 @@ mod tests {
         ] {
             let cli = Cli::try_parse_from(line).unwrap();
             assert_eq!(cli.connection.namespace.as_deref(), Some("a"));
+        }
+    }
+
+    #[test]
+    fn restore_takes_either_a_source_or_all() {
+        for (line, is_valid) in [
+            ("--all --at 2d", true),
+            ("wiki", true),
+            ("wiki --all", false),
+            ("--yes", false),
+        ] {
+            let parsed = Cli::try_parse_from(format!("kubectl-holdfast restore {line}").split(' '));
+            assert_eq!(parsed.is_ok(), is_valid, "{line}: {parsed:?}");
         }
     }
 

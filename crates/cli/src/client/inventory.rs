@@ -22,8 +22,8 @@ use crate::client::kinds::{KINDS, Kind};
 use crate::client::objects::{self, Object, Scope};
 use crate::client::operator::{DEPLOYMENT, enforces_quota};
 use crate::client::quota::Limit;
-use crate::client::rollback_plan::Unfinished;
 use crate::client::recovery::missing::{self, MissingPvc};
+use crate::client::rollback_plan::Unfinished;
 use crate::client::text::word;
 
 /// Maximum concurrent requests for password Secrets.

@@ -205,12 +205,18 @@ pub fn postgres_installation() -> Option<PathBuf> {
     versions.filter(|path| path.join("bin/postgres").exists()).max()
 }
 
-/// Builds `localhost/holdfast-postgres:dev`, with a shell, PostgreSQL and pgbench, in `directory`.
-pub fn postgres(directory: &Path) -> Result<Image> {
+/// The program that the Debian package sqlite3 installs.
+pub const SQLITE: &str = "/usr/bin/sqlite3";
+
+/// Builds `localhost/holdfast-databases:dev`, with a shell, PostgreSQL, pgbench and SQLite, in `directory`.
+pub fn databases(directory: &Path) -> Result<Image> {
     let home =
         postgres_installation().context("PostgreSQL is missing: install the Debian package postgresql")?;
     let home = home.display().to_string();
     let mut content = shell()?;
+    content
+        .add_program(Path::new(SQLITE), "bin/sqlite3")
+        .context("cannot add SQLite: install the Debian package sqlite3")?;
     for file in [
         "bin/postgres",
         "bin/initdb",
@@ -232,7 +238,7 @@ pub fn postgres(directory: &Path) -> Result<Image> {
             .files
             .insert(path[1..].to_owned(), Source::File(path.into(), 0o644));
     }
-    build(directory, "localhost/holdfast-postgres", Some("dev"), &content)
+    build(directory, "localhost/holdfast-databases", Some("dev"), &content)
 }
 
 fn shell() -> Result<Content> {

@@ -30,8 +30,8 @@ pub struct MissingPvc {
 pub fn find(all: &[Snapshot], existing: &[PersistentVolumeClaim]) -> Vec<MissingPvc> {
     let existing = BTreeSet::from_iter(existing.iter().map(|pvc| (pvc.namespace(), pvc.name_any())));
     let mut backups = BTreeMap::<_, Vec<&Snapshot>>::new();
-    for snapshot in all {
-        let key = super::recoverable_pvc(snapshot).map(|pvc| (snapshot.namespace(), pvc.to_owned()));
+    for snapshot in all.iter().filter(|s| snapshots::is_default_candidate(s)) {
+        let key = snapshots::pvc(snapshot).map(|pvc| (snapshot.namespace(), pvc.to_owned()));
         if let Some(key) = key.filter(|key| !existing.contains(key)) {
             backups.entry(key).or_default().push(snapshot);
         }

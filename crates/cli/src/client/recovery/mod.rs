@@ -15,7 +15,6 @@ use kube::ResourceExt as _;
 
 use crate::client::policy_runs::{self, PolicyRun};
 use crate::client::snapshots;
-use crate::client::text::word;
 
 /// A PVC's backups have ended if they lag the namespace's by this much, and by two of their own intervals.
 const ENDED_AFTER: SignedDuration = SignedDuration::from_hours(48);
@@ -100,17 +99,10 @@ pub fn describe(snapshot: &Snapshot) -> String {
     format!("snapshot/{} of {:.0}", snapshot.name_any(), started(snapshot))
 }
 
-/// The name of the PVC that the Snapshot can bring back. Any client of the repository can choose that name, so one that
-/// is unsafe in a command does not count.
-pub fn recoverable_pvc(snapshot: &Snapshot) -> Option<&str> {
-    let pvc = snapshots::pvc(snapshot).and_then(word);
-    pvc.filter(|_| snapshots::is_default_candidate(snapshot))
-}
-
 /// Chooses a backup for each PVC that had one at `at`, sorted by PVC. The choice does not depend on which PVCs exist,
 /// so a recovery that is repeated continues with the same runs.
 pub fn choose(all: &[Snapshot], at: Option<Timestamp>) -> Vec<Choice<'_>> {
-    let runs = policy_runs::group(all.iter().filter(|s| recoverable_pvc(s).is_some()), at);
+    let runs = policy_runs::group(all, at);
     let mut by_pvc = BTreeMap::<&str, Vec<&Snapshot>>::new();
     for (pvc, snapshot) in runs.iter().flat_map(|run| &run.snapshots) {
         by_pvc.entry(pvc).or_default().push(snapshot);

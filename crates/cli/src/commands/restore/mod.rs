@@ -2,6 +2,7 @@
 //!
 //! Writing to a PVC that has data always needs confirmation. If the PVC appears after the check, the Restore fails.
 
+mod all;
 mod existing;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
@@ -22,16 +23,20 @@ use crate::terminal::restore_check;
 use crate::terminal::submit::{self, Flags, TimedOut};
 
 const EXAMPLES: &str = "Examples:
+  kubectl holdfast restore --all                         # every missing PVC, such as after `init --existing`
   kubectl holdfast restore photos --to photos-copy       # the newest backup, into a new PVC
   kubectl holdfast restore photos --path 2025/cat.jpg    # one file, back into the original PVC
   kubectl holdfast restore photos --at 2026-03-01 --to old # the last backup by the end of that day
   kubectl holdfast restore snapshot/photos-x7k2p --to photos-copy --dry-run -o yaml";
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, mut_arg("source", optional_with_all))]
 pub struct Args {
     #[command(flatten)]
     backup: Selection,
+    /// Restore every PVC of the namespace that has backups but does not exist. Shows a plan first.
+    #[arg(long, conflicts_with_all = ["source", "pvc", "to", "path", "overwrite", "skip_existing", "delete_extra", "size", "name"])]
+    all: bool,
     /// The PVC to write to, which is created if it does not exist. Defaults to the PVC that was backed up.
     /// Another namespace needs the consent of the backup's namespace, and its own access to the repository.
     #[arg(long, value_name = "[NAMESPACE/]PVC")]
@@ -58,11 +63,18 @@ pub struct Args {
     storage_class: Option<String>,
     #[command(flatten)]
     user: RestoreUser,
-    /// Write to an existing PVC without asking.
+    /// Do not ask for confirmation. With --all, a PVC whose backup is in doubt is left out.
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
     flags: Flags,
+}
+
+fn optional_with_all(source: clap::Arg) -> clap::Arg {
+    source
+        .required(false)
+        .required_unless_present("all")
+        .default_value_if("all", "true", "")
 }
 
 /// Resolves the backup and the target, asks before writing to an existing PVC, creates the Restore and waits for it.
@@ -71,6 +83,9 @@ pub struct Args {
 /// Creates nothing if the source does not exist, the target is unsuitable or in use, or the user declines. Fails later
 /// if the Restore fails or `--timeout` expires, which does not cancel the Restore.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    if args.all {
+        return Box::pin(all::run(connection, args)).await;
+    }
     let source = args.backup.resolve(connection).await?;
     let target = args
         .to

@@ -28,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(420);
 /// The drill to run.
 #[derive(Debug, clap::Subcommand)]
 pub enum Drill {
-    /// Destroy a cluster that runs PostgreSQL, and recover on two new clusters.
+    /// Destroy a cluster that runs PostgreSQL and SQLite, and recover both in a new cluster.
     Disaster,
     /// Take over a repository and objects as Kopiur leaves them.
     Migration,

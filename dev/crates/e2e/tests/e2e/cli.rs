@@ -3,6 +3,7 @@
 
 mod daily;
 mod first_use;
+mod lost_namespace;
 mod protect;
 mod rollback;
 

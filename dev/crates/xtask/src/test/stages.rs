@@ -132,14 +132,14 @@ pub fn drills(context: &Context) -> Result<Outcome> {
         );
     }
     let unmet = Need::Kopia.unmet(args).or(Need::Csi.unmet(args));
-    let no_postgres = image::postgres_installation()
-        .is_none()
-        .then_some("needs the Debian package postgresql");
+    let no_databases = (image::postgres_installation().is_none()
+        || !std::path::Path::new(image::SQLITE).exists())
+    .then_some("needs the Debian packages postgresql and sqlite3");
     let no_corpus = std::env::var_os("HOLDFAST_CORPUS")
         .is_none()
         .then_some("needs HOLDFAST_CORPUS");
     for (name, missing) in [
-        ("disaster", no_postgres),
+        ("disaster", no_databases),
         ("migration", None),
         ("corpus", no_corpus),
     ] {

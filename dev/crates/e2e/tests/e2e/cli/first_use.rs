@@ -71,10 +71,13 @@ async fn two_commands_protect_an_application() -> Result<()> {
     // As in a new cluster: the storage has backups, and at first the user forgets to give their password.
     let again = format!("{init} --name recovered");
     user.expect(&again, 1, "--existing --password-file").await?;
-    kubectl("delete secret recovered-password").await?;
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(file.path(), &password)?;
     let existing = format!("{again} --existing --password-file {}", file.path().display());
     user.expect(&existing, 0, "kubectl holdfast snapshots").await?;
+
+    kubectl("delete deployment/wiki pvc/pages --timeout=3m").await?;
+    user.expect("restore --all --yes --timeout 4m", 0, "succeeded")
+        .await?;
     scenario.end().await
 }

@@ -1,0 +1,157 @@
+//! `kubectl holdfast restore --all`: brings back every PVC of the namespace that has backups but does not exist.
+//!
+//! The command keeps no state. It only creates PVCs, and a Restore that fails leaves none, so it can be repeated.
+
+mod next_steps;
+mod plan;
+
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_api::{Repository, Restore, Snapshot, names};
+use kube::ResourceExt as _;
+use serde_json::{Value, json};
+
+use self::plan::{Action, Plan, Step};
+use super::Args;
+use crate::client::connect::Connection;
+use crate::client::failure::{Code, failure};
+use crate::client::objects;
+use crate::client::recovery::{self, Choice};
+use crate::client::runs::{self, Run as _};
+use crate::client::source::Source;
+use crate::terminal::{output, prompt, restore_check, scan, submit};
+
+/// Shows the plan, asks, creates the Restores and waits for them.
+///
+/// # Errors
+/// Creates nothing if there is no backup or the user declines. Fails with [`Code::Partial`] if a PVC stays missing,
+/// unless the user chose to leave it out.
+pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    let flags = &args.flags;
+    let namespace = connection.namespace.as_str();
+    let snapshots = read_backups(connection, args).await?;
+    let pvcs = objects::list(connection, Some(namespace), None).await?;
+    let restores = objects::list(connection, Some(namespace), None).await?;
+    let mut plan = Plan::new(&snapshots, args.backup.at, &pvcs, &restores);
+    flags.say(&plan.describe(namespace, args.storage_class.as_deref()))?;
+    if flags.dry_run.is_some() {
+        let mut manifests = Vec::new();
+        for step in plan.steps.iter().filter(|step| step.action == Action::Restore) {
+            manifests.push(manifest(connection, args, &step.choice).await?);
+        }
+        return flags.preview::<Restore>(connection, &manifests).await;
+    }
+    confirm(&mut plan.steps, args.yes)?;
+    let mut problems = plan.left_out(namespace);
+    let restores = restore(connection, args, &plan.steps, &mut problems).await?;
+    if !restores.is_empty() || flags.output.is_structured() {
+        output::print(&flags.report(&restores)?)?;
+    }
+    if !problems.is_empty() {
+        let message = format!(
+            "some PVCs are still missing. No existing PVC was changed, and you can repeat the command.\n{}",
+            problems.join("\n")
+        );
+        return Err(failure(Code::Partial, message));
+    }
+    let policies = objects::list(connection, Some(namespace), None).await?;
+    let kept = plan.steps.iter().filter(|step| step.action != Action::Declined);
+    let kept = Vec::from_iter(kept.map(|step| &step.choice));
+    for paragraph in next_steps::describe(&kept, &policies, namespace) {
+        flags.say(&format!("\n{paragraph}"))?;
+    }
+    Ok(String::new())
+}
+
+/// Lists the Snapshots once the scans have ended, because a part of the list could lack the newest run.
+async fn read_backups(connection: &Connection, args: &Args) -> Result<Vec<Snapshot>> {
+    let namespace = connection.namespace.as_str();
+    for repository in objects::list::<Repository>(connection, Some(namespace), None).await? {
+        scan::wait(connection, repository, args.flags.deadline()).await?;
+    }
+    let mut all = objects::list::<Snapshot>(connection, Some(namespace), None).await?;
+    all.retain(|snapshot| args.backup.matches(snapshot));
+    ensure!(
+        !all.is_empty(),
+        "found no backup in namespace {namespace}. To connect to a repository, run `kubectl holdfast init URL \
+         --existing --password-file FILE`. If a ClusterRepository has the backups, request a scan with `kubectl \
+         annotate kopiacrepo/NAME {}=$(date +%s) --overwrite`",
+        names::SCAN_REQUESTED_AT
+    );
+    Ok(all)
+}
+
+/// Asks about each doubtful PVC, and then about the whole plan. `--yes` answers only the last question.
+fn confirm(steps: &mut [Step<'_>], yes: bool) -> Result<()> {
+    for step in steps.iter_mut() {
+        if step.action == Action::Ask && !yes && prompt::is_possible() {
+            let backup = recovery::describe(step.choice.snapshot);
+            step.action =
+                match prompt::ask(&format!("Restore PVC {} from {backup} anyway?", step.choice.pvc))? {
+                    true => Action::Restore,
+                    false => Action::Declined,
+                };
+        }
+    }
+    let new = steps.iter().filter(|step| step.action == Action::Restore);
+    let new = Vec::from_iter(new.map(|step| step.choice.pvc));
+    prompt::confirm(&format!("Create PVC {}?", new.join(", ")), yes || new.is_empty())
+}
+
+async fn manifest(connection: &Connection, args: &Args, choice: &Choice<'_>) -> Result<Value> {
+    let mut spec = Source::read(connection, choice.snapshot).await?.spec;
+    args.user.apply(&mut spec);
+    spec["target"] = json!({ "pvc": super::new_pvc(connection, args, choice.pvc, None).await? });
+    Ok(args
+        .flags
+        .manifest("Restore", &connection.namespace, choice.pvc, spec))
+}
+
+/// Runs all Restores at once. Returns those that have not failed, and adds the others to `problems`.
+async fn restore(
+    connection: &Connection,
+    args: &Args,
+    steps: &[Step<'_>],
+    problems: &mut Vec<String>,
+) -> Result<Vec<Restore>> {
+    let mut started = Vec::new();
+    for step in steps {
+        let restore = match step.action {
+            Action::Restore => {
+                runs::create(
+                    connection,
+                    &manifest(connection, args, &step.choice).await?,
+                    false,
+                )
+                .await?
+            }
+            Action::Wait(running) => running.clone(),
+            Action::Ask | Action::Declined | Action::Exists | Action::Terminating => continue,
+        };
+        started.push((step.choice.pvc, restore));
+    }
+    let deadline = args.flags.deadline();
+    let mut restores = Vec::new();
+    for (pvc, mut restore) in started {
+        if args.flags.wait {
+            restore = wait(connection, restore, deadline).await?;
+            if let Some(refusal) = restore_check::refusal(&restore, pvc) {
+                problems.push(refusal);
+                continue;
+            }
+        }
+        restores.push(restore);
+    }
+    Ok(restores)
+}
+
+/// Waits until the Restore ends. Deletes one that needs another user, so that a repeated command can name one.
+async fn wait(connection: &Connection, restore: Restore, deadline: Option<Instant>) -> Result<Restore> {
+    let waited = submit::wait_unless(connection, restore, deadline, true, restore_check::needs_user).await;
+    let restore = waited.context("the Restores continue, and repeating the command waits for them")?;
+    if restore.outcome().is_none() {
+        objects::delete::<Restore>(connection, &restore.name_any()).await?;
+    }
+    Ok(restore)
+}

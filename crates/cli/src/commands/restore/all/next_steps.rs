@@ -1,0 +1,86 @@
+//! Tells the user how to back up recovered PVCs again, under the names of their lost policies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_api::{SnapshotPolicy, names};
+
+use crate::client::recovery::{self, Choice};
+use crate::client::text::word;
+use crate::client::{MANAGER, snapshots};
+
+/// Paragraphs with the commands for the PVCs that none of the existing `policies` backs up.
+pub fn describe(choices: &[&Choice<'_>], policies: &[SnapshotPolicy], namespace: &str) -> Vec<String> {
+    let protected = BTreeSet::from_iter(policies.iter().flat_map(|policy| policy.reported_pvcs()));
+    let mut lost = BTreeMap::<&str, Vec<&str>>::new();
+    for choice in choices {
+        if !protected.contains(choice.pvc) && snapshots::policy(choice.snapshot).is_none() {
+            // A policy with the same name continues the same history.
+            let (username, _) = recovery::owner(choice.snapshot);
+            lost.entry(word(username).unwrap_or(choice.pvc))
+                .or_default()
+                .push(choice.pvc);
+        }
+    }
+    let mut paragraphs = Vec::new();
+    if !lost.is_empty() {
+        let commands = lost.iter().map(|(policy, pvcs)| {
+            format!(
+                "\n    kubectl holdfast protect {} --yes -n {namespace}",
+                targets(policy, pvcs)
+            )
+        });
+        paragraphs.push(format!(
+            "No policy backs up these PVCs yet. Start your applications and check their data. Then apply your \
+             policies, or create new ones, whose retention (--keep) can prune the earlier backups:{}",
+            String::from_iter(commands)
+        ));
+    }
+    let takeovers = BTreeSet::from_iter(choices.iter().filter_map(|choice| takeover(choice, namespace)));
+    if !takeovers.is_empty() {
+        paragraphs.push(format!(
+            "Another cluster took these backups. If it is permanently gone, let this cluster prune them and maintain \
+             the repository:{}",
+            String::from_iter(takeovers)
+        ));
+    }
+    paragraphs
+}
+
+/// The arguments of `protect` that create the policy again.
+fn targets(policy: &str, pvcs: &[&str]) -> String {
+    // The policy of a StatefulSet also covers its future replicas.
+    if pvcs.iter().any(|pvc| pvc.ends_with(&format!("-{policy}-0"))) {
+        format!("statefulset/{policy}")
+    } else if pvcs == [policy] {
+        policy.to_owned()
+    } else {
+        format!("{} --name {policy}", pvcs.join(" "))
+    }
+}
+
+fn takeover(choice: &Choice<'_>, namespace: &str) -> Option<String> {
+    let cluster = word(snapshots::discovered(choice.snapshot)?.other_cluster.as_deref()?)?;
+    let repository = snapshots::view_of(choice.snapshot).ok()?.recorded_repository()?;
+    let kind = if repository.namespace().is_some() {
+        "kopiarepo"
+    } else {
+        "kopiacrepo"
+    };
+    Some(format!(
+        "\n    kubectl annotate {kind}/{} -n {namespace} {}={cluster} --field-manager={MANAGER}",
+        repository.name(),
+        names::REPLACES_CLUSTERS
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_policy_gets_the_name_of_the_lost_one() {
+        assert_eq!(targets("photos", &["photos"]), "photos");
+        assert_eq!(targets("wiki", &["index", "pages"]), "index pages --name wiki");
+        assert_eq!(targets("db", &["data-db-0", "data-db-1"]), "statefulset/db");
+    }
+}

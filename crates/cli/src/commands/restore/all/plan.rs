@@ -1,0 +1,203 @@
+//! Decides what `restore --all` does with each PVC that has backups, and describes that. Performs no I/O.
+
+use std::collections::BTreeSet;
+
+use holdfast_api::{Restore, Snapshot};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+
+use crate::client::recovery::{self, Choice};
+use crate::client::runs::Run as _;
+use crate::client::snapshots;
+use crate::client::text::printable;
+use crate::terminal::output::{cell, table};
+use crate::terminal::style::bytes;
+
+/// What happens to one PVC.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Action<'a> {
+    Restore,
+    /// The backup is in doubt, so the user decides.
+    Ask,
+    /// The user chose to leave the PVC out.
+    Declined,
+    /// This Restore is already creating the PVC.
+    Wait(&'a Restore),
+    Exists,
+    Terminating,
+}
+
+pub struct Step<'a> {
+    pub choice: Choice<'a>,
+    pub action: Action<'a>,
+}
+
+pub struct Plan<'a> {
+    pub steps: Vec<Step<'a>>,
+    /// The missing PVCs, or else the source paths, that have backups but none that can be chosen.
+    without_choice: BTreeSet<&'a str>,
+}
+
+impl<'a> Plan<'a> {
+    /// Plans from the objects of one namespace.
+    pub fn new(
+        all: &'a [Snapshot],
+        at: Option<Timestamp>,
+        pvcs: &[PersistentVolumeClaim],
+        restores: &'a [Restore],
+    ) -> Self {
+        let existing = |name: &str| pvcs.iter().find(|pvc| pvc.metadata.name.as_deref() == Some(name));
+        let steps = Vec::from_iter(recovery::choose(all, at).into_iter().map(|choice| {
+            let running = restores.iter().find(|restore| {
+                restore.spec.target.pvc.iter().any(|new| new.name == choice.pvc)
+                    && restore.outcome().is_none()
+                    && restore.metadata.deletion_timestamp.is_none()
+            });
+            let action = match (running, existing(choice.pvc)) {
+                (Some(restore), _) => Action::Wait(restore),
+                (None, Some(pvc)) if pvc.metadata.deletion_timestamp.is_some() => Action::Terminating,
+                (None, Some(_)) => Action::Exists,
+                (None, None) if choice.doubts.is_empty() => Action::Restore,
+                (None, None) => Action::Ask,
+            };
+            Step { choice, action }
+        }));
+        let sources = all
+            .iter()
+            .filter_map(|s| snapshots::path(s).map(|path| snapshots::pvc(s).unwrap_or(path)));
+        let mut without_choice = BTreeSet::from_iter(sources);
+        without_choice
+            .retain(|name| existing(name).is_none() && steps.iter().all(|step| step.choice.pvc != *name));
+        Self {
+            steps,
+            without_choice,
+        }
+    }
+
+    /// A table of the steps, and the remarks on them. `class` replaces the recorded StorageClasses.
+    pub fn describe(&self, namespace: &str, class: Option<&str>) -> String {
+        let columns = [
+            "PVC",
+            "ACTION",
+            "BACKUP",
+            "STARTED",
+            "SIZE",
+            "CAPACITY",
+            "STORAGECLASS",
+        ];
+        let mut text = table(
+            columns.map(|heading| (heading, true)),
+            self.steps.iter().map(|step| step.row(class)),
+        );
+        for step in self
+            .steps
+            .iter()
+            .filter(|step| matches!(step.action, Action::Restore | Action::Ask))
+        {
+            for remark in step.choice.remarks() {
+                text.push_str(&format!("{}: {}\n", step.choice.pvc, printable(&remark)));
+            }
+        }
+        if self.steps.iter().any(|step| step.action == Action::Exists) {
+            text.push_str(&format!(
+                "A PVC that exists is not changed. If it was re-created without its data, see `kubectl holdfast \
+                 restore PVC -n {namespace}`.\n"
+            ));
+        }
+        if !self.without_choice.is_empty() {
+            let names = printable(&Vec::from_iter(self.without_choice.iter().copied()).join(", "));
+            text.push_str(&format!(
+                "Not restored: {names}. Each of their backups is later than --at, is a safety or inconsistent backup, \
+                 or names no PVC. To use one, run `kubectl holdfast restore snapshot/NAME --to PVC -n {namespace}`.\n"
+            ));
+        }
+        text
+    }
+
+    /// Why PVCs stay missing although the user did not decline them, each with the remedy.
+    pub fn left_out(&self, namespace: &str) -> Vec<String> {
+        if self.steps.is_empty() && !self.without_choice.is_empty() {
+            return vec![
+                "No backup can be chosen. To list the backups, run `kubectl holdfast snapshots`.".to_owned(),
+            ];
+        }
+        let problems = self.steps.iter().filter_map(|Step { choice, action }| match action {
+            Action::Ask => Some(format!(
+                "PVC {} needs your decision: see the remark above. To restore it from the backup in the plan:\n    \
+                 kubectl holdfast restore snapshot/{} -n {namespace}",
+                choice.pvc,
+                choice.snapshot.name_any()
+            )),
+            Action::Terminating => Some(format!("PVC {} is being deleted: stop the pods that use it.", choice.pvc)),
+            Action::Restore | Action::Declined | Action::Wait(_) | Action::Exists => None,
+        });
+        problems.collect()
+    }
+}
+
+impl Step<'_> {
+    fn row(&self, class: Option<&str>) -> [String; 7] {
+        let snapshot = self.choice.snapshot;
+        let (action, backup) = match self.action {
+            Action::Restore => ("restore".to_owned(), Some(snapshot)),
+            Action::Ask => ("ask".to_owned(), Some(snapshot)),
+            Action::Declined => ("none".to_owned(), None),
+            Action::Wait(restore) => (format!("wait for restore/{}", restore.name_any()), None),
+            Action::Exists => ("none (exists)".to_owned(), None),
+            Action::Terminating => ("none (terminating)".to_owned(), None),
+        };
+        let recorded = backup
+            .and_then(snapshots::discovered)
+            .cloned()
+            .unwrap_or_default();
+        [
+            self.choice.pvc.to_owned(),
+            action,
+            cell(backup.map(|backup| backup.name_any())),
+            cell(backup.map(|_| format!("{:.0}", self.choice.started))),
+            cell(backup.and_then(snapshots::size).map(bytes)),
+            cell(recorded.capacity),
+            cell(backup.and(class).or(recorded.storage_class_name.as_deref())),
+        ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::discovered;
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn only_missing_pvcs_without_doubt_are_restored_unasked() {
+        let mut all = Vec::from(["busy", "emptied", "here", "lost"].map(|pvc| discovered(pvc, 2, |_| {})));
+        all.push(discovered("emptied", 1, |s| {
+            s["status"]["stats"]["sizeBytes"] = json!(1 << 20)
+        }));
+        all.push(discovered("later", 9, |_| {}));
+        let pvcs = ["busy", "here"].map(|name| from_value(json!({ "metadata": { "name": name } })).unwrap());
+        let spec = json!({ "source": {}, "target": { "pvc": { "name": "busy" } } });
+        let restores = [Restore::new("r", from_value(spec).unwrap())];
+        let plan = Plan::new(&all, "2025-12-05T00:00:00Z".parse().ok(), &pvcs, &restores);
+        assert_eq!(
+            Vec::from_iter(plan.steps.iter().map(|step| step.action)),
+            [
+                Action::Wait(&restores[0]),
+                Action::Ask,
+                Action::Exists,
+                Action::Restore
+            ]
+        );
+        let text = plan.describe("a", None);
+        assert!(
+            text.contains("snapshot/emptied-1 of") && text.contains("Not restored: later."),
+            "{text}"
+        );
+        assert!(
+            plan.left_out("a")
+                .concat()
+                .ends_with("restore snapshot/emptied-2 -n a")
+        );
+    }
+}

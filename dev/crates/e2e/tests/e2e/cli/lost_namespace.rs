@@ -1,0 +1,146 @@
+//! Tests the recovery of a deleted namespace with only the bucket and the password.
+
+use super::User;
+use anyhow::Result;
+use holdfast_e2e::scenario::{Scenario, remove_namespace, shell, suffix};
+use holdfast_e2e::{Lab, objects, testkit};
+use serde_json::json;
+
+/// Policy `wiki` backs up both.
+const PVCS: [&str; 2] = ["index", "pages"];
+
+async fn kubectl(scenario: &Scenario, arguments: &str) -> Result<String> {
+    let line = format!("kubectl -n {} {arguments}", scenario.namespace);
+    shell(&scenario.lab, &line, scenario.lab.kubeconfig.parent()).await
+}
+
+async fn create_namespace(scenario: &Scenario) -> Result<()> {
+    scenario
+        .lab
+        .create(objects::namespace(&scenario.namespace, "e2e"))
+        .await?;
+    let mut keys = objects::secret(&scenario.namespace, "keys", "");
+    keys["stringData"] =
+        json!({ "AWS_ACCESS_KEY_ID": testkit::KEYS.0, "AWS_SECRET_ACCESS_KEY": testkit::KEYS.1 });
+    scenario.lab.create(keys).await?;
+    Ok(())
+}
+
+async fn start_application(scenario: &Scenario) -> Result<()> {
+    let Scenario { lab, namespace } = scenario;
+    let mut job = objects::shell_job(
+        namespace,
+        "wiki",
+        &lab.tools_image,
+        &PVCS.map(str::to_owned),
+        "sleep 3600",
+    );
+    let mut pod = job["spec"]["template"]["spec"].take();
+    pod["restartPolicy"] = json!("Always");
+    pod["terminationGracePeriodSeconds"] = json!(1);
+    let labels = json!({ "app": "wiki" });
+    let spec = json!({ "selector": { "matchLabels": labels }, "template": { "metadata": { "labels": labels }, "spec": pod } });
+    lab.create(
+        json!({ "apiVersion": "apps/v1", "kind": "Deployment", "metadata": job["metadata"], "spec": spec }),
+    )
+    .await?;
+    kubectl(scenario, "rollout status deployment/wiki --timeout=5m")
+        .await
+        .map(drop)
+}
+
+/// Backs up good data, and then rolls back bad data, so that the newest backups are safety backups.
+async fn back_up_and_roll_back(scenario: &Scenario, user: &User) -> Result<()> {
+    for pvc in PVCS {
+        scenario
+            .lab
+            .create(objects::pvc(&scenario.namespace, pvc))
+            .await?;
+    }
+    start_application(scenario).await?;
+    let write = |text| {
+        format!(
+            "exec deployment/wiki -- sh -ec 'for v in /volumes/*; do mkdir -p $v/en; echo {text} > $v/en/home; done'"
+        )
+    };
+    kubectl(scenario, &write("good")).await?;
+    user.expect(
+        "protect deployment/wiki --schedule @yearly --timeout 5m",
+        0,
+        "succeeded",
+    )
+    .await?;
+    kubectl(scenario, &write("bad")).await?;
+    user.expect("rollback wiki --yes --timeout 8m", 0, "")
+        .await
+        .map(drop)
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn two_commands_recover_a_namespace_without_its_safety_backups() -> Result<()> {
+    let lab = Lab::for_test().await?;
+    let store = format!("lost-s3-{}", suffix());
+    let endpoint = testkit::s3(&lab, &store).await?;
+    let namespace = format!("lost-{}", suffix());
+    let scenario = Scenario { lab, namespace };
+    let user = User::new(&scenario)?;
+    let init = format!(
+        "init s3://{}/wiki --endpoint http://{} --credentials-secret keys --engine {:?} --timeout 5m",
+        testkit::BUCKET,
+        endpoint.trim_start_matches("http://"),
+        objects::engine()
+    );
+    let password = tempfile::NamedTempFile::new()?;
+    std::fs::write(&password, objects::PASSWORD)?;
+    let with_password = format!("{init} --password-file {}", password.path().display());
+    create_namespace(&scenario).await?;
+    user.expect(&with_password, 0, "is ready").await?;
+    back_up_and_roll_back(&scenario, &user).await?;
+    kubectl(
+        &scenario,
+        &format!("delete namespace {} --timeout=5m", scenario.namespace),
+    )
+    .await?;
+    create_namespace(&scenario).await?;
+
+    user.expect(&init, 1, "--existing --password-file").await?;
+    user.expect(&format!("{with_password} --existing"), 0, "restore --all")
+        .await?;
+    let listed = user.expect("snapshots", 0, "Discovered").await?;
+    assert_eq!(listed.matches("SafetyBackup").count(), 2, "{listed}");
+    let findings = user.expect("doctor", 0, "restore --all").await?;
+    assert!(
+        !findings.contains("purge") && !findings.contains("quota"),
+        "{findings}"
+    );
+    assert_eq!(user.expect("cat pages en/home", 0, "").await?, "good\n");
+    user.expect("find pages home", 0, "en/home").await?;
+    user.expect("restore pages --dry-run", 0, "created (dry run)")
+        .await?;
+    let plan = user.expect("restore --all --dry-run", 0, "index").await?;
+    assert!(!plan.contains("No recorded run"), "{plan}");
+    user.expect(
+        "restore --all --at 2020-01-01 --yes",
+        5,
+        "Not restored: index, pages",
+    )
+    .await?;
+
+    let protect = "protect index pages --name wiki --yes";
+    user.expect("restore --all --yes --timeout 5m", 0, protect)
+        .await?;
+    user.expect("restore --all", 0, "none (exists)").await?;
+    start_application(&scenario).await?;
+    let restored = kubectl(
+        &scenario,
+        "exec deployment/wiki -- sh -c 'cat /volumes/*/en/home'",
+    )
+    .await?;
+    assert_eq!(restored.trim(), "good\ngood");
+    user.expect(&format!("{protect} --timeout 5m"), 0, "succeeded")
+        .await?;
+    let lab = scenario.lab.clone();
+    scenario.end().await?;
+    remove_namespace(&lab, &store).await
+}
