@@ -225,6 +225,11 @@ spec:
                       firstOfSource:
                         description: The source had no earlier snapshot, so `bytesNew` covers all of the data.
                         type: boolean
+                      restoreNeedsRoot:
+                        description: >-
+                          Only root can restore the files so that the application keeps its access to
+                          them.
+                        type: boolean
                       sizeBytes:
                         default: 0
                         description: Logical bytes of the source.

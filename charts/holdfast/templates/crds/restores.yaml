@@ -66,6 +66,12 @@ spec:
                       credential projection.
                     type: boolean
                 type: object
+              dryRun:
+                description: >-
+                  Run the checks that precede a restore, and write nothing. The Restore completes
+                  if they pass. Requires `target.pvcRef`, which may be in use. A block or
+                  ReadWriteOncePod volume is checked only if no pod uses it.
+                type: boolean
               failurePolicy:
                 description: Retry limit and deadline of the Job.
                 nullable: true
@@ -709,7 +715,9 @@ spec:
                     nullable: true
                     type: boolean
                   writeSparseFiles:
-                    description: Write sparse files. Defaults to true unless restoring over existing files.
+                    description: >-
+                      Write sparse files. Defaults to true. Has no effect if the restore merges files
+                      into existing data.
                     nullable: true
                     type: boolean
                 type: object
@@ -760,7 +768,8 @@ spec:
               repository:
                 description: >-
                   Repository to read. Required with `source.identity`. With `source.fromPolicy`,
-                  overrides the policy's repository.
+                  overrides the policy's repository. With `source.snapshotRef`, must be the
+                  Snapshot's repository.
                 nullable: true
                 properties:
                   kind:
@@ -958,7 +967,9 @@ spec:
                     nullable: true
                     type: object
                   pvc:
-                    description: Create a new PVC. Deleting the Restore does not delete the PVC.
+                    description: >-
+                      Create a new PVC, which is bound only when its data is complete. It then
+                      outlives the Restore.
                     nullable: true
                     properties:
                       accessModes:
@@ -1035,62 +1046,16 @@ spec:
             x-kubernetes-validations:
             - message: "spec.target.browse writes no files: remove spec.selection and spec.options"
               rule: "!has(self.target.browse) || !(has(self.selection) || has(self.options))"
+            - message: "spec.dryRun checks an existing PVC: set spec.target.pvcRef, or remove the field"
+              rule: "!has(self.dryRun) || !self.dryRun || has(self.target.pvcRef)"
             - message: "spec.repository is required with source.identity: name the repository"
               rule: "!has(self.source.identity) || has(self.repository)"
-            - message: "spec.repository is not allowed with source.snapshotRef, because the Snapshot determines the repository: remove the field"
-              rule: "!has(self.source.snapshotRef) || !has(self.repository)"
             - message: "spec is immutable unless the target is populator: create a new Restore"
               rule: self == oldSelf || (has(self.target.populator) && has(oldSelf.target.populator))
           status:
             description: Observed state of a restore.
             nullable: true
             properties:
-              access:
-                description: >-
-                  Permission problems that earlier Jobs found before writing. They determine the
-                  next Job's user and groups.
-                nullable: true
-                properties:
-                  needsFsGroup:
-                    description: >-
-                      No user or group that the Job may take can write to the target. The Job sets
-                      `fsGroup` unless that could take access away from the application.
-                    type: boolean
-                  repositoryUnreadable:
-                    description: >-
-                      The application's user cannot read the repository, so the repository's user
-                      restores the files.
-                    type: boolean
-                  targetEmpty:
-                    description: The existing target PVC is empty, so the Job sets `fsGroup`.
-                    type: boolean
-                  targetOwner:
-                    description: The owner of a target directory that the Job could not write to.
-                    nullable: true
-                    properties:
-                      fsGroup:
-                        description: The pod's `fsGroup`.
-                        format: int64
-                        nullable: true
-                        type: integer
-                      gid:
-                        description: Group ID.
-                        format: int64
-                        nullable: true
-                        type: integer
-                      supplementalGroups:
-                        description: The pod's `supplementalGroups`.
-                        items:
-                          format: int64
-                          type: integer
-                        type: array
-                      uid:
-                        description: User ID.
-                        format: int64
-                        nullable: true
-                        type: integer
-                    type: object
-                type: object
               attempts:
                 description: >-
                   Number of Jobs that were replaced, for example because the repository was
@@ -1256,6 +1221,10 @@ spec:
                 description: Snapshot selected for this restore.
                 nullable: true
                 properties:
+                  applicationAccess:
+                    description: "How the application got access to the files, if the snapshot records it: OneUser, Root or ByOwner."
+                    nullable: true
+                    type: string
                   applicationUser:
                     description: >-
                       The user and groups of the pod that used the source PVC, if the snapshot
@@ -1341,8 +1310,14 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
+                  omitted:
+                    description: >-
+                      What the backup did not store although the policy did not exclude it, such as
+                      hard links.
+                    nullable: true
+                    type: string
                   owners:
-                    description: Up to two of the most common owners of the files, if the snapshot records them.
+                    description: The most common owners and groups of the files to restore, if they are known.
                     items:
                       description: A user and its groups.
                       properties:
@@ -1446,6 +1421,23 @@ spec:
                         description: Requested size, such as `5Gi`.
                         nullable: true
                         type: string
+                      helmRelease:
+                        description: Name of the Helm release that owned the PVC.
+                        nullable: true
+                        type: string
+                      labels:
+                        additionalProperties:
+                          type: string
+                        description: Labels of the PVC.
+                        type: object
+                      name:
+                        description: Name of the PVC. Only a new PVC with this name gets `labels` and `helmRelease`.
+                        nullable: true
+                        type: string
+                      node:
+                        description: Node that the volume was provisioned for.
+                        nullable: true
+                        type: string
                       storageClassName:
                         description: StorageClass.
                         nullable: true
@@ -1487,6 +1479,9 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              targetUnchanged:
+                description: The Restore failed before it changed the target.
+                type: boolean
               timing:
                 description: Start and end of the restore.
                 nullable: true
@@ -1506,6 +1501,34 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
+                type: object
+              user:
+                description: >-
+                  The user and group of the Job. User 0 keeps the owners of the files, and any
+                  other user gets all files.
+                nullable: true
+                properties:
+                  fsGroup:
+                    description: The pod's `fsGroup`.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  gid:
+                    description: Group ID.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  supplementalGroups:
+                    description: The pod's `supplementalGroups`.
+                    items:
+                      format: int64
+                      type: integer
+                    type: array
+                  uid:
+                    description: User ID.
+                    format: int64
+                    nullable: true
+                    type: integer
                 type: object
             type: object
         required:
