@@ -99,15 +99,13 @@ pub async fn disown(ctx: &Context, facts: &RestoreFacts) -> Result<(), Error> {
     };
     let mut owners = pvc.owner_references().to_vec();
     owners.retain(|owner| Some(&owner.uid) != facts.view.metadata.uid.as_ref());
-    let mut managers = pvc.managed_fields().to_vec();
     // If no entry were left, the first apply would assign all fields to the manager `before-first-apply`.
     let kept =
         json!({ "f:metadata": { "f:annotations": { format!("f:{}", names::CREATED_BY_RESTORE): {} } } });
-    for entry in &mut managers {
-        if entry.manager.as_deref() == Some(names::FIELD_MANAGER) {
-            entry.fields_v1.get_or_insert_default().0 = kept.clone();
-        }
-    }
+    let managers = json!([{
+        "manager": names::FIELD_MANAGER, "operation": "Update", "apiVersion": "v1",
+        "fieldsType": "FieldsV1", "fieldsV1": kept,
+    }]);
     let patch = json!({ "metadata": { "ownerReferences": owners, "managedFields": managers } });
     ctx.writer.update(pvc, patch).await?;
     Ok(())
