@@ -2,6 +2,7 @@
 
 pub mod application;
 mod pvcs;
+mod sub_paths;
 mod table;
 
 use anyhow::{Context, Result};
@@ -81,6 +82,9 @@ async fn restores_into_a_new_namespace() -> Result<()> {
     let identity = json!({ "identity": { "username": POLICY, "hostname": host, "sourcePath": "/pvc/data" } });
     let mut wanted = restore(&ns, "back", identity, json!({ "pvcRef": { "name": "back" } }));
     wanted["spec"]["repository"] = json!({ "name": REPOSITORY });
+    // The files have two owners, so the restore needs root or a user who gets all of them.
+    let mover = json!({ "securityContext": { "runAsUser": objects::APPLICATION } });
+    wanted["spec"]["mover"] = mover.clone();
     lab.create(wanted).await?;
     let status = completed(&lab, &ns, "back").await?;
     assert_eq!(
@@ -163,6 +167,7 @@ async fn restores_into_a_new_namespace() -> Result<()> {
         json!({ "pvcRef": { "name": "back" } }),
     );
     again["spec"]["repository"] = json!({ "name": REPOSITORY });
+    again["spec"]["mover"] = mover;
     lab.create(again.clone()).await?;
     let status = ended(&lab, &ns, "again").await?;
     assert_eq!(
