@@ -1,17 +1,19 @@
 //! The resolve operation: selects the snapshot that a Restore asks for, without writing anything.
 
+use crate::access::is_system_directory;
 use crate::browse::tree;
 use crate::run::{Failed, failure, log};
 use holdfast_core::restore::{Candidate, Choice, FileAccess, SearchScope, choose, much_larger, other_names};
 use holdfast_engine::files::FileKind;
 use holdfast_engine::survey::Owners;
 use holdfast_engine::{EngineError, Listing, Repository, SnapshotInfo, TAG_OMITTED};
-use holdfast_protocol::metadata::BackupMetadata;
+use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{
     EXAMPLE_LENGTH, NAMES_LIMIT, ResolvedSnapshot, RestoreResult, SnapshotQuery,
 };
 use holdfast_protocol::work::short_id;
+use std::path::PathBuf;
 
 /// Maximum paths reported for an ambiguous query.
 const MAX_PATHS: usize = 10;
@@ -25,27 +27,43 @@ pub(crate) fn run(
 ) -> Result<OperationResult, Failed> {
     let listing = repository.list()?;
     let mut result = resolve_in(&listing, cluster, wanted)?;
-    if let OperationResult::Restore(RestoreResult::Resolved { found: Some(found), .. }) = &mut result
+    if let OperationResult::Restore(RestoreResult::Resolved {
+        found: Some(found), ..
+    }) = &mut result
         && let Some(snapshot) = listing.find(&found.snapshot_id)
-        && !wanted.selection.is_empty()
-        // The restore reports an unreadable directory, or skips it if asked to.
-        && let Ok(owners) = owners_of(repository, snapshot, &wanted.selection)
+        && let Some(owners) = read_owners(repository, snapshot, &wanted.selection)
     {
-        found.owners = owners.most_common();
+        found.owners = owners;
     }
     Ok(result)
 }
 
-/// The owners of the selected paths and their contents.
-fn owners_of(
+/// The owners of the selection, unless the snapshot's tag already has them or they are unknown.
+fn read_owners(
     repository: &dyn Repository,
     snapshot: &SnapshotInfo,
     selection: &[String],
-) -> Result<Owners, EngineError> {
+) -> Option<Vec<BackupUser>> {
     let selection = Vec::from_iter(selection.iter().map(|path| tree::relative(path)));
+    let was_scanned = BackupMetadata::from_tags(&snapshot.tags).is_some_and(|tag| tag.unallocated.is_some());
+    if selection.is_empty() || (was_scanned && selection.contains(&PathBuf::new())) {
+        return None;
+    }
+    // The restore reports an unreadable directory, or skips it if asked to.
+    let owners = count_owners(repository, snapshot, &selection).ok()?.most_common();
+    // Other tools record root for data that has no owner, such as a database dump from a pipe.
+    (was_scanned || owners.iter().any(|owner| owner.uid != Some(0))).then_some(owners)
+}
+
+fn count_owners(
+    repository: &dyn Repository,
+    snapshot: &SnapshotInfo,
+    selection: &[PathBuf],
+) -> Result<Owners, EngineError> {
     let mut owners = Owners::default();
     repository.walk_files(snapshot, &mut |path, info| {
-        let is_selected = selection.iter().any(|selected| path.starts_with(selected));
+        let is_selected = !is_system_directory(path.as_os_str())
+            && selection.iter().any(|selected| path.starts_with(selected));
         if is_selected && matches!(info.kind, FileKind::File(_) | FileKind::Directory) {
             let (uid, gid, _) = info.access;
             owners.add(uid, gid, info.kind == FileKind::Directory);

@@ -44,7 +44,7 @@ pub struct SnapshotQuery {
     /// Shortened IDs of snapshots whose backup failed after storing them. These are not selected either.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed: Vec<String>,
-    /// If not empty, the result has only the owners of these paths, which are relative to the snapshot's root.
+    /// The paths whose owners the result has, or `/` for the whole snapshot. If empty, only the tag is read.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub selection: Vec<String>,
 }

@@ -38,12 +38,11 @@ pub fn operation(
     mut wanted: SnapshotQuery,
 ) -> Operation {
     let Some(token_hash) = token_hash(restore) else {
-        wanted.selection = restore
-            .spec
-            .selection
-            .clone()
-            .map(|selection| selection.paths)
-            .unwrap_or_default();
+        wanted.selection = match (&restore.spec.selection, &restore.spec.target.browse) {
+            (Some(selection), _) => selection.paths.clone(),
+            (None, None) => vec!["/".to_owned()],
+            (None, Some(_)) => Vec::new(),
+        };
         return Operation::Resolve { wanted };
     };
     let named = SourceIdentity {
