@@ -249,7 +249,9 @@ spec:
                               description: Continue the backup if this `beforeSnapshot` hook fails.
                               type: boolean
                             podSelector:
-                              description: Selects one running pod. A pod that mounts the source PVC is preferred.
+                              description: >-
+                                Selects one running pod. A pod that mounts the source PVC is preferred, and a
+                                replica with a PVC of its own is never used for the PVC of another.
                               properties:
                                 matchExpressions:
                                   description: Requirements that must all be met.
@@ -293,7 +295,7 @@ spec:
                             timeout:
                               description: >-
                                 Time after which the hook counts as failed. The command is not killed. Defaults
-                                to 5m.
+                                to 5m; at most 6h.
                               maxLength: 16
                               nullable: true
                               pattern: ^[1-9][0-9]{0,4}(s|m|h)([0-9]{1,2}(s|m))*$
@@ -302,6 +304,9 @@ spec:
                           - command
                           - podSelector
                           type: object
+                          x-kubernetes-validations:
+                          - message: spec.hooks.afterSnapshot[].workloadExec.timeout must be at most 6h
+                            rule: "!has(self.timeout) || duration(self.timeout) <= duration('6h')"
                       type: object
                       x-kubernetes-validations:
                       - message: "spec.hooks.afterSnapshot[].runJob is not supported by this release: use workloadExec"
@@ -348,7 +353,9 @@ spec:
                               description: Continue the backup if this `beforeSnapshot` hook fails.
                               type: boolean
                             podSelector:
-                              description: Selects one running pod. A pod that mounts the source PVC is preferred.
+                              description: >-
+                                Selects one running pod. A pod that mounts the source PVC is preferred, and a
+                                replica with a PVC of its own is never used for the PVC of another.
                               properties:
                                 matchExpressions:
                                   description: Requirements that must all be met.
@@ -392,7 +399,7 @@ spec:
                             timeout:
                               description: >-
                                 Time after which the hook counts as failed. The command is not killed. Defaults
-                                to 5m.
+                                to 5m; at most 6h.
                               maxLength: 16
                               nullable: true
                               pattern: ^[1-9][0-9]{0,4}(s|m|h)([0-9]{1,2}(s|m))*$
@@ -401,6 +408,9 @@ spec:
                           - command
                           - podSelector
                           type: object
+                          x-kubernetes-validations:
+                          - message: spec.hooks.beforeSnapshot[].workloadExec.timeout must be at most 6h
+                            rule: "!has(self.timeout) || duration(self.timeout) <= duration('6h')"
                       type: object
                       x-kubernetes-validations:
                       - message: "spec.hooks.beforeSnapshot[].runJob is not supported by this release: use workloadExec"

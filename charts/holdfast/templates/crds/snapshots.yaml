@@ -347,6 +347,15 @@ spec:
                 description: Progress of the policy's hooks.
                 nullable: true
                 properties:
+                  members:
+                    additionalProperties:
+                      type: boolean
+                    description: >-
+                      Names of the other Snapshots for which this one runs the hooks. Each value says
+                      whether that Snapshot's VolumeSnapshot was taken before the `afterSnapshot`
+                      hooks started.
+                    maxProperties: 100
+                    type: object
                   pendingAfterSnapshot:
                     description: Hooks that still have to run, even if the policy is changed or deleted.
                     items:
@@ -370,7 +379,9 @@ spec:
                           description: Continue the backup if this `beforeSnapshot` hook fails.
                           type: boolean
                         podSelector:
-                          description: Selects one running pod. A pod that mounts the source PVC is preferred.
+                          description: >-
+                            Selects one running pod. A pod that mounts the source PVC is preferred, and a
+                            replica with a PVC of its own is never used for the PVC of another.
                           properties:
                             matchExpressions:
                               description: Requirements that must all be met.
@@ -412,7 +423,7 @@ spec:
                         timeout:
                           description: >-
                             Time after which the hook counts as failed. The command is not killed. Defaults
-                            to 5m.
+                            to 5m; at most 6h.
                           maxLength: 16
                           nullable: true
                           pattern: ^[1-9][0-9]{0,4}(s|m|h)([0-9]{1,2}(s|m))*$
@@ -459,6 +470,13 @@ spec:
                   volumeSnapshotTaken:
                     description: Whether the VolumeSnapshot was taken before the `afterSnapshot` hooks started.
                     type: boolean
+                  waitingSince:
+                    description: >-
+                      Time since which the backup has been ready to share its hooks with other
+                      Snapshots of its run.
+                    format: date-time
+                    nullable: true
+                    type: string
                 type: object
               interrupted:
                 description: >-
