@@ -1,7 +1,7 @@
 //! Tests `rollback` and `restore` on the volumes of a running Deployment.
 
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::names;
@@ -125,6 +125,21 @@ impl App {
         Ok(output.err)
     }
 
+    /// The local volumes ignore their size, so this links an empty one to the memory-backed `emptyDir` of another pod.
+    async fn limit_size(&self, pvc: &str, size: &str) -> Result<()> {
+        let mut pod = self.template["spec"].clone();
+        pod["volumes"] = json!([{ "name": "v0", "emptyDir": { "medium": "Memory", "sizeLimit": size } }]);
+        self.apply("v1", "Pod", pod).await?;
+        self.kubectl("wait pod/app --for=condition=Ready --timeout=5m")
+            .await?;
+        let uid = self.kubectl("get pod/app -o jsonpath={.metadata.uid}").await?;
+        let directory = self.directory(pvc).await?;
+        std::fs::remove_dir(&directory)?;
+        let limited = format!("/var/lib/kubelet/pods/{uid}/volumes/kubernetes.io~empty-dir/v0");
+        std::os::unix::fs::symlink(limited, directory)?;
+        self.kubectl("rollout restart deployment/app").await.map(drop)
+    }
+
     async fn directory(&self, pvc: &str) -> Result<PathBuf> {
         let Scenario { lab, namespace } = &self.scenario;
         restores::directory(lab, namespace, pvc)
@@ -171,35 +186,19 @@ async fn backup_is_not_merged_with_the_write_ahead_log_of_a_crashed_database() -
     app.scenario.end().await
 }
 
-/// Unmounts a directory when a test ends.
-struct Mounted(PathBuf);
-
-impl Drop for Mounted {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
-    }
-}
-
 #[tokio::test]
 #[ignore = "slow, needs cluster, local-cluster, kopia"]
 async fn rollback_without_room_for_copies_of_hard_links_is_refused_before_the_stop() -> Result<()> {
     let app = App::new("no-room", &["small"]).await?;
-    let mounted = Mounted(app.directory("small").await?);
-    app.shell(&format!(
-        "mount -t tmpfs -o size=24m,mode=777 small {}",
-        mounted.0.display()
-    ))
-    .await?;
-    app.kubectl("rollout restart deployment/app").await?;
+    app.limit_size("small", "24Mi").await?;
     app.exec("cd small && for n in $(seq 7); do head -c 2097152 /dev/urandom > $n && ln $n $n.link; done")
         .await?;
     let files = app.exec("md5sum small/*").await?;
     app.back_up().await?;
 
     let refusal = app.refused(ROLL_BACK).await?;
-    assert!(refusal.contains("MiB"), "{refusal}");
+    assert!(refusal.contains("Expand the PVC"), "{refusal}");
     assert_eq!(app.exec("md5sum small/*").await?, files);
-    drop(mounted);
     app.scenario.end().await
 }
 
