@@ -452,7 +452,7 @@ async fn back_up_with_crash(method: &str, at: usize, fault: Handling) -> usize {
             .fixture
             .server
             .get(SNAPSHOT)
-            .is_some_and(|s| s["status"].is_null());
+            .is_some_and(|s| s["status"]["readyToUse"] != true);
         if copying || (running && method == "Direct") {
             assert!(
                 test.log().ends_with("freeze"),

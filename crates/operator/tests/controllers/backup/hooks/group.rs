@@ -45,7 +45,10 @@ impl Test {
         let owner = self.snapshot_of(pvc).unwrap_or_default();
         let path = SNAPSHOT.replace("u-a", owner["metadata"]["uid"].as_str().unwrap_or_default());
         let server = &self.fixture.server;
-        let Some(requested) = server.get(&path).filter(|found| found["status"].is_null()) else {
+        let Some(requested) = server
+            .get(&path)
+            .filter(|found| found["status"]["readyToUse"] != true)
+        else {
             return false;
         };
         assert_eq!(requested["spec"]["source"]["persistentVolumeClaimName"], pvc);
