@@ -230,7 +230,9 @@ fn unschedulable(message: &str) -> Value {
 async fn pending_restore_follows_its_target() {
     for overwrite in [false, true] {
         let fixture = Fixture::new(10);
-        fixture.restore_of(json!({ "options": { "overwriteFiles": overwrite } }));
+        fixture.restore_of(
+            json!({ "selection": { "paths": ["a"] }, "options": { "overwriteFiles": overwrite } }),
+        );
         in_use(&fixture, "ReadWriteOnce");
         fixture.writing_job().await;
         start_pod(&fixture, "back-restore", None, unschedulable("cordoned"));
@@ -382,7 +384,7 @@ async fn stopped_retry_releases_its_slot_once_its_pod_outlasts_the_grace_period(
 #[tokio::test]
 async fn restore_on_a_lost_node_reports_it_and_starts_no_second_writer() {
     let fixture = Fixture::new(10);
-    fixture.restore_of(json!({}));
+    fixture.restore_of(json!({ "selection": { "paths": ["a"] } }));
     in_use(&fixture, "ReadWriteOnce");
     fixture.writing_job().await;
     lose_node(&fixture, "back-restore", Some(3600));

@@ -530,7 +530,7 @@ async fn later_backups_start_with_the_fallback_user_until_one_fails() {
 #[tokio::test]
 async fn restore_runs_on_the_node_that_has_the_pvc_attached() {
     let fixture = with_application();
-    fixture.restore_of(json!({}));
+    fixture.restore_of(json!({ "selection": { "paths": ["a"] } }));
     fixture
         .server
         .edit(POD, |pod| pod["spec"]["nodeName"] = json!("node-b"));
