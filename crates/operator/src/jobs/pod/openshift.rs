@@ -24,6 +24,8 @@ pub(super) fn omit_ids(mover: &Mover, pod: &mut PodSecurityContext, container: &
         &mut pod.fs_group,
         configured.pod_security_context.and_then(|pod| pod.fs_group),
     );
+    // OpenShift sets the user on the container, and a runtime rejects a pod sandbox with a group but no user.
+    container.run_as_group = container.run_as_group.or(pod.run_as_group.take());
     // OpenShift gives every pod an fsGroup, and the default policy would change the mode of every file.
     pod.fs_group_change_policy
         .get_or_insert_with(|| "OnRootMismatch".into());
@@ -56,6 +58,7 @@ mod tests {
             let pod = spec.security_context.unwrap();
             assert_eq!(container.run_as_user.or(pod.run_as_user), expected);
             assert_eq!(pod.fs_group, expected);
+            assert_eq!(pod.run_as_group, None);
             assert_eq!(pod.run_as_non_root, Some(true));
         }
     }
