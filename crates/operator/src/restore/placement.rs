@@ -49,6 +49,20 @@ pub async fn apply(
     }
 }
 
+/// Copies the tolerations of the stopped workload of an existing PVC, whose volume may be on a tainted node.
+pub async fn tolerate(workloads: &Workloads, mover: &mut Mover, pvc: &str) -> Result<(), Error> {
+    if colocation::is_enabled(mover)
+        && let Some(tolerations) = workload(workloads, pvc).await?.and_then(|pod| pod.tolerations)
+    {
+        mover
+            .settings
+            .tolerations
+            .get_or_insert_default()
+            .extend(tolerations);
+    }
+    Ok(())
+}
+
 /// A pod that waits for `pvc`, or that a Deployment or StatefulSet would create.
 async fn workload(workloads: &Workloads, pvc: &str) -> Result<Option<PodSpec>, Error> {
     if let Some(&pod) = workloads.using(pvc).await?.first() {

@@ -40,3 +40,20 @@ async fn restore_waits_for_another_that_writes_to_its_pvc() {
     fixture.reconcile_restore().await;
     assert_eq!(restore()["status"]["job"]["name"], "back-restore");
 }
+
+#[tokio::test]
+async fn job_tolerates_the_taints_that_the_stopped_workload_does() {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(json!({}));
+    let volume = json!({ "name": "v", "persistentVolumeClaim": { "claimName": "data" } });
+    let pod = json!({ "containers": [], "volumes": [volume], "tolerations": [{ "key": "dedicated" }] });
+    let deployment = json!({ "spec": { "selector": {}, "template": { "spec": pod } } });
+    put(
+        &fixture,
+        "/apis/apps/v1/namespaces/backup/deployments",
+        "app",
+        deployment,
+    );
+    let job = fixture.writing_job().await;
+    assert_eq!(job["spec"]["template"]["spec"]["tolerations"], pod["tolerations"]);
+}

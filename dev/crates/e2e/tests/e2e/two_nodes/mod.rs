@@ -32,6 +32,12 @@ async fn kubectl(lab: &Lab, args: &str) -> Result<String> {
     scenario::shell(lab, &format!("kubectl {args}"), lab.kubeconfig.parent()).await
 }
 
+fn prefer_second_node() -> Value {
+    let second = json!({ "key": "kubernetes.io/hostname", "operator": "In", "values": [SECOND] });
+    let term = json!({ "weight": 100, "preference": { "matchExpressions": [second] } });
+    json!({ "nodeAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [term] } })
+}
+
 /// An application that runs on the second node with a ReadWriteOnce PVC, and an S3 repository of its own.
 struct App {
     s: Scenario,
@@ -91,9 +97,7 @@ impl App {
             { "key": "dedicated", "operator": "Exists" },
             { "key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1 },
         ]);
-        let second = json!({ "key": "kubernetes.io/hostname", "operator": "In", "values": [SECOND] });
-        pod["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] =
-            json!([{ "weight": 100, "preference": { "matchExpressions": [second] } }]);
+        pod["affinity"] = prefer_second_node();
         let labels = json!({ "app": name });
         lab.create(json!({
             "apiVersion": "apps/v1", "kind": "Deployment", "metadata": job["metadata"],
@@ -149,10 +153,15 @@ impl App {
         Ok(())
     }
 
-    /// Waits until the Restore completes, and checks that the Deployment reads the original data on `node`.
+    /// Waits until the Restore completes, starts the Deployment, and checks that it reads the original data on `node`.
     async fn verify_restore(&self, restore: &str, deployment: &str, node: &str) -> Result<()> {
         let ns = &self.s.namespace;
         restores::completed(&self.s.lab, ns, restore).await?;
+        kubectl(
+            &self.s.lab,
+            &format!("scale -n {ns} deployment/{deployment} --replicas=1"),
+        )
+        .await?;
         let restored = self.exec(deployment, node, CHECKSUM).await?;
         ensure!(restored == self.checksum, "{ns}/{deployment} reads {restored}");
         Ok(())

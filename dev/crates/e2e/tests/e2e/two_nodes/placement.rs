@@ -87,8 +87,6 @@ async fn lost_node_local_pvc_comes_back_on_the_node_of_its_stopped_workload() ->
     kubectl(&lab, &format!("delete -n {ns} pvc/{APP}")).await?;
     lab.create(app.restore("one", json!({ "pvc": { "name": APP } })))
         .await?;
-    restores::completed(&lab, ns, "one").await?;
-    kubectl(&lab, &format!("scale -n {ns} deployment/{APP} --replicas=1")).await?;
     app.verify_restore("one", APP, SECOND).await?;
     app.end().await
 }

@@ -20,14 +20,19 @@ async fn during_backup(lab: &Lab, name: &str, class: &str, method: &str) -> Resu
     Ok(app)
 }
 
-/// Starts an application, empties its volume and stalls the Restore `one` into it.
+/// Starts an application, empties its volume, stops it, and stalls the Restore `one` on the second node.
 async fn during_restore(lab: &Lab, name: &str, options: Value) -> Result<App> {
     let app = App::start(lab, name, NETWORK).await?;
     let policy = app.policy("Direct", Value::Null).await?;
     app.s.back_up("one", &policy).await?;
     app.exec(APP, SECOND, "rm blob").await?;
+    kubectl(
+        lab,
+        &format!("scale -n {} deployment/{APP} --replicas=0", app.s.namespace),
+    )
+    .await?;
     let mut restore = app.restore("one", json!({ "pvcRef": { "name": APP } }));
-    restore["spec"]["selection"] = json!({ "paths": ["blob"] });
+    restore["spec"]["mover"] = json!({ "affinity": super::prefer_second_node() });
     restore["spec"]["options"] = options;
     app.storage.stall(lab.create(restore)).await?;
     Ok(app)
