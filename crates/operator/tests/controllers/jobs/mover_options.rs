@@ -91,7 +91,9 @@ async fn elevated_security_contexts_wait_for_consent() {
         assert_applied(&fixture.job_of("a").expect("a Job"), &of_backup);
 
         let fixture = Fixture::new(10);
-        fixture.restore_of(spec);
+        let mut without_root = spec;
+        without_root["mover"]["privilegedMode"] = json!(false);
+        fixture.restore_of(without_root);
         fixture.reconcile_restore().await;
         assert!(fixture.server.under(JOBS).is_empty(), "{settings}");
         allow_privileges(&fixture);
@@ -178,7 +180,7 @@ async fn user_is_inherited_from_the_selected_container() {
             3
         );
         let fixture = fixture_with_workloads();
-        fixture.restore_of(spec);
+        fixture.restore_of(json!({ "mover": spec["mover"], "selection": { "paths": ["a"] } }));
         assert_eq!(user(fixture.writing_job().await), 3);
     }
     let mut spec = spec(json!({ "pvcConsumer": { "container": "web" } }));
