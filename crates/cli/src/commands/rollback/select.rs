@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::workload::is_block;
-use holdfast_api::{Snapshot, SnapshotPolicy};
+use holdfast_api::{Snapshot, SnapshotPolicy, conditions};
 use holdfast_core::restore::much_larger;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -12,7 +12,9 @@ use kube::ResourceExt as _;
 
 use crate::client::connect::Connection;
 use crate::client::policy_runs::{self, PolicyRun};
+use crate::client::runs::Run as _;
 use crate::client::source::{Selection, Source};
+use crate::client::text::printable;
 use crate::client::{objects, snapshots, target};
 use crate::terminal::transcript;
 
@@ -104,6 +106,10 @@ fn of_one_run(policy: &SnapshotPolicy, all: &[Snapshot], selection: &Selection) 
                 .iter()
                 .filter_map(|run| Some((size(run)?.unsigned_abs(), run.started)));
             check_shrinkage(pvc, bytes == 0, much_larger(bytes.unsigned_abs(), earlier))?;
+        }
+        let hooks = conditions::get(snapshot.conditions(), conditions::HOOKS_SUCCEEDED);
+        if let Some(problem) = hooks.filter(|hooks| hooks.status == "False") {
+            transcript::warn(&format!("PVC {pvc}: {}", printable(&problem.message)));
         }
         sources.push(Source::of_snapshot(snapshot, Some(policy.clone())));
     }

@@ -666,6 +666,19 @@ async fn all_pvcs_return_to_one_run_or_the_rollback_is_refused() {
 }
 
 #[tokio::test]
+async fn volume_that_was_captured_later_than_its_run_is_named() {
+    let test = Test::new(|cluster| {
+        cluster.add_second_pvc();
+        cluster.objects.get_mut("snapshots/logs-2").unwrap()["status"]["conditions"] = json!([{
+            "type": "HooksSucceeded", "status": "False", "reason": "ConsistencyNotGuaranteed",
+            "lastTransitionTime": "2026-01-01T00:00:00Z", "message": "Delayed.",
+        }]);
+    });
+    let warnings = test.warnings("rollback wiki").await;
+    assert!(warnings.contains("PVC logs: Delayed."), "{warnings}");
+}
+
+#[tokio::test]
 async fn exclusive_volumes_are_checked_again_and_a_failed_rollback_is_not_narrowed() {
     let test = Test::new(|cluster| {
         cluster.add_second_pvc();
