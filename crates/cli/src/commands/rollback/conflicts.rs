@@ -3,16 +3,18 @@
 use std::fmt;
 
 use anyhow::{Result, ensure};
-use holdfast_api::names;
+use holdfast_api::{Restore, names};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job, JobSpec};
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 use serde_json::json;
 
-use super::gitops;
+use super::{gitops, resume};
 use crate::client::connect::Connection;
 use crate::client::pods::{has_volume, pods_using};
+use crate::client::rollback_plan::{RollbackPlan, name_of};
+use crate::client::runs::Run as _;
 use crate::client::text::printable;
 use crate::client::workload::{Workload, patch_command};
 use crate::client::{MANAGER, objects};
@@ -41,6 +43,7 @@ impl fmt::Display for Conflict {
 pub async fn check(connection: &Connection, workloads: &[Workload], pvcs: &[&str]) -> Result<()> {
     let namespace = connection.namespace.as_str();
     let mut found = other_users(connection, workloads, pvcs).await?;
+    found.extend(other_restores(connection, workloads, pvcs).await?);
     let autoscalers = objects::list(connection, Some(namespace), None).await?;
     for workload in workloads {
         found.extend(owning_operator(workload, namespace));
@@ -67,6 +70,44 @@ pub async fn other_users(
 ) -> Result<Vec<Conflict>> {
     let mut found = jobs(connection, pvcs).await?;
     found.extend(other_pods(connection, workloads, pvcs).await?);
+    Ok(found)
+}
+
+/// The unfinished Restores into one of the PVCs, apart from those of an interrupted rollback. A Restore that waits for
+/// the application to stop would overwrite the volume before the safety backup.
+async fn other_restores(
+    connection: &Connection,
+    workloads: &[Workload],
+    pvcs: &[&str],
+) -> Result<Vec<Conflict>> {
+    let namespace = connection.namespace.as_str();
+    let planned = resume::stopped_by(workloads)
+        .into_iter()
+        .flat_map(RollbackPlan::restores);
+    let planned = Vec::from_iter(planned.map(name_of));
+    let mut found = Vec::new();
+    for restore in objects::list::<Restore>(connection, Some(namespace), None).await? {
+        let name = restore.name_any();
+        let is_target = restore
+            .spec
+            .target
+            .pvc_ref
+            .iter()
+            .any(|pvc| pvcs.contains(&pvc.name.as_str()));
+        if is_target
+            && !restore.spec.dry_run
+            && restore.outcome().is_none()
+            && !planned.contains(&name.as_str())
+        {
+            found.push(Conflict {
+                cause: format!(
+                    "Restore {name} has yet to finish writing to the volume. Wait for it, or cancel it."
+                ),
+                remedy: format!("kubectl delete kopiarestore/{name} -n {namespace}"),
+                afterwards: None,
+            });
+        }
+    }
     Ok(found)
 }
 

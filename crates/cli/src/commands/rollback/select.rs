@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_api::conditions::{self, HOOKS_SUCCEEDED};
 use holdfast_api::workload::is_block;
-use holdfast_api::{Snapshot, SnapshotPolicy, conditions};
+use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_core::restore::much_larger;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -107,13 +108,26 @@ fn of_one_run(policy: &SnapshotPolicy, all: &[Snapshot], selection: &Selection) 
                 .filter_map(|run| Some((size(run)?.unsigned_abs(), run.started)));
             check_shrinkage(pvc, bytes == 0, much_larger(bytes.unsigned_abs(), earlier))?;
         }
-        let hooks = conditions::get(snapshot.conditions(), conditions::HOOKS_SUCCEEDED);
-        if let Some(problem) = hooks.filter(|hooks| hooks.status == "False") {
-            transcript::warn(&format!("PVC {pvc}: {}", printable(&problem.message)));
-        }
+        warn_about_member(pvc, snapshot, selection.at);
         sources.push(Source::of_snapshot(snapshot, Some(policy.clone())));
     }
     Ok(sources)
+}
+
+/// A member of a run can have been delayed past the loss that the user wants to undo, or have missed its hooks.
+fn warn_about_member(pvc: &str, snapshot: &Snapshot, at: Option<Timestamp>) {
+    if let Some((started, at)) = snapshots::started(snapshot).zip(at)
+        && started > at
+    {
+        transcript::warn(&format!(
+            "the run began by {at:.0}, but its backup of PVC {pvc} started only at {started:.0}."
+        ));
+    }
+    if let Some(hooks) = conditions::get(snapshot.conditions(), HOOKS_SUCCEEDED)
+        && hooks.status == "False"
+    {
+        transcript::warn(&format!("PVC {pvc}: {}", printable(&hooks.message)));
+    }
 }
 
 /// The newest backup may already show the loss that the user wants to undo. `larger` is the start of an earlier backup

@@ -666,16 +666,36 @@ async fn all_pvcs_return_to_one_run_or_the_rollback_is_refused() {
 }
 
 #[tokio::test]
-async fn volume_that_was_captured_later_than_its_run_is_named() {
-    let test = Test::new(|cluster| {
-        cluster.add_second_pvc();
-        cluster.objects.get_mut("snapshots/logs-2").unwrap()["status"]["conditions"] = json!([{
-            "type": "HooksSucceeded", "status": "False", "reason": "ConsistencyNotGuaranteed",
-            "lastTransitionTime": "2026-01-01T00:00:00Z", "message": "Delayed.",
-        }]);
+async fn member_that_was_delayed_or_missed_its_hooks_is_named() {
+    let test = Test::new(Cluster::add_second_pvc);
+    let condition = json!({
+        "type": "HooksSucceeded", "status": "False", "reason": "ConsistencyNotGuaranteed",
+        "lastTransitionTime": "2026-01-02T09:00:00Z", "message": "No hook ran.",
     });
-    let warnings = test.warnings("rollback wiki").await;
-    assert!(warnings.contains("PVC logs: Delayed."), "{warnings}");
+    let status = json!({ "timing": { "startTime": "2026-01-02T09:00:00Z" }, "conditions": [condition] });
+    test.cluster()
+        .put("snapshots/logs-2", json!({ "status": status }));
+    let warnings = test.warnings("rollback wiki --at 2026-01-02T07:00:00Z").await;
+    assert!(
+        warnings.contains("PVC logs started only at") && warnings.contains("PVC logs: No hook ran."),
+        "{warnings}"
+    );
+}
+
+#[tokio::test]
+async fn restore_that_would_start_when_the_workload_stops_is_a_conflict() {
+    let spec = json!({ "source": {}, "target": { "pvcRef": { "name": "data" } } });
+    let test = Test::new(|cluster| cluster.put("restores/old", json!({ "spec": spec })));
+    test.expect("rollback wiki", "kubectl delete kopiarestore/old", "")
+        .await;
+    test.cluster()
+        .put("restores/old", json!({ "status": { "phase": "Failed" } }));
+    test.expect(
+        "rollback wiki",
+        "was rolled back",
+        "check, scale 0, backup, restore, scale 2",
+    )
+    .await;
 }
 
 #[tokio::test]

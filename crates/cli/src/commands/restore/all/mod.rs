@@ -20,7 +20,7 @@ use crate::client::objects;
 use crate::client::recovery::{self, Choice};
 use crate::client::runs::{self, Run as _};
 use crate::client::source::Source;
-use crate::terminal::{output, prompt, restore_check, scan, submit};
+use crate::terminal::{output, prompt, restore_check, scan, submit, transcript};
 
 /// Shows the plan, asks, creates the Restores and waits for them.
 ///
@@ -139,6 +139,9 @@ async fn restore(
             if let Some(refusal) = restore_check::refusal(&restore, pvc) {
                 problems.push(refusal);
                 continue;
+            }
+            if let Some(sentence) = restore_check::omissions(&restore) {
+                transcript::warn(&format!("PVC {pvc}: {sentence}"));
             }
         }
         restores.push(restore);
