@@ -161,9 +161,18 @@ impl<'a> Comparison<'a> {
         // The engines check the selected paths and their parents themselves, before they write.
         let is_content = path.parent().is_some_and(|parent| self.scope.includes(parent));
         if is_content && self.is_in_the_way(&found, info) {
+            // A user who asked to keep the existing files must not be sent to an option that deletes them.
+            let remedy = match self.options.existing {
+                Existing::Keep => {
+                    "Name the missing files with --path (spec.selection), or restore into a new PVC"
+                }
+                Existing::Replace | Existing::Reject => {
+                    "Remove it, or add --delete-extra (spec.options.enableFileDeletion)"
+                }
+            };
             let message = format!(
                 "/{} in the target volume differs from the snapshot, and this restore can neither keep nor replace it. \
-                 Nothing was written. Remove it, or add --delete-extra (spec.options.enableFileDeletion)",
+                 Nothing was written. {remedy}",
                 path.display()
             );
             return Err(rejected(Rejection::TargetUnsuitable, message));
