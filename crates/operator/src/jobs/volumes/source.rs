@@ -196,5 +196,41 @@ fn is_ahead(restore: &Restore, pvc: &str, snapshot: &str) -> bool {
     is_target
         && !restore.spec.dry_run
         && is_unfinished
+        && !waits_for_application(restore)
         && source.snapshot_ref.iter().all(|wanted| wanted.name != snapshot)
+}
+
+/// Such a Restore has chosen its snapshot and written nothing. It can wait indefinitely, while the application
+/// writes data that needs backups.
+fn waits_for_application(restore: &Restore) -> bool {
+    restore.status.as_ref().is_some_and(|status| {
+        status.timing.is_none() && status.conditions.iter().any(|c| c.reason == Reason::TargetInUse)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn restore_that_waits_for_the_application_holds_no_backup_unless_it_has_written() {
+        for (reason, timing, holds) in [
+            ("TargetInUse", json!(null), false),
+            ("TargetInUse", json!({}), true),
+            ("RepositoryNotReady", json!(null), true),
+        ] {
+            let ready = json!({ "type": "Ready", "status": "False", "reason": reason, "lastTransitionTime": "2026-01-01T00:00:00Z" });
+            let restore = json!({
+                "metadata": {},
+                "spec": { "source": {}, "target": { "pvcRef": { "name": "data" } } },
+                "status": { "phase": "Pending", "timing": timing, "conditions": [ready] },
+            });
+            assert_eq!(
+                is_ahead(&from_value(restore).unwrap(), "data", "s"),
+                holds,
+                "{reason}"
+            );
+        }
+    }
 }
