@@ -35,7 +35,10 @@ pub async fn apply(
     now: Timestamp,
 ) -> Result<Next, Error> {
     match step {
-        RestoreStep::Idle(delay) => Ok(delay.map_or(Next::Settled, Next::from)),
+        RestoreStep::Idle(delay) => {
+            finish::expire_jobs(ctx, facts).await?;
+            Ok(delay.map_or(Next::Settled, Next::from))
+        }
         RestoreStep::Wait(reason, message, delay) => {
             credentials::while_waiting(ctx, facts).await?;
             report_blocked(ctx, facts, reason, &message, now).await?;

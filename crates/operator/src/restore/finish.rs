@@ -7,7 +7,7 @@ use super::{new_pvc, report};
 use crate::context::{Context, Error};
 use crate::jobs::{self, Owner};
 use crate::metrics::BackupResult;
-use holdfast_api::restore::{NotRestored, RestoreProgress, RestoreStatus};
+use holdfast_api::restore::{NotRestored, RestorePhase, RestoreProgress, RestoreStatus};
 use holdfast_api::snapshot::RunFailure;
 use holdfast_core::restore::{ReasonClass, RestoreReason};
 use holdfast_protocol::restore::Unrestored;
@@ -159,6 +159,22 @@ pub async fn end(
         jobs::set_ttl(ctx, &job.job).await?;
     }
     Ok(Next::Settled)
+}
+
+/// Gives a TTL to the Jobs that an interrupted [`end`] left behind. They would keep their prime PVCs, which use quota.
+pub async fn expire_jobs(ctx: &Context, facts: &RestoreFacts) -> Result<(), Error> {
+    if !matches!(
+        facts.phase(),
+        Some(RestorePhase::Completed | RestorePhase::Failed)
+    ) {
+        return Ok(());
+    }
+    for job in Owner::of(&*facts.view).jobs(ctx) {
+        if job.spec.ttl_seconds_after_finished.is_none() && job.metadata.deletion_timestamp.is_none() {
+            jobs::set_ttl(ctx, &job).await?;
+        }
+    }
+    Ok(())
 }
 
 async fn publish_result(

@@ -82,6 +82,20 @@ async fn failed_restore_leaves_no_pvc_unless_it_ignores_errors() {
 }
 
 #[tokio::test]
+async fn prime_pvc_expires_if_the_operator_stops_after_recording_the_result() {
+    let fixture = restoring("new", json!({}));
+    let job = format!("{JOBS}/back-restore");
+    fixture.writing_job().await;
+    provision(&fixture, "v").await;
+    fixture.end(&job, "", true);
+    fixture
+        .server
+        .edit(&restore_path(), |r| r["status"]["phase"] = json!("Failed"));
+    fixture.reconcile_restore().await;
+    assert!(fixture.server.get(&job).unwrap()["spec"]["ttlSecondsAfterFinished"].is_number());
+}
+
+#[tokio::test]
 async fn pvc_stays_unbound_while_the_job_runs_and_follows_a_replaced_volume() {
     let fixture = restoring("new", json!({}));
     fixture.writing_job().await;
