@@ -156,7 +156,10 @@ async fn identity_source_and_tags_are_passed_to_mover() {
     let metadata: Value = serde_json::from_str(actual["tags"]["kopiur-meta"].as_str().unwrap()).unwrap();
     assert_eq!(
         metadata,
-        json!({ "schema": 1, "src": "explicit", "uid": 65532, "gid": 65532, "pvc": "photos" })
+        json!({
+            "schema": 1, "src": "explicit", "uid": 65532, "gid": 65532, "pvc": "photos", "run": "u-a",
+            "volume": { "name": "photos", "accessModes": [] },
+        })
     );
     assert_eq!(actual["description"], "before 3.0");
     assert!(volumes(&job).contains(r#""claimName":"photos""#), "{job}");
