@@ -5,7 +5,7 @@ use holdfast_api::names;
 use holdfast_api::workload::is_from_claim_template;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ManagedFieldsEntry};
 use kube::api::{ApiResource, DynamicObject, ObjectMeta, Patch, PatchParams};
 use kube::core::{Selector, SelectorExt as _};
 use kube::{Api, ResourceExt as _};
@@ -145,6 +145,16 @@ impl Workload {
         self.scale(connection, self.usual_replicas(), None, false).await
     }
 
+    /// Reads `metadata.managedFields`, which the plugin's lists drop. `None` if they cannot be read.
+    pub async fn managed_fields(&self, connection: &Connection) -> Option<Vec<ManagedFieldsEntry>> {
+        let object = self.api(connection).get(&self.name).await.ok()?;
+        object.metadata.managed_fields
+    }
+
+    fn api(&self, connection: &Connection) -> Api<DynamicObject> {
+        Api::namespaced_with(connection.client.clone(), &connection.namespace, &self.resource)
+    }
+
     async fn scale(
         &self,
         connection: &Connection,
@@ -159,8 +169,7 @@ impl Workload {
             ..PatchParams::default()
         };
         let namespace = connection.namespace.as_str();
-        let api: Api<DynamicObject> =
-            Api::namespaced_with(connection.client.clone(), namespace, &self.resource);
+        let api = self.api(connection);
         let patched = api.patch(&self.name, &params, &Patch::Merge(patch)).await;
         patched
             .map(drop)

@@ -1,6 +1,7 @@
 //! Finds out whether Flux or Argo CD would start a workload that a rollback has stopped.
 
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
@@ -16,24 +17,23 @@ const HELM: &str = "helm.toolkit.fluxcd.io";
 /// The GitOps controllers that correct the workload's replicas. If the user cannot read a controller's settings, its
 /// default is assumed: only a Flux Kustomization corrects drift by default.
 pub async fn conflicts(connection: &Connection, workload: &Workload) -> Vec<Conflict> {
-    if has_default_replicas(&workload.metadata) {
+    let managed = workload.managed_fields(connection).await.unwrap_or_default();
+    if has_default_replicas(&managed) {
         return Vec::new();
     }
     let found = [
         kustomization(connection, workload).await,
         helm_release(connection, workload).await,
-        application(connection, workload).await,
+        application(connection, workload, &managed).await,
     ];
     found.into_iter().flatten().collect()
 }
 
 /// Whether no manifest sets `spec.replicas`. The name of the field's manager proves nothing: scaling takes the field
 /// over, and Flux takes it back only when the value differs.
-fn has_default_replicas(metadata: &ObjectMeta) -> bool {
-    metadata.managed_fields.as_ref().is_some_and(|entries| {
-        let mut fields = entries.iter().flat_map(|entry| &entry.fields_v1);
-        fields.all(|fields| fields.0["f:spec"]["f:replicas"].is_null())
-    })
+fn has_default_replicas(managed: &[ManagedFieldsEntry]) -> bool {
+    let mut fields = managed.iter().flat_map(|entry| &entry.fields_v1);
+    !managed.is_empty() && fields.all(|fields| fields.0["f:spec"]["f:replicas"].is_null())
 }
 
 /// The value of an annotation or label.
@@ -109,19 +109,24 @@ async fn helm_release(connection: &Connection, workload: &Workload) -> Option<Co
 }
 
 /// The Argo CD Application that tracks the workload, as `NAME` or `NAMESPACE_NAME`.
-fn tracked_by(workload: &Workload) -> Option<&str> {
+fn tracked_by<'a>(workload: &'a Workload, managed: &[ManagedFieldsEntry]) -> Option<&'a str> {
     if let Some(id) = mark(workload, "argocd.argoproj.io/tracking-id") {
         return id.split(':').next();
     }
     // Argo CD 2 tracks with a label that most Helm charts also set.
-    let mut entries = workload.metadata.managed_fields.iter().flatten();
-    let is_applied = entries.any(|entry| entry.manager.iter().any(|name| name.starts_with("argocd")));
+    let is_applied = managed
+        .iter()
+        .any(|entry| entry.manager.iter().any(|name| name.starts_with("argocd")));
     mark(workload, "argocd.argoproj.io/instance")
         .or(mark(workload, "app.kubernetes.io/instance").filter(|_| is_applied))
 }
 
-async fn application(connection: &Connection, workload: &Workload) -> Option<Conflict> {
-    let tracked = tracked_by(workload)?;
+async fn application(
+    connection: &Connection,
+    workload: &Workload,
+    managed: &[ManagedFieldsEntry],
+) -> Option<Conflict> {
+    let tracked = tracked_by(workload, managed)?;
     let fields = match tracked.split_once('_') {
         Some((namespace, name)) => format!("metadata.namespace={namespace},metadata.name={name}"),
         None => format!("metadata.name={tracked}"),
