@@ -110,6 +110,7 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
     }
     findings.extend(super::recreated::findings(inventory));
     findings.extend(inventory.missing_passwords.iter().map(missing_password));
+    findings.extend(failed_scans(inventory));
     let missing = inventory.missing_pvcs();
     findings.extend(
         missing
@@ -120,6 +121,18 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
     findings.extend(unprotected(inventory));
     findings.sort_by_key(|finding| finding.severity);
     findings
+}
+
+/// A repository stays ready when its scan fails, so no condition reports the failure.
+fn failed_scans(inventory: &Inventory) -> Vec<Finding> {
+    let findings = inventory.objects.iter().filter_map(|(kind, object)| {
+        let cause = object.data["status"]["catalog"]["lastError"].as_str()?;
+        let repository = kind.argument(object);
+        let message = format!("The list of backups may be incomplete, because the last scan failed: {cause}");
+        let finding = Finding::new(Warning, &repository, Reason::OperationFailed, &message);
+        Some(finding.command(fixes::scan(&repository)))
+    });
+    findings.collect()
 }
 
 fn missing_password(missing: &MissingPassword) -> Finding {
@@ -448,6 +461,15 @@ mod tests {
         );
         inventory.insert_backup("db", 4, true);
         assert!(all(&inventory, "ops", now()).is_empty());
+    }
+
+    #[test]
+    fn failed_scan_is_reported_with_its_cause() {
+        let mut inventory = Inventory::default();
+        let status = json!({ "catalog": { "lastError": "port 8443 is blocked" } });
+        inventory.insert("Repository", "vault", 1, json!({}), status);
+        let findings = all(&inventory, "ops", now());
+        assert!(findings.iter().any(|found| found.message.contains("port 8443")));
     }
 
     #[test]

@@ -97,6 +97,16 @@ pub fn resume_deletions(operator_namespace: &str) -> Vec<String> {
     ]
 }
 
+/// The command that requests a scan of `repository`, which is given as kubectl arguments.
+pub fn scan(repository: &str) -> String {
+    annotate(
+        repository,
+        names::SCAN_REQUESTED_AT,
+        NOW,
+        "scans the repository again",
+    )
+}
+
 fn helm(namespace: &str, flags: &str, note: &str) -> String {
     format!("helm upgrade holdfast CHART -n {namespace} --reuse-values {flags}  # {note}")
 }
@@ -194,7 +204,7 @@ impl Problem<'_> {
                 _ => vec![format!("kubectl holdfast logs {this}"), annotate(this, names::RUN_REQUESTED, NOW, "runs again")],
             },
             Remedy::ReadOperatorLogs => vec![self.operator_logs()],
-            Remedy::Scan => vec![self.scan()],
+            Remedy::Scan => vec![scan(&self.repository())],
             Remedy::CreateSecret => self.for_each_secret(|name, namespace| {
                 format!("kubectl create secret generic {name} -n {namespace} --from-env-file=FILE  # FILE has a KEY=VALUE line for each key")
             }),
@@ -270,7 +280,7 @@ impl Problem<'_> {
                 format!("kubectl holdfast approve {this}  # {DELETES} approves the held deletions"),
             ],
             Remedy::DecideJournal => vec![
-                self.scan(),
+                scan(&self.repository()),
                 grant(Approval::IncompleteJournal, DELETES),
             ],
             Remedy::DecideReplication => vec![
@@ -383,15 +393,6 @@ impl Problem<'_> {
     fn operator_logs(&self) -> String {
         let namespace = self.fixes.operator_namespace;
         format!("kubectl logs deployment/{DEPLOYMENT} -n {namespace} --tail=100")
-    }
-
-    fn scan(&self) -> String {
-        annotate(
-            &self.repository(),
-            names::SCAN_REQUESTED_AT,
-            NOW,
-            "scans the repository again",
-        )
     }
 
     /// The SnapshotPolicy of the reported object, as `kind.group/name -n namespace`.
