@@ -306,9 +306,6 @@ async fn prepare_target(
     } else if facts.rebinds() {
         placement::apply(ctx, &facts.view, workloads, mover, &pvc).await?;
     } else {
-        if workloads.using(&pvc.name).await.map_err(Error::from)?.is_empty() {
-            placement::tolerate(workloads, mover, &pvc.name).await?;
-        }
         colocation::colocate(&ctx.client, workloads, mover, &pvc.name)
             .await
             .map_err(Error::from)?;

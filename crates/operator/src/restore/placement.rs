@@ -3,7 +3,6 @@
 
 use super::pvcs::{self, Pvc};
 use crate::context::{Context, Error};
-use crate::jobs::pod::application::volumes_of;
 use crate::jobs::pod::colocation;
 use crate::jobs::{Mover, Workloads, short_hash};
 use holdfast_api::mover::MoverAffinity;
@@ -28,7 +27,7 @@ pub async fn apply(
     if !colocation::is_enabled(mover) || !pvcs::follows_consumer(ctx, pvc).await? {
         return Ok(());
     }
-    if let Some(pod) = workload(workloads, &pvc.name).await? {
+    if let Some(pod) = workloads.consumer(&pvc.name).await? {
         follow_pod(mover, &pod);
         let claims = pod
             .volumes
@@ -47,33 +46,6 @@ pub async fn apply(
         Some(node) => keep_together(ctx, mover, &pvc.name, node).await,
         None => Ok(()),
     }
-}
-
-/// Copies the tolerations of the stopped workload of an existing PVC, whose volume may be on a tainted node.
-pub async fn tolerate(workloads: &Workloads, mover: &mut Mover, pvc: &str) -> Result<(), Error> {
-    if colocation::is_enabled(mover)
-        && let Some(tolerations) = workload(workloads, pvc).await?.and_then(|pod| pod.tolerations)
-    {
-        mover
-            .settings
-            .tolerations
-            .get_or_insert_default()
-            .extend(tolerations);
-    }
-    Ok(())
-}
-
-/// A pod that waits for `pvc`, or that a Deployment or StatefulSet would create.
-async fn workload(workloads: &Workloads, pvc: &str) -> Result<Option<PodSpec>, Error> {
-    if let Some(&pod) = workloads.using(pvc).await?.first() {
-        return Ok(Some(pod.clone()));
-    }
-    let mut planned = workloads
-        .planned_pods(pvc)
-        .await?
-        .into_iter()
-        .filter_map(|pod| pod.spec);
-    Ok(planned.find(|pod| volumes_of(pod, pvc).next().is_some()))
 }
 
 fn follow_pod(mover: &mut Mover, pod: &PodSpec) {

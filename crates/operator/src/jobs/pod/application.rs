@@ -98,6 +98,19 @@ impl Workloads {
             .collect())
     }
 
+    /// A pod that uses or waits for `pvc`, or else one that a Deployment or StatefulSet would create.
+    pub(crate) async fn consumer(&self, pvc: &str) -> Result<Option<PodSpec>, kube::Error> {
+        if let Some(&pod) = self.using(pvc).await?.first() {
+            return Ok(Some(pod.clone()));
+        }
+        let mut planned = self
+            .planned_pods(pvc)
+            .await?
+            .into_iter()
+            .filter_map(|pod| pod.spec);
+        Ok(planned.find(|pod| volumes_of(pod, pvc).next().is_some()))
+    }
+
     /// The user of the application that writes to `pvc`. `None` if there is none, or if nothing is known about it.
     pub(crate) async fn user(&self, pvc: &str) -> Result<Option<RecordedUser>, kube::Error> {
         Ok(writer(self.pods().await?, pvc))

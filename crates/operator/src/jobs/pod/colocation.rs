@@ -26,13 +26,17 @@ struct Holder {
     tolerations: Vec<Toleration>,
 }
 
-/// Restricts the mover to the node where `pvc` is in use, if only one node can mount the volume.
+/// Restricts the mover to the node where `pvc` is in use, if only one node can mount the volume. If no pod uses `pvc`,
+/// the mover gets the tolerations of the stopped workload.
 pub async fn colocate(
     client: &Client,
     workloads: &Workloads,
     mover: &mut Mover,
     pvc: &str,
 ) -> Result<(), kube::Error> {
+    if is_enabled(mover) && workloads.using(pvc).await?.is_empty() {
+        inherit_tolerations(workloads, mover, pvc).await?;
+    }
     if !find_if_enabled(client, mover, pvc)
         .await?
         .is_some_and(is_single_node)
@@ -122,15 +126,14 @@ pub async fn is_misplaced(client: &Client, job: &JobView, pvc: &str) -> Result<b
     })
 }
 
-/// Copies the tolerations of a pod that uses or waits for `pvc`, because the volume may exist only on that pod's
-/// node.
+/// Copies the tolerations of the workload of `pvc`, also if it is stopped, because the volume may exist only on that
+/// workload's node.
 pub async fn inherit_tolerations(
     workloads: &Workloads,
     mover: &mut Mover,
     pvc: &str,
 ) -> Result<(), kube::Error> {
-    let consumers = workloads.using(pvc).await?;
-    if let Some(tolerations) = consumers.into_iter().find_map(|spec| spec.tolerations.clone()) {
+    if let Some(tolerations) = workloads.consumer(pvc).await?.and_then(|pod| pod.tolerations) {
         mover
             .settings
             .tolerations
