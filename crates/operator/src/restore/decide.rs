@@ -123,7 +123,7 @@ pub fn decide(facts: &RestoreFacts, now: Timestamp) -> RestoreStep {
     match facts.resolved() {
         None => resolve(facts, now),
         Some(resolved) => match resolved.resolution {
-            Resolution::Snapshot => write(facts, resolved),
+            Resolution::Snapshot => write(facts, resolved, now),
             Resolution::NoSnapshot => hand_over::leave_empty(facts),
             Resolution::Unknown => RestoreStep::Idle(None),
         },
@@ -375,7 +375,7 @@ fn prevent_empty_volume(facts: &RestoreFacts, problem: &str, own: u64) -> Restor
     RestoreStep::Retry(RestoreReason::OtherIdentity, message, None)
 }
 
-fn write(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreStep {
+fn write(facts: &RestoreFacts, resolved: &ResolvedRestore, now: Timestamp) -> RestoreStep {
     if facts.browses() {
         let message = "The snapshot is in status.resolved. Nothing was restored.";
         return RestoreStep::Finish(RestoreReason::RestoreSucceeded, message.into());
@@ -383,7 +383,7 @@ fn write(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreStep {
     if facts.is_written() {
         return hand_over::complete(facts).unwrap_or_else(|| conclude(facts));
     }
-    if let Some(step) = hand_over::check_target(facts).or_else(|| exclusive::check(facts)) {
+    if let Some(step) = hand_over::check_target(facts).or_else(|| exclusive::check(facts, now)) {
         return step;
     }
     let Some(job) = &facts.job else {

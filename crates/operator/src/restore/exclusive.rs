@@ -10,13 +10,15 @@ use holdfast_api::{Restore, names};
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
 use holdfast_runtime::read;
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use kube::api::ListParams;
 
 /// The operator does not watch pods.
 const POD_POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
+/// Without a limit, a forgotten Restore would overwrite newer data the next time that the application restarts.
+const MAX_WAIT: SignedDuration = SignedDuration::from_hours(1);
 
 /// The PVC that the Restore needs for itself. The admission policy `holdfast-restore-targets` has the same rule.
 pub fn pvc(restore: &Restore) -> Option<&str> {
@@ -56,8 +58,8 @@ pub fn restore_ahead(ctx: &Context, facts: &RestoreFacts) -> Option<String> {
     (first != facts.view.name_any()).then_some(first)
 }
 
-/// Waits for a conflicting pod before the Job starts, and fails afterwards.
-pub fn check(facts: &RestoreFacts) -> Option<RestoreStep> {
+/// Waits for a conflicting pod before the Job starts, for at most [`MAX_WAIT`]. Fails once the Job has started.
+pub fn check(facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep> {
     let pod = facts.conflicting_pod.as_ref()?;
     let pvc = pvc(&facts.view)?;
     if facts.job.is_some() {
@@ -66,6 +68,13 @@ pub fn check(facts: &RestoreFacts) -> Option<RestoreStep> {
              workload and whatever restarts it, and run `kubectl holdfast rollback`."
         );
         return Some(RestoreStep::Fail(RestoreReason::RestoreFailed, message));
+    }
+    if now.duration_since(facts.resolved()?.pinned_at) > MAX_WAIT {
+        let message = format!(
+            "Pod {pod} still used PVC {pvc} after {MAX_WAIT:#}, so the Restore stopped waiting. Run `kubectl holdfast \
+             rollback`, or stop the pod's workload and create a new Restore."
+        );
+        return Some(RestoreStep::Fail(RestoreReason::TargetUnsuitable, message));
     }
     let message = format!(
         "Waiting for pod {pod} to stop using PVC {pvc}, because a volume that is restored while in use can be \

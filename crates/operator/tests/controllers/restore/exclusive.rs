@@ -3,7 +3,14 @@
 use crate::backup::csi::put;
 use crate::fixture::Fixture;
 use crate::jobs::pod_fields::restore_path;
+use crate::periodic::advance_clock;
 use serde_json::json;
+
+fn start_application(fixture: &Fixture) {
+    let volume = json!({ "name": "v", "persistentVolumeClaim": { "claimName": "data" } });
+    let pod = json!({ "spec": { "containers": [], "volumes": [volume] } });
+    put(fixture, "/api/v1/namespaces/backup/pods", "app", pod);
+}
 
 #[tokio::test]
 async fn pod_that_starts_meanwhile_fails_only_the_restore_of_a_whole_volume() {
@@ -15,13 +22,24 @@ async fn pod_that_starts_meanwhile_fails_only_the_restore_of_a_whole_volume() {
         let fixture = Fixture::new(10);
         fixture.restore_of(spec);
         fixture.writing_job().await;
-        let volume = json!({ "name": "v", "persistentVolumeClaim": { "claimName": "data" } });
-        let pod = json!({ "spec": { "containers": [], "volumes": [volume] } });
-        put(&fixture, "/api/v1/namespaces/backup/pods", "app", pod);
+        start_application(&fixture);
         fixture.reconcile_restore().await;
         let restore = fixture.server.get(&restore_path()).unwrap();
         assert_eq!(restore["status"]["phase"], phase, "{restore}");
     }
+}
+
+#[tokio::test]
+async fn forgotten_restore_stops_waiting_for_the_application() {
+    let mut fixture = Fixture::new(10);
+    fixture.restore_of(json!({}));
+    start_application(&fixture);
+    fixture.resolve_snapshot().await;
+    let restore = |fixture: &Fixture| fixture.server.get(&restore_path()).unwrap();
+    fixture.assert_cause(&restore(&fixture), "Ready", "TargetInUse", "pod app");
+    advance_clock(&mut fixture, 61);
+    fixture.reconcile_restore().await;
+    assert_eq!(restore(&fixture)["status"]["phase"], "Failed");
 }
 
 #[tokio::test]
